@@ -32,9 +32,9 @@ impl Consensus {
 fn median_of_quorum(clocks: &[Option<u64>]) -> Option<u64> {
     let mut known: Vec<u64> = clocks.iter().flatten().copied().collect();
     known.sort_unstable();
-    // With an even number of clocks, take the earlier of the two middle clocks. Clients that run scheduled jobs reject
-    // a run whose time is too far ahead of this clock. So a clock that is behind can at worst reject a valid run, which
-    // does no lasting harm.
+    // With an even number of clocks, take the earlier of the two middle clocks. Erring early is safe: clients that run
+    // scheduled jobs reject a job's run whose time is too far ahead of the cluster's clock. So if that clock is behind,
+    // they at worst reject a valid run, which does no lasting harm.
     Quorum::of(clocks.len()).is_reached_by(known.len()).then(|| known[(known.len() - 1) / 2])
 }
 

@@ -49,17 +49,17 @@ impl InProcessEndpoint {
                 let message = "this engine runs a custom state machine: use propose and query of engine.client()";
                 InProcessServices::reject(ErrorCode::Unsupported, message.to_owned())
             }
-            Err(ended) => InProcessServices::reject(ErrorCode::Unavailable, ended.to_string()),
+            Err(error) => InProcessServices::reject(ErrorCode::Unavailable, error.to_string()),
         }
     }
 
     /// Returns whether `address` is this node's client address or peer address in the member list.
     #[must_use]
     pub fn has_address(&self, address: &str) -> bool {
-        // Unlike `engine`, `running_engine` also works with a custom state machine. Both fail once the node has
-        // stopped.
-        let Ok(request_engine) = self.client.running_engine() else { return false };
-        let consensus = request_engine.consensus();
+        // `running_engine` fails only once the node has stopped. `client.engine()` would also fail if the node runs a
+        // custom state machine.
+        let Ok(engine) = self.client.running_engine() else { return false };
+        let consensus = engine.consensus();
         let membership = consensus.membership();
         let own = membership.get(consensus.node_id());
         own.is_some_and(|own| own.client_address == address || own.peer_address == address)

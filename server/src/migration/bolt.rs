@@ -38,8 +38,8 @@ const LEAF_PAGE: u16 = 2;
 const BUCKET_ELEMENT: u32 = 1;
 /// A branch has at least two children, so no file is large enough for a deeper tree.
 const DEPTH_MAX: usize = 64;
-/// The size limit for a page with its overflow pages. Real pages stay far below it: bbolt splits an oversized page that
-/// has more than four values, and etcd advises against values above 10 MiB.
+/// The size limit for a tree node: a page with its overflow pages. Real nodes stay far below it: bbolt splits an
+/// oversized node that has more than four values, and etcd advises against values above 10 MiB.
 const NODE_BYTES_MAX: u64 = 256 << 20;
 
 /// How many bytes of a file [`is_etcd_snapshot`] needs.
@@ -62,15 +62,16 @@ pub(super) struct BoltDb {
 #[derive(Clone, Copy, Debug)]
 struct Meta {
     page_bytes: u64,
-    root: u64,
+    root_page: u64,
+    /// The number of pages, including free ones.
     pages: u64,
-    transaction: u64,
+    transaction_id: u64,
 }
 
 /// A top-level bucket's header, with its inline page if it has one.
 pub(super) struct Bucket(Bytes);
 
-/// Called with each key and value of a bucket, and with the bytes of the file that the walk has read so far.
+/// Called with each key and value of a bucket, and with the number of bytes that the walk has read so far.
 type Visit<'a> = dyn FnMut(Bytes, Bytes, u64) -> Result<(), MigrationError> + 'a;
 
 impl BoltDb {
@@ -89,7 +90,7 @@ impl BoltDb {
         // bbolt's commits alternate between two meta pages. The page with the higher transaction ID is current.
         let first = read_meta(0)?;
         let second = read_meta(first.page_bytes)?;
-        let meta = if second.transaction > first.transaction { second } else { first };
+        let meta = if second.transaction_id > first.transaction_id { second } else { first };
         if meta.pages > length / meta.page_bytes {
             return Err(truncated());
         }
@@ -121,7 +122,8 @@ impl BoltDb {
             }
             Ok(())
         };
-        Walk::new(self, BUCKET_ELEMENT, &mut visit).page(self.meta.root, 0)?;
+        // Every element of the root tree is a bucket. The walk starts at depth 0.
+        Walk::new(self, BUCKET_ELEMENT, &mut visit).visit_tree(self.meta.root_page, 0)?;
         Ok(found)
     }
 
@@ -138,19 +140,19 @@ impl BoltDb {
         let root = stored.get(..BUCKET_HEADER_BYTES).ok_or_else(invalid)?.get_u64_le();
         // Root page 0 marks an inline bucket, whose only leaf follows the header. Other trees start at depth 0.
         if root != 0 {
-            return walk.page(root, 0);
+            return walk.visit_tree(root, 0);
         }
         match Node::decode(stored.slice(BUCKET_HEADER_BYTES..)) {
-            Some(Node::Leaf(elements)) => walk.leaf(elements),
+            Some(Node::Leaf(elements)) => walk.visit_leaf(elements),
             _ => Err(invalid()),
         }
     }
 
     /// The value of a key in a small bucket.
-    pub(super) fn get(&self, bucket: &str, name: &str) -> Result<Option<Bytes>, MigrationError> {
+    pub(super) fn get(&self, bucket: &str, wanted_key: &str) -> Result<Option<Bytes>, MigrationError> {
         let mut found = None;
         self.for_each(bucket, |key, value, _| {
-            if key == name {
+            if key == wanted_key {
                 found = Some(value);
             }
             Ok(())
@@ -168,9 +170,9 @@ impl Meta {
             return None;
         }
         let [_magic, version, page_bytes, _flags] = [(); 4].map(|()| fields.get_u32_le());
-        let [root, _sequence, _freelist, pages, transaction] = [(); 5].map(|()| fields.get_u64_le());
+        let [root_page, _sequence, _freelist, pages, transaction_id] = [(); 5].map(|()| fields.get_u64_le());
         let is_valid = version == VERSION && page_bytes.is_power_of_two() && (1 << 9..=1 << 24).contains(&page_bytes);
-        is_valid.then_some(Self { page_bytes: page_bytes.into(), root, pages, transaction })
+        is_valid.then_some(Self { page_bytes: page_bytes.into(), root_page, pages, transaction_id })
     }
 }
 
@@ -195,7 +197,7 @@ impl<'a> Walk<'a> {
         Self { bolt, flags, visit, seen: Vec::new(), read_bytes: 0, last_key: Bytes::new() }
     }
 
-    fn page(&mut self, id: u64, depth: usize) -> Result<(), MigrationError> {
+    fn visit_tree(&mut self, id: u64, depth: usize) -> Result<(), MigrationError> {
         if depth > DEPTH_MAX {
             return Err(self
                 .bolt
@@ -203,14 +205,14 @@ impl<'a> Walk<'a> {
         }
         match Node::decode(self.read(id)?) {
             Some(Node::Branch(children)) if !children.is_empty() => {
-                children.into_iter().try_for_each(|child| self.page(child, depth + 1))
+                children.into_iter().try_for_each(|child| self.visit_tree(child, depth + 1))
             }
-            Some(Node::Leaf(elements)) if depth == 0 || !elements.is_empty() => self.leaf(elements),
+            Some(Node::Leaf(elements)) if depth == 0 || !elements.is_empty() => self.visit_leaf(elements),
             _ => Err(self.bolt.corruption_error(format!("page {id} is not a valid branch or leaf"))),
         }
     }
 
-    fn leaf(&mut self, elements: Vec<Element>) -> Result<(), MigrationError> {
+    fn visit_leaf(&mut self, elements: Vec<Element>) -> Result<(), MigrationError> {
         for Element { flags, key, value } in elements {
             if flags != self.flags || key <= self.last_key {
                 return Err(self.bolt.corruption_error("a key is out of order or has invalid flags"));
@@ -269,16 +271,16 @@ impl Node {
     fn decode(page: Bytes) -> Option<Self> {
         let mut header = page.get(8..PAGE_HEADER_BYTES)?;
         let (kind, count) = (header.get_u16_le(), usize::from(header.get_u16_le()));
-        let mut end = PAGE_HEADER_BYTES + count * ELEMENT_BYTES;
-        let elements = page.get(PAGE_HEADER_BYTES..end)?.chunks(ELEMENT_BYTES).enumerate();
+        let mut taken_until = PAGE_HEADER_BYTES + count * ELEMENT_BYTES;
+        let elements = page.get(PAGE_HEADER_BYTES..taken_until)?.chunks(ELEMENT_BYTES).enumerate();
         // `take` returns the next `bytes` of the page, for the element `index`. bbolt writes keys and values
         // contiguously, so a key's stored `position`, which is relative to its element's header, must point at exactly
         // those bytes. A value has no stored position.
         let mut take = |index: usize, position: Option<u32>, bytes: u32| {
-            let start = end;
+            let start = taken_until;
             let expected = start - PAGE_HEADER_BYTES - index * ELEMENT_BYTES;
-            end = start.checked_add(bytes as usize).filter(|end| *end <= page.len())?;
-            position.is_none_or(|position| position as usize == expected).then(|| page.slice(start..end))
+            taken_until = start.checked_add(bytes as usize).filter(|end| *end <= page.len())?;
+            position.is_none_or(|position| position as usize == expected).then(|| page.slice(start..taken_until))
         };
         match kind {
             BRANCH_PAGE => {

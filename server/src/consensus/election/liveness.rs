@@ -18,11 +18,11 @@ pub(crate) fn responsive_members(
     latency: &LatencyTracker,
 ) -> Option<BTreeMap<u32, u64>> {
     let replication = metrics.replication.as_ref()?;
-    let (now, last) = (Moment::now(), metrics.last_log_index.unwrap_or(0));
+    let (now, last_index) = (Moment::now(), metrics.last_log_index.unwrap_or(0));
     let members = last_heard(metrics, latency)?.filter_map(|(id, heard_at)| {
         let matched = replication.get(&id).and_then(|matched| matched.as_ref().map(|matched| matched.index()));
         (now.since(heard_at?) < latency.timings.liveness_timeout())
-            .then(|| (id, last.saturating_sub(matched.unwrap_or(0))))
+            .then(|| (id, last_index.saturating_sub(matched.unwrap_or(0))))
     });
     Some(members.chain([(metrics.id, 0)]).collect())
 }
@@ -36,6 +36,7 @@ fn last_heard(
 ) -> Option<impl Iterator<Item = (u32, Option<Moment>)>> {
     let others = metrics.heartbeat.as_ref()?.iter().filter(|(id, _)| **id != metrics.id);
     let is_recent = |arrived: &Moment| Moment::now().since(*arrived) < latency.timings.liveness_timeout();
+    // `sent` is `None` if the member has acknowledged nothing in this term. `into_inner().0` unwraps it to a `Moment`.
     Some(others.map(move |(id, sent)| {
         (*id, sent.and_then(|sent| latency.last_acknowledged_at(*id).filter(is_recent).max(Some(sent.into_inner().0))))
     }))
@@ -55,12 +56,12 @@ impl UnresponsiveMembers {
             return Vec::new();
         };
         let quorum_at = metrics.last_quorum_acked.map(|acknowledged| acknowledged.into_inner().0);
-        self.note(Moment::now(), latency.timings.liveness_timeout(), quorum_at, others)
+        self.update(Moment::now(), latency.timings.liveness_timeout(), quorum_at, others)
     }
 
     /// Updates the set, and returns the changes. `members` has the time of each member's last response, and `quorum_at`
     /// is the last time at which a quorum acknowledged this leader.
-    fn note(
+    fn update(
         &mut self,
         now: Moment,
         timeout: Duration,
@@ -70,18 +71,18 @@ impl UnresponsiveMembers {
         let mut previous = std::mem::take(&mut self.0);
         let mut changes = Vec::new();
         for (id, heard_at) in members {
-            let (since, was_logged) = previous.remove(&id).unwrap_or((now, false));
+            let (found_at, was_reported) = previous.remove(&id).unwrap_or((now, false));
             // A leader that has lost its quorum sends heartbeats only intermittently, so even a live member may be
             // silent for longer than `timeout`. A member that has responded since the loss still counts as responsive.
             let responds = heard_at.is_some_and(|heard_at| now.since(heard_at) < timeout || Some(heard_at) > quorum_at);
             // A member is reported only after it has been unresponsive for `timeout`, because just after an election or
             // after the member was added, no response can have arrived yet.
-            let is_logged = !responds && (was_logged || now.since(since) >= timeout);
-            if is_logged != was_logged {
+            let is_reported = !responds && (was_reported || now.since(found_at) >= timeout);
+            if is_reported != was_reported {
                 changes.push((id, responds));
             }
             if !responds {
-                self.0.insert(id, (since, is_logged));
+                self.0.insert(id, (found_at, is_reported));
             }
         }
         changes
@@ -109,7 +110,7 @@ mod tests {
         let mut unresponsive = UnresponsiveMembers::default();
         // `heard` is when member 2 last responded; member 3 always responds. Returns (ID, is responsive) changes.
         let mut check = |now, heard| {
-            unresponsive.note(at(now), TIMEOUT, Some(at(now)), [(2, heard), (3, Some(at(now)))].into_iter())
+            unresponsive.update(at(now), TIMEOUT, Some(at(now)), [(2, heard), (3, Some(at(now)))].into_iter())
         };
         assert_eq!(check(100, None), NO_CHANGES, "the leader was just elected");
         assert_eq!(check(101, Some(at(101))), NO_CHANGES);
@@ -128,7 +129,7 @@ mod tests {
         let heard = [(2, at(12)), (3, at(10)), (4, at(9)), (5, at(10))];
         let mut check = |now| {
             let members = heard.into_iter().map(|(id, heard)| (id, Some(heard)));
-            unresponsive.note(at(now), TIMEOUT, Some(at(10)), members)
+            unresponsive.update(at(now), TIMEOUT, Some(at(10)), members)
         };
         assert_eq!(check(20), NO_CHANGES);
         assert_eq!(check(21), [(3, false), (4, false), (5, false)]);

@@ -31,9 +31,9 @@ pub enum MembershipRefused {
     InUse {
         /// The member.
         node_id: u32,
-        /// The configured address of one process.
+        /// The address of the process that uses the copy.
         here: String,
-        /// The address at which the other process responds, or that the membership records.
+        /// The member's other address: where a second process responds, or the address that the membership records.
         there: String,
     },
     /// This node was removed from the cluster, or replaced by another one with its ID. A cluster that is recovered

@@ -28,7 +28,7 @@ use super::window::{FlowControlWindow, WINDOW_COST_MIN};
 use crate::limits::{ENTRIES_IN_FLIGHT_MAX, SLOW_CALL_LOG_PAUSE};
 
 /// A flow with at most this cost pending is light: about 30 small puts. Also the most that a heavy flow may take in one
-/// turn.
+/// *turn*: each time that it is chosen to add commands to an entry.
 pub(super) const LIGHT_FLOW_COST_MAX: usize = 16 << 10;
 
 /// Heavy flows leave `1 / RESERVE_PARTS` of the memory to light flows.
@@ -44,7 +44,7 @@ const HEAVY_ENTRIES_MIN: usize = 2;
 const LIGHT_WINDOWS: usize = 8;
 
 /// Entries of [`ProposalFlow::Leases`] that may be in flight, in addition to those of other flows. While nothing is
-/// applied, the renewals of client leases make at most 80 entries a second.
+/// applied, the renewals of client leases make at most 80 entries a second, so this limit lasts for about 12 s.
 const LEASE_ENTRIES_MAX: usize = 1024;
 
 /// How many waiting heavy flows a light flow can overtake. Bounds the search for the next turn.
@@ -65,6 +65,7 @@ const BACKLOG_TIME_LOGGED: Duration = Duration::from_secs(2);
 /// The commands that are queued or in flight.
 #[derive(Default)]
 pub(super) struct Queue {
+    /// The memory that these commands use.
     bytes: usize,
     bytes_max: usize,
     /// Renewals and expiries of client leases, which go ahead of all other flows.
@@ -106,11 +107,12 @@ struct InFlight {
 
 /// The queue's resources that an entry holds until it is [finished](Queue::finish).
 pub(super) struct Reservation {
+    /// The memory and the cost of the commands that each flow has in the entry.
     loads: Vec<(ProposalFlow, ProposalLoad)>,
     light_cost: usize,
     heavy_cost: usize,
     /// The cost in flight when the entry was made, including its own.
-    in_flight: usize,
+    cost_in_flight: usize,
     created_at: Instant,
 }
 
@@ -153,8 +155,8 @@ impl Queue {
         if flow == ProposalFlow::Leases {
             // The memory limit does not apply to lease commands: their senders limit how many they wait for. That does
             // not count proposals that a sender has abandoned, so those are removed here.
-            while let Some(withdrawn) = self.leases.iter().position(Proposal::is_withdrawn) {
-                self.bytes -= self.leases.remove(withdrawn).map_or(0, |proposal| proposal.load().bytes);
+            while let Some(position) = self.leases.iter().position(Proposal::is_withdrawn) {
+                self.bytes -= self.leases.remove(position).map_or(0, |proposal| proposal.load().bytes);
             }
             self.bytes += load.bytes;
             self.leases.push_back(proposal);
@@ -165,14 +167,15 @@ impl Queue {
             return None;
         }
         // Only the reserve is left. Admit commands while they fit, and into the reserve only while the flow is light.
+        // So `total` tracks the memory of the whole queue, but the cost of this flow only.
         let mut total =
             ProposalLoad { bytes: self.bytes, cost: self.flows.get(&flow).map_or(0, |backlog| backlog.cost) };
         let fitting = proposal.commands.iter().take_while(|command| {
             total += command.load();
             total.bytes <= if total.cost <= LIGHT_FLOW_COST_MAX { self.bytes_max } else { self.heavy_bytes_max() }
         });
-        let count = fitting.count();
-        let admitted = proposal.split_to(count);
+        let fitting_count = fitting.count();
+        let admitted = proposal.split_to(fitting_count);
         let load = admitted.load();
         self.admit(flow, admitted, load, now);
         Some(proposal).filter(|rest| !rest.commands.is_empty())
@@ -187,8 +190,8 @@ impl Queue {
             return;
         }
         self.bytes += load.bytes;
-        let new = || Backlog { proposals: VecDeque::with_capacity(1), cost: 0, start: 0, since: now };
-        let backlog = self.flows.entry(flow).or_insert_with(new);
+        let new_backlog = || Backlog { proposals: VecDeque::with_capacity(1), cost: 0, start: 0, since: now };
+        let backlog = self.flows.entry(flow).or_insert_with(new_backlog);
         backlog.cost += load.cost;
         backlog.proposals.push_back(proposal);
         if backlog.proposals.len() == 1 {
@@ -206,7 +209,7 @@ impl Queue {
         self.window.record_usage(self.in_flight.cost(), now);
         let mut proposals = Vec::new();
         let mut reservation =
-            Reservation { loads: Vec::new(), light_cost: 0, heavy_cost: 0, in_flight: 0, created_at: now };
+            Reservation { loads: Vec::new(), light_cost: 0, heavy_cost: 0, cost_in_flight: 0, created_at: now };
         let mut budget = EntryBudget::default();
         if !self.leases.is_empty() && self.in_flight.lease_entries < LEASE_ENTRIES_MAX {
             while let Some((taken, load)) = take_from_first(&mut self.leases, &mut budget, usize::MAX) {
@@ -225,7 +228,7 @@ impl Queue {
         self.in_flight.heavy_entries += usize::from(reservation.heavy_cost > 0);
         self.in_flight.light_cost += reservation.light_cost;
         self.in_flight.heavy_cost += reservation.heavy_cost;
-        reservation.in_flight = self.in_flight.cost();
+        reservation.cost_in_flight = self.in_flight.cost();
         if reservation.light_cost > 0 && self.in_flight.heavy_cost > 0 && self.flows.len() > 1 {
             self.shared_until = Some(now + SHARED_TIME);
         }
@@ -235,7 +238,7 @@ impl Queue {
 
     /// Takes commands from the flow whose turn it is, if the window and the entry have room for them.
     fn next_turn(&mut self, budget: &mut EntryBudget, reservation: &mut Reservation) -> Option<Proposal> {
-        let (window, flows) = (self.window.cost_limit(), self.flows.len());
+        let (window, flow_count) = (self.window.cost_limit(), self.flows.len());
         let has_heavy_room = self.in_flight.heavy_cost < window || self.in_flight.heavy_entries < HEAVY_ENTRIES_MIN;
         let is_light =
             |flow: &ProposalFlow| self.flows.get(flow).is_some_and(|backlog| backlog.cost <= LIGHT_FLOW_COST_MAX);
@@ -257,7 +260,7 @@ impl Queue {
             _ => reservation.loads.push((flow, load)),
         }
         // Virtual time advances by each flow's equal share of the cost that was just served.
-        self.virtual_time = (self.virtual_time + load.cost.div_ceil(flows) as u64).max(backlog.start);
+        self.virtual_time = (self.virtual_time + load.cost.div_ceil(flow_count) as u64).max(backlog.start);
         backlog.start += load.cost as u64;
         self.turns.remove(&turn);
         if !backlog.proposals.is_empty() {
@@ -278,9 +281,9 @@ impl Queue {
         Some(taken)
     }
 
-    /// Releases an entry's reservation. `applied` is when the entry was applied, if it was.
-    pub(super) fn finish(&mut self, reservation: &Reservation, applied: Option<Instant>) {
-        if let Some(now) = applied {
+    /// Releases an entry's reservation. `applied_at` is when the entry was applied, if it was.
+    pub(super) fn finish(&mut self, reservation: &Reservation, applied_at: Option<Instant>) {
+        if let Some(now) = applied_at {
             self.window.record_usage(self.in_flight.cost(), now);
         }
         *self.in_flight.entry_counter_for(reservation) -= 1;
@@ -288,11 +291,11 @@ impl Queue {
         self.in_flight.light_cost -= reservation.light_cost;
         self.in_flight.heavy_cost -= reservation.heavy_cost;
         reservation.loads.iter().for_each(|(flow, load)| self.release(*flow, *load));
-        if let Some(now) = applied {
+        if let Some(now) = applied_at {
             let is_shared = self.shared_until.is_some_and(|until| now < until);
-            let queueing = if is_shared { QUEUEING_SHARED } else { QUEUEING_ALONE };
+            let target_delay = if is_shared { QUEUEING_SHARED } else { QUEUEING_ALONE };
             // The window adapts its size to the latency of this entry.
-            self.window.adapt_to_latency(reservation.in_flight, now - reservation.created_at, queueing);
+            self.window.adapt_to_latency(reservation.cost_in_flight, now - reservation.created_at, target_delay);
         }
     }
 

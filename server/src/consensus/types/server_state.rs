@@ -19,27 +19,27 @@ type Receiver = WatchReceiverOf<TypeConfig, RaftServerMetrics<TypeConfig>>;
 
 /// Shared by all callers of [`watch_server_state`] on one node.
 #[derive(Clone, Default)]
-struct Shared(Arc<OnceLock<Receiver>>);
+struct SharedReceiver(Arc<OnceLock<Receiver>>);
 
 /// openraft's server metrics without `last_leader_contact`. The channel closes when openraft stops.
 pub(crate) fn watch_server_state(raft: &openraft::Raft<TypeConfig, impl RaftStateMachine<TypeConfig>>) -> Receiver {
     #[expect(clippy::disallowed_methods, reason = "this is the replacement")]
-    let start = || without_contact(raft.server_metrics());
-    raft.extension::<Shared>().0.get_or_init(start).clone()
+    let start = || republish_without_leader_contact(raft.server_metrics());
+    raft.extension::<SharedReceiver>().0.get_or_init(start).clone()
 }
 
-fn without_contact(mut source: Receiver) -> Receiver {
-    let read = |source: &Receiver| {
+fn republish_without_leader_contact(mut source: Receiver) -> Receiver {
+    let current_state = |source: &Receiver| {
         let mut state = source.borrow_watched().clone();
         state.last_leader_contact = None;
         state
     };
-    let (sender, receiver) = TypeConfig::watch_channel(read(&source));
+    let (sender, receiver) = TypeConfig::watch_channel(current_state(&source));
     drop(TypeConfig::spawn(async move {
         // The shutdown state is not published: a watcher that woke up for it would call the stopped openraft, which
         // logs such a call as an error.
         while source.changed().await.is_ok() && source.borrow_watched().state != ServerState::Shutdown {
-            sender.send_if_different(read(&source));
+            sender.send_if_different(current_state(&source));
         }
     }));
     receiver
@@ -63,7 +63,7 @@ mod tests {
             membership_config: Arc::default(),
             committed_membership_config: Arc::default(),
         });
-        let mut state = without_contact(source);
+        let mut state = republish_without_leader_contact(source);
         sender.send_if_modified(|metrics| metrics.current_leader.replace(2).is_none());
         state.changed().await.unwrap();
         assert_eq!(state.borrow_watched().current_leader, Some(2));

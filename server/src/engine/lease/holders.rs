@@ -61,11 +61,11 @@ impl LockHolders {
     /// itself.
     fn check(&mut self, store: &Store, lease: LeaseId, holder: &v1::LockHolder, now: Moment) -> HolderState {
         let &v1::LockHolder { create_revision, nonce, age_ms, .. } = holder;
-        let key = store.current_version(&holder.key);
-        let key = key.filter(|key| key.lease == lease && key.create_revision.get() == create_revision);
+        let stored = store.current_version(&holder.key);
+        let stored = stored.filter(|stored| stored.lease == lease && stored.create_revision.get() == create_revision);
         // The value is compared only in the key's first version: a client that uses the lock for leader election may
         // have replaced the value since (etcd's `Proclaim`).
-        if !key.is_some_and(|key| key.version > 1 || holder.value == key.value()) {
+        if !stored.is_some_and(|stored| stored.version > 1 || holder.value == stored.value()) {
             return HolderState::Unspecified;
         }
         let lock_age = Duration::from_millis(age_ms);
@@ -104,21 +104,21 @@ impl Engine {
         deadline: Deadline,
     ) -> Result<Vec<v1::RenewalResult>, EngineError> {
         // The TTL of each lease in milliseconds, in the order of `renewals`.
-        let renewed = self.renew_as_leader(&leases_of(&renewals), deadline).await?;
+        let ttls_ms = self.renew_as_leader(&leases_of(&renewals), deadline).await?;
         self.drop_unauthorized_holder_checks(&mut renewals);
         // A follower may apply a committed deletion before the leader does, and clients may already have read the
         // result there. So wait briefly until this node has applied every entry that it has announced to followers as
-        // committed (`confirm_read_by_lease`). If the wait fails or the leader lease has expired (`None`), search the
-        // unapplied commands for deletions instead. Both come before the store is read, so that a deletion is found
-        // either in the log or in the store.
-        let applied = tokio::time::timeout(APPLY_TIMEOUT, self.inner.consensus.confirm_read_by_lease()).await;
-        if !matches!(applied, Ok(Ok(Some(_)))) {
+        // committed (`confirm_read_by_lease`).
+        let wait_result = tokio::time::timeout(APPLY_TIMEOUT, self.inner.consensus.confirm_read_by_lease()).await;
+        // If the wait failed or the leader lease has expired (`None`), search the unapplied commands for deletions
+        // instead. The store is read only afterwards, so that a deletion is found either in the log or in the store.
+        if !matches!(wait_result, Ok(Ok(Some(_)))) {
             self.inner
                 .consensus
                 .for_each_unapplied_command(|command| drop_holder_checks_affected_by(command, &mut renewals));
         }
         let (store, mut holders, now) = (self.inner.kv.current(), self.inner.lock_holders.lock(), Moment::now());
-        let results = renewals.into_iter().zip(renewed).map(|(v1::Renewal { id, lease, holder }, ttl_ms)| {
+        let results = renewals.into_iter().zip(ttls_ms).map(|(v1::Renewal { id, lease, holder }, ttl_ms)| {
             let holder = holder.map(|holder| holders.check(&store, LeaseId(lease), &holder, now));
             v1::RenewalResult { id, ttl_ms, denied: false, holder: holder.unwrap_or_default().into() }
         });
@@ -154,9 +154,9 @@ impl Engine {
 /// Removes the holder check from each renewal, so that the holder is not confirmed, if an encoded command may delete
 /// the holder's key or detach it from its lease.
 fn drop_holder_checks_affected_by(command: &[u8], renewals: &mut [v1::Renewal]) {
-    let is_held = |key: &[u8]| renewals.iter().filter_map(|it| it.holder.as_ref()).any(|holder| holder.key == key);
+    let is_lock_key = |key: &[u8]| renewals.iter().filter_map(|it| it.holder.as_ref()).any(|holder| holder.key == key);
     // Most commands are puts of other keys, and decoding would copy their values.
-    if key_of_put(command).is_some_and(|key| !is_held(key)) {
+    if key_of_put(command).is_some_and(|key| !is_lock_key(key)) {
         return;
     }
     let Ok(v1::Command { command: Some(command), .. }) = v1::Command::decode(command) else { return };

@@ -40,8 +40,9 @@ impl Engine {
         if create.from_revision == 0 && self.inner.kv.with_store(has_applied_nothing) {
             return Err(self.not_joined_error());
         }
+        // A watch is authorized and audited like a range read of the same keys. `authorize_watch` audits only a denial,
+        // so the success is audited here.
         self.authorize_watch(create.range.as_ref())?;
-        // A watch is authorized and audited like a range read of the same keys.
         let keys = v1::Selection { range: create.range.clone(), ..v1::Selection::default() };
         self.audit_permission_check(METHOD, Some(&keys), Ok(()));
         Ok(hub.watch(create, lane)?)
@@ -72,9 +73,9 @@ impl Engine {
         }
     }
 
-    /// Resolves when a stream of watches that is opened now must move to another node, because the data here is too old
-    /// for this node to be ready. Nothing else would tell its client. For example, one client waits for a lock that
-    /// another client holds:
+    /// Resolves when a stream of watches that is opened now must move to another node, because this node's data is so
+    /// stale that the node is not ready. The stream's client would not notice otherwise. For example, one client waits
+    /// for a lock that another client holds:
     /// ```text
     /// waiter      watches the lock on member F
     /// F           is partitioned, or gets or applies the log too slowly
@@ -83,15 +84,17 @@ impl Engine {
     /// ```
     pub(crate) fn until_too_stale_for_watches(&self) -> impl Future<Output = ()> + Send + use<> {
         let consensus = self.consensus().clone();
-        // A stream that is opened during startup or an outage gets a grace period, because every other node may be just
-        // as stale. A replica is *fresh* if it has caught up with the leader since it started, and has not fallen far
-        // behind since.
-        let may_wait = !consensus.is_replica_fresh() && (consensus.leader().is_none() || !consensus.has_caught_up());
+        // A replica is *fresh* if it has caught up with the leader since it started, and has not fallen far behind
+        // since. A stream that is opened on a stale replica gets a grace period during an outage (no leader) or startup
+        // (not caught up), because every other node may be just as stale.
+        let has_grace_period =
+            !consensus.is_replica_fresh() && (consensus.leader().is_none() || !consensus.has_caught_up());
         async move {
-            if may_wait {
+            if has_grace_period {
                 tokio::time::sleep(WATCH_WITHOUT_LEADER_MAX).await;
             }
             consensus.wait_until_replica_is_stale().await;
+            // With this safeguard disabled in the simulation, the stream stays until this node has no leader.
             if without!("watch-freshness") {
                 let _ = consensus.leader_changes().wait_for(Option::is_none).await;
             }

@@ -10,13 +10,13 @@ use crate::state_machine::{Context, Machine};
 /// The number of instances that are compared, to detect a dependency on the iteration order of a hash map. Two hash
 /// maps with two keys have the same order half of the time, so a single copy would prove little.
 const COPIES: usize = 24;
-/// A timer that is still due after this many of its commands is considered endless.
+/// The most timer commands that are applied in a row. If a timer is still due after that, it is considered endless.
 const TIMERS_MAX: usize = 1000;
 
 /// Applies the commands, one second of store time apart, to several state machines that `new` creates, and checks after
 /// each command that:
 ///
-/// - all have the same state, response and digest;
+/// - all have the same state, response and digest (a hash of the state);
 /// - the command and the response survive their encoding;
 /// - a snapshot restores the state, both into a new state machine and over an older state.
 ///
@@ -42,13 +42,13 @@ where
             replicas.apply(command, &context).and_then(|()| replicas.restore(new()))
         };
         check(&mut replicas, command).map_err(|violation| violation.with_location(&format!("commands[{index}]")))?;
-        let due = |replicas: &Replicas<M>| replicas.reference.next_timer().filter(|(due, _)| *due <= context.time);
+        let due_timer = |replicas: &Replicas<M>| replicas.reference.next_timer().filter(|(at, _)| *at <= context.time);
         for _ in 0..TIMERS_MAX {
-            let Some((_, command)) = due(&replicas) else { break };
+            let Some((_, command)) = due_timer(&replicas) else { break };
             check(&mut replicas, command)
                 .map_err(|violation| violation.with_location(&format!("a timer after commands[{index}]")))?;
         }
-        expect_equal("the command of a timer must clear the timer", &None, &due(&replicas).map(|(due, _)| due))?;
+        expect_equal("the command of a timer must clear the timer", &None, &due_timer(&replicas).map(|(at, _)| at))?;
     }
     Ok(())
 }
@@ -59,9 +59,9 @@ struct Replicas<M> {
     copies: Vec<M>,
     /// Receives each command without a round trip through its encoding.
     unencoded: M,
-    /// Replaced from a snapshot before each command.
+    /// Before each command, replaced by a new instance that has restored a snapshot, as after a restart.
     restarted: M,
-    /// Receives only snapshots.
+    /// Applies no commands, and restores each snapshot over its older state.
     lagging: M,
 }
 
@@ -90,11 +90,11 @@ where
         expect_equal("a response must survive its encoding", &response, &received)
     }
 
-    /// Restores a snapshot of `reference` into `new`, which replaces `restarted`, and over the state of `lagging`.
-    fn restore(&mut self, new: M) -> Result<(), Violation> {
+    /// Restores a snapshot of `reference` into `empty`, which replaces `restarted`, and over the state of `lagging`.
+    fn restore(&mut self, empty: M) -> Result<(), Violation> {
         let mut snapshot = Vec::new();
         expect_ok("save", self.reference.save(&mut snapshot))?;
-        self.restarted = new;
+        self.restarted = empty;
         for (rule, machine) in [
             ("a snapshot must contain the whole state", &mut self.restarted),
             ("restore must replace the previous state", &mut self.lagging),

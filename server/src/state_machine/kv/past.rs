@@ -2,7 +2,7 @@
 //!
 //! A read uses three sources: a clone of the store at a later revision (the *newer store*), the *cache* of recent
 //! changes in memory, and the *history* on disk. The history is written in the background, and holds every version and
-//! an *index* of the changes by revision.
+//! an *index*: a list of the changes by revision, which is unrelated to the Raft log index.
 //!
 //! The versions at revision R are two sets: the current versions that were written up to R, and the versions written up
 //! to R that a later change has replaced. No key is in both sets, and only a key's first change after R contributes to
@@ -30,7 +30,7 @@ use super::store::Store;
 use crate::limits::CALL_TIMEOUT_DEFAULT;
 use crate::storage::versions::{Cursor, KeyVersion, ScanOrder, VersionStore};
 
-/// Bytes of changes that are fetched from the cache in one step. No entry can be applied during a step.
+/// Bytes of changes that are fetched from the cache in one step. No log entry can be applied during a step.
 const CACHE_STEP_BYTES: usize = 256 << 10;
 /// The number of versions of one key that are followed back in the cache before a seek on disk is cheaper.
 const CACHED_VERSIONS_MAX: usize = 64;
@@ -72,7 +72,7 @@ impl PastRevision {
 
     /// A store whose reads fail with [`ReadError::GivenUp`] if they need the disk.
     pub(crate) fn into_memory_only_store(self) -> PastStore {
-        PastStore { at: self, timeout: None, requester: None }
+        PastStore { past: self, timeout: None, requester: None }
     }
 }
 
@@ -80,10 +80,11 @@ impl PastRevision {
 /// fails with [`KvError::Compacted`] if the revision is compacted meanwhile. Drop this soon, since it holds a clone of
 /// the store.
 pub struct PastStore {
-    at: PastRevision,
+    /// The revision, and the sources from which it is read.
+    past: PastRevision,
     /// How long a read waits for the history to be written; `None`: it must not use the disk.
     timeout: Option<Duration>,
-    /// Cancels the read when the requester drops its strong reference. `None`: the read cannot be cancelled.
+    /// A cancellation token: reads fail once their requester has dropped the `Arc`. `None`: they cannot be cancelled.
     requester: Option<Weak<()>>,
 }
 
@@ -110,13 +111,13 @@ impl PastStore {
     /// The revision at which this store is read.
     #[must_use]
     pub fn revision(&self) -> Revision {
-        self.at.revision
+        self.past.revision
     }
 
     /// A clone of the store at a later revision. A read starts from this clone, and undoes the changes since its own
     /// revision.
     pub(super) fn newer_store(&self) -> &Store {
-        &self.at.newer_store
+        &self.past.newer_store
     }
 
     /// Loads the complete version of a key whose value was [deferred](CollectedRange::deferred): collected without the
@@ -147,7 +148,7 @@ impl PastStore {
     /// Whether scanning the interval on disk is cheaper than reading the later changes: the interval is small, and very
     /// much has changed.
     fn is_scan_cheaper(&self, interval: &KeyInterval) -> bool {
-        let PastRevision { revision, newer_store, change_cache, versions, .. } = &self.at;
+        let PastRevision { revision, newer_store, change_cache, versions, .. } = &self.past;
         // If the cache has all later changes, reading them needs no disk.
         if *revision >= change_cache.start_revision() {
             return false;
@@ -179,7 +180,7 @@ impl PastStore {
         interval: &KeyInterval,
         mut collector: RangeCollector<'_>,
     ) -> Result<CollectedRange, ReadError> {
-        let (keys, revision) = (&self.at.newer_store.keys, self.revision());
+        let (keys, revision) = (&self.past.newer_store.keys, self.revision());
         // The closure is a callback for each examined version, which is not needed here.
         collector.add_current_versions(
             keys.scan_interval(interval).filter(|version| version.mod_revision <= revision),
@@ -188,15 +189,16 @@ impl PastStore {
         // Keys deleted minus keys created since this revision. Adding it to the newer store's count gives the past
         // count.
         let mut net_deleted = 0;
-        self.for_each_later_change(|key, deletes, replaced| {
+        self.for_each_later_change(|key, is_deletion, replaced| {
             if !interval.contains(key) {
                 return Ok(());
             }
-            net_deleted += i64::from(replaced.is_some()) - i64::from(!deletes);
+            net_deleted += i64::from(replaced.is_some()) - i64::from(!is_deletion);
             match replaced.filter(|_| collector.may_include_key(key)) {
                 Some(Replaced::InMemory(version)) if version.mod_revision <= revision => {
                     collector.add_past_version(version)?;
                 }
+                // `put` is the revision at which the replaced version was written.
                 // If the key and its revision suffice to filter and sort, `load_missing_versions` below loads only the
                 // versions that end up in the result.
                 Some(Replaced::OnDisk(put)) if put <= revision && collector.can_select_by_index_entry() => {
@@ -217,11 +219,11 @@ impl PastStore {
         &self,
         mut visit: impl FnMut(&[u8], bool, Option<Replaced<'_>>) -> Result<(), ReadError>,
     ) -> Result<(), ReadError> {
-        let (mut visited_through, last) = (self.revision(), self.at.newer_store.revision());
+        let (mut visited_through, last) = (self.revision(), self.past.newer_store.revision());
         while visited_through < last {
             self.check_cancelled()?;
             let entries =
-                self.at.change_cache.changes_after_up_to_bytes(visited_through, CACHE_STEP_BYTES).unwrap_or_default();
+                self.past.change_cache.changes_after_up_to_bytes(visited_through, CACHE_STEP_BYTES).unwrap_or_default();
             if let Some(newest) = entries.last().and_then(|changes| changes.last()) {
                 let changes = entries.iter().flat_map(|changes| changes.iter());
                 for change in changes.filter(|change| visited_through < change.revision() && change.revision() <= last)
@@ -231,8 +233,8 @@ impl PastStore {
                 visited_through = newest.revision();
                 continue;
             }
-            // Either the cache has evicted the next changes, or the changes of the last entry are not published yet.
-            let start = self.at.change_cache.start_revision();
+            // Either the cache has evicted the next changes, or it does not have them yet: the store is updated first.
+            let start = self.past.change_cache.start_revision();
             let until = if visited_through < start { start.min(last) } else { last };
             self.wait_for_history(until)?.for_each_index_entry(visited_through.next()..=until, |entry| {
                 self.check_cancelled()?;
@@ -246,30 +248,30 @@ impl PastStore {
     /// Looks up one key, by following its versions back from the newer store through the cache. If the key does not
     /// exist now or was created later, only the history knows whether it was deleted since this revision.
     fn version(&self, key: &[u8]) -> Result<Option<KeyVersion>, ReadError> {
-        let mut next = self.at.newer_store.keys.get(key).cloned();
+        let mut next = self.past.newer_store.keys.get(key).cloned();
         for _ in 0..CACHED_VERSIONS_MAX {
             let Some(version) = next else { break };
             if version.mod_revision <= self.revision() {
                 return Ok(Some(version));
             }
-            next = self.at.change_cache.previous_version_of(&version);
+            next = self.past.change_cache.previous_version_of(&version);
         }
         Ok(self.wait_for_history(self.revision())?.get(key, self.revision())?)
     }
 
-    /// Reads from the history the version of `key` that was written at revision `put`.
-    fn load(&self, key: &[u8], put: Revision) -> Result<KeyVersion, ReadError> {
+    /// Reads from the history the version of `key` that was written at revision `put_at`.
+    fn load(&self, key: &[u8], put_at: Revision) -> Result<KeyVersion, ReadError> {
         self.check_cancelled()?;
-        Ok(self.wait_for_history(put)?.version(key, put)?)
+        Ok(self.wait_for_history(put_at)?.version(key, put_at)?)
     }
 
     /// Waits until revision `needed` is written, and returns the history.
     fn wait_for_history(&self, needed: Revision) -> Result<&VersionStore, ReadError> {
-        let written = self.at.versions.wait_written(needed, self.timeout.ok_or(ReadError::GivenUp)?)?;
+        let written = self.past.versions.wait_written(needed, self.timeout.ok_or(ReadError::GivenUp)?)?;
         if written < needed {
             return Err(ReadError::NotWritten { requested: needed, written });
         }
-        Ok(&self.at.versions)
+        Ok(&self.past.versions)
     }
 
     pub(super) fn scan(&self, interval: &KeyInterval) -> Result<Cursor<'_>, ReadError> {
@@ -297,13 +299,13 @@ impl PastStore {
 
     /// Discards the result of a read, even an error, if the revision was compacted meanwhile.
     pub(super) fn fail_if_compacted_meanwhile<T>(&self, result: Result<T, ReadError>) -> Result<T, ReadError> {
-        let minimum = self.at.current.read().compacted();
+        let minimum = self.past.current.read().compacted();
         if self.revision() < minimum {
             return Err(KvError::Compacted { requested: self.revision(), minimum }.into());
         }
         if let Err(ReadError::Storage(error)) = &result {
             // Set the flag through which the rest of the node learns that the history is corrupt.
-            self.at.versions.corruption_flag().set_if_corrupt(error);
+            self.past.versions.corruption_flag().set_if_corrupt(error);
         }
         result
     }
@@ -340,12 +342,12 @@ mod tests {
     fn put_all(revision: Revision, existing: &mut [Option<KeyVersion>]) -> Vec<Change> {
         let (create_revision, version, lease) = (Revision(1), revision.get(), LeaseId(0));
         let numbers = VersionNumbers { create_revision, mod_revision: revision, version, lease };
-        let put = |(number, existing): (usize, &mut Option<KeyVersion>)| {
-            let put = KeyVersion::new(&number.to_be_bytes(), &revision.get().to_be_bytes(), numbers);
-            let before = existing.replace(put.clone());
-            Change::put(put, before)
+        let put_key = |(key_number, existing): (usize, &mut Option<KeyVersion>)| {
+            let after = KeyVersion::new(&key_number.to_be_bytes(), &revision.get().to_be_bytes(), numbers);
+            let before = existing.replace(after.clone());
+            Change::put(after, before)
         };
-        existing.iter_mut().enumerate().map(put).collect()
+        existing.iter_mut().enumerate().map(put_key).collect()
     }
 
     #[test]
@@ -362,11 +364,11 @@ mod tests {
                     let compacted = Revision(revision.get().saturating_sub(2));
                     let state = StoreState { revision, compacted, ..StoreState::default() };
                     let Ok(store) = Store::restore(state.clone(), &[]) else { return };
-                    let running = writer_lock.lock();
+                    let writer_guard = writer_lock.lock();
                     // Update the store before the history, as the state machine does.
                     *current.write() = store;
                     versions.submit(Submission { changes, records: Vec::new(), state }).unwrap();
-                    parking_lot::MutexGuard::unlock_fair(running);
+                    parking_lot::MutexGuard::unlock_fair(writer_guard);
                 }
             });
             let (mut succeeded, mut rejected) = (0, 0);

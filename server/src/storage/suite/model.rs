@@ -6,11 +6,11 @@ use fastrand::Rng;
 
 use crate::storage::{Identity, LogPosition, LogRecord, StorageOperation, StorageState, Vote};
 
-/// The expected content of an engine.
+/// The expected content of a `StorageEngine`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(in crate::storage) struct Model {
     records: Vec<LogRecord>,
-    /// The state without `last`, which is derived from the records.
+    /// The state, except for `StorageState::last`: `state` derives the last record's position from `records`.
     saved: StorageState,
 }
 
@@ -56,7 +56,7 @@ impl Model {
         records
     }
 
-    /// A valid write, applied to this model too.
+    /// Returns a random batch of valid operations, and applies it to this model.
     pub(in crate::storage) fn random_write(&mut self, rng: &mut Rng) -> Vec<StorageOperation> {
         let count = rng.usize(1..=6);
         let mut operations = Vec::with_capacity(count);

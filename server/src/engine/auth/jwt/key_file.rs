@@ -28,7 +28,7 @@ const KEY_REMOVAL_DELAY: Duration = Duration::from_millis(200);
 /// How long a request waits for another thread that is reading the file.
 const LOCK_TIMEOUT: Duration = Duration::from_millis(10);
 
-/// Enough for several hundred certificates.
+/// Enough for several hundred keys, even if each is given as a certificate.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
 type Keys = Vec<Arc<PublicKey>>;
@@ -62,7 +62,7 @@ impl KeyFile {
         Ok(Self {
             path: path.to_owned(),
             is_reloadable: path.is_file(),
-            trusted: ArcSwap::from_pointee(read(path)?),
+            trusted: ArcSwap::from_pointee(read_keys(path)?),
             modified: Mutex::new(None),
             changed: watch::Sender::new(()),
             reload_requested: Notify::new(),
@@ -92,13 +92,13 @@ impl KeyFile {
         let Some(mut modified) = self.modified.try_lock_for(LOCK_TIMEOUT) else { return };
         let modified_now = std::fs::metadata(&self.path).and_then(|file| file.modified()).ok();
         if self.is_reloadable && std::mem::replace(&mut *modified, modified_now) != modified_now {
-            let added = read(&self.path).unwrap_or_default().into_iter().filter(|key| !self.trusts(key));
+            let added = read_keys(&self.path).unwrap_or_default().into_iter().filter(|key| !self.trusts(key));
             self.store(self.trusted().iter().cloned().chain(added).collect());
         }
     }
 
     /// Reloads the file periodically, and when asked to. Never returns.
-    pub(super) async fn keep_reloading(self: Arc<Self>, access: &FileIoGate) {
+    pub(super) async fn keep_reloading(self: Arc<Self>, io_gate: &FileIoGate) {
         if !self.is_reloadable {
             tracing::warn!("access.jwt_key_file is not a regular file, so its keys are not reloaded until a restart");
             return std::future::pending().await;
@@ -109,14 +109,14 @@ impl KeyFile {
                 tracing::info!("reloading access.jwt_key_file on request");
                 last_failure = None;
             }
-            if self.in_background(access, Self::reload_unless_removing).await == Some(true) {
+            if self.run_blocking(io_gate, Self::reload_unless_removing).await == Some(true) {
                 last_failure = None;
                 continue;
             }
             // A trusted key is missing, or the file is invalid. It may be half written, so read it again after a while.
             tokio::time::sleep(KEY_REMOVAL_DELAY).await;
             let failure =
-                self.in_background(access, Self::reload).await.and_then(Result::err).map(|error| error.to_string());
+                self.run_blocking(io_gate, Self::reload).await.and_then(Result::err).map(|error| error.to_string());
             if let Some(problem) = failure.as_ref().filter(|_| failure != last_failure) {
                 let path = text::path(&self.path);
                 tracing::warn!("access.jwt_key_file = {path} {problem}; every JWT is rejected until it has a key");
@@ -125,16 +125,16 @@ impl KeyFile {
         }
     }
 
-    /// Runs `work` on a blocking thread, for which `access` makes the node's shutdown wait. Returns `None` if the node
+    /// Runs `work` on a blocking thread, for which `io_gate` makes the node's shutdown wait. Returns `None` if the node
     /// or the runtime is shutting down.
-    async fn in_background<T: Send + 'static>(
+    async fn run_blocking<T: Send + 'static>(
         self: &Arc<Self>,
-        access: &FileIoGate,
+        io_gate: &FileIoGate,
         work: fn(&Self) -> T,
     ) -> Option<T> {
         let file = Arc::clone(self);
-        match crate::work::spawn_blocking(access.unless_closed(move || work(&file))).await {
-            Err(ended) if ended.is_panic() => std::panic::resume_unwind(ended.into_panic()),
+        match crate::work::spawn_blocking(io_gate.unless_closed(move || work(&file))).await {
+            Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
             done => done.ok()?.ok(),
         }
     }
@@ -142,14 +142,14 @@ impl KeyFile {
     /// Reloads the file if it is valid and contains all trusted keys. Returns whether it did.
     fn reload_unless_removing(&self) -> bool {
         let _reading = self.modified.lock();
-        let keys = read(&self.path).ok().filter(|keys| self.trusted().iter().all(|key| keys.contains(key)));
+        let keys = read_keys(&self.path).ok().filter(|keys| self.trusted().iter().all(|key| keys.contains(key)));
         keys.map(|keys| self.store(keys)).is_some()
     }
 
     /// Trusts exactly the keys in the file; none after an error.
     pub(super) fn reload(&self) -> Result<(), KeyFileError> {
         let _reading = self.modified.lock();
-        read(&self.path).map(|keys| self.store(keys)).inspect_err(|_| self.store(Keys::new()))
+        read_keys(&self.path).map(|keys| self.store(keys)).inspect_err(|_| self.store(Keys::new()))
     }
 
     fn store(&self, keys: Keys) {
@@ -162,7 +162,7 @@ impl KeyFile {
     }
 }
 
-fn read(path: &Path) -> Result<Keys, KeyFileError> {
+fn read_keys(path: &Path) -> Result<Keys, KeyFileError> {
     let mut bytes = Vec::new();
     File::open(path)?.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)?;
     if bytes.len() as u64 > FILE_BYTES_MAX {
@@ -171,10 +171,10 @@ fn read(path: &Path) -> Result<Keys, KeyFileError> {
     // Converts the file to UTF-8, whatever encoding an editor has saved it in.
     let bytes = text::pem(bytes);
     let text = String::from_utf8_lossy(&bytes);
-    let begins: Vec<usize> = text.match_indices("-----BEGIN ").map(|(at, _)| at).chain([text.len()]).collect();
+    let block_starts: Vec<usize> = text.match_indices("-----BEGIN ").map(|(at, _)| at).chain([text.len()]).collect();
     // A key whose first line is commented out is meant to be removed.
     let is_comment = |at: usize| text[..at].trim_end_matches([' ', '\t']).ends_with('#');
-    let blocks = begins.windows(2).filter(|block| !is_comment(block[0])).map(|block| &text[block[0]..block[1]]);
+    let blocks = block_starts.windows(2).filter(|block| !is_comment(block[0])).map(|block| &text[block[0]..block[1]]);
     let keys: Keys = blocks.filter_map(PublicKey::from_pem).map(Arc::new).collect();
     if keys.is_empty() { Err(KeyFileError::NoKey) } else { Ok(keys) }
 }

@@ -2,7 +2,8 @@
 //!
 //! A watch that accepts fragments (etcd's `fragment` option) allows the events of one revision to be split across
 //! messages. For any other watch, they are one message, even if they delete the whole store. gRPC puts a message's
-//! length before its content, so a large message is measured first, and then encoded in chunks.
+//! length before its content, so a large message is measured first, and then encoded in *chunks*: the
+//! buffers that are passed to the transport one at a time.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -26,12 +27,13 @@ const FRAGMENT_BYTES: usize = 2 << 20;
 /// events. These bytes and the largest possible event together fit in the 4 MiB that most clients accept: a larger
 /// message would end the watch.
 const UNFRAGMENTED_BYTES: usize = 512 << 10;
+// The terms after the first bound the size of one event, which may carry both a new and a previous key-value pair.
 const _: () =
     assert!(UNFRAGMENTED_BYTES as u64 + 2 * limits::REQUEST_BYTES_MAX + 4 * limits::KEY_BYTES_MAX + 1024 < 4 << 20);
 /// A chunk ends once it has this many bytes. Small messages share a chunk.
 const CHUNK_BYTES: usize = 32 << 10;
 /// The field number of `WatchResponse.events`.
-const EVENTS: u32 = 11;
+const EVENTS_FIELD: u32 = 11;
 
 /// A response, which becomes several messages if its events are large.
 pub(super) struct PendingResponse {
@@ -73,7 +75,7 @@ impl<S: Stream<Item = Result<PendingResponse, Status>> + Unpin> Stream for Respo
                 Some(partial) => Ok(partial),
                 None => match self.responses.poll_next_unpin(context) {
                     Poll::Ready(Some(pending)) => {
-                        pending.map(|pending| PartlyEncoded { pending, next: 0, message_end: 0 })
+                        pending.map(|pending| PartlyEncoded { pending, next_event: 0, message_end: 0 })
                     }
                     Poll::Pending if chunk.is_empty() => return Poll::Pending,
                     Poll::Ready(None) | Poll::Pending => break,
@@ -91,7 +93,7 @@ impl<S: Stream<Item = Result<PendingResponse, Status>> + Unpin> Stream for Respo
 struct PartlyEncoded {
     pending: PendingResponse,
     /// The first event that is not encoded yet.
-    next: usize,
+    next_event: usize,
     /// The first event that is not part of the current message.
     message_end: usize,
 }
@@ -100,14 +102,14 @@ impl PartlyEncoded {
     /// Appends the next part to `chunk`, and returns `self` if events remain.
     fn encode(mut self, chunk: &mut Vec<u8>) -> Result<Option<Self>, Status> {
         let PendingResponse { base, delivery, accepts_fragments } = &self.pending;
-        let count = delivery.as_ref().map_or(0, |delivery| delivery.event_count());
-        let first_event = self.next;
-        let events = delivery.iter().flat_map(move |delivery| delivery.events().skip(first_event)).map(event);
+        let event_count = delivery.as_ref().map_or(0, |delivery| delivery.event_count());
+        let first_event = self.next_event;
+        let events = delivery.iter().flat_map(move |delivery| delivery.events().skip(first_event)).map(to_etcd_event);
         // Begins a new message if the previous one is complete, and otherwise continues the current message.
         if first_event == self.message_end {
             // Measuring many events takes long, so `block_in_place_if_many` then lets Tokio move this thread's other
             // tasks to another thread.
-            let start = block_in_place_if_many(count - first_event, || {
+            let start = block_in_place_if_many(event_count - first_event, || {
                 MessageStart::of(base.clone(), events, *accepts_fragments)
             });
             let encoded_bytes = start.response.encoded_len();
@@ -119,18 +121,18 @@ impl PartlyEncoded {
             chunk.put_u8(0);
             chunk.put_u32(length);
             start.response.encode_raw(chunk);
-            self.next += start.response.events.len();
-            self.message_end = self.next + start.remaining_events;
+            self.next_event += start.response.events.len();
+            self.message_end = self.next_event + start.remaining_events;
         } else {
             for event in events.take(self.message_end - first_event) {
-                message::encode(EVENTS, &event, chunk);
-                self.next += 1;
+                message::encode(EVENTS_FIELD, &event, chunk);
+                self.next_event += 1;
                 if chunk.len() >= CHUNK_BYTES {
                     break;
                 }
             }
         }
-        Ok((self.next < count).then_some(self))
+        Ok((self.next_event < event_count).then_some(self))
     }
 }
 
@@ -150,7 +152,7 @@ impl MessageStart {
             (Self { response, remaining_events: 0, remaining_bytes: 0 }, 0, 0);
         for event in events {
             let (size, revision) =
-                (message::encoded_len(EVENTS, &event), event.kv.as_ref().map_or(0, |kv| kv.mod_revision));
+                (message::encoded_len(EVENTS_FIELD, &event), event.kv.as_ref().map_or(0, |kv| kv.mod_revision));
             let is_full = if accepts_fragments {
                 bytes > 0 && bytes + size > FRAGMENT_BYTES
             } else {
@@ -178,7 +180,7 @@ impl MessageStart {
     }
 }
 
-fn event(event: v1::WatchEvent) -> etcd::Event {
+fn to_etcd_event(event: v1::WatchEvent) -> etcd::Event {
     let kind = match event.kind() {
         v1::watch_event::Kind::Delete => EventType::Delete,
         _ => EventType::Put,
