@@ -59,7 +59,7 @@ impl Consensus {
         Membership::from_stored(&self.inner.raft.metrics().borrow_watched().committed_membership_config)
     }
 
-    /// The entries of the latest membership and of the committed one.
+    /// The log positions of the latest membership entry and of the latest committed one.
     #[must_use]
     pub fn membership_positions(&self) -> (Option<LogPosition>, Option<LogPosition>) {
         let metrics = self.inner.raft.metrics();

@@ -18,6 +18,7 @@ const QUOTA_EXCEEDED: &str = "storage quota exceeded";
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum EngineError {
     /// The request violates a rule of the data model, asks for a revision that is not available, or is denied by RBAC.
+    /// Unlike `Rejected`, which has only an error's code and text, this variant keeps the store's typed error.
     #[error(transparent)]
     Refused(#[from] KvError),
     /// The command reached the state machine, and every replica rejected it in the same way. This variant also carries
@@ -28,7 +29,7 @@ pub enum EngineError {
         code: ErrorCode,
         /// The error message.
         message: String,
-        /// Whether the command was applied: a retry can be rejected although the first attempt may have been applied.
+        /// Whether the command was applied. Even if a retry is rejected, the first attempt may have been applied.
         outcome: v1::Outcome,
         /// For a rejected revision: the oldest or the newest revision that can be read.
         revision: Option<Revision>,
@@ -36,7 +37,7 @@ pub enum EngineError {
     /// Leases are disabled on this node.
     #[error("leases and TTLs are disabled on this server (raft.state_machine.lease.enabled is false)")]
     LeasesDisabled,
-    /// A compaction without a target.
+    /// A compaction that specifies neither a revision nor an age.
     #[error("the compaction has no target: specify the oldest revision to keep, or an age")]
     NoTarget,
     /// A membership change that names no member.
@@ -151,7 +152,7 @@ pub enum EngineError {
 impl From<WatchError> for EngineError {
     fn from(error: WatchError) -> Self {
         match error {
-            WatchError::Refused(rejected) => Self::Refused(rejected),
+            WatchError::Refused(error) => Self::Refused(error),
             WatchError::Storage(error) => Self::Storage(error),
             error => Self::Watch(error),
         }
@@ -197,10 +198,10 @@ impl EngineError {
         Self::Rejected { code, message, outcome: detail.outcome(), revision }
     }
 
-    /// A command was rejected because the disk or the memory of a member is nearly full. `alarm` begins with
+    /// A command was rejected because the disk or the memory of a member is nearly full. `message` begins with
     /// [`DISK_FULL`] or [`MEMORY_FULL`].
-    pub(super) fn out_of_space(alarm: String) -> Self {
-        Self::from_detail(v1::ErrorDetail::of(ErrorCode::ResourceExhausted, v1::Outcome::NotApplied), alarm)
+    pub(super) fn out_of_space(message: String) -> Self {
+        Self::from_detail(v1::ErrorDetail::of(ErrorCode::ResourceExhausted, v1::Outcome::NotApplied), message)
     }
 
     /// Whether this node, or the leader that it asked, rejected a command for lack of disk space or memory.
@@ -214,7 +215,7 @@ impl EngineError {
     pub fn detail(&self) -> v1::ErrorDetail {
         use v1::Outcome::{NotApplied, Unknown};
         let (code, outcome) = match self {
-            Self::Refused(rejected) => (rejected.code(), NotApplied),
+            Self::Refused(error) => (error.code(), NotApplied),
             Self::Rejected { code, outcome, .. } => (*code, *outcome),
             Self::NoTarget | Self::NoMemberNamed => (ErrorCode::InvalidArgument, NotApplied),
             Self::TooLarge { .. } | Self::StoreFull { .. } => (ErrorCode::ResourceExhausted, NotApplied),
@@ -236,6 +237,7 @@ impl EngineError {
         };
         v1::ErrorDetail {
             backoff_ms: match self {
+                // No retry delay is suggested, because waiting does not free any quota.
                 _ if self.is_quota_exceeded() => 0,
                 Self::Overloaded { .. } | Self::Rejected { code: ErrorCode::ResourceExhausted, .. } => 50,
                 Self::Unavailable { .. } => 100,
@@ -246,7 +248,7 @@ impl EngineError {
                 _ => None,
             },
             revision: match self {
-                Self::Refused(rejected) => rejected.revision().map_or(0, Revision::get),
+                Self::Refused(error) => error.revision().map_or(0, Revision::get),
                 Self::Rejected { revision, .. } => revision.map_or(0, Revision::get),
                 Self::Behind { applied, .. } => applied.get(),
                 _ => 0,

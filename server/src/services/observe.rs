@@ -64,6 +64,7 @@ pub(super) async fn observe_etcd(State(metrics): State<Arc<Metrics>>, mut reques
     let mut response = next.run(request).instrument(span.clone()).await;
     let mut code = Code::Ok;
     if let Some(status) = Status::from_header_map(response.headers()) {
+        // etcd's errors have this prefix, so an error without it is attributed to tonic.
         let is_from_tonic = !status.message().starts_with("etcdserver: ");
         code = match status.code() {
             Code::OutOfRange if is_from_tonic => {
@@ -82,7 +83,7 @@ pub(super) async fn observe_etcd(State(metrics): State<Arc<Metrics>>, mut reques
     }
 }
 
-/// The axum middleware around the services.
+/// The axum middleware around all services. A path outside d-engine's own API is passed to `observe_etcd`.
 pub(super) async fn observe(State(metrics): State<Arc<Metrics>>, request: Request, next: Next) -> Response {
     let Some(path) = request.uri().path().strip_prefix(PATH_PREFIX) else {
         return observe_etcd(State(metrics), request, next).await;
@@ -95,8 +96,8 @@ pub(super) async fn observe(State(metrics): State<Arc<Metrics>>, request: Reques
     let started = Instant::now();
     let caller = request.extensions().get::<ConnectionInfo>().cloned();
     let span = trace::call(method, trace_parent(&request).as_ref());
-    let (response, code) = add_error_details(next.run(request).instrument(span.clone()).await);
-    record_completion(&metrics, &span, method, code, started, caller.as_ref());
+    let (response, code_name) = add_error_details(next.run(request).instrument(span.clone()).await);
+    record_completion(&metrics, &span, method, code_name, started, caller.as_ref());
     response
 }
 

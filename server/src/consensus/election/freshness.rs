@@ -19,7 +19,7 @@ const STALE_AGE: Duration = Duration::from_secs(5);
 /// and so have a stale commit index.
 const BACKLOG_TIME: Duration = Duration::from_millis(500);
 /// The minimum time between two stored reports.
-const RESOLUTION: Duration = Duration::from_millis(50);
+const REPORT_INTERVAL_MIN: Duration = Duration::from_millis(50);
 
 /// The leader's commit index, and when this member received it.
 #[derive(Clone, Copy)]
@@ -55,7 +55,7 @@ impl Freshness {
 
     /// The time until the data is stale without further reports. Never zero, so that a caller's loop does not spin.
     pub(super) fn time_until_stale(&self, now: Moment) -> Duration {
-        self.fresh_until.unwrap_or(now).since(now).max(RESOLUTION)
+        self.fresh_until.unwrap_or(now).since(now).max(REPORT_INTERVAL_MIN)
     }
 
     /// Records that this member leads, so no other member has newer data.
@@ -67,15 +67,15 @@ impl Freshness {
     pub(super) fn note_leader_report(&mut self, report: CommitReport, applied: u64, election_timeout: Duration) {
         // The age of an earlier report is measured at the arrival of this report.
         let age = |earlier: &CommitReport| report.heard.since(earlier.heard);
-        let contact_gap = CAUGHT_UP_AGE.max(election_timeout);
+        let report_gap_max = CAUGHT_UP_AGE.max(election_timeout);
         // A long gap between two reports of the same leader means that contact was lost and has just resumed.
-        if self.last.replace(report).is_some_and(|last| last.term == report.term && age(&last) > contact_gap) {
+        if self.last.replace(report).is_some_and(|last| last.term == report.term && age(&last) > report_gap_max) {
             self.trusted_from = report.heard + BACKLOG_TIME;
         }
         if report.heard < self.trusted_from {
             return;
         }
-        if self.unapplied.back().is_none_or(|newest| age(newest) >= RESOLUTION) {
+        if self.unapplied.back().is_none_or(|newest| age(newest) >= REPORT_INTERVAL_MIN) {
             self.unapplied.push_back(report);
         }
         let stale_age = stale_age(election_timeout);

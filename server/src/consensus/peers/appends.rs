@@ -24,8 +24,9 @@ use super::links::max_transfer_time;
 use super::wire::{append_result_from_wire, append_to_wire, unreachable_error};
 use crate::consensus::types::{LogId, Payload, TypeConfig};
 
-/// Up to this many bytes in flight extend a stream's timeout, even if its oldest request is smaller. On a congested
-/// link, a lost packet delays even a small request, and a timeout would resend everything behind that request.
+/// A stream's timeout allows for the transfer of its oldest unanswered request or, if that is more, of all unanswered
+/// requests up to this many bytes. On a congested link, a lost packet delays even a small request, and a timeout would
+/// resend everything behind that request.
 const CONGESTED_BYTES: usize = 256 << 10;
 
 /// The largest commit position that this node has announced to any peer, as an index.
@@ -101,8 +102,9 @@ pub(super) struct AppendPipeline<S, R> {
     response_timeout: Duration,
     peer_count: usize,
     force_snapshot_below: Arc<AtomicU64>,
-    /// The value of `force_snapshot_below` when the stream began. Only a later value ends the stream: a new stream
-    /// sends only what the log still has, or the commit position to a peer that is getting a snapshot.
+    /// The value of `force_snapshot_below` when the stream began. Only a higher value ends the stream. This value
+    /// need not, because a new stream sends only entries that the log still has, or just the commit position to a peer
+    /// that is getting a snapshot.
     force_snapshot_below_at_start: u64,
     ended: bool,
 }
@@ -173,7 +175,8 @@ where
             }
             self.announced_commit.announce(request.leader_commit.as_ref());
             let request = append_to_wire(self.route.take(), request);
-            // Cannot fail for lack of capacity, which was reserved. The response stream reports a closed stream.
+            // The first request sets `omit_repeated_matches` for the whole stream.
+            // Sending cannot fail for lack of capacity, which was reserved. `responses` reports a closed stream.
             let _ = sender.send_item(v1::AppendRequest { omit_repeated_matches: is_first, ..request });
         }
     }
@@ -187,9 +190,9 @@ where
     /// Ready once the peer has been silent for too long.
     fn poll_timeout(&mut self, context: &mut Context<'_>) -> Poll<()> {
         ready!(self.timer.as_mut().poll(context));
-        let oldest = self.unanswered.front().map_or(0, |(_, bytes)| *bytes);
-        let all: usize = self.unanswered.iter().map(|(_, bytes)| bytes).sum();
-        let transfer_time = max_transfer_time(oldest.max(all.min(CONGESTED_BYTES)), self.peer_count);
+        let oldest_bytes = self.unanswered.front().map_or(0, |(_, bytes)| *bytes);
+        let total_bytes: usize = self.unanswered.iter().map(|(_, bytes)| bytes).sum();
+        let transfer_time = max_transfer_time(oldest_bytes.max(total_bytes.min(CONGESTED_BYTES)), self.peer_count);
         let deadline = self.silent_since + self.response_timeout + transfer_time;
         self.timer.as_mut().reset(deadline);
         self.timer.as_mut().poll(context)

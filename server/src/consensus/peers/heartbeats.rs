@@ -31,7 +31,8 @@ const HEDGE_DELAY: Duration = Duration::from_millis(1);
 /// How long a quick quorum is preferred. Then all voters are asked again, in case others have become quicker.
 const PREFERENCE_TIME: Duration = Duration::from_millis(100);
 
-/// Receives the ids of the voters that acknowledge one round of heartbeats.
+/// Stands for one round of heartbeats, which is one call of `confirm`. A voter's task sends the voter's ID here when
+/// the voter acknowledges its heartbeat.
 type RoundAckSender = mpsc::Sender<u32>;
 
 /// The streams to the other voters, for one term and one membership. Dropping this value closes them.
@@ -50,11 +51,11 @@ impl ReadIndexHeartbeats {
         poison: &Poison,
     ) -> Self {
         let start = |(id, member)| {
-            let (rounds, queued) = mpsc::channel(READ_ROUNDS_MAX);
+            let (queue, queued) = mpsc::channel(READ_ROUNDS_MAX);
             let voter = VoterHeartbeatTask { peers: peers.clone(), id, member, vote };
             // `poison.guard` turns a panic in the task into a fatal error of the node.
             tokio::spawn(poison.guard("read confirmation", voter.serve(queued)));
-            (id, rounds)
+            (id, queue)
         };
         Self { voters: voters.map(start).collect(), preferred: Mutex::default() }
     }
@@ -86,6 +87,7 @@ impl ReadIndexHeartbeats {
             *self.preferred.lock() = None;
         }
         self.send(&round, |id| !preferred.contains(&id));
+        // Without this sender, `quorum` ends with `None` once no voter's task can acknowledge the round any more.
         drop(round);
         let Some(voters) = quorum.await else { return false };
         if began.elapsed() < HEDGE_DELAY {
@@ -121,10 +123,11 @@ impl VoterHeartbeatTask {
     /// Returns `None` when the stream breaks or the queue is closed. The unanswered rounds end with their stream, so a
     /// response is never mistaken for the response to a later heartbeat.
     async fn serve_stream(&self, first: RoundAckSender, queued: &mut mpsc::Receiver<RoundAckSender>) -> Option<()> {
-        let (beats, outgoing) = mpsc::channel(READ_ROUNDS_MAX);
+        // Each `()` in this channel makes the stream send one heartbeat.
+        let (heartbeats, outgoing) = mpsc::channel(READ_ROUNDS_MAX);
         let mut responses =
             pin!(self.peers.open_heartbeat_stream(self.id, &self.member, self.vote, outgoing).try_flatten_stream());
-        beats.try_send(()).ok()?;
+        heartbeats.try_send(()).ok()?;
         let mut unanswered = VecDeque::from([first]);
         loop {
             tokio::select! {
@@ -142,7 +145,7 @@ impl VoterHeartbeatTask {
                     let round = round?;
                     if unanswered.len() < READ_ROUNDS_MAX {
                         unanswered.push_back(round);
-                        beats.try_send(()).ok()?;
+                        heartbeats.try_send(()).ok()?;
                     }
                 }
             }

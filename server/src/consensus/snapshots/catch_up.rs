@@ -23,11 +23,11 @@ pub(crate) struct SnapshotCatchUpTracker(Mutex<BTreeMap<u32, CatchUp>>);
 
 #[derive(Default)]
 struct CatchUp {
-    /// An installation reports no progress, so an open transfer counts however long it takes.
+    /// The member stays tracked while any transfer is open, however long, because an installation reports no progress.
     open_transfers: usize,
-    /// The furthest position that any transfer reached: the snapshot's index, a file, and an offset. Transfers that
-    /// keep failing before that position do not count as progress.
-    received: (u64, u32, u64),
+    /// The furthest position that any transfer reached: the snapshot's log index, the number of one of its files, and
+    /// an offset in that file. Transfers that keep failing before that position do not count as progress.
+    furthest_received: (u64, u32, u64),
     /// Without further progress or an open transfer, the member is tracked until this time.
     expires: Moment,
     /// `None` until the snapshot is installed.
@@ -40,8 +40,8 @@ struct Round {
     matched: u64,
     /// The index that ends the round: the leader's last index when the round began, or the snapshot's index at first.
     last_index: u64,
-    /// The entries that the member lacked when the round began. `u64::MAX` in the first round.
-    entries: u64,
+    /// How many entries the member lacked when the round began. `u64::MAX` in the first round.
+    lag: u64,
 }
 
 impl SnapshotCatchUpTracker {
@@ -81,11 +81,11 @@ impl CatchUp {
             round.matched = matched;
             self.expires = now + HELD_LOG_TIME_MIN;
             if matched >= round.last_index {
-                let entries = last_index.saturating_sub(matched);
-                if entries == 0 || entries >= round.entries {
+                let lag = last_index.saturating_sub(matched);
+                if lag == 0 || lag >= round.lag {
                     return false;
                 }
-                *round = Round { matched, last_index, entries };
+                *round = Round { matched, last_index, lag };
             }
         }
         now < self.expires
@@ -96,17 +96,18 @@ impl CatchUp {
 pub(crate) struct OpenTransfer<'a> {
     catch_ups: &'a SnapshotCatchUpTracker,
     member: u32,
+    /// The last log index that the snapshot covers.
     index: u64,
     /// Whether this attempt got further than all earlier attempts. If so, the member gets time to resume it.
     has_advanced: bool,
 }
 
 impl OpenTransfer<'_> {
-    /// Records that the member has stored the snapshot up to here.
+    /// Records that the member has stored the snapshot up to `offset` in the file with the number `file`.
     pub(crate) fn record_received_up_to(&mut self, file: u32, offset: u64) {
         self.catch_ups.0.lock().entry(self.member).and_modify(|catch_up| {
-            if catch_up.received < (self.index, file, offset) {
-                catch_up.received = (self.index, file, offset);
+            if catch_up.furthest_received < (self.index, file, offset) {
+                catch_up.furthest_received = (self.index, file, offset);
                 catch_up.expires = Moment::now() + SNAPSHOT_TRANSFER_PAUSE_MAX;
                 self.has_advanced = true;
             }
@@ -115,7 +116,7 @@ impl OpenTransfer<'_> {
 
     pub(crate) fn record_installed(self) {
         self.catch_ups.0.lock().entry(self.member).and_modify(|catch_up| {
-            catch_up.round = Some(Round { matched: 0, last_index: self.index, entries: u64::MAX });
+            catch_up.round = Some(Round { matched: 0, last_index: self.index, lag: u64::MAX });
             catch_up.expires = Moment::now() + HELD_LOG_TIME_MIN;
         });
     }

@@ -35,6 +35,7 @@ impl openraft::Instant for RaftInstant {
         Self(Moment::now())
     }
 
+    // `Moment` saturates, so here and in `checked_sub` an overflow shows as a difference other than `duration`.
     fn checked_add(&self, duration: Duration) -> Option<Self> {
         Some(*self + duration).filter(|later| *later - *self == duration)
     }

@@ -9,8 +9,9 @@ use crate::engine::{Deadline, Engine, EngineError};
 use crate::work::cooperative_yield;
 
 impl Engine {
-    /// Compacts the history before a revision, or before the revision that was current some time ago; if that revision
-    /// is unknown, nothing is compacted. Can also raise the store's revision and compact everything before it.
+    /// Compacts the history before a revision. The request gives the revision itself, an age, or a revision to which
+    /// the store is raised first. An age is looked up in this node's samples of which revision was current when; if no
+    /// sample is that old, nothing is compacted.
     ///
     /// # Errors
     /// As [`put`](Self::put).
@@ -20,7 +21,7 @@ impl Engine {
         deadline: Deadline,
     ) -> Result<v1::CompactResponse, EngineError> {
         cooperative_yield().await;
-        let command = self.compaction(request);
+        let command = self.compaction_command(request);
         let Ok(Some(command)) = command else {
             // The request is invalid, or there is nothing to compact. Nothing is proposed, so it is audited here.
             let revision = self.revision();
@@ -39,16 +40,17 @@ impl Engine {
     }
 
     /// The command for a request; `None`: there is nothing to compact.
-    fn compaction(&self, request: v1::CompactRequest) -> Result<Option<Command>, EngineError> {
-        let before = |revision| Command::Compact(v1::CompactRequest { target: Some(Target::Revision(revision)) });
+    fn compaction_command(&self, request: v1::CompactRequest) -> Result<Option<Command>, EngineError> {
+        let compact_before =
+            |revision| Command::Compact(v1::CompactRequest { target: Some(Target::Revision(revision)) });
         Ok(match request.target.ok_or(EngineError::NoTarget)? {
-            Target::Revision(revision) => Some(before(revision)),
+            Target::Revision(revision) => Some(compact_before(revision)),
             // Raises the store's revision to `revision` if it is lower, and compacts everything before it.
             Target::RaiseTo(revision) => Some(Command::Forget(v1::Forget { before: revision, raise: true })),
             Target::OlderThanMs(age) => {
                 let now = self.inner.consensus.store_time().ok_or_else(|| self.not_confirmed_leader_error())?;
                 let oldest_kept = self.inner.revision_times.revision_before(now, Duration::from_millis(age));
-                oldest_kept.filter(|oldest| *oldest > self.compacted()).map(|oldest| before(oldest.get()))
+                oldest_kept.filter(|oldest| *oldest > self.compacted()).map(|oldest| compact_before(oldest.get()))
             }
         })
     }

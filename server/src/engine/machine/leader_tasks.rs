@@ -1,7 +1,8 @@
-//! The leader's background tasks for an application's state machine (a [`Machine`]). The leader raises the *agreed
-//! version* of the state machine (the version, recorded in the log, whose rules all members apply) once all members
-//! support a higher one, and proposes the command of each timer of the state machine when that timer is due.
-//! `Machine::next_timer` returns the earliest timer: a store time, and the command to propose then.
+//! The leader's background tasks for an application's state machine (a [`Machine`]):
+//! - It raises the *agreed version* once all members support a higher one. That is the version of the state machine,
+//!   recorded in the log, whose rules all members apply.
+//! - It proposes each timer's command when the timer is due. `Machine::next_timer` returns the earliest timer: a store
+//!   time, and the command to propose then.
 //!
 //! A new leader continues the store time from the last log entry. So while a timer is set, an idle leader records the
 //! time in the log, or each change of leader would postpone the timer by the whole idle time.
@@ -66,8 +67,8 @@ impl<M: Machine> LeaderTasks<M> {
             self.until_leading().await;
             sleep(PERIOD).await;
             let timer = self.adapter.read(|machine| Submission::of::<M>(&machine.next_timer()?.1).ok()).await;
-            // The no-op has to carry some command that every member can decode, although it is never executed. The
-            // timer's own command serves, unless it needs a version that is not agreed yet.
+            // The log format has no real no-op, so `no_op` wraps a command that every member decodes and then rejects.
+            // The timer's own command serves, unless it needs a version that is not agreed yet.
             let supported_timer = timer.filter(|timer| timer.version <= self.consensus.machine_versions().agreed);
             if let Some(request) = supported_timer.map(|timer| Request::no_op(timer.command).to_bytes())
                 && let Err(error) = propose_locally(&self.consensus, request, ANY_TERM, self.deadline()).await
@@ -78,18 +79,21 @@ impl<M: Machine> LeaderTasks<M> {
     }
 
     async fn fire_timers(&self) {
-        let (mut applied, mut last_fired_at) = (self.adapter.subscribe(), None);
+        let (mut applied, mut last_fired_due) = (self.adapter.subscribe(), None);
         loop {
             let Stamp { store_time: now, term } = self.until_leading().await;
             applied.mark_unchanged();
             // The command may be appended only in this term. Within one term, a later entry never has an earlier store
             // time, so the command is never applied before it is due.
-            let submission = |command| Submission::of::<M>(&command).map(|it| Submission { term: Some(term), ..it });
-            let next = |machine: &M| machine.next_timer().map(|(due, it)| (due, (due <= now).then(|| submission(it))));
+            let in_term =
+                |command| Submission::of::<M>(&command).map(|any_term| Submission { term: Some(term), ..any_term });
+            // Reads the next timer: its due time and, only if it is due now, the submission of its command.
+            let next =
+                |machine: &M| machine.next_timer().map(|(due, command)| (due, (due <= now).then(|| in_term(command))));
             match self.adapter.read(next).await {
                 Some((due, Some(submission))) => {
                     // The timer that fired last is still set: avoid a busy loop.
-                    if last_fired_at.replace(due) == Some(due) {
+                    if last_fired_due.replace(due) == Some(due) {
                         sleep(TIMER_RESOLUTION).await;
                     }
                     let submit = async { self.submitter.submit(submission?, self.deadline()).await };
@@ -103,8 +107,8 @@ impl<M: Machine> LeaderTasks<M> {
                 timer => {
                     // Sleep until the timer is due or an entry is applied. A new leader's store time may differ, but
                     // its first entry ends this sleep too.
-                    let left = timer.map_or(Duration::MAX, |(StoreTime(due), _)| due.saturating_sub(now.0));
-                    let _ = tokio::join!(tokio::time::timeout(left, applied.changed()), sleep(TIMER_RESOLUTION));
+                    let until_due = timer.map_or(Duration::MAX, |(StoreTime(due), _)| due.saturating_sub(now.0));
+                    let _ = tokio::join!(tokio::time::timeout(until_due, applied.changed()), sleep(TIMER_RESOLUTION));
                 }
             }
         }

@@ -22,10 +22,10 @@ use crate::storage::{StorageError, create_dir_durably, durable_file, io_error};
 
 pub(super) const ETCD_MEMBER_DIRECTORY: &str = "member";
 /// The marker is built under this temporary name, because etcd would treat an empty `db` as a new database.
-const UNFINISHED: &str = "member.partial";
+const PARTIAL_MARKER: &str = "member.partial";
 const DATABASE: &str = "snap/db";
 const WAL: &str = "wal";
-/// The marker is recognized by this line, so it never changes.
+/// The marker is recognized by this line, so the line must never change.
 const FIRST_LINE: &str = "This is not an etcd database.\n";
 const EXPLANATION: &str = "The data directory belongs to d-engine, and this file keeps etcd from starting on it with an \
                            empty store.\nStart d-engine instead. Do not delete this file to make etcd start.\n";
@@ -37,7 +37,7 @@ const NESTED_FIRST_LINE: &str = "This is not an etcd database: d-engine keeps th
 /// on return. Blocks.
 pub(crate) fn ensure_exists(data_directory: &Path) -> Result<(), StorageError> {
     let data_directory = outer_data_directory(data_directory);
-    let (member, unfinished) = (data_directory.join(ETCD_MEMBER_DIRECTORY), data_directory.join(UNFINISHED));
+    let (member, partial) = (data_directory.join(ETCD_MEMBER_DIRECTORY), data_directory.join(PARTIAL_MARKER));
     if is_corrupt(data_directory) {
         let first_line = if nested_data_path(data_directory).is_dir() { NESTED_FIRST_LINE } else { FIRST_LINE };
         return write_database(&member, first_line).map_err(|error| io_error("write to", &member, &error));
@@ -46,15 +46,15 @@ pub(crate) fn ensure_exists(data_directory: &Path) -> Result<(), StorageError> {
         return Ok(());
     }
     let create_marker = || -> io::Result<()> {
-        create_dir_durably(&unfinished.join("snap"))?;
-        create_dir_durably(&unfinished.join(WAL))?;
-        write_database(&unfinished, FIRST_LINE)?;
-        fs::rename(&unfinished, &member)?;
+        create_dir_durably(&partial.join("snap"))?;
+        create_dir_durably(&partial.join(WAL))?;
+        write_database(&partial, FIRST_LINE)?;
+        fs::rename(&partial, &member)?;
         durable_file::sync_parent(&member)
     };
     create_marker().map_err(|error| {
         // If the directory cannot be removed, the next attempt reuses it.
-        let _ = fs::remove_dir_all(&unfinished);
+        let _ = fs::remove_dir_all(&partial);
         io_error("create", &member, &error)
     })
 }
@@ -77,13 +77,13 @@ pub(crate) fn is_corrupt(data_directory: &Path) -> bool {
     let member = data_directory.join(ETCD_MEMBER_DIRECTORY);
     let has_empty_wal = fs::read_dir(member.join(WAL)).is_ok_and(|mut files| files.next().is_none());
     let marker_length = |first_line: &str| (first_line.len() + EXPLANATION.len()) as u64;
-    let has_no_database = match fs::metadata(member.join(DATABASE)) {
+    let has_no_etcd_database = match fs::metadata(member.join(DATABASE)) {
         Ok(file) => [0, marker_length(FIRST_LINE), marker_length(NESTED_FIRST_LINE)].contains(&file.len()),
         Err(error) => error.kind() == io::ErrorKind::NotFound && member.join("snap").is_dir(),
     };
     super::has_node_data(&effective_data_directory(data_directory))
         && has_empty_wal
-        && has_no_database
+        && has_no_etcd_database
         && !is_marker_directory(&member)
 }
 
@@ -115,8 +115,8 @@ pub(crate) fn is_marker_directory(entry: &Path) -> bool {
 
 fn database_file_starts_with(member: &Path, first_line: &str) -> bool {
     let mut start = vec![0; first_line.len()];
-    let read = File::open(member.join(DATABASE)).and_then(|mut database| database.read_exact(&mut start));
-    read.is_ok() && start == first_line.as_bytes()
+    let result = File::open(member.join(DATABASE)).and_then(|mut database| database.read_exact(&mut start));
+    result.is_ok() && start == first_line.as_bytes()
 }
 
 /// etcd's `member` directory, if `path` has one or is one. The marker does not count.
@@ -150,12 +150,13 @@ mod tests {
 
     #[test]
     fn marker_never_replaces_other_files() {
-        for (file, is_etcds) in [("member/snap/db", true), ("member/of/an/application", false)] {
+        for (file, is_etcd) in [("member/snap/db", true), ("member/of/an/application", false)] {
             let root = tempfile::tempdir().unwrap();
             let (root, file) = (root.path(), root.path().join(file));
             fs::create_dir_all(file.parent().unwrap()).unwrap();
             fs::write(&file, "precious").unwrap();
-            assert_eq!((ensure_exists(root).is_ok(), find_etcd_member_directory(root).is_some()), (is_etcds, is_etcds));
+            // etcd's data needs no marker. Any other file in `member` makes the creation of the marker fail.
+            assert_eq!((ensure_exists(root).is_ok(), find_etcd_member_directory(root).is_some()), (is_etcd, is_etcd));
             assert_eq!(fs::read_to_string(&file).unwrap(), "precious");
             assert_eq!(root.read_dir().unwrap().count(), 1);
         }
