@@ -14,17 +14,17 @@ const DERIVED_FROM: [(&str, &[&str]); 11] = [
     ("cluster.advertise_address", &["cluster.listen_address"]),
     ("cluster.initial_cluster", &["cluster.advertise_address"]),
     ("cluster.initial_cluster", &["cluster.listen_address"]),
-    ("raft.election.election_timeout_min", &[LEASE]),
-    ("raft.election.election_timeout_max", &["raft.election.election_timeout_min", LEASE]),
+    ("raft.election.election_timeout_min", &[READ_LEASE_KEY]),
+    ("raft.election.election_timeout_max", &["raft.election.election_timeout_min", READ_LEASE_KEY]),
     (
         "raft.election.leader_timeout",
-        &["raft.election.election_timeout_min", "raft.election.election_timeout_max", LEASE],
+        &["raft.election.election_timeout_min", "raft.election.election_timeout_max", READ_LEASE_KEY],
     ),
-    ("raft.election.heartbeat_interval", &["raft.election.election_timeout_min", LEASE]),
+    ("raft.election.heartbeat_interval", &["raft.election.election_timeout_min", READ_LEASE_KEY]),
     ("tls.enabled", &["tls.cert_file"]),
     ("tls.client_auth", &["tls.client_ca_file"]),
 ];
-const LEASE: &str = "raft.read_consistency.lease_duration_ms";
+const READ_LEASE_KEY: &str = "raft.read_consistency.lease_duration_ms";
 
 /// A key with its effective value.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -62,10 +62,10 @@ impl RaftNodeConfig {
     #[must_use]
     pub fn summary(&self) -> String {
         let cluster = &self.cluster;
-        let data = std::path::absolute(&cluster.db_root_dir).unwrap_or_else(|_| cluster.db_root_dir.clone());
+        let data_dir = std::path::absolute(&cluster.db_root_dir).unwrap_or_else(|_| cluster.db_root_dir.clone());
         let start_mode = match cluster.initial_cluster.len() {
             // The node takes the membership from its data, not from `initial_cluster`.
-            _ if has_log(&data) => "resumes".to_owned(),
+            _ if has_log(&data_dir) => "resumes".to_owned(),
             // With `cluster.auto_node_id`, a node that joins gets its ID from the existing members.
             _ if self.member.auto_id && cluster.initial_cluster_state == InitialClusterState::Existing => {
                 "joins an existing cluster".to_owned()
@@ -92,7 +92,7 @@ impl RaftNodeConfig {
         let monitoring = self.monitoring.listen_address.as_ref();
         format!(
             "node {node} {start_mode}, with its data in {}, listening on {}{peers}{}, configured by {}",
-            text::path(&data),
+            text::path(&data_dir),
             cluster.listen_address.as_deref().unwrap_or("no port"),
             monitoring.map_or_else(String::new, |address| format!(", metrics and health on {address}")),
             sources.join(", ")
@@ -115,9 +115,10 @@ impl RaftNodeConfig {
             return location.to_string();
         }
         for (_, source_keys) in DERIVED_FROM.iter().filter(|(derived_key, _)| *derived_key == key) {
-            let set: Vec<_> = source_keys.iter().copied().filter(|other| self.location_of(other).is_some()).collect();
-            if !set.is_empty() {
-                return format!("follows from {}", set.join(" and "));
+            let set_keys: Vec<_> =
+                source_keys.iter().copied().filter(|other| self.location_of(other).is_some()).collect();
+            if !set_keys.is_empty() {
+                return format!("follows from {}", set_keys.join(" and "));
             }
         }
         "default".to_owned()
@@ -126,13 +127,13 @@ impl RaftNodeConfig {
 
 /// The variable that the user probably meant, if `name` differs from it only in underscores and letter case.
 pub(super) fn suggest_variable(name: &str) -> Option<String> {
-    let letters = |name: &str| name.replace('_', "").to_ascii_uppercase();
-    if !letters(name).starts_with(&letters(ENVIRONMENT_PREFIX)) {
+    let normalize = |name: &str| name.replace('_', "").to_ascii_uppercase();
+    if !normalize(name).starts_with(&normalize(ENVIRONMENT_PREFIX)) {
         return None;
     }
     let keys = RaftNodeConfig::default().settings().into_iter().map(|setting| setting.key);
     let mut variables = keys.map(|key| format!("{ENVIRONMENT_PREFIX}{}", key.replace('.', "__").to_ascii_uppercase()));
-    variables.find(|variable| letters(variable) == letters(name))
+    variables.find(|variable| normalize(variable) == normalize(name))
 }
 
 /// Serializes a value with its TOML type, such as a number or a list, instead of as a string.

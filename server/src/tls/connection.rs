@@ -28,18 +28,18 @@ pub(crate) struct ConnectionInfo {
 
 /// The number of requests that a connection with many requests in progress may start before Tokio's other ready tasks
 /// have had their turn. Otherwise Raft's heartbeats could queue behind thousands of request tasks.
-const STARTS_PER_PASS: usize = 16;
+const REQUEST_STARTS_PER_YIELD: usize = 16;
 
-/// One connection's current load, and its counters for `d-engine top`.
+/// One connection's current load, and its counters for `d-engine top`, the command that shows the load of each client.
 #[derive(Debug)]
 pub(crate) struct ConnectionTraffic {
     /// Requests whose response has not begun.
     pub(crate) requests_in_progress: AtomicUsize,
     /// The total length, according to their gRPC headers, of the large unary requests that are still arriving.
     pub(crate) inbound_bytes: AtomicUsize,
-    /// Throttles the start of requests while the connection is busy. Has [`STARTS_PER_PASS`] permits.
+    /// Throttles the start of requests while the connection is busy. Has [`REQUEST_STARTS_PER_YIELD`] permits.
     pub(crate) request_start_permits: Semaphore,
-    /// Whether the connection is in the registry for `d-engine top`.
+    /// Whether the connection has been added to the list of clients that `d-engine top` shows.
     pub(crate) is_in_client_registry: AtomicBool,
     /// Whether small writes are buffered, to be sent together.
     pub(crate) coalesces_writes: AtomicBool,
@@ -57,7 +57,7 @@ impl Default for ConnectionTraffic {
         Self {
             requests_in_progress: AtomicUsize::new(0),
             inbound_bytes: AtomicUsize::new(0),
-            request_start_permits: Semaphore::new(STARTS_PER_PASS),
+            request_start_permits: Semaphore::new(REQUEST_STARTS_PER_YIELD),
             coalesces_writes: AtomicBool::new(false),
             is_in_client_registry: AtomicBool::new(false),
             last_caller: parking_lot::Mutex::default(),

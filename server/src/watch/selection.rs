@@ -17,6 +17,7 @@ const COPIES_MAX: usize = if cfg!(test) { 2 } else { 64 };
 #[derive(Debug)]
 pub(super) enum SelectedChanges {
     Copied(Vec<Change>),
+    // `entry` holds all changes of the log entry, and `runs` says which of them are selected.
     Shared { entry: Arc<Vec<Change>>, runs: Vec<Run> },
 }
 
@@ -25,22 +26,23 @@ pub(super) enum SelectedChanges {
 pub(super) struct Run {
     /// The number of selected changes in this run and in all earlier runs.
     selected: usize,
-    /// The number of unselected changes before this run. Adding it to a change's number among the selected changes
+    /// The number of unselected changes before this run. Adding it to a change's index among the selected changes
     /// gives the change's position in the entry.
     skipped: usize,
 }
 
 impl SelectedChanges {
-    /// The changes of a mass deletion that match and were made after a revision.
+    /// The changes of a mass deletion that match `filter` and whose revision is later than `after`. `entry` holds all
+    /// changes of the log entry.
     pub(super) fn from_mass_deletion(entry: &Arc<Vec<Change>>, filter: &WatchFilter, after: Revision) -> Self {
         let WatchFilter { interval, options } = filter;
         let (mut runs, mut selected) = (Vec::<Run>::new(), 0);
         let mut offset = entry.partition_point(|change| change.revision() <= after);
         for changes in split_by_revision(&entry[offset..]) {
             let position_of = |key: &[u8]| offset + changes.partition_point(|change| change.key() < key);
-            let within =
+            let positions_in_interval =
                 position_of(&interval.start)..interval.end.as_deref().map_or(offset + changes.len(), position_of);
-            for position in within.filter(|position| options.matches_event_type(&entry[*position])) {
+            for position in positions_in_interval.filter(|position| options.matches_event_type(&entry[*position])) {
                 let skipped = position - selected;
                 selected += 1;
                 // If nothing was skipped since the last run, replace that run with one that is longer by this change.
@@ -60,16 +62,16 @@ impl SelectedChanges {
         }
     }
 
-    pub(super) fn get(&self, number: usize) -> Option<&Change> {
+    pub(super) fn get(&self, index: usize) -> Option<&Change> {
         match self {
-            Self::Copied(changes) => changes.get(number),
+            Self::Copied(changes) => changes.get(index),
             Self::Shared { entry, runs } => {
-                entry.get(runs.get(runs.partition_point(|run| run.selected <= number))?.skipped + number)
+                entry.get(runs.get(runs.partition_point(|run| run.selected <= index))?.skipped + index)
             }
         }
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = &Change> {
-        (0..self.len()).filter_map(|number| self.get(number))
+        (0..self.len()).filter_map(|index| self.get(index))
     }
 }

@@ -4,7 +4,7 @@
 //! - `membership_refused`: the errors by which peers show that this node must not run as a member.
 //! - `poison`: `Poison` holds the node's first fatal error; like a poisoned mutex, a failed node stays failed.
 //!   `ThreadPanicGuard` turns the panic of a thread into such an error.
-//! - `stop_record`: a file that keeps a member stopped even if its supervisor restarts it, and the reason why.
+//! - `stop_record`: a file that records why a member stopped, and keeps it stopped even if its supervisor restarts it.
 
 mod membership_refused;
 mod poison;

@@ -4,9 +4,10 @@
 //! continues even if its caller stops waiting. Without a request, the task
 //!
 //! - finishes a change that an earlier leader left in joint consensus, and steps down if this node is not a voter,
-//! - records the new addresses of members that have moved, and adds empty nodes that ask to join; a voter that has
-//!   moved is a learner until it has caught up, because the new process may be a *clone*, which runs on a copy of the
-//!   member's data directory (`docs/internals/clones-and-moves.md`),
+//! - records the new addresses of members that have moved; a voter that has moved is a learner until it has caught up,
+//!   because the new process may be a *clone*, which runs on a copy of the member's data directory
+//!   (`docs/internals/clones-and-moves.md`),
+//! - adds empty nodes that ask to join,
 //! - promotes learners that have caught up, if they are marked as `promotable`,
 //! - replaces a member that has lost its data, when an empty node with its ID (the *successor*) requests it.
 //!
@@ -17,7 +18,7 @@
 //! its own incarnation. Without that rule:
 //! ```text
 //! The log has the memberships {3}, {1,2,3}, {1,2}, {1,2,3'}. 3' is node 3 with a new disk, and replays that log.
-//! If 3' is partitioned after {3}, it leads as the "only voter", and commits beside the real leader.
+//! If 3' is partitioned after {3}, it leads as the "only voter", and commits entries concurrently with the real leader.
 //! ```
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -50,9 +51,9 @@ use crate::state_machine::StateMachine;
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The name of the task that makes one change.
-const CHANGE: &str = "a membership change";
+const CHANGE_TASK_NAME: &str = "a membership change";
 
-/// A change, whether it is forced, and the channel for its result.
+/// A change, the `force` argument of `MembershipManager::change`, and the channel for its result.
 type QueuedChange = (ChangeRequest, bool, oneshot::Sender<Result<(), ChangeError>>);
 
 /// The handle of a node's [`MembershipTask`].
@@ -65,14 +66,17 @@ pub(crate) struct MembershipManager {
 }
 
 impl MembershipManager {
-    /// Makes a change, which continues even if this future is dropped.
+    /// Makes a change, which continues even if this future is dropped. With `force`, the change is made even if too few
+    /// voters respond for a quorum afterwards.
     pub(crate) async fn change(&self, change: ChangeRequest, force: bool) -> Result<(), ChangeError> {
-        let (answer, answered) = oneshot::channel();
-        self.changes.try_send((change, force, answer)).map_err(|error| match error {
+        let (result_tx, result_rx) = oneshot::channel();
+        self.changes.try_send((change, force, result_tx)).map_err(|error| match error {
             mpsc::error::TrySendError::Full(_) => ChangeError::Overloaded,
             mpsc::error::TrySendError::Closed(_) => ChangeError::NotLeader,
         })?;
-        answered.await.unwrap_or_else(|_| Err(ChangeError::Interrupted { reason: "the node is shutting down".into() }))
+        result_rx
+            .await
+            .unwrap_or_else(|_| Err(ChangeError::Interrupted { reason: "the node is shutting down".into() }))
     }
 
     /// Queues a node's announcement. If the queue is full, the node will repeat it.
@@ -133,13 +137,13 @@ impl MembershipTask {
 
     /// Watches the membership, to drop the state of former peers and to decide whether this node may campaign.
     async fn follow_membership(self) {
-        let mut metrics = watch_server_state(&self.raft);
-        let mut known = BTreeMap::new();
+        let mut raft_state = watch_server_state(&self.raft);
+        let mut known_members = BTreeMap::new();
         let local = &self.bootstrap.local;
         let mut clone_check_passed = self.bootstrap.clone_check_passed.subscribe();
         let mut rollback = self.rollback.subscribe();
         loop {
-            let membership = metrics.borrow_watched().membership_config.clone();
+            let membership = raft_state.borrow_watched().membership_config.clone();
             let members: BTreeMap<u32, Member> = membership.nodes().map(|(id, member)| (*id, member.clone())).collect();
             let own = members.get(&local.node_id).filter(|member| member.incarnation == local.incarnation);
             // If this node runs at another address than its log records, another process may be running on a copy of
@@ -147,9 +151,9 @@ impl MembershipTask {
             let is_member = own.is_some_and(|own| {
                 self.bootstrap.is_own_peer_address(&own.peer_address) || *clone_check_passed.borrow()
             });
-            if members != known {
+            if members != known_members {
                 self.peers.retain_members(&members);
-                known = members;
+                known_members = members;
             }
             // A voter that acknowledges a leader promises not to vote for another candidate for a while, and the leader
             // lease relies on that. A promise from before this node's restart may still hold.
@@ -160,7 +164,7 @@ impl MembershipTask {
                 is_member && promise_time_left.is_zero() && guard!("rollback-campaign", self.rollback.has_caught_up());
             self.peers.failover.set_may_campaign(&self.raft, may_campaign);
             tokio::select! {
-                changed = WatchReceiver::changed(&mut metrics) => if changed.is_err() {
+                changed = WatchReceiver::changed(&mut raft_state) => if changed.is_err() {
                     return;
                 },
                 // Their senders live as long as this task.
@@ -179,8 +183,8 @@ impl MembershipTask {
         poison: Poison,
     ) {
         let mut raft_state = watch_server_state(&self.raft);
-        let mut round = tokio::time::interval(CHECK_INTERVAL);
-        round.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let mut check_timer = tokio::time::interval(CHECK_INTERVAL);
+        check_timer.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let mut verified: VecDeque<Announcement> = VecDeque::new();
         // The queued announcements were checked against at least this version of the state machine.
         let mut checked_version = 0;
@@ -205,14 +209,14 @@ impl MembershipTask {
                         backoff_until = Instant::now() + 5 * CHECK_INTERVAL;
                     }
                 }
-                Some((change, force, answer)) = requests.recv(), if idle => {
+                Some((change, force, result_tx)) = requests.recv(), if idle => {
                     let (membership_task, change_lock) = (self.clone(), change_lock.clone());
-                    in_progress = Some(tokio::spawn(poison.guard(CHANGE, async move {
+                    in_progress = Some(tokio::spawn(poison.guard(CHANGE_TASK_NAME, async move {
                         let _change_lock = change_lock.lock().await;
                         let changed = membership_task.change_with_retry(&change, force).await;
                         membership_task.record_change_metric(change.metric_label(), &changed);
                         // The caller may have stopped waiting.
-                        let _ = answer.send(changed);
+                        let _ = result_tx.send(changed);
                         true
                     })));
                 }
@@ -225,7 +229,7 @@ impl MembershipTask {
                         verified.push_back(accepted);
                     }
                 }
-                _ = round.tick() => self.log_unresponsive(&mut unresponsive),
+                _ = check_timer.tick() => self.log_unresponsive(&mut unresponsive),
                 changed = WatchReceiver::changed(&mut raft_state) => if changed.is_err() {
                     return;
                 },
@@ -254,7 +258,7 @@ impl MembershipTask {
                         let _change_lock = change_lock;
                         membership_task.perform(action, view).await
                     };
-                    in_progress = Some(tokio::spawn(poison.guard(CHANGE, performing)));
+                    in_progress = Some(tokio::spawn(poison.guard(CHANGE_TASK_NAME, performing)));
                 }
             }
         }
@@ -307,7 +311,7 @@ impl MembershipTask {
                     let is_at_recorded_address = member.peer_address == addresses.peer;
                     // The member keeps its role if its peer address is unchanged, if it is only a learner, or if this
                     // node can trust the new address on its own, as when its configuration lists that address.
-                    let may_decide = is_at_recorded_address
+                    let keeps_role = is_at_recorded_address
                         || !view.voters.contains(&id)
                         || self.peers.addresses.current().may_accept_move_alone(
                             from_ref(&view.voters),
@@ -315,7 +319,7 @@ impl MembershipTask {
                             &addresses.peer,
                         );
                     let member = member_with_addresses(member, addresses);
-                    return Some(if may_decide {
+                    return Some(if keeps_role {
                         Action::UpdateAddresses(id, member)
                     } else {
                         Action::MoveVoter(id, member)
@@ -341,14 +345,15 @@ impl MembershipTask {
 
     /// Performs an action, and returns whether it succeeded.
     async fn perform(&self, action: Action, view: LeaderView) -> bool {
-        let (name, done) = match action {
+        let (metric_label, result) = match action {
             Action::RetryTransfer => return self.transfer.retry_or_step_down(view.vote).await,
             Action::ConsiderReplacement(node, led_for) => return self.consider_replacement(&view, node, led_for).await,
             Action::StepDown => {
                 tracing::info!("the leader is no longer a voter: transferring leadership");
-                let any_successor = None;
-                let transferred = self.transfer.run(any_successor).await.is_ok();
-                // In a joint configuration this node still has a vote, and the others may need it.
+                let any_voter = None;
+                let transferred = self.transfer.run(any_voter).await.is_ok();
+                // If the transfer failed, `refresh_server_state` makes this node step down anyway. That is skipped in a
+                // joint configuration, where this node still has a vote, and the others may need it.
                 if !transferred && !view.is_joint {
                     let _ = self.raft.trigger().refresh_server_state(Some(view.vote), view.membership_log_id).await;
                 }
@@ -382,21 +387,21 @@ impl MembershipTask {
                 ("promote", self.promote(&view, id, force).await)
             }
         };
-        self.record_change_metric(name, &done);
-        if let Err(error) = &done {
-            tracing::warn!(change = name, %error, "a membership change failed; the leader will retry it");
+        self.record_change_metric(metric_label, &result);
+        if let Err(error) = &result {
+            tracing::warn!(change = metric_label, %error, "a membership change failed; the leader will retry it");
         }
-        done.is_ok()
+        result.is_ok()
     }
 
-    fn record_change_metric(&self, name: &'static str, made: &Result<(), ChangeError>) {
-        let outcome = match made {
+    fn record_change_metric(&self, metric_label: &'static str, result: &Result<(), ChangeError>) {
+        let outcome = match result {
             Ok(()) => ChangeOutcome::Done,
             // Another node has to make the change, and counts it in its own metrics.
             Err(ChangeError::NotLeader) => return,
             Err(ChangeError::Interrupted { .. }) => ChangeOutcome::Interrupted,
             Err(_) => ChangeOutcome::Refused,
         };
-        self.metrics.membership_change(name, outcome);
+        self.metrics.membership_change(metric_label, outcome);
     }
 }

@@ -58,13 +58,15 @@ impl MembershipTask {
     pub(super) async fn runs_at_recorded_address(&self, view: &LeaderView, id: u32) -> bool {
         let Some(member) = view.members.get(&id) else { return true };
         let Ok(hello) = self.peers.probe_address(id, &member.peer_address).await else { return false };
-        // `was_added` means that the node's own log has it as a member, and `in_place_at` is set if the node runs at
-        // the address which that log records. Two kinds of node never set `in_place_at`: an earlier release, which
-        // sends no list of `connected` peers, and a node that is missing from its own `initial_cluster`.
-        let reports_address = !hello.connected.is_empty() && hello.initial_cluster.iter().any(|listed| listed.id == id);
+        // A node sets `in_place_at` if it runs at the address that its own log records. Two kinds of node never set it,
+        // so it is not required of them: an earlier release, which sends no list of `connected` peers, and a node that
+        // is missing from its own `initial_cluster`.
+        let can_report_address =
+            !hello.connected.is_empty() && hello.initial_cluster.iter().any(|listed| listed.id == id);
+        // `was_added` means that the node's own log has it as a member.
         (hello.node_id, hello.incarnation) == (id, member.incarnation)
             && hello.was_added
-            && (hello.in_place_at.is_some() || !reports_address)
+            && (hello.in_place_at.is_some() || !can_report_address)
     }
 
     /// Whether this leader may record `address` for a member. Another member's address was verified when it was
@@ -73,15 +75,16 @@ impl MembershipTask {
     /// that is evidence that its configuration is newer than the log.
     pub(super) async fn may_record_address(&self, view: &LeaderView, id: u32, address: &str) -> bool {
         let local = &self.bootstrap.local;
-        let is_new = view.members.get(&id).is_some_and(|member| member.peer_address != address);
+        let is_new_address = view.members.get(&id).is_some_and(|member| member.peer_address != address);
         if id != local.node_id
-            || !is_new
+            || !is_new_address
             || view.members.len() == 1
             || self.peers.addresses.current().has_unrecorded_moves()
         {
             return true;
         }
-        let is_here = self.peers.probe_address(id, address).await.is_ok_and(|it| it.process == local.process_id);
+        let is_here =
+            self.peers.probe_address(id, address).await.is_ok_and(|hello| hello.process == local.process_id);
         if !is_here && self.bootstrap.address_warning.should_log() {
             tracing::warn!(
                 "the leader does not record its new peer address, {address}, because it cannot reach itself there: \
@@ -100,7 +103,7 @@ impl MembershipTask {
         member: &Member,
         address: &str,
     ) -> Result<(), ChangeError> {
-        let set = |member: &Member| ChangeMembers::SetNodes(BTreeMap::from([(id, member.clone())]));
+        let set_member = |member: &Member| ChangeMembers::SetNodes(BTreeMap::from([(id, member.clone())]));
         let mut member = member.clone();
         let others: BTreeSet<u32> = view.voters.iter().copied().filter(|voter| *voter != id).collect();
         if view.voters.contains(&id) && !others.is_empty() {
@@ -115,7 +118,7 @@ impl MembershipTask {
             // there. A `promotable` learner becomes a voter again once it has caught up.
             member.promotable = true;
             self.commit_change(ChangeMembers::Batch(vec![
-                set(&member),
+                set_member(&member),
                 ChangeMembers::RemoveVoters(BTreeSet::from([id])),
             ]))
             .await?;
@@ -130,6 +133,6 @@ impl MembershipTask {
         }
         tracing::info!(node = id, from = member.peer_address, to = address, "updating a member's peer address");
         address.clone_into(&mut member.peer_address);
-        self.commit_change(set(&member)).await
+        self.commit_change(set_member(&member)).await
     }
 }

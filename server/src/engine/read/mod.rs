@@ -2,11 +2,11 @@
 //! is then served from memory if it is at the current revision, and from the history on disk if it is at a past one.
 //!
 //! A `ReadPoint` says which of the two applies. `check_has_joined` rejects a read on a new member that has not received
-//! the cluster's data yet. Large responses are *charged* to the node's memory pool until they are sent, and the pool
-//! may abort those whose clients read too slowly.
+//! the cluster's data yet. Large responses are *charged* to a memory pool until they are sent, and the pool may
+//! abort those whose clients read too slowly.
 //!
 //! The submodules are `joining` (the check on a new member), `local` (reads by callers in this process), `responses`
-//! (the memory pool), `rule` (whether a read can be served now, must wait, or needs the history) and `watches` (opens
+//! (the memory pools), `rule` (whether a read can be served now, must wait, or needs the history) and `watches` (opens
 //! and authorizes watches).
 
 pub(super) mod joining;
@@ -39,13 +39,13 @@ use crate::storage::versions::KeyVersion;
 
 const ABORTED: &str = "the read was aborted";
 /// Completes the error message "timed out while waiting for".
-const HISTORY: &str = "the history to be read";
+const WAITING_FOR_HISTORY: &str = "the history to be read";
 
 impl Engine {
     /// Reads a range. While there is no leader, retries until the deadline.
     pub(super) async fn read_with_retry<Request, Response, T>(
         &self,
-        policy: v1::Consistency,
+        consistency: v1::Consistency,
         options: v1::ReadOptions,
         deadline: Deadline,
         request: Request,
@@ -58,7 +58,7 @@ impl Engine {
     {
         self.check_running()?;
         self.retry_while_not_applied(deadline, || {
-            self.read_range(policy, options, deadline, request.clone(), read.clone())
+            self.read_range(consistency, options, deadline, request.clone(), read.clone())
         })
         .await
     }
@@ -67,7 +67,7 @@ impl Engine {
     /// must not wait.
     async fn read_range<Request, Response, T>(
         &self,
-        policy: v1::Consistency,
+        consistency: v1::Consistency,
         options: v1::ReadOptions,
         deadline: Deadline,
         request: Request,
@@ -78,7 +78,7 @@ impl Engine {
         Response: 'static,
         T: Send + 'static,
     {
-        let point = self.wait_for_read_point(policy, options, deadline).await?.0;
+        let point = self.wait_for_read_point(consistency, options, deadline).await?.0;
         let permitted = match &point {
             ReadPoint::Current(store) => self.authorize_key_access(store, &request),
             ReadPoint::Past(_) => self.inner.kv.with_store(|store| self.authorize_key_access(store, &request)),
@@ -185,21 +185,21 @@ impl Engine {
         // charged to the memory pool.
         let reading = crate::work::spawn_blocking(move || (read(timeout, caller), slot));
         match tokio::time::timeout_at(deadline, reading).await {
-            Ok(Ok((read, _slot))) => read.map_err(past_read_error),
+            Ok(Ok((result, _slot))) => result.map_err(past_read_error),
             Ok(Err(_)) => Err(self.unavailable(ABORTED)),
-            Err(_) => Err(deadline_exceeded(HISTORY)),
+            Err(_) => Err(deadline_exceeded(WAITING_FOR_HISTORY)),
         }
     }
 
-    /// Passes the read barrier of `policy`, and waits until nothing else blocks the read. Returns where to read, and
-    /// the store time of the read.
+    /// Passes the read barrier of `consistency`, and waits until nothing else blocks the read. Returns where to read,
+    /// and the store time of the read.
     pub(super) async fn wait_for_read_point(
         &self,
-        policy: v1::Consistency,
+        consistency: v1::Consistency,
         options: v1::ReadOptions,
         deadline: Deadline,
     ) -> Result<(ReadPoint, ReadTime), EngineError> {
-        let read_time = read_barrier(self.consensus(), policy, deadline).await?;
+        let read_time = read_barrier(self.consensus(), consistency, deadline).await?;
         loop {
             let store = self.inner.kv.current();
             match next_read_action(&store, options, read_time) {
@@ -213,6 +213,7 @@ impl Engine {
                     }
                 }
                 ReadAction::Serve | ReadAction::NotJoined => {
+                    // This rejects `NotJoined`, except for a read by the embedding application in a new cluster.
                     self.check_has_joined(&store)?;
                     return Ok((ReadPoint::Current(store), read_time));
                 }
@@ -241,11 +242,11 @@ impl Engine {
     }
 
     pub(super) async fn wait_for_revision(&self, minimum: Revision, deadline: Deadline) -> Result<(), EngineError> {
-        let mut revision = self.inner.kv.revisions();
-        if *revision.borrow() >= minimum {
+        let mut revisions = self.inner.kv.revisions();
+        if *revisions.borrow() >= minimum {
             return Ok(());
         }
-        match tokio::time::timeout_at(deadline, revision.wait_for(|applied| *applied >= minimum)).await {
+        match tokio::time::timeout_at(deadline, revisions.wait_for(|applied| *applied >= minimum)).await {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(_)) => Err(self.unavailable("it is shutting down")),
             Err(_) => Err(self.revision_not_applied_error(minimum)),
@@ -259,6 +260,7 @@ impl Engine {
 }
 
 /// The functions that evaluate a range read against the current or a past state, and that build its response.
+/// `Response` is the result of the evaluation, and `T` is that result combined with the response header.
 pub(super) struct RangeRead<Request, Response, T> {
     pub(super) evaluate_current: fn(&Store, &Request, &MemoryAllowance) -> Result<Response, KvError>,
     pub(super) evaluate_past: fn(&PastStore, &Request, &MemoryAllowance) -> Result<Response, ReadError>,
@@ -279,21 +281,21 @@ impl<Request, Response, T> Clone for RangeRead<Request, Response, T> {
 /// read.
 pub(super) async fn read_barrier(
     consensus: &Consensus,
-    policy: v1::Consistency,
+    consistency: v1::Consistency,
     deadline: Deadline,
 ) -> Result<ReadTime, EngineError> {
     let confirmed = async {
-        if policy == v1::Consistency::Eventual {
+        if consistency == v1::Consistency::Eventual {
             return Ok(None);
         }
-        if policy == v1::Consistency::Lease
+        if consistency == v1::Consistency::Lease
             && let Some(now) = consensus.confirm_read_by_lease().await?
         {
             return Ok(Some(now));
         }
         consensus.confirm_read().await.map(Some)
     };
-    if policy == v1::Consistency::Lease && consensus.role() != Role::Leader {
+    if consistency == v1::Consistency::Lease && consensus.role() != Role::Leader {
         return Err(availability::not_leader(consensus));
     }
     match tokio::time::timeout_at(deadline, confirmed).await {
@@ -306,6 +308,6 @@ fn past_read_error(error: ReadError) -> EngineError {
     match error {
         ReadError::Refused(rejected) => rejected.into(),
         ReadError::Storage(error) => EngineError::Storage(Arc::new(error)),
-        ReadError::NotWritten { .. } | ReadError::GivenUp => deadline_exceeded(HISTORY),
+        ReadError::NotWritten { .. } | ReadError::GivenUp => deadline_exceeded(WAITING_FOR_HISTORY),
     }
 }

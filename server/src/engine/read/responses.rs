@@ -9,8 +9,9 @@
 //! replaced since the permit was granted. Many clients can therefore list a quiet store at once, and all of them
 //! together keep at most one copy of it alive.
 //!
-//! Memory is charged before it is taken. A read begins with a small [`MemoryAllowance`], and only a few run at once. A
-//! read that outgrows its allowance stops, waits until it can reserve the whole pool for ranges, and runs again.
+//! Memory is charged before it is taken. A read begins with a small [`MemoryAllowance`], and only a few reads run at
+//! once. A read that outgrows its allowance stops, waits until it can reserve the whole pool for ranges, and runs
+//! again.
 //!
 //! A client that does not read its response would keep its permit forever. While other requests wait for a pool,
 //! responses that are read too slowly are therefore aborted, oldest first, until the pool has space. Responses to
@@ -79,14 +80,14 @@ pub(crate) struct ResponsePools {
     ranges: Arc<Pool>,
 }
 
-/// A running count of the bytes that the store has replaced or deleted.
-type Replaced = Arc<dyn Fn() -> u64 + Send + Sync>;
+/// Returns the running count of the bytes that the store has overwritten or deleted.
+type ReplacedBytesFn = Arc<dyn Fn() -> u64 + Send + Sync>;
 /// Frees the memory of a response.
 type Abort = Box<dyn FnOnce() + Send>;
 
 struct Pool {
     state: Mutex<State>,
-    replaced: Replaced,
+    replaced: ReplacedBytesFn,
     /// Notified when the pool is exhausted, and when a permit returns while readers wait.
     changed: Notify,
     metrics: Arc<Metrics>,
@@ -108,7 +109,7 @@ struct Holder {
     /// The store's count of replaced bytes when the permit was granted.
     replaced_at_start: u64,
     /// When the response will count as stalled, unless its client reads more of it; `None` while it is being built.
-    due: Option<Deadline>,
+    stalls_at: Option<Deadline>,
     abort: Option<Abort>,
 }
 
@@ -116,7 +117,7 @@ struct Waiter {
     cost: ResponseMemory,
     /// How long after the grant an unused permit counts as stalled; `None`: not before its response is being sent.
     stall_after: Option<Duration>,
-    granted: oneshot::Sender<MemoryPermit>,
+    permit_tx: oneshot::Sender<MemoryPermit>,
 }
 
 /// The permission to hold a response in memory. Dropping it returns the memory to the pool.
@@ -127,7 +128,7 @@ pub(crate) struct MemoryPermit {
 
 impl ResponsePools {
     pub(in crate::engine) fn new(replaced: impl Fn() -> u64 + Send + Sync + 'static, metrics: &Arc<Metrics>) -> Self {
-        let replaced: Replaced = Arc::new(replaced);
+        let replaced: ReplacedBytesFn = Arc::new(replaced);
         let pool = || {
             let (replaced, metrics) = (Arc::clone(&replaced), Arc::clone(metrics));
             Arc::new(Pool { state: Mutex::default(), replaced, changed: Notify::new(), metrics })
@@ -204,8 +205,8 @@ impl ResponsePools {
     }
 
     async fn wait_for_permit(&self, cost: ResponseMemory, deadline: Deadline) -> Result<MemoryPermit, EngineError> {
-        let stalled_after = None;
-        let permit = tokio::time::timeout_at(deadline, self.enqueue(cost, stalled_after)).await;
+        let stall_after = None;
+        let permit = tokio::time::timeout_at(deadline, self.enqueue(cost, stall_after)).await;
         permit.ok().and_then(Result::ok).ok_or_else(|| deadline_exceeded("other clients to read their large responses"))
     }
 
@@ -214,8 +215,8 @@ impl ResponsePools {
         let pool = self.pool(cost);
         let replaced = (pool.replaced)();
         let mut state = pool.state.lock();
-        let stalled_at = None;
-        let permit = pool.grant(&mut state, cost, replaced, stalled_at);
+        let stalls_at = None;
+        let permit = pool.grant(&mut state, cost, replaced, stalls_at);
         if state.is_exhausted(replaced) {
             pool.changed.notify_one();
         }
@@ -228,8 +229,8 @@ impl ResponsePools {
         let replaced = (pool.replaced)();
         let mut state = pool.state.lock();
         let is_free = state.waiting.is_empty() && !state.is_exhausted(replaced);
-        let stalled_at = None;
-        is_free.then(|| pool.grant(&mut state, cost, replaced, stalled_at))
+        let stalls_at = None;
+        is_free.then(|| pool.grant(&mut state, cost, replaced, stalls_at))
     }
 
     /// Waits for a permit on behalf of a pipeline (one client's stream of concurrent operations). A pipeline whose
@@ -239,9 +240,9 @@ impl ResponsePools {
     }
 
     fn enqueue(&self, cost: ResponseMemory, stall_after: Option<Duration>) -> oneshot::Receiver<MemoryPermit> {
-        let (pool, (granted, permit)) = (self.pool(cost), oneshot::channel());
+        let (pool, (permit_tx, permit)) = (self.pool(cost), oneshot::channel());
         pool.metrics.count_delayed_response();
-        pool.state.lock().waiting.push_back(Waiter { cost, stall_after, granted });
+        pool.state.lock().waiting.push_back(Waiter { cost, stall_after, permit_tx });
         pool.changed.notify_one();
         permit
     }
@@ -264,11 +265,11 @@ impl Pool {
         let (now, replaced) = (Deadline::now(), (self.replaced)());
         let (mut aborts, mut grants) = (Vec::new(), Vec::new());
         let mut state = self.state.lock();
-        state.waiting.retain(|waiter| !waiter.granted.is_closed());
+        state.waiting.retain(|waiter| !waiter.permit_tx.is_closed());
         loop {
             let is_exhausted = state.is_exhausted(replaced);
-            if !is_exhausted && let Some(Waiter { cost, stall_after, granted }) = state.waiting.pop_front() {
-                grants.push((granted, self.grant(&mut state, cost, replaced, stall_after.map(|after| now + after))));
+            if !is_exhausted && let Some(Waiter { cost, stall_after, permit_tx }) = state.waiting.pop_front() {
+                grants.push((permit_tx, self.grant(&mut state, cost, replaced, stall_after.map(|after| now + after))));
             } else if is_exhausted
                 && (!state.waiting.is_empty() || state.is_overfull())
                 && let Some(stalled) = state.take_stalled(now)
@@ -289,9 +290,9 @@ impl Pool {
             );
         }
         aborts.into_iter().for_each(|abort| abort());
-        for (granted, permit) in grants {
+        for (permit_tx, permit) in grants {
             // The reader may be gone.
-            let _ = granted.send(permit);
+            let _ = permit_tx.send(permit);
         }
         is_exhausted
     }
@@ -301,11 +302,13 @@ impl Pool {
         state: &mut State,
         cost: ResponseMemory,
         replaced: u64,
-        due: Option<Deadline>,
+        stalls_at: Option<Deadline>,
     ) -> MemoryPermit {
         let number = state.next_number;
         state.next_number += 1;
-        state.holders.insert(number, Holder { cost, released_bytes: 0, replaced_at_start: replaced, due, abort: None });
+        state
+            .holders
+            .insert(number, Holder { cost, released_bytes: 0, replaced_at_start: replaced, stalls_at, abort: None });
         MemoryPermit { pool: Arc::clone(self), number }
     }
 }
@@ -330,12 +333,14 @@ impl State {
 
     /// Removes the oldest holder that is stalled.
     fn take_stalled(&mut self, now: Deadline) -> Option<Holder> {
-        let (&number, _) = self.holders.iter().find(|(_, holder)| holder.due.is_some_and(|due| due <= now))?;
+        let (&number, _) =
+            self.holders.iter().find(|(_, holder)| holder.stalls_at.is_some_and(|stalls_at| stalls_at <= now))?;
         self.holders.remove(&number)
     }
 
     fn is_exhausted(&self, replaced: u64) -> bool {
-        // The count restarts when a snapshot is installed, which replaces everything.
+        // The count restarts when a snapshot is installed, which replaces everything. If the count is then below
+        // `replaced_at_start`, the difference wraps to a huge number, so all shared bytes count as replaced.
         let replaced_since = |holder: &Holder| replaced.wrapping_sub(holder.replaced_at_start);
         let (mut own, mut kept_alive) = (0, 0);
         for holder in self.holders.values() {
@@ -354,7 +359,7 @@ impl MemoryPermit {
     /// to free its memory.
     pub(crate) fn begin_sending(&self, abort: impl FnOnce() + Send + 'static) {
         if let Some(holder) = self.pool.state.lock().holders.get_mut(&self.number) {
-            holder.due = Some(Deadline::now() + STALL_MAX);
+            holder.stalls_at = Some(Deadline::now() + STALL_MAX);
             holder.abort = Some(Box::new(abort));
         }
     }
@@ -372,8 +377,8 @@ impl MemoryPermit {
     /// stalled, by as long as these bytes take at the minimum rate.
     pub(crate) fn sent(&self, bytes: usize) {
         let (now, earned) = (Deadline::now(), Duration::from_micros(bytes as u64 * 1_000_000 / READ_RATE_MIN));
-        if let Some(Holder { due: Some(due), .. }) = self.pool.state.lock().holders.get_mut(&self.number) {
-            *due = (*due + earned).clamp(now, now + STALL_MAX);
+        if let Some(Holder { stalls_at: Some(stalls_at), .. }) = self.pool.state.lock().holders.get_mut(&self.number) {
+            *stalls_at = (*stalls_at + earned).clamp(now, now + STALL_MAX);
         }
     }
 }
@@ -462,6 +467,7 @@ mod tests {
     }
 
     /// Lets `count` responses of `mebibytes` each stall, and returns how many the pool does not abort.
+    /// `has_waiter`: whether another reader waits for the pool meanwhile.
     async fn count_not_aborted(count: usize, mebibytes: usize, has_waiter: bool) -> usize {
         let responses = ResponsePools::new(|| 0, &Arc::default());
         let permits: Vec<_> =

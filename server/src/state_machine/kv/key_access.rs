@@ -231,6 +231,7 @@ impl fmt::Display for KeyOrRange<'_> {
         match self {
             Self::One(key) => write!(f, "{}", KeyText::new(key)),
             Self::Range(range) if range.start.is_empty() && range.end.is_empty() => f.write_str("all keys"),
+            // The next key after `start` is `start` plus a zero byte, so this range holds only `start`.
             Self::Range(range) if range.end.strip_suffix(&[0]) == Some(&range.start[..]) => {
                 write!(f, "{}", KeyText::new(&range.start))
             }

@@ -23,7 +23,7 @@ const DISK_RESERVE_BYTES: u64 = 128 << 20;
 /// Names the operation in I/O errors.
 const ACTION: &str = "sort keys in";
 
-/// Collects entries. All methods block on the disk.
+/// Collects the entries to sort, each a byte string with a revision. All methods block on the disk.
 pub(super) struct ExternalSorter {
     sorted: SortedRuns,
     /// The unfinished run as it will be written: the revision, the length and the bytes of each entry.
@@ -59,11 +59,11 @@ impl ExternalSorter {
             return Ok(());
         }
         self.check_space()?;
-        self.write_run().map_err(|error| self.sorted.failed(&error))
+        self.write_run().map_err(|error| self.sorted.storage_error(&error))
     }
 
     pub(super) fn finish(mut self) -> Result<SortedRuns, StorageError> {
-        self.write_run().map_err(|error| self.sorted.failed(&error))?;
+        self.write_run().map_err(|error| self.sorted.storage_error(&error))?;
         Ok(self.sorted)
     }
 
@@ -99,9 +99,9 @@ impl SortedRuns {
         mut visit: impl FnMut(&[u8]) -> Result<(), E>,
     ) -> Result<(), E> {
         let (mut runs, mut heap) = (Vec::new(), BinaryHeap::new());
-        let advance = |run: &mut Run<'_>, number: usize| match run.advance() {
-            Ok(next) => Ok(next.map(|revision| Reverse((revision, number)))),
-            Err(error) => Err(self.failed(&error)),
+        let advance = |run: &mut Run<'_>, run_index: usize| match run.advance() {
+            Ok(next) => Ok(next.map(|revision| Reverse((revision, run_index)))),
+            Err(error) => Err(self.storage_error(&error)),
         };
         for &(offset, entries_left) in &self.runs {
             let reader = BufReader::with_capacity(BUFFER_BYTES, ReadAt { file: &self.file, offset });
@@ -109,16 +109,16 @@ impl SortedRuns {
             heap.extend(advance(&mut run, runs.len())?);
             runs.push(run);
         }
-        while let Some(Reverse((_, number))) = heap.pop() {
-            visit(&runs[number].entry)?;
-            if let Some(heap_entry) = advance(&mut runs[number], number)? {
+        while let Some(Reverse((_, run_index))) = heap.pop() {
+            visit(&runs[run_index].entry)?;
+            if let Some(heap_entry) = advance(&mut runs[run_index], run_index)? {
                 heap.push(heap_entry);
             }
         }
         Ok(())
     }
 
-    fn failed(&self, error: &io::Error) -> StorageError {
+    fn storage_error(&self, error: &io::Error) -> StorageError {
         directory::io_error(ACTION, &self.path, error)
     }
 }
@@ -153,9 +153,9 @@ struct ReadAt<'a> {
 
 impl Read for ReadAt<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let bytes = self.file.read_at(buffer, self.offset)?;
-        self.offset += bytes as u64;
-        Ok(bytes)
+        let bytes_read = self.file.read_at(buffer, self.offset)?;
+        self.offset += bytes_read as u64;
+        Ok(bytes_read)
     }
 }
 
@@ -172,11 +172,11 @@ mod tests {
             entries.iter().for_each(|(revision, entry)| sorter.add(Revision(*revision), entry).unwrap());
             entries.sort_by_key(|(revision, _)| *revision);
             let mut expected = entries.iter();
-            let read = sorter.finish().unwrap().for_each::<StorageError>(|entry| {
+            let result = sorter.finish().unwrap().for_each::<StorageError>(|entry| {
                 assert_eq!(entry, expected.next().unwrap().1.as_slice());
                 Ok(())
             });
-            read.unwrap();
+            result.unwrap();
             assert_eq!(expected.len(), 0);
         }
     }

@@ -53,16 +53,17 @@ pub(in crate::engine) enum JwtRejection {
 }
 
 impl JwtRejection {
-    /// Logs the rejection. The rate is limited for each kind of reason, so that a flood of one kind hides no other.
+    /// Logs the rejection with the client's `address`. The rate is limited for each kind of reason, so that a flood of
+    /// one kind hides no other.
     pub(in crate::engine) fn log(&self, address: Option<IpAddr>) {
         // The rate limit is global, because all nodes in a process share the log that it protects.
-        static LOGGED: LazyLock<Mutex<HashMap<Discriminant<JwtRejection>, Moment>>> = LazyLock::new(Mutex::default);
-        let (now, mut logged) = (Moment::now(), LOGGED.lock());
-        if logged.get(&discriminant(self)).is_some_and(|last| now.since(*last) < LOG_INTERVAL_MIN) {
+        static LOGGED_AT: LazyLock<Mutex<HashMap<Discriminant<JwtRejection>, Moment>>> = LazyLock::new(Mutex::default);
+        let (now, mut logged_at) = (Moment::now(), LOGGED_AT.lock());
+        if logged_at.get(&discriminant(self)).is_some_and(|last| now.since(*last) < LOG_INTERVAL_MIN) {
             return;
         }
-        logged.insert(discriminant(self), now);
-        drop(logged);
+        logged_at.insert(discriminant(self), now);
+        drop(logged_at);
         tracing::warn!(address = address.map(tracing::field::display), reason = %self, "rejected a JWT");
     }
 }

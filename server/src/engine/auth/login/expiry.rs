@@ -28,7 +28,7 @@ pub(super) struct TokenExpiry {
     ttl: u64,
     idle_timeout: u64,
     /// When this member started.
-    started: u64,
+    start_time: u64,
     /// The time at which each token was last used on this member, in two generations: the newer map, then the older
     /// one.
     last_used: Mutex<[BTreeMap<TokenId, u64>; 2]>,
@@ -37,8 +37,8 @@ pub(super) struct TokenExpiry {
 impl TokenExpiry {
     pub(super) fn new(ttl: Duration, idle_timeout: Duration) -> Self {
         let [ttl, idle_timeout] = [ttl, idle_timeout].map(milliseconds);
-        let expiry = Self { ttl, idle_timeout, started: 0, last_used: Mutex::default() };
-        Self { started: expiry.now().unwrap_or(0), ..expiry }
+        let expiry = Self { ttl, idle_timeout, start_time: 0, last_used: Mutex::default() };
+        Self { start_time: expiry.now().unwrap_or(0), ..expiry }
     }
 
     /// The current Unix time; `None` if neither a TTL nor an idle timeout is configured, so that tokens never expire.
@@ -51,7 +51,9 @@ impl TokenExpiry {
     /// during the rolling restart that first sets a TTL or an idle timeout, the other members still issue such tokens,
     /// so a new login would not help the client.
     fn is_unexpired_without_issue_time(&self, now: u64) -> bool {
-        [self.ttl, self.idle_timeout].into_iter().all(|limit| limit == 0 || now.saturating_sub(self.started) <= limit)
+        [self.ttl, self.idle_timeout]
+            .into_iter()
+            .all(|limit| limit == 0 || now.saturating_sub(self.start_time) <= limit)
     }
 
     /// Whether a token is still unexpired at `now`. If it is, and it matches a stored password, records `now` as its

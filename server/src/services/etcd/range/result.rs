@@ -29,7 +29,7 @@ const SEND_BUFFER_BYTES: usize = 512 << 10;
 /// Bytes of the keys and values in one message of `RangeStream`.
 const MESSAGE_BYTES: usize = 3 << 19;
 /// The field number of `RangeResponse.kvs`.
-const KVS: u32 = 2;
+const KVS_FIELD: u32 = 2;
 
 /// Reads a key version with its deferred value from disk. Blocks.
 type DeferredReader = Box<dyn Fn(&KeyVersion) -> Result<KeyVersion, Status> + Send>;
@@ -74,10 +74,11 @@ impl RangeResult {
     pub(super) fn new(header: Option<v1::ResponseHeader>, collected: CollectedRange, with_values: bool) -> Self {
         let CollectedRange { versions, deferred, own_bytes, count, more } = collected;
         let (mut kvs_bytes, mut held_bytes, mut largest_bytes) = (0, 0, 0);
-        let mut missing = deferred.iter().peekable();
+        let mut remaining_deferred = deferred.iter().peekable();
         for (index, version) in versions.iter().enumerate() {
-            let deferred_bytes = missing.next_if(|(at, _)| *at == index).map_or(0, |(_, bytes)| *bytes);
+            let deferred_bytes = remaining_deferred.next_if(|(at, _)| *at == index).map_or(0, |(_, bytes)| *bytes);
             // `bytes_len` is the size of a length-delimited protobuf field with that much content, or 0 if it is empty.
+            // A version whose value is deferred holds no value, so the size of the value's field is added to it.
             kvs_bytes += bytes_len(protobuf_len(version, with_values) + bytes_len(deferred_bytes));
             held_bytes += version.memory_bytes();
             largest_bytes = (version.memory_bytes() + deferred_bytes).max(largest_bytes);
@@ -111,14 +112,15 @@ impl RangeResult {
 
     /// The memory that the result holds until it is sent; `None` if it is small enough to be encoded at once.
     pub(super) fn memory_cost(&self) -> Option<ResponseMemory> {
-        let lists = self.versions.len() * size_of::<KeyVersion>() + self.deferred.len() * size_of::<(usize, usize)>();
-        let buffers = self.kvs_bytes.min(SEND_BUFFER_BYTES + self.largest_bytes);
-        // The node limits the memory of unsent responses, and counts `own_bytes` (memory that only this response holds)
-        // apart from `shared_bytes` (memory shared with the store). It subtracts sent bytes from `shared_bytes`, or
-        // from `own_bytes` if `shared_bytes` is 0. Sending a deferred value frees none of `own_bytes`, so a result with
-        // deferred values reports at least one shared byte.
+        let list_bytes =
+            self.versions.len() * size_of::<KeyVersion>() + self.deferred.len() * size_of::<(usize, usize)>();
+        let buffer_bytes = self.kvs_bytes.min(SEND_BUFFER_BYTES + self.largest_bytes);
+        // As the response is sent, the node subtracts the sent bytes from `shared_bytes` (memory shared with the
+        // store), or from `own_bytes` if `shared_bytes` is 0. Sending a deferred value frees none of `own_bytes`, so a
+        // result with deferred values reports at least one shared byte.
         let shared_bytes = (self.held_bytes - self.own_bytes).max(self.deferred.len().min(1));
-        (!self.is_small()).then_some(ResponseMemory { own_bytes: lists + buffers + self.own_bytes, shared_bytes })
+        (!self.is_small())
+            .then_some(ResponseMemory { own_bytes: list_bytes + buffer_bytes + self.own_bytes, shared_bytes })
     }
 
     /// The next key with its value. Blocks on a disk read if the value was deferred.
@@ -164,12 +166,12 @@ impl RangeResult {
     pub(super) fn into_protobuf(mut self) -> Result<PartStream<Bytes>, Status> {
         let length = self.summary.encoded_len() + self.kvs_bytes;
         let too_large = |_| Status::resource_exhausted("the response exceeds 4 GiB: request the range in pages");
-        let envelope = u32::try_from(length).map_err(too_large)?;
+        let message_length = u32::try_from(length).map_err(too_large)?;
         let capacity = (GRPC_ENVELOPE_BYTES + length).min(2 * CHUNK_BYTES);
         let mut chunk = Vec::with_capacity(capacity);
         // The gRPC message prefix: the compression flag (0: uncompressed), then the length.
         chunk.put_u8(0);
-        chunk.put_u32(envelope);
+        chunk.put_u32(message_length);
         // The fields are written in the order of their numbers, as etcd does.
         etcd::RangeResponse { header: self.summary.header.take(), ..Default::default() }.encode_raw(&mut chunk);
         let mut is_done = false;
@@ -252,10 +254,10 @@ fn protobuf_len(version: &KeyVersion, with_value: bool) -> usize {
     bytes_len(kv.key.len()) + bytes_len(kv.value.len()) + numbers
 }
 
-/// Appends a key as a field of `RangeResponse`.
+/// Appends a key to `RangeResponse.kvs`. The numbers 1 to 6 are the field numbers of etcd's `KeyValue`.
 fn put_protobuf(out: &mut Vec<u8>, version: &KeyVersion, with_value: bool) {
     let kv = borrowed_key_value(version, with_value);
-    encode_key(KVS, WireType::LengthDelimited, out);
+    encode_key(KVS_FIELD, WireType::LengthDelimited, out);
     encode_varint(protobuf_len(version, with_value) as u64, out);
     put_bytes(out, 1, kv.key);
     put_number(out, 2, kv.create_revision);
@@ -280,15 +282,16 @@ fn put_json(out: &mut Vec<u8>, version: &KeyVersion, with_value: bool) {
     out.push(b'}');
 }
 
-// Writing to a vector does not fail.
 fn put_json_number(out: &mut Vec<u8>, name: &str, number: i64) {
     if number != 0 {
+        // Writing to a vector does not fail.
         let _ = write!(out, r#","{name}":"{number}""#);
     }
 }
 
 fn put_base64(out: &mut Vec<u8>, bytes: &[u8]) {
     out.push(b'"');
+    // Writing to a vector does not fail.
     let _ = EncoderWriter::new(&mut *out, &STANDARD).write_all(bytes);
     out.push(b'"');
 }
@@ -320,18 +323,20 @@ mod tests {
     #[tokio::test]
     async fn streamed_encodings_match_generated_encoders() {
         let header = Some(v1::ResponseHeader { cluster_id: u64::MAX, revision: 9, node_id: 2, term: 3, epoch: 0 });
-        let version = |number: u64| {
-            let (create_revision, mod_revision) = (Revision(number + 1), Revision(number << 20));
-            let lease = LeaseId(if number == 1 { u64::MAX } else { number % 3 });
-            let value = vec![0xfb; [0, 1, 2, 127, 128, 70_000][usize::try_from(number % 6).unwrap()]];
+        let version = |index: u64| {
+            let (create_revision, mod_revision) = (Revision(index + 1), Revision(index << 20));
+            let lease = LeaseId(if index == 1 { u64::MAX } else { index % 3 });
+            let value = vec![0xfb; [0, 1, 2, 127, 128, 70_000][usize::try_from(index % 6).unwrap()]];
             let numbers = VersionNumbers { create_revision, mod_revision, version: 1, lease };
-            KeyVersion::new(&number.to_be_bytes(), &value, numbers)
+            KeyVersion::new(&index.to_be_bytes(), &value, numbers)
         };
-        for (keys, with_values, more) in [(0, true, false), (1, true, true), (150, true, false), (150, false, true)] {
-            let versions: Vec<_> = (0..keys).map(version).collect();
-            let selected = v1::Selected { kvs: Vec::new(), more, count: keys };
+        for (key_count, with_values, more) in
+            [(0, true, false), (1, true, true), (150, true, false), (150, false, true)]
+        {
+            let versions: Vec<_> = (0..key_count).map(version).collect();
+            let selected = v1::Selected { kvs: Vec::new(), more, count: key_count };
             let mut collected =
-                CollectedRange { versions: versions.clone(), more, count: keys, ..CollectedRange::default() };
+                CollectedRange { versions: versions.clone(), more, count: key_count, ..CollectedRange::default() };
             // Defer every fifth value, so that it is loaded only while the response is encoded.
             for (index, version) in collected.versions.iter_mut().enumerate().skip(1).step_by(5).filter(|_| with_values)
             {
@@ -356,7 +361,7 @@ mod tests {
                 .for_each(|message| merged.merge(&message.encode_to_vec()[..]).unwrap());
             assert!(merged.range_response.as_ref() == Some(&expected));
 
-            if keys > 0 {
+            if key_count > 0 {
                 let header = json("etcdserverpb.ResponseHeader", &result().header());
                 let chunks = all(result().into_json(&header)).await.concat();
                 assert!(chunks == json("etcdserverpb.RangeResponse", &expected));
