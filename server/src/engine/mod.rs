@@ -6,10 +6,11 @@
 //! | consistency | barrier |
 //! | --- | --- |
 //! | linearizable | a quorum confirms the leader, after the read arrived |
-//! | lease | the leader lease is valid, and every entry that any member may expose is applied; else as linearizable |
+//! | lease | the leader lease is valid, and each commit index sent to a peer is applied; else as linearizable |
 //! | eventual | none |
 //!
-//! Writes, linearizable reads and lease reads then wait until every overdue lease has expired: see `lease::expiry`.
+//! Writes, linearizable reads and lease reads then wait until every overdue client lease has expired: see
+//! `lease::expiry`.
 
 // admin          members, status, alarms, backups, compaction and consistency checks
 // auth           authentication (a request's `Caller`, a `JwtIssuer`), authorization and the audit log
@@ -159,7 +160,7 @@ struct Inner {
     extra_config: ExtraEngineConfig,
     /// The storage quota; 0: there is none.
     store_bytes_max: AtomicU64,
-    /// Proposes the log entries that expire leases and sessions when no other entries flow.
+    /// Proposes the log entries that expire leases and client sessions when no other entries flow.
     expirer: Expirer,
     /// The lease renewals that the leader has confirmed from memory, without a log entry.
     lessor: Arc<Lessor>,
@@ -193,6 +194,7 @@ struct Inner {
     audit_log: OnceLock<AuditLog>,
     /// The issuer whose JWTs are accepted; unset: JWT authentication is disabled.
     issuer: OnceLock<JwtIssuer>,
+    /// This node's TLS certificates, for the alarms about them.
     certificates: OnceLock<OwnCertificates>,
     /// Whether an operator has disarmed the quota alarm, and no write has been rejected since.
     alarm_disarmed: AtomicBool,
@@ -222,7 +224,7 @@ impl Engine {
         extra_config: ExtraEngineConfig,
         metrics: Arc<Metrics>,
     ) -> Self {
-        let inner = |engine: &Weak<Inner>| {
+        let build_inner = |engine: &Weak<Inner>| {
             // `poison` holds the node's fatal error. Its `guard` turns a panic of the named task into that error.
             let poison = consensus.poison();
             let mut tasks = JoinSet::new();
@@ -238,10 +240,10 @@ impl Engine {
                 let compactor = Compactor { consensus, kv, revision_times, retention, retained_revisions };
                 tasks.spawn(poison.guard("history compaction", compactor.run()));
             }
-            let store = Arc::downgrade(&kv);
+            let weak_kv = Arc::downgrade(&kv);
             // Unsent responses may keep overwritten values alive, so the pools track how much was overwritten.
-            let replaced = move || store.upgrade().map_or(0, |kv| kv.replaced_bytes());
-            let responses = ResponsePools::new(replaced, &metrics);
+            let replaced_bytes = move || weak_kv.upgrade().map_or(0, |kv| kv.replaced_bytes());
+            let responses = ResponsePools::new(replaced_bytes, &metrics);
             tasks.spawn(poison.guard("the response memory pool", responses.clone().run()));
             let headroom =
                 Arc::new(Headroom::new(consensus.clone(), &kv, revision_times.clone(), &config, metrics.clone()));
@@ -292,11 +294,12 @@ impl Engine {
                 tasks: Mutex::new(tasks),
             }
         };
-        let engine = Self { inner: Arc::new_cyclic(inner), caller: None };
-        // Install the handler for requests that followers forward.
+        let engine = Self { inner: Arc::new_cyclic(build_inner), caller: None };
+        // The leader serves the requests that followers forward with this handler.
         engine.install_forward_handler();
-        // A member without a quorum checks a password against its possibly stale copy, and issues a *provisional*
-        // token. This task tracks when this member is up to date again, and may accept such tokens for reads.
+        // A member without a quorum can check a password only against its own, possibly stale, copy of the users. The
+        // token that it then issues is *provisional*: a member accepts it for reads only after catching up with a
+        // quorum. This task does that catching up.
         engine.start_provisional_token_task();
         engine.publish_alarms();
         engine
@@ -328,6 +331,7 @@ impl Engine {
 
     /// Accepts the JWTs of this issuer. Only the first call has an effect.
     pub(crate) fn trust_jwt_issuer(&self, mut issuer: JwtIssuer) {
+        // The issuer reloads its key file. With the node's `FileIoGate`, that file I/O ends when the node stops.
         issuer.file_access = self.inner.consensus.file_access().clone();
         let _ = self.inner.issuer.set(issuer);
     }
@@ -367,15 +371,15 @@ impl Engine {
 
     /// The header of a response at `revision`. Its *epoch* counts the cluster's restores from a backup.
     pub(crate) fn header(&self, revision: Revision) -> Option<v1::ResponseHeader> {
-        self.header_in(self.inner.kv.with_store(|store| store.state().epoch), revision)
+        self.header_with_epoch(self.inner.kv.with_store(|store| store.state().epoch), revision)
     }
 
     /// The header of a response that is read from `store`.
     fn header_of(&self, store: &Store) -> Option<v1::ResponseHeader> {
-        self.header_in(store.state().epoch, store.revision())
+        self.header_with_epoch(store.state().epoch, store.revision())
     }
 
-    fn header_in(&self, epoch: Epoch, revision: Revision) -> Option<v1::ResponseHeader> {
+    fn header_with_epoch(&self, epoch: Epoch, revision: Revision) -> Option<v1::ResponseHeader> {
         header(&self.inner.consensus, epoch, revision)
     }
 

@@ -7,7 +7,7 @@
 //! auth      converts users and roles
 //! wal       reads the writes that are in etcd's WAL, but not yet in its database
 //! large     finds values above d-engine's default request size limit, to warn the operator
-//! extension d-engine's additions to the etcd snapshots that it writes, such as the `backup_manifest`
+//! extension d-engine's additions to the etcd snapshots that it writes, such as a description of the backup
 //! restore   creates the new node's data directory, with the result `Migrated`
 //! etcdutl   converts a data directory that `etcdutl snapshot restore` has written
 //! export    writes a d-engine backup as an etcd snapshot, with the result `Converted`
@@ -64,7 +64,7 @@ impl std::fmt::Display for Pass {
     }
 }
 
-/// Receives the current pass, the bytes that it has read, and the most that it will read.
+/// Receives the current pass, the number of bytes that it has read, and an upper bound on its total bytes.
 pub type Progress<'a> = &'a mut dyn FnMut(Pass, u64, u64);
 
 /// Why etcd's data cannot be read or restored.

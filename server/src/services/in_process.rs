@@ -25,9 +25,9 @@ use super::methods::METHODS;
 use super::observe::observe;
 use crate::engine::Engine;
 
-/// A gRPC request.
+/// A gRPC request of an in-process client.
 pub(crate) type InProcessRequest = http::Request<Body>;
-/// The future of its response.
+/// The future of the response to an `InProcessRequest`.
 pub(crate) type InProcessResponse = BoxFuture<'static, http::Response<Body>>;
 
 /// Serves the requests of in-process clients. It keeps no engine, so a client does not keep a stopped store in memory.
@@ -46,6 +46,7 @@ impl InProcessServices {
 
     pub(crate) fn serve(&self, engine: Engine, request: InProcessRequest) -> InProcessResponse {
         let name = request.uri().path().strip_prefix(PATH_PREFIX);
+        // An unknown method becomes the empty string, which the dispatcher rejects as unimplemented.
         let method = METHODS.iter().copied().find(|method| Some(*method) == name).unwrap_or_default();
         let (metrics, draining) = (engine.metrics().clone(), self.draining.subscribe());
         let authenticator = Authenticator::in_process(engine);

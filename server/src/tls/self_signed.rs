@@ -47,13 +47,13 @@ impl SelfSignedCert {
 
     /// Writes the key first, so that a crash cannot leave a certificate without its key.
     pub(super) fn save(&self, cert_file: &Path, key_file: &Path) -> io::Result<()> {
-        create(key_file, &self.key, 0o600)?;
-        create(cert_file, &self.certificate, 0o644)
+        create_if_absent(key_file, &self.key, 0o600)?;
+        create_if_absent(cert_file, &self.certificate, 0o644)
     }
 }
 
-/// Whether etcd's auto-TLS has generated this certificate. Its key is on the curve P-521, with which a node cannot
-/// sign.
+/// Whether etcd's auto-TLS has generated this certificate. Its key is on the curve P-521, for which d-engine's
+/// crypto provider can verify signatures, but cannot sign.
 pub(super) fn is_generated_by_etcd(cert_file: &Path) -> bool {
     let certificate = CertificateDer::from_pem_file(cert_file).ok().and_then(|der| Certificate::from_der(&der).ok());
     certificate.map(|certificate| certificate.tbs_certificate).is_some_and(|certificate| {
@@ -78,7 +78,7 @@ pub(super) fn rename_etcd_files(cert_file: &Path, key_file: &Path) -> io::Result
 }
 
 /// Creates a file atomically and durably, unless it exists.
-fn create(path: &Path, content: &str, mode: u32) -> io::Result<()> {
+fn create_if_absent(path: &Path, content: &str, mode: u32) -> io::Result<()> {
     let path = std::path::absolute(path)?;
     let Some(directory) = path.parent().filter(|_| !path.exists()) else { return Ok(()) };
     create_dir_durably(directory)?;
@@ -100,7 +100,7 @@ pub(super) fn own_hosts(node: &RaftNodeConfig) -> Vec<String> {
     hosts
 }
 
-/// Accepts every server that has the key of its certificate. Only for `peer.self_signed`.
+/// Accepts any certificate, if the server proves that it has the private key. Only for the setting `peer.self_signed`.
 #[derive(Debug)]
 pub(super) struct AcceptAnyServer;
 

@@ -31,11 +31,11 @@ pub(crate) fn with_simulated_delays<F: Future>(task: &'static str, future: F) ->
     })
 }
 
-/// Runs `work` to completion while everything else is paused, so the channel must hold any number of messages. The
-/// result is the receiver of the messages that `work` has sent.
+/// Runs `work` to completion, and returns the receiver of the messages that it has sent. Everything else is paused
+/// meanwhile, so no message is received, and the channel has to be unbounded.
 pub(crate) fn spawn_producer_thread<T: Send + 'static>(
     name: &str,
-    _waiting_max: usize,
+    _queued_messages_max: usize,
     work: impl FnOnce(mpsc::Sender<T>) + Send + 'static,
 ) -> io::Result<mpsc::Receiver<T>> {
     let (sender, receiver) = mpsc::channel(Semaphore::MAX_PERMITS);

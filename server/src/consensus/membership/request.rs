@@ -8,8 +8,8 @@ use crate::limits::MEMBER_CHANGES_WAITING_MAX;
 /// A membership change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MemberChange {
-    /// Adds a node as a learner, unless it belongs to another cluster. The node itself reports its ID and its other
-    /// addresses.
+    /// Adds a node as a learner, unless it belongs to another cluster. The node itself reports its ID, and its
+    /// client and application addresses.
     Add {
         /// The node's peer address, as `host:port`.
         peer_address: String,
@@ -24,7 +24,7 @@ pub enum MemberChange {
     Remove(NodeId),
 }
 
-/// A change that was requested.
+/// Any membership request: a `MemberChange`, or one that only etcd's API offers.
 #[derive(Clone, Debug)]
 pub(crate) enum ChangeRequest {
     Change(MemberChange),
@@ -68,19 +68,19 @@ pub enum ChangeError {
         /// The reason.
         reason: String,
     },
-    /// The id belongs to another data directory.
+    /// The ID of the node to add belongs to a member with another data directory.
     #[error(
         "node {id} is already a member with another data directory: if that directory is lost, remove member {id} \
          first, then add the node"
     )]
     IdTaken {
-        /// The id.
+        /// The node ID.
         id: NodeId,
     },
     /// There is no such member.
     #[error("node {id} is not a member of this cluster: check the member list")]
     NoMember {
-        /// The id.
+        /// The node ID.
         id: NodeId,
     },
     /// The learner lags, or does not respond.

@@ -59,10 +59,10 @@ impl AuditLog {
         node: NodeId,
         metrics: Arc<Metrics>,
     ) -> io::Result<Self> {
-        let (lines, waiting) = sync_channel(AUDIT_LINES_WAITING_MAX);
+        let (lines, receiver) = sync_channel(AUDIT_LINES_WAITING_MAX);
         let lost_lines = Arc::new(LostLines::new(metrics));
         let writer = Writer::open(path, Arc::clone(&lost_lines))?;
-        let writer = std::thread::Builder::new().name("d-engine-audit".into()).spawn(move || writer.run(&waiting))?;
+        let writer = std::thread::Builder::new().name("d-engine-audit".into()).spawn(move || writer.run(&receiver))?;
         Ok(Self { scope, node, lines, lost_lines, writer: Mutex::new(Some(writer)) })
     }
 
@@ -105,14 +105,14 @@ impl Engine {
     pub(in crate::engine) fn command_audit_event(&self, command: &Command) -> Option<Box<AuditEvent>> {
         let audit = self.inner.audit_log.get()?;
         let is_internal = matches!(command, Command::Tick(_) | Command::StateCheck(_) | Command::LeaseRenewals(_));
-        // `Forget` is a compaction. A new cluster proposes an unconditional (`raise`) compaction before revision 0. It
-        // removes nothing, and serves only to enable etcd's commands. `caller` is then `None`: no client has sent it.
+        // `Engine::enable_etcd_commands` proposes this compaction (`Forget`), which removes nothing. It is internal
+        // too, unless a client (`caller`) has sent it.
         let enables_etcd_commands = matches!(command, Command::Forget(forget) if forget.raise && forget.before == 0);
         if is_internal || enables_etcd_commands && self.caller.is_none() {
             return None;
         }
         let scope = if matches!(command, Command::Access(_)) { AuditScope::Changes } else { AuditScope::Writes };
-        let mut event = self.event(audit, method_of_command(command), key_accesses_of(command), scope);
+        let mut event = self.new_event(audit, method_of_command(command), key_accesses_of(command), scope);
         match command {
             Command::Access(change) => drop(event.line.insert("change".to_owned(), describe_change(change).into())),
             Command::LeaseRevoke(revoke) => drop(event.line.insert("lease".to_owned(), revoke.lease.into())),
@@ -130,14 +130,14 @@ impl Engine {
         keys: Option<&dyn AccessesKeys>,
     ) -> Option<Box<AuditEvent>> {
         let audit = self.inner.audit_log.get()?;
-        Some(Box::new(self.event(audit, method, keys, AuditScope::All)))
+        Some(Box::new(self.new_event(audit, method, keys, AuditScope::All)))
     }
 
-    /// The audit event of a request that is neither a read of keys nor a command that this node proposes, such as a
-    /// status request, or a request that is forwarded to the leader.
+    /// The audit event of a request that is neither a read of keys nor a command that this node proposes. Examples are
+    /// a status request, and a request that this node forwards to the leader.
     pub(in crate::engine) fn request_audit_event(&self, request: &Request) -> Option<Box<AuditEvent>> {
         let scope = if matches!(request, Request::Compact(_)) { AuditScope::Writes } else { AuditScope::All };
-        Some(Box::new(self.event(self.inner.audit_log.get()?, method_of(request), keys_of(request), scope)))
+        Some(Box::new(self.new_event(self.inner.audit_log.get()?, method_of(request), keys_of(request), scope)))
     }
 
     /// Writes the line of a login as `user`. A failed login is logged in every scope, also if it was throttled or the
@@ -183,16 +183,15 @@ impl Engine {
         if result.as_ref().is_err_and(is_denial) { self.audit_result(method, result) } else { result }
     }
 
-    fn event(
+    fn new_event(
         &self,
         audit: &AuditLog,
         method: &'static str,
         touched: Option<&dyn AccessesKeys>,
         scope: AuditScope,
     ) -> AuditEvent {
-        // `by` is the authentication method, and `store.auth_store()` is the replicated table of users and roles.
         // `caller` is the requesting client; without one, the request is from the node or the embedding application.
-        let (user, by) = match &self.caller {
+        let (user, auth_method) = match &self.caller {
             Some(caller) => self.inner.kv.with_store(|store| caller.name_and_auth_method(store.auth_store())),
             None => (None, "program"),
         };
@@ -200,24 +199,25 @@ impl Engine {
         let mut keys = Vec::new();
         if let Some(touched) = touched {
             touched.visit_accesses(&mut |access| {
-                keys.push(text(match access {
+                keys.push(format_keys(match access {
                     KeyAccess::Read(touched) | KeyAccess::Delete(touched) => touched,
                     KeyAccess::Put { key, .. } | KeyAccess::Increment { key, .. } => KeyOrRange::One(key),
                 }));
             });
             keys.dedup();
         }
-        let left_out = keys.len().saturating_sub(AUDIT_KEYS_MAX);
+        let omitted_key_count = keys.len().saturating_sub(AUDIT_KEYS_MAX);
         keys.truncate(AUDIT_KEYS_MAX);
         let line = [
+            // A placeholder, which `write_audit_event` fills in.
             ("time", Value::Null),
             ("node", audit.node.get().into()),
             ("user", user.into()),
-            ("by", by.into()),
+            ("by", auth_method.into()),
             ("address", address.map(|address| address.to_string()).into()),
             ("call", method.into()),
             ("keys", keys.into()),
-            ("keys_left_out", left_out.into()),
+            ("keys_left_out", omitted_key_count.into()),
         ];
         let is_set = |value: &Value| !value.is_null() && *value != json!(0) && *value != json!([]);
         let line = line.into_iter().filter(|(name, value)| *name == "time" || is_set(value));
@@ -242,9 +242,11 @@ impl Engine {
             return;
         }
         let mut line = event.line;
-        // Look the user up again, because this member may have applied changes to users since the request began. There
-        // are two exceptions. A permitted request keeps the user found for its token at the start, because the request
-        // itself may have revoked that token. A login keeps the user that it names.
+        // Look the user up again, because this member may have applied changes to users since the request began.
+        // Exceptions:
+        // - A login keeps the user that it names.
+        // - A permitted request keeps the user found for its token at the start, because the request itself may have
+        //   revoked that token.
         if let Some(caller) = self.caller.as_ref().filter(|_| line["call"] != LOGIN)
             && (is_denied || !line.contains_key("user") || line["by"] == "certificate")
         {
@@ -285,7 +287,7 @@ pub(in crate::engine) fn is_denial(error: &EngineError) -> bool {
 }
 
 /// Formats a key, or the start and the exclusive end of a range.
-fn text(keys: KeyOrRange<'_>) -> String {
+fn format_keys(keys: KeyOrRange<'_>) -> String {
     let shown = |key: &[u8]| match key.split_at_checked(AUDIT_KEY_BYTES_MAX) {
         Some((first, rest)) if !rest.is_empty() => format!("{} ({} more bytes)", first.escape_ascii(), rest.len()),
         _ => key.escape_ascii().to_string(),
@@ -297,15 +299,16 @@ fn text(keys: KeyOrRange<'_>) -> String {
 }
 
 fn describe_change(change: &v1::AccessChange) -> String {
-    let grant = |v1::RoleGrant { role, grant }: &v1::RoleGrant| {
+    let describe_grant = |v1::RoleGrant { role, grant }: &v1::RoleGrant| {
         let grant = grant.clone().unwrap_or_default();
         let permissions =
             [(grant.read, "read"), (grant.write, "write")].map(|(has, name)| if has { name } else { "" }).concat();
-        format!("{role} {permissions} {}", text(KeyOrRange::range(grant.range.as_ref())))
+        format!("{role} {permissions} {}", format_keys(KeyOrRange::range(grant.range.as_ref())))
     };
     match &change.change {
         Some(Change::SetMode(mode)) => match AccessMode::try_from(*mode) {
             Ok(AccessMode::On) => "switch users on".to_owned(),
+            // A dry run: requests that would be denied are logged, but allowed.
             Ok(AccessMode::Rehearsal) => "rehearse users".to_owned(),
             _ => "switch users off".to_owned(),
         },
@@ -316,8 +319,8 @@ fn describe_change(change: &v1::AccessChange) -> String {
         Some(Change::TakeRole(v1::UserRole { user, role })) => format!("take the role {role} from {user}"),
         Some(Change::AddRole(name)) => format!("add role {name}"),
         Some(Change::DeleteRole(name)) => format!("delete role {name}"),
-        Some(Change::Grant(granted)) => format!("grant {}", grant(granted)),
-        Some(Change::Revoke(revoked)) => format!("revoke {}", grant(revoked)),
+        Some(Change::Grant(granted)) => format!("grant {}", describe_grant(granted)),
+        Some(Change::Revoke(revoked)) => format!("revoke {}", describe_grant(revoked)),
         None => "nothing".to_owned(),
     }
 }

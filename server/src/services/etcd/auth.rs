@@ -79,7 +79,7 @@ fn to_auth_status(error: EngineError) -> Status {
 }
 
 /// The password of a request. As in etcd, `hashed` is a bcrypt hash in base64, and is used only if `text` is empty.
-fn password(text: String, hashed: &str) -> Result<v1::Password, Status> {
+fn to_password(text: String, hashed: &str) -> Result<v1::Password, Status> {
     if !text.is_empty() || hashed.is_empty() {
         return Ok(v1::Password { form: Some(Form::Text(text)) });
     }
@@ -91,7 +91,12 @@ fn password(text: String, hashed: &str) -> Result<v1::Password, Status> {
 
 /// Builds the permission on a key range that is granted to a role or revoked from it. A revocation has no
 /// `permission_type`.
-fn grant(role: String, key: &Bytes, range_end: &Bytes, permission_type: Option<Type>) -> Result<v1::RoleGrant, Status> {
+fn to_role_grant(
+    role: String,
+    key: &Bytes,
+    range_end: &Bytes,
+    permission_type: Option<Type>,
+) -> Result<v1::RoleGrant, Status> {
     if key.is_empty() {
         return Err(to_auth_status(EngineError::Refused(AccessError::Invalid.into())));
     }
@@ -159,7 +164,7 @@ impl Auth for EtcdService {
         // etcd accepts a new user with an empty password, and tools add users for client certificates that way.
         let has_no_password =
             options.is_some_and(|options| options.no_password) || text.is_empty() && hashed_password.is_empty();
-        let password = if has_no_password { None } else { Some(password(text, &hashed_password)?) };
+        let password = if has_no_password { None } else { Some(to_password(text, &hashed_password)?) };
         let header =
             self.change_auth(&request, Change::AddUser(v1::UserPassword { user, password, keep_old: false })).await?;
         Ok(Response::new(etcd::AuthUserAddResponse { header }))
@@ -201,8 +206,9 @@ impl Auth for EtcdService {
     ) -> Result<Response<etcd::AuthUserChangePasswordResponse>, Status> {
         let etcd::AuthUserChangePasswordRequest { name: user, password: text, hashed_password } =
             request.get_ref().clone();
-        let set = v1::UserPassword { user, password: Some(password(text, &hashed_password)?), keep_old: false };
-        let header = self.change_auth(&request, Change::SetPassword(set)).await?;
+        // Without `keep_old`, the previous password becomes invalid at once.
+        let update = v1::UserPassword { user, password: Some(to_password(text, &hashed_password)?), keep_old: false };
+        let header = self.change_auth(&request, Change::SetPassword(update)).await?;
         Ok(Response::new(etcd::AuthUserChangePasswordResponse { header }))
     }
 
@@ -275,7 +281,7 @@ impl Auth for EtcdService {
     ) -> Result<Response<etcd::AuthRoleGrantPermissionResponse>, Status> {
         let etcd::AuthRoleGrantPermissionRequest { name, perm } = request.get_ref().clone();
         let perm = perm.ok_or_else(|| to_auth_status(EngineError::Refused(AccessError::NothingGranted.into())))?;
-        let grant = grant(name, &perm.key, &perm.range_end, Some(perm.perm_type()))?;
+        let grant = to_role_grant(name, &perm.key, &perm.range_end, Some(perm.perm_type()))?;
         let header = self.change_auth(&request, Change::Grant(grant)).await?;
         Ok(Response::new(etcd::AuthRoleGrantPermissionResponse { header }))
     }
@@ -286,7 +292,7 @@ impl Auth for EtcdService {
     ) -> Result<Response<etcd::AuthRoleRevokePermissionResponse>, Status> {
         let etcd::AuthRoleRevokePermissionRequest { role, key, range_end } = request.get_ref().clone();
         let permission_type = None;
-        let revoked = grant(role, &key, &range_end, permission_type)?;
+        let revoked = to_role_grant(role, &key, &range_end, permission_type)?;
         let header = self.change_auth(&request, Change::Revoke(revoked)).await?;
         Ok(Response::new(etcd::AuthRoleRevokePermissionResponse { header }))
     }

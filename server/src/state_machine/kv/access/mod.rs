@@ -66,7 +66,7 @@ pub(crate) struct User {
     pub(crate) roles: Vec<Arc<str>>,
     /// The valid passwords, newest first.
     pub(crate) passwords: Vec<v1::StoredPassword>,
-    /// The auth revision at which the last password was set, or the user was added.
+    /// The auth revision at which the user's password was last set, or else at which the user was added.
     pub(crate) password_revision: u64,
     /// The combined permissions of the user's roles. Computed on first use, and reset when one of the roles changes.
     allowed: OnceLock<EffectivePermissions>,
@@ -192,8 +192,8 @@ impl AuthStore {
 
     /// Removes all users and roles, and disables authentication.
     pub(super) fn clear(&mut self) {
-        let numbers = self.users.values().copied().chain(self.roles.values().map(|role| role.id));
-        let removed: Vec<_> = numbers.map(|id| (id, None)).collect();
+        let ids = self.users.values().copied().chain(self.roles.values().map(|role| role.id));
+        let removed: Vec<_> = ids.map(|id| (id, None)).collect();
         // IDs are never reused, so that no earlier token becomes valid again.
         *self = Self { revision: self.revision + 1, last_number: self.last_number, dirty: removed, ..Self::default() };
         self.dirty.push((MODE_RECORD, Some(self.to_record())));
@@ -209,13 +209,14 @@ impl AuthStore {
         // Only the last value of each record is written.
         let dirty: std::collections::BTreeMap<_, _> = std::mem::take(&mut self.dirty).into_iter().collect();
         dirty.into_iter().map(|(id, stored)| {
-            let value = stored.map(|stored| Arc::new(Encoded(stored)) as Arc<dyn RecordValue>);
+            let value = stored.map(|stored| Arc::new(LazyRecord(stored)) as Arc<dyn RecordValue>);
             Record { key: RecordKey::Access(id), value }
         })
     }
 
     /// Every record, sorted by ID. Empty if users and roles were never changed.
     pub(super) fn records(&self) -> Vec<(u64, Vec<u8>)> {
+        // Both still have their values from `default`.
         if self.revision == 1 && self.last_number == Principal::LAST_RESERVED {
             return Vec::new();
         }
@@ -223,7 +224,7 @@ impl AuthStore {
         let roles = self.roles.iter().map(|(name, role)| (role.id, role.to_record(name)));
         let mut records: Vec<_> = [(MODE_RECORD, self.to_record())].into_iter().chain(users).chain(roles).collect();
         records.sort_by_key(|(id, _)| *id);
-        records.into_iter().map(|(id, stored)| (id, Encoded(stored).encode())).collect()
+        records.into_iter().map(|(id, stored)| (id, LazyRecord(stored).encode())).collect()
     }
 
     /// Restores the mode, a user or a role from its record.
@@ -256,13 +257,13 @@ impl AuthStore {
 
     /// Checks the invariants that hold between entries.
     pub(super) fn validate(&self) -> Result<(), InvariantViolation> {
-        let numbers = self.by_id.keys().copied().chain(self.roles.values().map(|role| role.id));
+        let ids = self.by_id.keys().copied().chain(self.roles.values().map(|role| role.id));
         let is_assigned = |id: u64| id > Principal::LAST_RESERVED && id <= self.last_number;
         let id_count: usize =
             self.users.values().filter_map(|id| self.by_id.get(id)).map(|user| 1 + user.passwords.len()).sum();
-        let holds = numbers.into_iter().all(is_assigned) && id_count == self.by_id.len() && self.dirty.is_empty();
+        let is_valid = ids.into_iter().all(is_assigned) && id_count == self.by_id.len() && self.dirty.is_empty();
         let message = "users, passwords and roles have numbers that were given, and each user is there once";
-        if holds {
+        if is_valid {
             Ok(())
         } else {
             Err(InvariantViolation::Record { key: RecordKey::Access(MODE_RECORD), message: message.to_owned() })
@@ -285,6 +286,7 @@ impl AuthStore {
 }
 
 impl User {
+    /// Whether the user has the role `root`, whatever the user's name is.
     pub(crate) fn is_root(&self) -> bool {
         self.has_role(ROOT)
     }
@@ -316,9 +318,9 @@ impl Role {
 }
 
 /// A record that is encoded only when the storage layer asks for its bytes.
-struct Encoded(Stored);
+struct LazyRecord(Stored);
 
-impl RecordValue for Encoded {
+impl RecordValue for LazyRecord {
     fn encode(&self) -> Vec<u8> {
         v1::StoredAccess { record: Some(self.0.clone()) }.encode_to_vec()
     }
