@@ -187,7 +187,7 @@ impl LocalClientError {
     }
 
     /// Converts an error of the engine into the error for an embedded client. A fatal error of the node takes the place
-    /// of `NotLeader` and `Unavailable`. `problem()` says why the node is not ready.
+    /// of `NotLeader` and `Unavailable`.
     pub(super) fn from_engine_error(error: EngineError, request_engine: &RequestEngine) -> Self {
         let has_cluster_formed = request_engine.consensus().cluster_id().is_some();
         match error {
@@ -209,6 +209,7 @@ impl LocalClientError {
         Self::Failed { reason }
     }
 
+    /// The error of a node that is not ready. `problem()` gives the reason, or `None` if the node is ready by now.
     fn not_ready(request_engine: &RequestEngine) -> Self {
         Self::NotReady {
             problem: request_engine.problem().unwrap_or_else(|| "the node has just become ready".to_owned()),
@@ -240,7 +241,8 @@ mod tests {
     use crate::services::ServeError;
     use crate::storage::StorageError;
 
-    /// For applications that map the errors of [`engine`](crate::embedded::EmbeddedClient::engine).
+    /// An application that calls [`engine`](crate::embedded::EmbeddedClient::engine) directly may wrap its errors in
+    /// `LocalClientError::Engine`. The accessors must find the leader there too.
     #[test]
     fn engine_not_leader_error_exposes_leader_hint() {
         let hint =
@@ -257,16 +259,16 @@ mod tests {
     #[test]
     fn error_is_retryable_only_if_transient_and_not_applied() {
         use v1::Outcome::{NotApplied, Unknown};
-        let late = |outcome| EngineError::DeadlineExceeded { waiting_for: "a quorum", outcome };
-        let full = EngineError::Overloaded { reason: "too much waits".to_owned() };
+        let timed_out = |outcome| EngineError::DeadlineExceeded { waiting_for: "a quorum", outcome };
+        let overloaded = EngineError::Overloaded { reason: "too much waits".to_owned() };
         let cases = [
             (LocalClientError::Stopped, false),
             (LocalClientError::Failed { reason: "no space left on device".to_owned() }, false),
             (LocalClientError::Unsupported { operation: "put", remedy: "use propose" }, false),
             (LocalClientError::NotReady { problem: "no leader is known".to_owned() }, true),
-            (LocalClientError::Engine(late(NotApplied)), true),
-            (LocalClientError::Engine(late(Unknown)), false),
-            (LocalClientError::Engine(full), true),
+            (LocalClientError::Engine(timed_out(NotApplied)), true),
+            (LocalClientError::Engine(timed_out(Unknown)), false),
+            (LocalClientError::Engine(overloaded), true),
             (LocalClientError::Engine(EngineError::TooLarge { bytes: 2, max: 1 }), false),
             (LocalClientError::Engine(EngineError::NoTarget), false),
         ];

@@ -40,10 +40,10 @@ use crate::storage::{
 };
 use crate::tls::Tls;
 
-/// The text of the file [`FORCED_NEW_CLUSTER_FILE`] before the node's peer address. That file, the *force record*, says
-/// that the previous start had `--force-new-cluster`. With the address in it, the flag takes effect again on a copy of
-/// the data at another address.
-const FORCED_AT: &str = "--force-new-cluster is ignored for this data at ";
+/// The *force record*, the file [`FORCED_NEW_CLUSTER_FILE`], says that the previous start had `--force-new-cluster`.
+/// It holds this text and then the node's peer address, so that the flag takes effect again on a copy of the data at
+/// another address.
+const FORCE_RECORD_PREFIX: &str = "--force-new-cluster is ignored for this data at ";
 
 /// Whether [`prepare_data_directory`] would begin or finish a conversion. If so, the etcd data that the directory holds
 /// now is no reason to reject the start.
@@ -94,12 +94,12 @@ fn was_forced(config: &RaftNodeConfig) -> bool {
     let is_same_directory = inside.is_some() && inside == beside;
     is_same_directory
         || inside == Some(force_record(config))
-        || inside.or(beside).is_some_and(|record| !record.starts_with(FORCED_AT))
+        || inside.or(beside).is_some_and(|record| !record.starts_with(FORCE_RECORD_PREFIX))
 }
 
 fn force_record(config: &RaftNodeConfig) -> String {
     let own = config.cluster.initial_cluster.iter().find(|member| member.id == config.cluster.node_id);
-    format!("{FORCED_AT}{}\n", own.map_or("", |own| &own.address))
+    format!("{FORCE_RECORD_PREFIX}{}\n", own.map_or("", |own| &own.address))
 }
 
 /// Writes the force record if this start has `--force-new-cluster`, and deletes it otherwise. A second record is kept
@@ -113,7 +113,7 @@ fn record_force_flag(config: &RaftNodeConfig, root: &Path) -> Result<(), Storage
                 fs::remove_file(&file).map_err(|error| io_error("remove", &file, &error))?;
             }
         } else if !fs::read_to_string(&file).is_ok_and(|found| found == record)
-            && let Err(error) = write(directory, FORCED_NEW_CLUSTER_FILE, &record)
+            && let Err(error) = write_durably(directory, FORCED_NEW_CLUSTER_FILE, &record)
         {
             // A node must start on a full disk, and the record that `prepare_data_directory` has found or written still
             // counts.
@@ -133,7 +133,7 @@ fn try_move_data_into_member(root: &Path) -> Result<(), StorageError> {
             tracing::warn!(%error, "the node's data stays beside `member`: copy or delete only the whole data directory");
             Ok(())
         }
-        nested => nested,
+        result => result,
     }
 }
 
@@ -141,7 +141,7 @@ fn try_move_data_into_member(root: &Path) -> Result<(), StorageError> {
 /// make the running node's `--force-new-cluster` count again.
 pub(super) fn record_start(config: &RaftNodeConfig, root: &Path, log: &dyn StorageEngine) -> Result<(), StorageError> {
     record_force_flag(config, root)?;
-    let node = effective_data_directory(root);
+    let node_dir = effective_data_directory(root);
     // This branch runs at the first start of a member that was restored from a snapshot as one of several. A restore
     // sets the member's term to the Unix time. The member then rejects candidates whose log ends in an earlier term,
     // because their entries may be left over from a previous restore.
@@ -149,8 +149,8 @@ pub(super) fn record_start(config: &RaftNodeConfig, root: &Path, log: &dyn Stora
     // The members are restored at different times. So each one saves its restore time in a file, and raises its term to
     // the current time. The new cluster's entries then have terms above every member's restore time, and a member that
     // starts late can still vote for a candidate that has those entries.
-    if let Some(vote) = vote_of_restored(&log.state()?).filter(|_| !node.join(RESTORED_AT_FILE).exists()) {
-        write_restore_time(&node, vote.term)?;
+    if let Some(vote) = restored_member_vote(&log.state()?).filter(|_| !node_dir.join(RESTORED_AT_FILE).exists()) {
+        write_restore_time(&node_dir, vote.term)?;
         let now = restore_term_from_clock();
         if now > vote.term && !vote.committed {
             log.write(&[StorageOperation::SaveVote(Vote { term: now, ..vote })], Durability::Fsync)?;
@@ -159,10 +159,10 @@ pub(super) fn record_start(config: &RaftNodeConfig, root: &Path, log: &dyn Stora
     // If the node's data is still beside `member`, `ETCD_MODE_FILE` records that d-engine has run here in place of
     // etcd. From now on, a replaced or deleted marker means that the operator wants to replace or delete the node's
     // data too.
-    if node == root
+    if node_dir == root
         && etcd_marker::has_intact_marker(root)
         && !root.join(ETCD_MODE_FILE).exists()
-        && let Err(error) = write(root, ETCD_MODE_FILE, "d-engine has run here in place of etcd.\n")
+        && let Err(error) = write_durably(root, ETCD_MODE_FILE, "d-engine has run here in place of etcd.\n")
     {
         tracing::warn!(%error, "a restore that replaces only the directory `member` would be ignored");
     }
@@ -195,6 +195,7 @@ fn restored_by_etcdutl(config: &RaftNodeConfig) -> Result<Option<EtcdutlRestore>
     let Some(mode) = &config.etcd.mode else { return Ok(None) };
     check::data_location_is_valid(root, etcd_marker::has_intact_marker)?;
     reject_if_partly_deleted(root)?;
+    // A corrupt marker looks like etcd's data, but there is nothing to convert.
     let member =
         etcd_marker::find_etcd_member_directory(root).filter(|member| member != root && !etcd_marker::is_corrupt(root));
     let Some(member) = member else { return Ok(None) };
@@ -257,7 +258,7 @@ fn convert(root: &Path, restored: EtcdutlRestore, log_engine: LogEngine) -> Resu
 /// if the old cluster still has a quorum, and a member at this node's address.
 fn force_new_cluster(config: &RaftNodeConfig, log_engine: LogEngine, tls: Option<Arc<Tls>>) -> Result<(), NodeError> {
     let (cluster, root) = (&config.cluster, &config.cluster.db_root_dir);
-    let record = |root: &Path| write(root, FORCED_NEW_CLUSTER_FILE, &force_record(config));
+    let write_record = |directory: &Path| write_durably(directory, FORCED_NEW_CLUSTER_FILE, &force_record(config));
     // Data that is marked as diverged from the other members must not become a new cluster.
     StopRecord::check_not_diverged(root)?;
     let own = cluster.initial_cluster.iter().find(|member| member.id == cluster.node_id);
@@ -265,17 +266,17 @@ fn force_new_cluster(config: &RaftNodeConfig, log_engine: LogEngine, tls: Option
         tracing::warn!(
             "ignoring --force-new-cluster, because this member is new or was just restored alone: remove the flag"
         );
-        return Ok(record(&effective_data_directory(root))?);
+        return Ok(write_record(&effective_data_directory(root))?);
     };
     let restored = replacement::replace_data(root, |new| {
-        // The node reports its client address when it starts.
+        // The peer address is a placeholder for the client address, which the node reports when it starts.
         let (peer_address, client_address) = (own.address.clone(), own.address.clone());
         let node = NewNode { data_directory: new.to_owned(), node_id, peer_address, client_address, log_engine };
         let restored = recover(root, &node)?;
         let checking =
             recovered::reject_if_former_cluster_runs(config, new, tls, recovered::RecoveryAction::ForceNewCluster);
         tokio::runtime::Handle::current().block_on(checking)?;
-        record(new)?;
+        write_record(new)?;
         Ok::<_, NodeError>(restored)
     })?;
     tracing::warn!(
@@ -294,24 +295,23 @@ fn id_if_member(root: &Path) -> Result<Option<NodeId>, StorageError> {
         return Ok(None);
     }
     let log = open_log(None, &effective_data_directory(root).join(LOG_DIRECTORY))?.state()?;
-    let is_member = log.last.is_some() || log.purged > Some(RESTORED_POSITION) || vote_of_restored(&log).is_some();
+    let is_member = log.last.is_some() || log.purged > Some(RESTORED_POSITION) || restored_member_vote(&log).is_some();
     Ok(log.identity.filter(|_| is_member).map(|identity| identity.node_id))
 }
 
 /// The vote of a member that was restored as one of several, and has received no entry since. The log of a restored
 /// member is empty and purged up to `RESTORED_POSITION`, and its vote has a later term only if the restored cluster has
 /// several members.
-fn vote_of_restored(log: &StorageState) -> Option<Vote> {
+fn restored_member_vote(log: &StorageState) -> Option<Vote> {
     let is_as_restored = log.last.is_none() && log.purged == Some(RESTORED_POSITION);
     log.vote.filter(|vote| is_as_restored && vote.term > RESTORED_POSITION.term)
 }
 
 fn write_restore_time(directory: &Path, time: Term) -> Result<(), StorageError> {
-    write(directory, RESTORED_AT_FILE, &format!("{}\n", time.get()))
+    write_durably(directory, RESTORED_AT_FILE, &format!("{}\n", time.get()))
 }
 
-/// Durable on return.
-fn write(directory: &Path, name: &str, content: &str) -> Result<(), StorageError> {
+fn write_durably(directory: &Path, name: &str, content: &str) -> Result<(), StorageError> {
     let path = directory.join(name);
     create_dir_durably(directory)
         .and_then(|()| durable_file::overwrite(&path, content))

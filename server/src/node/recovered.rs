@@ -2,8 +2,6 @@
 //! The recovered node must not take the survivor's peer address while the old cluster has a quorum. An old member stops
 //! for good once it finds the recovered node at that address, but it may only notice at its next restart. Until then,
 //! the old cluster would keep acknowledging writes that the new cluster lacks.
-//!
-//! `NodeError::Access` is the error for a configured path that cannot be used.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -50,18 +48,18 @@ pub(super) async fn reject_if_former_cluster_runs(
     action: RecoveryAction,
 ) -> Result<(), NodeError> {
     let cluster = &config.cluster;
-    let own = cluster.initial_cluster.iter().find(|member| member.id == cluster.node_id);
-    let Some(own) = own.filter(|_| !without!("former-quorum")) else { return Ok(()) };
+    let this_member = cluster.initial_cluster.iter().find(|member| member.id == cluster.node_id);
+    let Some(this_member) = this_member.filter(|_| !without!("former-quorum")) else { return Ok(()) };
     for former in FormerCluster::read_all(directory) {
-        // The survivor's recorded address may be outdated: its log may lack the new address that `etcdctl member
-        // update` has given it, while `--force-new-cluster` was left in its flags. So with that flag, the configured
-        // address is always checked.
-        if action == RecoveryAction::ForceNewCluster || own.address == former.survivor_address {
-            check_address(config, &former, &own.address, tls.clone(), action).await?;
+        // With `--force-new-cluster`, the configured address is checked even if it is not the survivor's recorded one,
+        // which may be outdated. For example, `etcdctl member update` gives a member a new address, and the member
+        // restarts with a leftover flag before that change has reached its log.
+        if action == RecoveryAction::ForceNewCluster || this_member.address == former.survivor_address {
+            check_address(config, &former, &this_member.address, tls.clone(), action).await?;
         }
         // The configured address may be wrong too, because etcd's flags may have no peer URL or an outdated one. The
         // old members still reach this node at the survivor's address if it listens there.
-        if own.address != former.survivor_address && listens_at(config, &former.survivor_address).await {
+        if this_member.address != former.survivor_address && listens_at(config, &former.survivor_address).await {
             check_address(config, &former, &former.survivor_address, tls.clone(), action).await?;
         }
     }
@@ -97,6 +95,7 @@ async fn check_address(
         former.id,
         running.join(", ")
     );
+    // `Access` is the error for a configured path that cannot be used, here the data directory.
     Err(NodeError::Access {
         key: "cluster.db_root_dir",
         path: cluster.db_root_dir.clone(),

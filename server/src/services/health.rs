@@ -63,7 +63,7 @@ impl HealthPublisher {
                 self.report().await;
             }
             if let Ok(Err(_)) = tokio::time::timeout(POLL_INTERVAL, leader.changed()).await {
-                // The channel is closed because the node has stopped.
+                // The node has stopped and closed the channel, so `changed` returns at once. Sleep to avoid spinning.
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
         }

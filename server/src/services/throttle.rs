@@ -48,7 +48,7 @@ impl RequestPermit {
         let already_in_progress = traffic.requests_in_progress.fetch_add(1, Ordering::Relaxed);
         let permit = Self(traffic);
         if already_in_progress >= BUSY_THRESHOLD {
-            let _starting = permit.0.request_start_permits.acquire().await;
+            let _start_permit = permit.0.request_start_permits.acquire().await;
             tokio::task::yield_now().await;
         }
         permit
@@ -84,8 +84,8 @@ mod tests {
             }
             served.load(Ordering::Relaxed)
         });
-        let served_before = heartbeat.await.unwrap();
-        assert!(served_before < 500, "{served_before}");
+        let served_before_heartbeat = heartbeat.await.unwrap();
+        assert!(served_before_heartbeat < 500, "{served_before_heartbeat}");
         futures_util::future::try_join_all(clients).await.unwrap();
     }
 

@@ -16,8 +16,8 @@
 
 use super::directory::DiskSpace;
 
-/// The bytes that stay free for deletes, renewals, the next log segment and writes in flight. On a small disk, the
-/// reserve is a quarter of its size instead.
+/// The bytes that stay free for deletes, lease renewals, the next log segment and writes in flight. On a small disk,
+/// the reserve is a quarter of its size instead.
 const RESERVE_BYTES_MAX: u64 = 256 << 20;
 /// RocksDB compacts at most 25 tables of 64 MiB at a time, and writes the result before it deletes them. A
 /// defragmentation, which compacts all tables, may need more, and runs only within its [budget](defrag_budget_bytes).
@@ -102,7 +102,8 @@ impl SpaceBudget {
         self.headroom_bytes == 0
     }
 
-    /// Combines the budgets of two disks that a node uses, keeping the tighter value of each limit.
+    /// Combines the budgets of two disks that a node uses, keeping the tighter value of each limit. `free_bytes` and
+    /// `reclaim_bytes_min` come from the disk with less headroom.
     pub(crate) fn worst_of(self, other: Self) -> Self {
         Self {
             spare_bytes: self.spare_bytes.min(other.spare_bytes),
@@ -125,8 +126,8 @@ fn reserve_bytes(disk: &DiskSpace) -> u64 {
 /// The most live bytes that a defragmentation may write, after it has flushed `memtable_bytes`.
 ///
 /// Its input tables do not count as freed, because a Raft snapshot may have hard links to them. Half of the
-/// reserve stays free for the log, and a fifth of the rest for intermediate levels and for the writes that arrive
-/// meanwhile.
+/// reserve stays free for the log, and a fifth of the rest for the tables of RocksDB's intermediate levels and for the
+/// writes that arrive meanwhile.
 pub(super) fn defrag_budget_bytes(disk: &DiskSpace, memtable_bytes: u64) -> u64 {
     disk.free_bytes.saturating_sub(reserve_bytes(disk) / 2 + memtable_bytes) / 5 * 4
 }
@@ -138,7 +139,7 @@ mod tests {
     const MIB: u64 = 1 << 20;
 
     /// `size` and `free` are in MiB.
-    fn space(size: u64, free: u64, history: HistoryUsage, was_full: bool) -> SpaceBudget {
+    fn budget_for(size: u64, free: u64, history: HistoryUsage, was_full: bool) -> SpaceBudget {
         SpaceBudget::for_disk(&DiskSpace { size_bytes: size * MIB, free_bytes: free * MIB }, history, was_full)
     }
 
@@ -149,8 +150,8 @@ mod tests {
     #[test]
     fn low_space_threshold_precedes_full_threshold() {
         let state = |free| {
-            let space = space(400, free, tables(50), false);
-            (space.is_low, space.is_full(), space.spare_bytes > 0)
+            let budget = budget_for(400, free, tables(50), false);
+            (budget.is_low, budget.is_full(), budget.spare_bytes > 0)
         };
         assert_eq!(state(250), (false, false, true));
         assert_eq!(state(249), (true, false, true));
@@ -160,20 +161,20 @@ mod tests {
 
     #[test]
     fn a_large_disk_with_a_gigabyte_free_is_not_low() {
-        assert!(!space(1_000_000, 1024, tables(100), false).is_low);
+        assert!(!budget_for(1_000_000, 1024, tables(100), false).is_low);
     }
 
     #[test]
-    fn history_flush_and_merge_do_not_change_headroom() {
+    fn history_flush_and_sst_compaction_do_not_change_headroom() {
         let unwritten = HistoryUsage { unwritten_bytes: 30 * MIB, ..tables(20) };
-        let merging = HistoryUsage { temporary_bytes: 40 * MIB, ..tables(50) };
-        for (free, history) in [(230, unwritten), (200, tables(50)), (160, merging)] {
-            assert_eq!(space(400, free, history, false).headroom_bytes, 50 * MIB, "{history:?}");
+        let compacting = HistoryUsage { temporary_bytes: 40 * MIB, ..tables(50) };
+        for (free, history) in [(230, unwritten), (200, tables(50)), (160, compacting)] {
+            assert_eq!(budget_for(400, free, history, false).headroom_bytes, 50 * MIB, "{history:?}");
         }
     }
 
     #[test]
-    fn merge_budget_excludes_half_the_reserve_and_a_margin() {
+    fn defrag_budget_excludes_half_the_reserve_and_a_fifth_of_the_rest() {
         let budget =
             |free: u64| defrag_budget_bytes(&DiskSpace { size_bytes: 100_000 * MIB, free_bytes: free * MIB }, 0) / MIB;
         assert_eq!([budget(100), budget(128), budget(5128)], [0, 0, 4000]);
@@ -181,14 +182,14 @@ mod tests {
 
     #[test]
     fn garbage_threshold_drops_when_disk_is_full() {
-        let garbage_min = |free| space(100_000, free, tables(8000), false).garbage_bytes_min(tables(8000)) / MIB;
+        let garbage_min = |free| budget_for(100_000, free, tables(8000), false).garbage_bytes_min(tables(8000)) / MIB;
         assert_eq!([garbage_min(3000), garbage_min(2000)], [1000, 16]);
     }
 
     #[test]
     fn full_state_clears_with_hysteresis() {
-        assert!(!space(400, 101, tables(0), false).is_full());
-        assert!(space(400, 101, tables(0), true).is_full());
-        assert!(!space(400, 110, tables(0), true).is_full());
+        assert!(!budget_for(400, 101, tables(0), false).is_full());
+        assert!(budget_for(400, 101, tables(0), true).is_full());
+        assert!(!budget_for(400, 110, tables(0), true).is_full());
     }
 }

@@ -18,7 +18,7 @@ use openraft::{ChangeMembers, Precondition, RaftMetrics, ServerState};
 use super::member::Member;
 use super::raft::{RaftMembership, TypeConfig, to_log_position};
 
-/// One step of a membership change. If the change names new voters, the step ends in the joint configuration.
+/// One step of a membership change. If it changes the set of voters, the step ends in the joint configuration.
 #[derive(Debug)]
 pub(crate) struct JointChange(ChangeMembers<u32, Member>);
 
@@ -37,8 +37,8 @@ impl RaftMembershipEdit<RaftMembership> for JointChange {
         retain: bool,
     ) -> Result<RaftMembership, MembershipError<u32, Self::Error>> {
         let goal = self.0.apply(current, retain)?;
-        let has_new_voters = goal.get_joint_config().iter().any(|voters| !current.get_joint_config().contains(voters));
-        Ok(if has_new_voters { current.joint_with(&goal) } else { goal })
+        let changes_voters = goal.get_joint_config().iter().any(|voters| !current.get_joint_config().contains(voters));
+        Ok(if changes_voters { current.joint_with(&goal) } else { goal })
     }
 }
 
@@ -53,8 +53,8 @@ pub(crate) async fn change_membership(
     timeout: Duration,
 ) -> Result<ClientWriteResponse<TypeConfig>, RaftError<TypeConfig, ClientWriteError<TypeConfig>>> {
     let is_ready_or_deposed = |metrics: &RaftMetrics<TypeConfig>| {
-        let committed_in = metrics.local_committed.map(|id| to_log_position(&id).term.get());
-        metrics.state != ServerState::Leader || committed_in == Some(metrics.current_term)
+        let committed_term = metrics.local_committed.map(|id| to_log_position(&id).term.get());
+        metrics.state != ServerState::Leader || committed_term == Some(metrics.current_term)
     };
     // After a timeout, the change itself fails with the reason.
     let _ = raft.wait(Some(timeout)).metrics(is_ready_or_deposed, "the first entry of the term is committed").await;
@@ -79,6 +79,7 @@ mod tests {
     fn after(voters: &[&[u32]], change: ChangeMembers<u32, Member>) -> Vec<Vec<u32>> {
         let voters = voters.iter().map(|ids| ids.iter().copied().collect()).collect();
         let members: BTreeMap<_, _> = (1..=3).map(|id| (id, Member::default())).collect();
+        // `true` retains demoted voters as learners.
         let next = JointChange(change).apply(&RaftMembership::new(voters, members).unwrap(), true).unwrap();
         next.get_joint_config().iter().map(|ids| ids.iter().copied().collect()).collect()
     }

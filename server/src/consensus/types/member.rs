@@ -32,7 +32,8 @@ impl Member {
     }
 
     /// The member's former peer address, if an operator has set a new address and the member still reports the former
-    /// one. It is stored in `application_address`, in the text that also holds the member's etcd name and URLs.
+    /// one. The former address is part of the `EtcdMemberInfo` (with the member's etcd name and URLs) that is encoded
+    /// in `application_address`.
     pub(crate) fn moved_from(&self) -> Option<&str> {
         EtcdMemberInfo::parse(&self.application_address)?.moved_from
     }
@@ -60,7 +61,7 @@ impl Membership {
 
     /// Ids of the members that vote.
     pub fn voters(&self) -> impl Iterator<Item = NodeId> + '_ {
-        self.members.iter().filter(|(_, (_, voter))| *voter).map(|(id, _)| *id)
+        self.members.iter().filter(|(_, (_, is_voter))| *is_voter).map(|(id, _)| *id)
     }
 
     pub(crate) fn from_stored(stored: &StoredMembership) -> Self {

@@ -3,8 +3,10 @@
 //! A forwarded request is never forwarded again: a node that does not lead rejects it.
 //!
 //! The member that receives a request authenticates the caller, applies its access file (`tls.access_file`, permissions
-//! by client certificate) and writes the audit line. The forwarded request names its *author*, the caller's user or
-//! password ID. The leader checks that author's permissions again, because the member's copy of them may be stale.
+//! by client certificate) and writes the audit line. The forwarded request names its *author*: the ID of the caller's
+//! user, or of the password with which that user logged in. The leader checks the author's permissions again, because
+//! the member's copy of them may be stale.
+//!
 //! An engine's `caller` is the client for which it acts. `None` means the node itself or the embedding application,
 //! which have all permissions, and whose requests are forwarded with the author `Principal::TRUSTED`.
 //!
@@ -110,9 +112,8 @@ impl Engine {
                             .run_forwarded(flow, call, Principal(author), names_caller, Deadline::now() + timeout)
                             .await
                     }
-                    // The engine is gone. The last arm is for a kind of call that this version does not know: the
-                    // sender recognizes that error by its empty message.
                     (None, _) => Err(EngineError::Stopped),
+                    // A kind of call that this version does not know. The sender recognizes the empty message.
                     _ => Err(EngineError::from_detail(
                         v1::ErrorDetail::of(ErrorCode::Unsupported, v1::Outcome::NotApplied),
                         String::new(),
@@ -126,8 +127,8 @@ impl Engine {
             .boxed()
         });
         let kv = Arc::downgrade(&self.inner.kv);
-        let level = move || kv.upgrade().map_or(FeatureLevel::Base, |kv| kv.with_store(Store::feature_level));
-        self.inner.consensus.set_forward_handler(handler, level);
+        let current_level = move || kv.upgrade().map_or(FeatureLevel::Base, |kv| kv.with_store(Store::feature_level));
+        self.inner.consensus.set_forward_handler(handler, current_level);
     }
 
     /// Serves a request from another member, if its author has the permission. The arguments come from
@@ -144,8 +145,8 @@ impl Engine {
         if let Call::Command(encoded) | Call::CounterCommand(encoded) = call {
             return self.commit_forwarded(flow, encoded, names_caller, deadline).await.map(Answer::Reply);
         }
-        // If a user's roles permitted the request, but authentication has been disabled since, only the sender's access
-        // file applies. The denial makes the sender authorize the request again.
+        // The sender may have permitted the request by a user's roles. If authentication has been disabled since, only
+        // the sender's access file applies. The leader lacks that file, so it denies, and the sender authorizes again.
         self.deny_if_auth_was_disabled(author, names_caller, deadline).await?;
         // Without an author, the request comes from an older member, which has authorized it. It then runs with all
         // permissions.
@@ -191,10 +192,10 @@ impl Engine {
         on_follower: OnFollower,
         deadline: Deadline,
     ) -> Result<HeaderAndReply, EngineError> {
-        let (flow, retries) = (self.fair_queue_flow(), on_follower == OnFollower::ForwardAndRetry);
+        let (flow, may_retry) = (self.fair_queue_flow(), on_follower == OnFollower::ForwardAndRetry);
         // Pacing delays a connection's writes while they make this follower fall behind the leader. It adapts to the
         // lag between the leader's response and the local apply, which is reported below.
-        let is_paced = retries && flow != ProposalFlow::Local && self.consensus().role() != Role::Leader;
+        let is_paced = may_retry && flow != ProposalFlow::Local && self.consensus().role() != Role::Leader;
         let permit = if is_paced { Some(self.pace(flow, &write.encoded, deadline).await?) } else { None };
         let attempt = || async {
             match self.consensus().role() {
@@ -202,7 +203,7 @@ impl Engine {
                 _ => self.forward_write(write, deadline).await,
             }
         };
-        let reply = if retries { self.retry_while_not_applied(deadline, attempt).await } else { attempt().await }?;
+        let reply = if may_retry { self.retry_while_not_applied(deadline, attempt).await } else { attempt().await }?;
         let ((header, reply), answered_at) = (self.decode_command_reply(reply)?, Deadline::now());
         self.wait_until_applied_here(header, deadline).await;
         if let Some(permit) = permit {
@@ -327,7 +328,7 @@ impl Engine {
     }
 
     /// As [`lease_time_to_live`](Self::lease_time_to_live), but served by the leader, and with a higher limit on the
-    /// keys.
+    /// total size of the listed keys.
     ///
     /// # Errors
     /// As [`lease_time_to_live`](Self::lease_time_to_live).
@@ -421,13 +422,14 @@ impl Engine {
         }
     }
 
-    /// Has the leader serve a request other than a command, on behalf of the caller.
+    /// Has the leader serve a request other than a command, on behalf of the caller. Retries transient errors.
     async fn ask_leader(&self, call: Call, deadline: Deadline) -> Result<Answer, EngineError> {
-        let attempt = || async { self.authorize_forwarding(&call)?.run_on_leader(call.clone(), deadline).await };
+        let attempt = || async { self.authorize_forwarding(&call)?.retry_on_leader(call.clone(), deadline).await };
         self.retry_denial_after_catch_up(deadline, attempt).await
     }
 
-    /// As [`ask_leader`](Self::ask_leader), without a retry.
+    /// As [`ask_leader`](Self::ask_leader), but does not retry transient errors. Both retry a denial once, after
+    /// catching up, if this member's permissions may be stale.
     async fn ask_leader_once(&self, call: Call, deadline: Deadline) -> Result<Answer, EngineError> {
         let attempt = || async { self.authorize_forwarding(&call)?.attempt_on_leader(call.clone(), deadline).await };
         self.retry_denial_after_catch_up(deadline, attempt)
@@ -465,6 +467,7 @@ impl Engine {
         }
     }
 
+    /// Makes one attempt: serves the request here if this node leads, and forwards it otherwise.
     async fn attempt_on_leader(&self, call: Call, deadline: Deadline) -> Result<Answer, EngineError> {
         match self.inner.consensus.role() {
             Role::Leader => self.serve_locally(call, deadline).await,
@@ -473,13 +476,13 @@ impl Engine {
     }
 
     /// Serves a request on whichever member leads, and retries transient errors until the deadline.
-    async fn run_on_leader(&self, call: Call, deadline: Deadline) -> Result<Answer, EngineError> {
+    async fn retry_on_leader(&self, call: Call, deadline: Deadline) -> Result<Answer, EngineError> {
         // These requests are retried whatever the outcome of the last attempt. For a change (any request but a renewal
         // or a TTL read), an earlier error with an unknown outcome is kept and returned, because a change that may have
         // been made must not be reported as "not applied". A renewal or a read returns the last error instead: clients
         // rely on nothing after it fails, and etcd's clients act on "no leader".
         let is_change = !is_renewal(&call) && !matches!(call, Call::TimeToLive(_));
-        let (mut unknown, mut backoff) = (None, FORWARD_RETRY_PAUSE);
+        let (mut unknown_outcome_error, mut backoff) = (None, FORWARD_RETRY_PAUSE);
         loop {
             let mut leader = self.inner.consensus.leader_changes();
             let initial_leader = *leader.borrow();
@@ -496,10 +499,10 @@ impl Engine {
                 Err(error) => error,
             };
             if !self.should_retry(&error, &mut backoff, deadline).await {
-                return Err(unknown.unwrap_or(error));
+                return Err(unknown_outcome_error.unwrap_or(error));
             }
             if is_change && error.detail().outcome() != v1::Outcome::NotApplied && !without!("change-outcome") {
-                unknown = Some(error);
+                unknown_outcome_error = Some(error);
             }
         }
     }
@@ -586,6 +589,7 @@ impl Engine {
                 Answer::TimeToLive(self.time_to_live(request, PLAN_ANSWER_BYTES_MAX, deadline).await?)
             }
             Call::Operation(operation) => {
+                // A missing or unknown request becomes a `Cancel`, which `run` rejects as unsupported.
                 let request = operation.request.unwrap_or(operation::Request::Cancel(v1::CancelOperation {}));
                 // Boxed, to keep the futures of the far more frequent commands small.
                 let reply = Box::pin(self.run(request, deadline)).await?;

@@ -58,7 +58,7 @@ impl Engine {
         }
         self.wait_for_due_expiries(deadline).await?;
         match tokio::time::timeout_at(deadline, proposed).await {
-            Ok(answer) => answer.map_err(|error| self.propose_error(error)),
+            Ok(result) => result.map_err(|error| self.propose_error(error)),
             Err(_) => Err(commit_timeout_error()),
         }
     }
@@ -91,13 +91,13 @@ impl Engine {
 }
 
 /// Whether a plan was rejected because other plans had used up the budget of its log entry.
-fn lacked_budget(answer: &Bytes) -> bool {
+fn lacked_budget(encoded_reply: &Bytes) -> bool {
     // A rejection is short, so a long reply need not be decoded.
     const REJECTION_BYTES_MAX: usize = 512;
-    if answer.len() > REJECTION_BYTES_MAX {
+    if encoded_reply.len() > REJECTION_BYTES_MAX {
         return false;
     }
     let code = ErrorCode::ResourceExhausted.number().unsigned_abs();
-    let reply = v1::CommandReply::decode(answer.clone()).ok().and_then(|reply| reply.reply);
+    let reply = v1::CommandReply::decode(encoded_reply.clone()).ok().and_then(|reply| reply.reply);
     matches!(reply, Some(Reply::Error(error)) if error.code == code)
 }

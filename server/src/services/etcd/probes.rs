@@ -23,6 +23,7 @@ pub(crate) fn health_response(
     // Unlike in etcd, a learner serves all requests, so it is ready. Only `/readyz/non_learner` runs this check.
     let learner_check = [("non_learner", is_learner.then_some("this member is a learner"))];
     let checks = match uri.path() {
+        // Liveness needs only `serializable_read`.
         _ if is_liveness_probe(uri) => &checks[..1],
         "/health" | "/readyz" => &checks[..],
         path => {

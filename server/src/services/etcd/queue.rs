@@ -1,6 +1,7 @@
-//! Wait queues for locks and elections. Each client writes its own key under the name's prefix, attached to a lease.
-//! The client whose key has the lowest create revision holds the lock. etcd's client libraries use the same keys, so a
-//! lock taken through such a library and a lock taken through this service are mutually exclusive.
+//! Wait queues for locks and elections. To wait for the lock or election `name`, a client writes the key
+//! `name/LEASE_ID`, attached to its lease. The client whose key has the lowest create revision holds the lock. etcd's
+//! client libraries use the same keys, so a lock taken through such a library and a lock taken through this service
+//! are mutually exclusive.
 //!
 //! In the engine's types, a `Plan` is a transaction, a `Step` one of its operations, and a `Selection` a range read. An
 //! engine method whose name ends in `_anywhere` works on any member, because a follower forwards it to the leader.
@@ -207,9 +208,9 @@ impl RequestContext {
         entry: &QueueEntry,
     ) -> Result<Option<v1::ResponseHeader>, Status> {
         loop {
-            let previous_key = select_newest_key_before(name, entry.create_revision);
+            let selection = select_newest_key_before(name, entry.create_revision);
             let (header, mut found) =
-                read_linearizable(&self.engine, previous_key, single_operation_deadline()).await.map_err(to_status)?;
+                read_linearizable(&self.engine, selection, single_operation_deadline()).await.map_err(to_status)?;
             let Some(predecessor) = found.kvs.pop() else { break };
             let from_revision = header.map_or(0, |header| header.revision) + 1;
             self.until_deleted(&predecessor.key, from_revision).await?;

@@ -26,7 +26,7 @@ pub(super) trait Keyed {
 #[derive(Clone)]
 pub(super) struct NodeItems<T> {
     /// The number of leading bytes that the prefixes skip. All keys in the node have at least these bytes in common.
-    shared: usize,
+    shared_len: usize,
     /// The [`prefix`] of each key after the shared bytes. Unused slots hold `u64::MAX`.
     prefixes: [u64; ITEMS_MAX],
     items: SmallVec<[T; ITEMS_MAX]>,
@@ -36,10 +36,10 @@ impl<T: Keyed> NodeItems<T> {
     /// Binary search: the index of the key, or the index at which to insert it.
     pub(super) fn find(&self, key: &[u8]) -> Result<usize, usize> {
         let mut rest = key;
-        if self.shared > 0
+        if self.shared_len > 0
             && let Some(last) = self.last()
         {
-            let shared = &last.key()[..self.shared];
+            let shared = &last.key()[..self.shared_len];
             match key.strip_prefix(shared) {
                 Some(after) => rest = after,
                 None => return Err(if key < shared { 0 } else { self.len() }),
@@ -52,8 +52,8 @@ impl<T: Keyed> NodeItems<T> {
             return Err(first);
         }
         // Different keys can have the same prefix, so compare the whole keys of those items.
-        let equal_prefixes = candidates.iter().take_while(|prefix| **prefix == key_prefix).count();
-        let found = self[first..first + equal_prefixes].binary_search_by(|item| item.key().cmp(key));
+        let equal_prefix_count = candidates.iter().take_while(|prefix| **prefix == key_prefix).count();
+        let found = self[first..first + equal_prefix_count].binary_search_by(|item| item.key().cmp(key));
         found.map(|at| first + at).map_err(|at| first + at)
     }
 
@@ -61,21 +61,21 @@ impl<T: Keyed> NodeItems<T> {
         self.len() == ITEMS_MAX
     }
 
-    /// Inserts an item at its sorted position `at`. A full node is split, and its right half is returned.
+    /// Inserts an item at its sorted position `at`. A full node is split, and the new right node is returned.
     pub(super) fn insert(&mut self, at: usize, item: T) -> Option<Self> {
         if self.is_full() {
             // For sequential or nearly sequential keys, split at the new key: that leaves the left node full or nearly
             // full.
             let split_index = if at + OUT_OF_ORDER_KEYS_MAX >= ITEMS_MAX { at } else { ITEMS_MAX / 2 };
             let mut right = self.split_off(split_index);
-            let (half, at) = if at < split_index { (self, at) } else { (&mut right, at - split_index) };
-            half.insert(at, item);
+            let (node, at) = if at < split_index { (self, at) } else { (&mut right, at - split_index) };
+            node.insert(at, item);
             return Some(right);
         }
         self.prefixes.copy_within(at..ITEMS_MAX - 1, at + 1);
         self.items.insert(at, item);
         self.prefixes[at] = self.prefix_of(at);
-        self.update_shared_prefix();
+        self.update_shared_len();
         None
     }
 
@@ -95,48 +95,49 @@ impl<T: Keyed> NodeItems<T> {
     /// Appends the items of the right sibling. All items must fit into one node.
     pub(super) fn append(&mut self, next: Self) {
         self.items.extend(next.items);
-        self.set_shared(0);
-        self.update_shared_prefix();
+        self.set_shared_len(0);
+        self.update_shared_len();
     }
 
     fn split_off(&mut self, at: usize) -> Self {
         let mut right = Self { items: self.items.drain(at..).collect(), ..Self::default() };
-        for half in [&mut *self, &mut right] {
-            half.set_shared(0);
-            half.update_shared_prefix();
+        for node in [&mut *self, &mut right] {
+            node.set_shared_len(0);
+            node.update_shared_len();
         }
         right
     }
 
     /// Makes the prefixes start after the bytes that all keys share, unless no bytes are skipped yet and the first
     /// eight bytes already tell all keys apart.
-    fn update_shared_prefix(&mut self) {
-        if self.shared == 0 && self.prefixes[..self.len()].windows(2).all(|two| two[0] != two[1]) {
+    fn update_shared_len(&mut self) {
+        if self.shared_len == 0 && self.prefixes[..self.len()].windows(2).all(|two| two[0] != two[1]) {
             return;
         }
         // The keys are sorted, so the bytes that the first and the last key share are common to all keys.
-        let shared = match &self[..] {
+        let shared_len = match &self[..] {
             [first, .., last] => first.key().iter().zip(last.key()).take_while(|(first, last)| first == last).count(),
             _ => 0,
         };
-        if shared != self.shared {
-            self.set_shared(shared);
+        if shared_len != self.shared_len {
+            self.set_shared_len(shared_len);
         }
     }
 
-    fn set_shared(&mut self, shared: usize) {
-        self.shared = shared;
+    /// Sets how many leading bytes the prefixes skip, and recomputes all prefixes.
+    fn set_shared_len(&mut self, shared_len: usize) {
+        self.shared_len = shared_len;
         self.prefixes = std::array::from_fn(|at| if at < self.len() { self.prefix_of(at) } else { u64::MAX });
     }
 
     fn prefix_of(&self, at: usize) -> u64 {
-        prefix(self[at].key().get(self.shared..).unwrap_or_default())
+        prefix(self[at].key().get(self.shared_len..).unwrap_or_default())
     }
 }
 
 impl<T> Default for NodeItems<T> {
     fn default() -> Self {
-        Self { shared: 0, prefixes: [u64::MAX; ITEMS_MAX], items: SmallVec::new() }
+        Self { shared_len: 0, prefixes: [u64::MAX; ITEMS_MAX], items: SmallVec::new() }
     }
 }
 

@@ -24,8 +24,10 @@ use crate::storage::{
     durable_file::{self, sync_parent},
 };
 
+/// The extension of a directory that is still being filled.
 const UNFINISHED: &str = "new";
-/// The file with the number under which a directory was installed. It exists until the directory has the plain name.
+/// The marker file, with the number under which a directory was installed. It exists until the directory has the plain
+/// name.
 const INSTALLED: &str = "INSTALLED";
 
 /// Directories with their generation numbers, in ascending order.
@@ -84,11 +86,13 @@ fn installed_and_others(path: &Path) -> Result<(Generations, Generations), Stora
     let (mut installed, mut others): (Vec<_>, Vec<_>) =
         generations(path)?.into_iter().partition(|(number, directory)| is_installed_generation(*number, directory));
     if installed.is_empty() && !path.exists() {
-        // The first release wrote no `INSTALLED` file, so its generations look like an operator's copies. Without the
-        // plain directory, use the newest numbered one that is complete, which its `FORMAT` file shows. If that is an
-        // operator's copy after all, no harm is done: its greater number shows that it was made later, and the Raft
-        // snapshot and log bring it up to date. If the plain directory still exists, that release was killed before it
-        // removed the directory. The plain directory is then used, and is brought up to date in the same way.
+        // The first release wrote no `INSTALLED` file, so its generations look like an operator's copies. So use the
+        // newest numbered directory that is complete, which its `FORMAT` file shows. If that is an operator's copy
+        // after all, no harm is done: its greater number shows that it was made later, and the Raft snapshot and log
+        // bring it up to date.
+        //
+        // If that release was killed before it removed the plain directory, this branch does not run. The plain
+        // directory is then used, and is brought up to date in the same way.
         let newest = others.iter().rposition(|(_, path)| path.join(FORMAT_FILE).exists());
         installed.extend(newest.map(|index| others.remove(index)));
     }
@@ -154,14 +158,14 @@ pub(crate) fn is_installed_generation(number: u64, directory: &Path) -> bool {
 /// The siblings of `path` that are named `path.NUMBER`, in ascending order.
 fn generations(path: &Path) -> Result<Generations, StorageError> {
     let mut found: Vec<_> =
-        suffixed_siblings(path)?.into_iter().filter_map(|(rest, path)| Some((rest.parse().ok()?, path))).collect();
+        suffixed_siblings(path)?.into_iter().filter_map(|(suffix, path)| Some((suffix.parse().ok()?, path))).collect();
     found.sort_unstable();
     Ok(found)
 }
 
 fn remove_unfinished(path: &Path) -> Result<(), StorageError> {
-    for (rest, path) in suffixed_siblings(path)? {
-        if rest.strip_suffix(UNFINISHED).and_then(|rest| rest.strip_suffix('.')).is_some_and(is_number) {
+    for (suffix, path) in suffixed_siblings(path)? {
+        if suffix.strip_suffix(UNFINISHED).and_then(|rest| rest.strip_suffix('.')).is_some_and(is_number) {
             remove(&path)?;
         }
     }
@@ -182,8 +186,8 @@ fn suffixed_siblings(path: &Path) -> Result<Vec<(String, PathBuf)>, StorageError
     };
     let name = format!("{}.", name.to_string_lossy());
     let with_its_suffix = |entry: fs::DirEntry| {
-        let rest = entry.file_name().to_string_lossy().strip_prefix(&name)?.to_owned();
-        Some((rest, entry.path()))
+        let suffix = entry.file_name().to_string_lossy().strip_prefix(&name)?.to_owned();
+        Some((suffix, entry.path()))
     };
     Ok(entries.filter_map(Result::ok).filter_map(with_its_suffix).collect())
 }
@@ -206,7 +210,7 @@ fn parent(path: &Path) -> &Path {
 mod tests {
     use super::*;
 
-    /// The first release did not mark the directories that it installed.
+    /// The first release wrote no `INSTALLED` file, so only `FORMAT` tells its directory from an unrelated one.
     #[test]
     fn finish_install_ignores_unrelated_directory_with_higher_number() {
         let root = tempfile::tempdir().unwrap();
