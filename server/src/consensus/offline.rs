@@ -48,9 +48,9 @@ pub(crate) fn initial_state_of_new_cluster(
     position: Option<LogPosition>,
 ) -> Beginning {
     let position = position.unwrap_or(RESTORED_POSITION);
-    // Voters that are restored separately must agree on the cluster ID, so it cannot be random, and members of an
-    // earlier restore may have the same ID. So the first term is the Unix time in seconds, which exceeds the terms of
-    // that earlier cluster: the new voters follow none of its leaders.
+    // Voters that are restored separately must agree on the cluster ID, so they derive it from the restore's input. An
+    // earlier restore from the same input then has the same cluster ID. To keep the new voters from following a leader
+    // of that earlier cluster, the first term is the Unix time in seconds, which exceeds that cluster's terms.
     let needs_new_term = voters.len() > 1 && !without!("restore-term");
     let term = if needs_new_term { position.term.max(restore_term_from_clock()) } else { position.term };
     let incarnation = voters.get(&node_id).map_or(0, |member| member.incarnation);
@@ -82,9 +82,9 @@ pub(crate) fn begin_single_node_cluster_with_snapshot(
     snapshots: &Path,
 ) -> Result<Beginning, StorageError> {
     let position = LogPosition { index: LogIndex(last.index.get().saturating_add(1)), ..last };
-    let name = state_machine.state_machine_name().to_owned();
+    let machine_name = state_machine.state_machine_name().to_owned();
     // Marks the snapshot directory as belonging to this node and this state machine.
-    let owner = SnapshotOwner { node_id, incarnation: member.incarnation, state_machine: name };
+    let owner = SnapshotOwner { node_id, incarnation: member.incarnation, state_machine: machine_name };
     let beginning = begin_alone(node_id, member, Some(position));
     state_machine
         .apply(&CommittedEntry { position, content: EntryContent::Membership(beginning.membership.clone()) })?;
@@ -101,18 +101,19 @@ pub(crate) fn latest_membership(
     applied: &AppliedState,
 ) -> Result<Membership, StorageError> {
     let StorageState { last, purged, .. } = engine.state()?;
-    let after = |position: Option<LogPosition>| LogIndex(position.map_or(0, |position| position.index.get() + 1));
+    let index_after = |position: Option<LogPosition>| LogIndex(position.map_or(0, |position| position.index.get() + 1));
     let mut latest = applied.membership.as_ref().and_then(|(_, stored)| entry::decode_membership(stored).ok());
-    let mut next = after(applied.position).max(after(purged));
-    while next < after(last) {
-        let records = engine.read(next, after(last), READ_BYTES)?;
-        next = after(records.last().map(|record| record.position).or(last));
+    let mut next = index_after(applied.position).max(index_after(purged));
+    while next < index_after(last) {
+        let records = engine.read(next, index_after(last), READ_BYTES)?;
+        next = index_after(records.last().map(|record| record.position).or(last));
         for entry in records.into_iter().flat_map(entry::decode) {
             if let Payload::Membership(membership) = entry.payload {
                 latest = Some(membership);
             }
         }
     }
+    // `None` omits the log ID of the membership's entry.
     Ok(latest.map(|latest| Membership::from_stored(&StoredMembership::new(None, latest))).unwrap_or_default())
 }
 

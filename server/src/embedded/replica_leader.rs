@@ -5,7 +5,7 @@ use std::fmt;
 use super::{LocalClientError, Replica};
 use crate::state_machine::Machine;
 
-/// Executes the decisions of one term of leadership: see [`Replica::while_leader`]. Clones belong to the same term.
+/// Executes commands within one term of leadership: see [`Replica::while_leader`]. Clones belong to the same term.
 pub struct Leader<M> {
     pub(super) replica: Replica<M>,
     pub(super) term: u64,

@@ -24,7 +24,8 @@ pub fn pipeline(
     requests: impl Stream<Item = Bytes> + Send + 'static,
 ) -> impl Stream<Item = Bytes> + Send {
     // `draining` is the server's shutdown signal, which is never set here.
-    let (serving, draining) = watch::channel(false);
+    let (draining_sender, draining) = watch::channel(false);
+    // No permissions file (`tls.access_file`) is configured.
     let no_access_file = None;
     let (authenticator, deadlines) =
         (Authenticator::new(engine, no_access_file), DeadlinePolicy::new(CALL_TIMEOUT_MAX));
@@ -32,7 +33,7 @@ pub fn pipeline(
     let response = serve(&dispatcher, Request::new(Body::from_stream(requests.map(Ok::<_, Infallible>))));
     Body::new(response.into_body()).into_data_stream().filter_map(move |bytes| {
         // Keeps the sender alive, because dropping it would end the pipeline.
-        let _ = &serving;
+        let _ = &draining_sender;
         ready(bytes.ok())
     })
 }

@@ -106,6 +106,7 @@ struct HubState {
     index: Arc<GroupIndex>,
     /// Every change up to this revision is in the windows of the matching groups, or was there, or is being added.
     dispatched: Revision,
+    /// The number of open watches.
     watches: usize,
     last_watch_id: WatchId,
     windows: Windows,
@@ -271,7 +272,7 @@ impl HubShared {
         *self.stopping.borrow()
     }
 
-    /// Takes the next changes from the store. Returns whether there were any.
+    /// Dispatches the store's next changes, about `STEP_BYTES` of them. Returns whether there were any.
     fn dispatch(&self) -> bool {
         let mut state = self.state.lock();
         if state.watches == 0 {
@@ -280,30 +281,30 @@ impl HubShared {
             self.dispatched.store(state.dispatched.get(), Ordering::Release);
             return false;
         }
-        let (mut woken, mut dropped) = (Vec::new(), Vec::new());
-        let any = match self.kv.cached_changes_after(state.dispatched, STEP_BYTES) {
+        let (mut to_wake, mut dropped) = (Vec::new(), Vec::new());
+        let has_changes = match self.kv.cached_changes_after(state.dispatched, STEP_BYTES) {
             Some(entries) => {
-                let any = !entries.is_empty();
+                let has_changes = !entries.is_empty();
                 for changes in entries {
-                    HubState::dispatch_entry(&mut state, changes, &mut woken);
+                    HubState::dispatch_entry(&mut state, changes, &mut to_wake);
                     state.windows.evict(self.settings.window_bytes_max, &mut dropped);
                 }
-                any
+                has_changes
             }
             // The store no longer has these changes in memory, or was replaced: all watches have to catch up.
             None => {
                 let revision = *self.kv.revisions().borrow();
-                state.reset(revision, &mut woken);
+                state.reset(revision, &mut to_wake);
                 true
             }
         };
         self.dispatched.store(state.dispatched.get(), Ordering::Release);
         drop(state);
-        wake(woken);
+        wake(to_wake);
         // Dropping large deliveries takes time.
         let events: usize = dropped.iter().map(|delivery| delivery.event_count()).sum();
         block_in_place_if_many(events, || drop(dropped));
-        any
+        has_changes
     }
 
     /// Begins a round of bookmarks for idle watches.
@@ -318,45 +319,45 @@ impl HubShared {
     }
 
     fn wake_all(&self) {
-        let mut woken = Vec::new();
-        self.state.lock().index.groups().for_each(|group| group.take_waiting(&mut woken));
-        wake(woken);
+        let mut to_wake = Vec::new();
+        self.state.lock().index.groups().for_each(|group| group.take_waiting(&mut to_wake));
+        wake(to_wake);
     }
 }
 
 impl HubState {
     /// Dispatches the changes of one log entry to the groups that watch them. While there are very many, `state` is
     /// unlocked, so that watches can begin and end.
-    fn dispatch_entry(state: &mut MutexGuard<'_, Self>, changes: Arc<Vec<Change>>, woken: &mut Vec<Waker>) {
-        let (index, after) = (Arc::clone(&state.index), state.dispatched);
+    fn dispatch_entry(state: &mut MutexGuard<'_, Self>, changes: Arc<Vec<Change>>, to_wake: &mut Vec<Waker>) {
+        let (index, last_dispatched) = (Arc::clone(&state.index), state.dispatched);
         // Advance `dispatched` before the lock is released. A group that is created meanwhile does not get these
         // changes, so its window must begin after them. A watch of that group that needs them catches up.
         if let Some(last) = changes.last() {
-            state.dispatched = after.max(last.revision());
+            state.dispatched = last_dispatched.max(last.revision());
         }
         if changes.len() <= CHANGES_AT_ONCE_MAX {
-            return state.windows.add(&index, after, &changes, woken);
+            return state.windows.add(&index, last_dispatched, &changes, to_wake);
         }
         let mut windows = std::mem::take(&mut state.windows);
         let windows = MutexGuard::unlocked(state, move || {
             block_in_place_if_many(changes.len(), move || {
-                windows.add(&index, after, &changes, woken);
+                windows.add(&index, last_dispatched, &changes, to_wake);
                 windows
             })
         });
         state.windows = windows;
     }
 
-    fn reset(&mut self, revision: Revision, woken: &mut Vec<Waker>) {
+    fn reset(&mut self, revision: Revision, to_wake: &mut Vec<Waker>) {
         self.windows = Windows::default();
         self.dispatched = revision;
-        self.index.groups().for_each(|group| group.reset(revision, woken));
+        self.index.groups().for_each(|group| group.reset(revision, to_wake));
     }
 }
 
 impl Windows {
-    /// Adds deliveries of the changes after a revision to the groups that watch them.
-    fn add(&mut self, index: &GroupIndex, after: Revision, changes: &Arc<Vec<Change>>, woken: &mut Vec<Waker>) {
+    /// Adds deliveries of the changes after the revision `after` to the groups that watch them.
+    fn add(&mut self, index: &GroupIndex, after: Revision, changes: &Arc<Vec<Change>>, to_wake: &mut Vec<Waker>) {
         // A *slot* of the index holds the groups that watch one key or one key range. For a mass deletion, only the
         // slots of single keys get copies of their changes. The slots of ranges are collected in `skipped`, and their
         // watches catch up.
@@ -379,7 +380,7 @@ impl Windows {
             skipped
                 .into_iter()
                 .flat_map(|slot| index.groups_of(slot))
-                .for_each(|group| group.skip_through(last.revision(), woken));
+                .for_each(|group| group.skip_through(last.revision(), to_wake));
             tokio::spawn(retain_mass_deletion(Arc::clone(changes)));
         }
         hits.sort_unstable();
@@ -390,7 +391,7 @@ impl Windows {
                 if let Some(delivery) = Delivery::for_group(wanted, options) {
                     self.bytes += delivery.bytes();
                     self.deliveries.push_back((Arc::downgrade(group), delivery.bytes()));
-                    group.push(Arc::new(delivery), woken);
+                    group.push(Arc::new(delivery), to_wake);
                 }
             }
         }
@@ -408,8 +409,8 @@ impl Windows {
 }
 
 /// Must not be called under a lock: a woken task may run at once.
-fn wake(woken: Vec<Waker>) {
-    woken.into_iter().for_each(Waker::wake);
+fn wake(to_wake: Vec<Waker>) {
+    to_wake.into_iter().for_each(Waker::wake);
 }
 
 /// The dispatching task's reference to the hub. It is weak, so that the hub can end while the task waits. When the task

@@ -120,9 +120,9 @@ impl Log {
         let write_times = Arc::<Mutex<_>>::default();
         let writer =
             Writer { engine, flusher, durable: durable_sender, disk_error, metrics, times: write_times.clone() };
-        let weak = Arc::downgrade(&shared);
+        let weak_shared = Arc::downgrade(&shared);
         let guard = poison.guard_thread("the log writer");
-        let take_committed = move || weak.upgrade().and_then(|shared| shared.committed.lock().take());
+        let take_committed = move || weak_shared.upgrade().and_then(|shared| shared.committed.lock().take());
         let thread = DedicatedThread::start("d-engine-log", writer.run(queue, take_committed, guard))?;
         *shared.writer.lock() = Some(thread);
         Ok(Self { shared, write_times })
@@ -170,7 +170,7 @@ impl Log {
         self.save(StorageOperation::PurgeTo(upto)).await
     }
 
-    /// Makes the identity durable.
+    /// Durably records which node the data directory belongs to: its node ID, incarnation and cluster ID.
     pub(crate) async fn save_identity(&self, identity: Identity) -> io::Result<()> {
         self.save(StorageOperation::SaveIdentity(identity)).await
     }
@@ -405,7 +405,7 @@ impl Writer {
             let mut next = Some(first);
             while let Some(job) = next {
                 stopping |= group.add(job);
-                next = if stopping || group.bytes >= GROUP_BYTES_MAX { None } else { queue.try_recv().ok() };
+                next = if stopping || group.payload_bytes >= GROUP_BYTES_MAX { None } else { queue.try_recv().ok() };
             }
             committed = take_committed().or(committed);
             // The stored commit position must not be ahead of the log after this group.
@@ -426,6 +426,7 @@ impl Writer {
     fn commit(&self, group: Group) {
         let disk_error = self.disk_error.borrow().clone();
         let is_vote = |operation: &StorageOperation| matches!(operation, StorageOperation::SaveVote(_));
+        // The arms with `without!`, here and below, are bugs that only the simulation enables.
         let durability = match &self.flusher {
             _ if without!("vote-sync") && group.operations.iter().all(is_vote) => Durability::OperatingSystem,
             Some(_) if !group.needs_fsync => Durability::OperatingSystem,
@@ -449,12 +450,13 @@ impl Writer {
                 if let Some(last) = group.last {
                     self.durable.send_replace(last);
                 }
-                // The newest callback goes first, since it covers the others. openraft batches consecutive completions
-                // for a microsecond, which its timer rounds up to a millisecond.
+                // The newest callback goes first, since it covers the others. In ascending order, it could be delayed:
+                // openraft batches consecutive completions for a microsecond, which its timer rounds up to a
+                // millisecond.
                 for callback in group.callbacks.into_iter().rev() {
                     callback.io_completed(Ok(()));
                 }
-                for done in group.saves {
+                for done in group.waiters {
                     // The caller may have stopped waiting.
                     let _ = done.send(Ok(()));
                 }
@@ -464,7 +466,7 @@ impl Writer {
                 for callback in group.callbacks {
                     callback.io_completed(Err(io::Error::other(error.clone())));
                 }
-                for done in group.saves {
+                for done in group.waiters {
                     let _ = done.send(Err(error.clone()));
                 }
                 self.disk_error.send_replace(Some(error));
@@ -484,8 +486,9 @@ struct Group {
     entries: u64,
     operations: Vec<StorageOperation>,
     callbacks: Vec<IOFlushed<TypeConfig>>,
-    saves: Vec<oneshot::Sender<Result<(), Arc<StorageError>>>>,
-    bytes: usize,
+    /// The callers that wait for a `Truncate` or a `Save`.
+    waiters: Vec<oneshot::Sender<Result<(), Arc<StorageError>>>>,
+    payload_bytes: usize,
     /// The log's last entry after the group, if the group changes it.
     last: Option<Option<LogPosition>>,
 }
@@ -498,7 +501,7 @@ impl Group {
                 self.needs_fsync |= has_membership;
                 self.entries += records.len() as u64;
                 self.last = records.last().map(|record| Some(record.position)).or(self.last);
-                self.bytes += records.iter().map(|record| record.payload.len()).sum::<usize>();
+                self.payload_bytes += records.iter().map(|record| record.payload.len()).sum::<usize>();
                 self.operations.extend(records.into_iter().map(StorageOperation::Append));
                 self.callbacks.push(callback);
             }
@@ -506,13 +509,13 @@ impl Group {
                 self.needs_fsync = true;
                 self.last = Some(last);
                 self.operations.push(StorageOperation::TruncateAfter(last.map(|last| last.index)));
-                self.saves.push(done);
+                self.waiters.push(done);
             }
             WriteJob::Purge(upto) => self.operations.push(StorageOperation::PurgeTo(upto)),
             WriteJob::Save { operation, done } => {
                 self.needs_fsync = true;
                 self.operations.push(operation);
-                self.saves.push(done);
+                self.waiters.push(done);
             }
             WriteJob::Stop => return true,
         }
@@ -532,7 +535,7 @@ mod tests {
     use crate::state_machine::StoreTime;
     use crate::storage::MemoryStorageEngine;
 
-    type Signals = openraft::alias::OneshotOf<TypeConfig>;
+    type RaftOneshot = openraft::alias::OneshotOf<TypeConfig>;
 
     fn start(engine: &Arc<MemoryStorageEngine>) -> Log {
         start_as(engine.clone(), Persistence::DiskFirst)
@@ -548,13 +551,12 @@ mod tests {
     }
 
     async fn append(log: &mut Log, entries: Vec<Entry>) -> io::Result<()> {
-        let (sender, flushed) = Signals::channel();
+        let (sender, flushed) = RaftOneshot::channel();
         log.append(entries, IOFlushed::signal(sender)).await?;
         flushed.await.unwrap()
     }
 
-    /// The (term, index) of each entry.
-    fn indexes(entries: &[Entry]) -> Vec<(u64, u64)> {
+    fn log_ids(entries: &[Entry]) -> Vec<(u64, u64)> {
         entries.iter().map(|entry| (**entry.log_id.committed_leader_id(), entry.log_id.index())).collect()
     }
 
@@ -564,11 +566,11 @@ mod tests {
         let mut log = start(&engine);
         append(&mut log, (0..10).map(|index| blank(1, index)).collect()).await.unwrap();
         let expected: Vec<_> = (3..7).map(|index| (1, index)).collect();
-        assert_eq!(indexes(&log.try_get_log_entries(3..7).await.unwrap()), expected);
+        assert_eq!(log_ids(&log.try_get_log_entries(3..7).await.unwrap()), expected);
         log.stop().await;
 
         let mut log = start(&engine);
-        assert_eq!(indexes(&log.try_get_log_entries(3..7).await.unwrap()), expected);
+        assert_eq!(log_ids(&log.try_get_log_entries(3..7).await.unwrap()), expected);
         assert_eq!(log.get_log_state().await.unwrap().last_log_id, Some(LogId::new_term_index(1, 9)));
     }
 
@@ -580,7 +582,7 @@ mod tests {
         log.stop().await;
         let mut log = start(&engine);
         append(&mut log, (5..9).map(|index| blank(2, index)).collect()).await.unwrap();
-        let all = indexes(&log.try_get_log_entries(0..100).await.unwrap());
+        let all = log_ids(&log.try_get_log_entries(0..100).await.unwrap());
         assert_eq!(all, (0..9).map(|index| (if index < 5 { 1 } else { 2 }, index)).collect::<Vec<_>>());
     }
 
@@ -622,11 +624,11 @@ mod tests {
         let mut log = start(&engine);
         append(&mut log, (0..10).map(|index| blank(1, index)).collect()).await.unwrap();
         log.truncate_after(Some(LogId::new_term_index(1, 3))).await.unwrap();
-        assert_eq!(indexes(&log.try_get_log_entries(2..10).await.unwrap()), [(1, 2), (1, 3)]);
+        assert_eq!(log_ids(&log.try_get_log_entries(2..10).await.unwrap()), [(1, 2), (1, 3)]);
         append(&mut log, vec![blank(2, 4)]).await.unwrap();
         assert_eq!(*log.watch_durable_position().borrow(), Some(LogPosition { term: 2.into(), index: 4.into() }));
         log.stop().await;
-        assert_eq!(indexes(&start(&engine).try_get_log_entries(2..10).await.unwrap()), [(1, 2), (1, 3), (2, 4)]);
+        assert_eq!(log_ids(&start(&engine).try_get_log_entries(2..10).await.unwrap()), [(1, 2), (1, 3), (2, 4)]);
     }
 
     #[tokio::test]

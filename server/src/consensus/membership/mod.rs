@@ -12,12 +12,12 @@
 //! placement     adds a member, or changes its address, before a node runs there, as etcd's `MemberAdd` does
 //! cluster_move  records all new addresses in one log entry, after the whole cluster has moved
 //! replacement   lets a node that has lost its data replace the member with its node ID (`SelfReplacement`)
-//! forced        after `--force-new-cluster`, remembers the old cluster and incarnations, so that the old members stop
+//! forced        after `--force-new-cluster`, lets the old cluster's members recognize the recovered node, and stop
 //! view          a leader's view of the membership and of replication progress
 //! publication   publishes the committed membership to the rest of the server
 //! ```
 //!
-//! Within `consensus`, this module may depend only on `consensus::requests` and on the modules that it uses.
+//! Within `consensus`, this module may depend only on the module `requests` and on the dependencies of `requests`.
 
 mod announcement;
 mod bootstrap;

@@ -33,16 +33,18 @@ impl Peers {
     /// `since_last_heartbeat` is the time since the previous heartbeat arrived.
     pub(crate) async fn extend_vote_promise(
         &self,
-        leader: &RaftVote,
+        leader_vote: &RaftVote,
         requested: Duration,
         since_last_heartbeat: Duration,
     ) -> ExtensionGrant {
-        let (Timings { election_max, heartbeat, .. }, leader) = (self.latency.timings, leader.leader_id());
+        // openraft's leader ID consists of the leader's `term` and its node ID (`voted_for`).
+        let (Timings { election_max, heartbeat, .. }, leader) = (self.latency.timings, leader_vote.leader_id());
         let extend =
             |limit| self.leadership.vote_promise.extend(Moment::now(), leader.term, requested, limit, election_max);
-        let within_leader_timeout = self.latency.leader_timeout.saturating_sub(election_max);
-        let limited = ExtensionGrant { confirmed: extend(within_leader_timeout), has_fast_quorum: false };
-        if requested <= within_leader_timeout {
+        // The longest extension that keeps the promise within the leader timeout.
+        let free_extension_max = self.latency.leader_timeout.saturating_sub(election_max);
+        let limited = ExtensionGrant { confirmed: extend(free_extension_max), has_fast_quorum: false };
+        if requested <= free_extension_max {
             return limited;
         }
         // `lacks_fast_quorum_without` is true only if the links are known to be slow. Otherwise a fast quorum may
@@ -64,7 +66,8 @@ impl Peers {
     /// Measures the links that count as fast, because the periodic hellos would detect too late that all have become
     /// slow. Returns false if this node was paused meanwhile.
     async fn measure_links(&self, leader: u32) -> bool {
-        // With a margin, so that a timeout counts as slow although timers use a different clock.
+        // A probe that times out is recorded as a round trip, which must count as slow. The timer and `Moment` use
+        // different clocks, so the timeout has a margin above the longest fast round trip.
         let (sent, timeout) = (Moment::now(), self.latency.fast_round_trip_max() * 9 / 8);
         // The measurement takes much longer than its timeout only if this process is paused.
         let was_not_paused = || Moment::now().since(sent) < 2 * timeout;

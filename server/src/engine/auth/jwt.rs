@@ -31,7 +31,8 @@ const LEEWAY_SECONDS: u64 = 60;
 
 type Claims = Map<String, Value>;
 
-/// Verifies JWTs against the public keys in `access.jwt_key_file` and the configured claims. Clones share the keys.
+/// The issuer that this node trusts. Verifies its JWTs against the public keys in `access.jwt_key_file` and the
+/// configured claims. Clones share the keys.
 #[derive(Clone)]
 pub(crate) struct JwtIssuer {
     keys: Arc<KeyFile>,
@@ -84,7 +85,7 @@ impl JwtIssuer {
         let mut verified = token.verify(&keys);
         if matches!(verified, Err(JwtRejection::Signature)) {
             // The key may have been added to the file a moment ago. `try_acquire` fails if the node is shutting down.
-            if let Ok(_access) = self.file_access.try_acquire() {
+            if let Ok(_io_permit) = self.file_access.try_acquire() {
                 self.keys.add_new_keys();
             }
             let newer = self.keys.trusted();
@@ -106,9 +107,9 @@ impl JwtIssuer {
         let user = claims.get(&self.user_claim).and_then(Value::as_str);
         Ok(VerifiedJwt {
             user: user.ok_or_else(|| JwtRejection::NoUser { claim: self.user_claim.clone() })?.to_owned(),
-            not_before: number(&claims, "nbf")?.unwrap_or(0),
-            expires: number(&claims, "exp")?.ok_or(JwtRejection::NoExpiry)?,
-            revision: number(&claims, "revision")?,
+            not_before: numeric_claim(&claims, "nbf")?.unwrap_or(0),
+            expires: numeric_claim(&claims, "exp")?.ok_or(JwtRejection::NoExpiry)?,
+            revision: numeric_claim(&claims, "revision")?,
             signed_by,
             keys: Arc::clone(&self.keys),
             removal_reported: AtomicBool::new(false),
@@ -119,12 +120,11 @@ impl JwtIssuer {
 impl VerifiedJwt {
     /// Checks that the token is valid now, and returns the `Principal`: the ID by which a command records its sender in
     /// the log. That is a user ID (`user.id`) or a password ID (`password.number`); neither is ever reused.
-    /// `access` is the replicated table of users and roles, and `password_revision` is the auth revision at which a
-    /// user was added or last got a new password.
-    pub(in crate::engine) fn author(&self, access: &AuthStore) -> Result<Principal, JwtRejection> {
+    pub(in crate::engine) fn author(&self, auth_store: &AuthStore) -> Result<Principal, JwtRejection> {
         self.check_at(unix_time().as_secs())?;
-        let user = access.user(&self.user).ok_or_else(|| JwtRejection::UnknownUser { user: self.user.clone() })?;
+        let user = auth_store.user(&self.user).ok_or_else(|| JwtRejection::UnknownUser { user: self.user.clone() })?;
         match self.revision {
+            // The token was issued before the user was added, or before the user last got a new password.
             Some(revision) if revision < user.password_revision => {
                 Err(JwtRejection::OldRevision { revision, needed: user.password_revision })
             }
@@ -180,7 +180,7 @@ fn has_audience(claims: &Claims, audience: &str) -> bool {
 }
 
 /// A numeric claim without its fraction. A claim of another type is an error: ignoring it would skip its check.
-fn number(claims: &Claims, claim: &'static str) -> Result<Option<u64>, JwtRejection> {
+fn numeric_claim(claims: &Claims, claim: &'static str) -> Result<Option<u64>, JwtRejection> {
     let Some(value) = claims.get(claim).filter(|value| !value.is_null()) else { return Ok(None) };
     let whole = value.as_u64().or_else(|| Some(Duration::try_from_secs_f64(value.as_f64()?).ok()?.as_secs()));
     whole.map(Some).ok_or(JwtRejection::NotANumber { claim })

@@ -38,7 +38,7 @@ impl Lease for EtcdService {
         let ttl_ms = (ttl.max(TTL_SECONDS_MIN).unsigned_abs() * 1000).min(limits::LEASE_TTL_MS_MAX);
         let grant = v1::LeaseGrantRequest { ttl_ms, lease: id.cast_unsigned(), session: None };
         let granted = engine.grant_lease_anywhere(grant, deadline).await.map_err(to_status)?;
-        let (id, ttl) = (granted.lease.cast_signed(), seconds(granted.ttl_ms));
+        let (id, ttl) = (granted.lease.cast_signed(), whole_seconds(granted.ttl_ms));
         Ok(Response::new(etcd::LeaseGrantResponse {
             header: to_etcd_header(granted.header),
             id,
@@ -85,7 +85,7 @@ impl Lease for EtcdService {
             let (mut responses, mut leader_lost) = state?;
             let response = tokio::select! {
                 response = responses.next() => response?,
-                ended = &mut leader_lost => return Some((Err(ended), None)),
+                status = &mut leader_lost => return Some((Err(status), None)),
             };
             Some((response, Some((responses, leader_lost))))
         });
@@ -106,8 +106,8 @@ impl Lease for EtcdService {
                 Ok(found) => etcd::LeaseTimeToLiveResponse {
                     header: to_etcd_header(found.header),
                     id,
-                    ttl: seconds(found.remaining_ms),
-                    granted_ttl: seconds(found.ttl_ms),
+                    ttl: whole_seconds(found.remaining_ms),
+                    granted_ttl: whole_seconds(found.ttl_ms),
                     keys: found.keys,
                 },
                 Err(error)
@@ -143,11 +143,11 @@ fn keep_alive_response(
     engine.record_token_use();
     let renewed =
         renewed.map_err(|error| if has_node_stopped(engine) { etcd_status(STOPPED) } else { to_status(error) })?;
-    let (id, ttl) = (renewed.lease.cast_signed(), seconds(renewed.ttl_ms));
+    let (id, ttl) = (renewed.lease.cast_signed(), whole_seconds(renewed.ttl_ms));
     Ok(etcd::LeaseKeepAliveResponse { header: to_etcd_header(renewed.header), id, ttl })
 }
 
-fn seconds(milliseconds: u64) -> i64 {
+fn whole_seconds(milliseconds: u64) -> i64 {
     (milliseconds / 1000).cast_signed()
 }
 
@@ -158,11 +158,11 @@ fn has_code(error: &EngineError, code: ErrorCode) -> bool {
 /// Resolves once this node has known no leader for [`WATCH_WITHOUT_LEADER_MAX`], the same timeout as for watches.
 /// Unlike a watch, a keep-alive stream survives on a node that only lags behind, because that node still renews leases.
 async fn until_leaderless(engine: Engine) {
-    let mut leader = engine.consensus().leader_changes();
+    let mut leader_changes = engine.consensus().leader_changes();
     // The channel closes when the node stops. This future then never resolves, because the stream reports the stop
     // itself.
-    while leader.wait_for(Option::is_none).await.is_ok() {
-        match tokio::time::timeout(WATCH_WITHOUT_LEADER_MAX, leader.wait_for(Option::is_some)).await {
+    while leader_changes.wait_for(Option::is_none).await.is_ok() {
+        match tokio::time::timeout(WATCH_WITHOUT_LEADER_MAX, leader_changes.wait_for(Option::is_some)).await {
             Ok(Ok(_)) => {}
             Ok(Err(_)) => break,
             Err(_) => return,

@@ -196,7 +196,8 @@ pub enum KvError {
         /// The sequence number of the request.
         sequence: u64,
     },
-    /// The write was applied, but its response was dropped: other large responses had used up the log entry's budget.
+    /// The write was applied, but its response was dropped: the responses to the writes of its log entry would have
+    /// exceeded `ENTRY_ANSWERS_BYTES_MAX` in total.
     #[error(
         "the write was applied, but its response of {bytes} bytes was dropped because concurrent writes return too \
          much data: read the keys again"
@@ -227,7 +228,8 @@ pub enum KvError {
         limits::SESSION_ANSWERS_BYTES_MAX
     )]
     TooManyAnswers,
-    /// A compaction in the log has `older_than_ms` or `raise_to` as its target, instead of the oldest revision to keep.
+    /// A compaction in the log must name the oldest revision to keep. This one has an age (`older_than_ms`), or a
+    /// revision to which the store should jump (`raise_to`).
     #[error("older_than_ms and raise_to are not allowed in a replicated compaction command")]
     CompactByAge,
     /// The store's revision cannot be raised this high.
@@ -351,6 +353,7 @@ impl KvError {
 
 impl From<KvError> for v1::CommandError {
     fn from(rejection: KvError) -> Self {
+        // In a `CommandError`, an unset outcome means `NotApplied`.
         let outcome = match rejection.outcome() {
             v1::Outcome::NotApplied => v1::Outcome::Unspecified,
             outcome => outcome,

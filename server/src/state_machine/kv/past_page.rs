@@ -25,6 +25,7 @@ const COLLECTED_KEY_BYTES: u64 = 96;
 impl PastStore {
     pub(super) fn page(&self, query: &RangeQuery, budget: &mut ResponseBudget) -> Result<RangePage, ReadError> {
         if query.projection == Projection::Count {
+            // A count keeps no keys, so its memory budget is 0.
             let counting = v1::Selection { count_only: true, ..v1::Selection::default() };
             return Ok(RangePage::count_only(
                 self.collect_interval(
@@ -53,12 +54,12 @@ impl PastStore {
                 && let Some(interval) = rest.take().filter(|rest| rest.end.as_ref().is_none_or(|end| rest.start < *end))
             {
                 let split = |last: &KeyVersion| split_after(&interval, last.key(), query.order);
-                let (part, after) = self.last_of_part(&interval, &selection, part_bytes).map(split).unzip();
+                let (part, remainder) = self.last_of_part(&interval, &selection, part_bytes).map(split).unzip();
                 let collector = RangeCollector::with_soft_memory_limit(&selection, enough_bytes);
                 let collected = self.collect_interval(part.as_ref().unwrap_or(&interval), collector)?;
                 // If the collector stopped within the part (`more`), continue after its last key; otherwise after the
                 // part.
-                rest = collected.versions.last().filter(|_| collected.more).map(|last| split(last).1).or(after);
+                rest = collected.versions.last().filter(|_| collected.more).map(|last| split(last).1).or(remainder);
                 versions = collected.versions.into_iter();
                 part_bytes = part_bytes.saturating_mul(2);
             }
@@ -66,9 +67,9 @@ impl PastStore {
         })
     }
 
-    /// The last key of the next part. Walks the keys of the in-memory store (`newer_store`) that already existed at the
-    /// past revision, until they reach the selection's limit or exceed `bytes_max`. `None`: they do neither, so the
-    /// part is the whole interval.
+    /// The last key of the next part. `newer_store` is an in-memory clone of the store at a later revision. Walks its
+    /// keys that already existed at the past revision, until they reach the selection's limit or exceed `bytes_max`.
+    /// `None`: they do neither, so the part is the whole interval.
     fn last_of_part<'a>(
         &'a self,
         interval: &'a KeyInterval,
@@ -82,7 +83,7 @@ impl PastStore {
             keys == selection.limit || bytes > bytes_max
         };
         let mut existing =
-            self.newer_store().keys.scan_interval(interval).filter(|key| key.create_revision <= self.revision());
+            self.newer_store().keys.scan_interval(interval).filter(|newer| newer.create_revision <= self.revision());
         if selection.descending { existing.rfind(is_last) } else { existing.find(is_last) }
     }
 }

@@ -23,14 +23,15 @@ use crate::storage::versions::{KeyVersion, RecordKey, StoreState};
 /// independent snapshot for readers.
 #[derive(Clone, Default)]
 pub struct Store {
-    /// Every version's revisions lie within the store's: created <= modified <= current revision.
+    /// Invariant for every key: creation revision <= modification revision <= the store's revision.
     pub(super) keys: KeyTree,
     /// A key is attached to a lease exactly if its version says so.
     pub(super) leases: Leases,
     pub(super) sessions: Sessions,
     /// Users and roles; copy-on-write.
     pub(super) auth_store: Arc<AuthStore>,
-    /// Invariants: `compacted <= revision`, and no lease or session has an ID above the last one assigned.
+    /// The applied position and the counters. Invariants: `compacted <= revision`, and no lease or session has an ID
+    /// above the last one assigned.
     pub(super) state: StoreState,
     /// The index of the last entry, since the node started, that told the members to hash their state for a consistency
     /// check. Not part of the replicated state.
@@ -38,7 +39,8 @@ pub struct Store {
     /// The bytes that the etcd transactions of the current entry may still return, and the keys that they may still
     /// scan.
     pub(super) etcd_txn_budget: EtcdTxnBudget,
-    /// Bytes of the large responses that the current entry has returned, except for responses to etcd transactions.
+    /// Bytes of the current entry's responses that count toward `ENTRY_ANSWERS_BYTES_MAX`. Small responses and those
+    /// to etcd transactions do not count.
     pub(super) large_response_bytes: u64,
     /// The number of leases and sessions that the current entry has expired; 0 between entries.
     pub(super) expired_in_entry: usize,
@@ -64,7 +66,7 @@ impl Store {
             match key {
                 RecordKey::Lease(lease) => store.leases.restore(*lease, record)?,
                 RecordKey::Session(session) => store.sessions.restore(*session, record)?,
-                RecordKey::Access(number) => Arc::make_mut(&mut store.auth_store).restore(*number, record)?,
+                RecordKey::Access(id) => Arc::make_mut(&mut store.auth_store).restore(*id, record)?,
             }
         }
         Ok(store)
@@ -80,8 +82,8 @@ impl Store {
 
     /// The bytes that [`restore_key`](Self::restore_key) adds to the store's [size](Self::bytes).
     pub(super) fn bytes_of_key(version: &KeyVersion) -> u64 {
-        let attached = if version.lease == LeaseId(0) { 0 } else { ATTACHED_BYTES + version.key().len() };
-        (memory_bytes_of(version) + attached) as u64
+        let lease_bytes = if version.lease == LeaseId(0) { 0 } else { ATTACHED_BYTES + version.key().len() };
+        (memory_bytes_of(version) + lease_bytes) as u64
     }
 
     /// Revision of the last change.
@@ -132,15 +134,16 @@ impl Store {
         &self.state
     }
 
-    /// The last consistency check entry since the node started.
+    /// The index of the last entry, since the node started, that requested a consistency check.
     #[must_use]
     pub fn checked(&self) -> Option<LogIndex> {
         self.last_check_index
     }
 
-    /// The next deadline of a lease or session, which expires with the first entry at or after this store time. A lease
-    /// that the leader renews in memory is instead expired or extended by a command that the leader proposes at that
-    /// time (a review).
+    /// The next deadline of a lease or session, which expires with the first entry at or after this store time.
+    ///
+    /// After a lease's first renewal, the leader renews it in memory, without log entries. At the deadline of such a
+    /// lease, the leader instead proposes a `LeaseReview`, which expires or extends it.
     #[must_use]
     pub fn due(&self) -> Option<StoreTime> {
         self.next_expiry().into_iter().chain(self.leases.next_in_memory_lease_deadline()).min()

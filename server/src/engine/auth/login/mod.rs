@@ -14,9 +14,9 @@
 //!   SHA-256, and no member stores tokens.
 //! - `expiry` enforces the TTL and the idle timeout of tokens.
 //! - `provisional` handles logins without a quorum. The password is then checked only against this member's state,
-//!   which may be stale, so the token is marked as *provisional*. A member serves reads and watches for such a token
-//!   only if that member has passed a linearizable read barrier since it last issued a provisional token, and since its
-//!   leader last changed or was lost. After that barrier, the member knows whether the password had been revoked.
+//!   which may be stale, so the token is marked as *provisional*. Before a member serves reads and watches for such
+//!   a token, it must pass a linearizable read barrier, after which it knows whether the password had been revoked. The
+//!   member needs a new barrier whenever it issues a provisional token, and whenever its leader changes or is lost.
 //! - `users` changes and lists users and roles.
 
 mod expiry;
@@ -83,9 +83,8 @@ impl Engine {
         let timeout = LOGIN_QUORUM_TIMEOUT.min(deadline.saturating_duration_since(Deadline::now()) / 2);
         let has_caught_up = self.catch_up(Deadline::now() + timeout).await.is_ok();
         let freshness = &self.inner.password_auth.freshness;
-        // The barrier may have failed only because the deadline was short or the quorum is slow, as a recent barrier
-        // has shown. Neither means that the quorum is lost, so in these cases wait for the barrier until the request's
-        // deadline.
+        // The barrier may have failed only because a short deadline cut its timeout, or because the quorum is slow.
+        // Neither means that the quorum is lost, so in these cases wait for the barrier until the request's deadline.
         let needs_longer_wait = timeout < LOGIN_QUORUM_TIMEOUT || freshness.quorum_is_slow();
         if !has_caught_up && needs_longer_wait && self.inner.consensus.leader().is_some() {
             let began = Deadline::now();
@@ -130,13 +129,14 @@ impl Engine {
         deadline: Deadline,
     ) -> Result<Option<MatchedPassword>, EngineError> {
         let v1::LoginRequest { user, password } = request;
-        // `candidates` are the user's valid password hashes, from `store.auth_store()`, the replicated table of users
-        // and roles. The outer `None`: authentication is disabled. The inner one: no such user.
+        // `candidates` are the user's valid password hashes. The outer `None`: authentication is disabled. The inner
+        // one: no such user.
         let candidates = self.inner.kv.with_store(|store| {
-            let access = store.auth_store();
-            (access.mode() != AccessMode::Off).then(|| access.user(user).map(|user| user.passwords.clone()))
+            let auth_store = store.auth_store();
+            (auth_store.mode() != AccessMode::Off).then(|| auth_store.user(user).map(|user| user.passwords.clone()))
         });
         let candidates = candidates.ok_or(EngineError::UsersOff)?;
+        // Logged only if the check fails.
         let reason = match &candidates {
             _ if password.is_empty() => "the password is empty",
             None => "unknown user",
@@ -148,14 +148,14 @@ impl Engine {
         let PasswordAuth { throttle, verifier, .. } = &self.inner.password_auth;
         // `caller` is the requesting client, or `None` for the node itself and the embedding application.
         let address = self.caller.as_ref().and_then(|caller| caller.address());
-        let (source, attempt) = (throttle.source(address), verifier.fingerprint(user, password, &candidates));
-        // `source` is the throttle's state for this address, and `attempt` is a fast hash that identifies the
-        // credentials. There is no permit if the same attempt has already failed from this address.
-        let Some(permit) = source.admit(attempt, deadline).await? else { return Ok(None) };
+        let (address_throttle, attempt) = (throttle.source(address), verifier.fingerprint(user, password, &candidates));
+        // `attempt` is a fast hash that identifies the credentials. There is no permit if the same attempt has already
+        // failed from this address.
+        let Some(permit) = address_throttle.admit(attempt, deadline).await? else { return Ok(None) };
         let (engine, user, password) = (self.clone(), self.user_name_for_log(user).to_owned(), password.clone());
         // The throttle counts an attempt as failed until it is known to have succeeded. So the check runs in its own
-        // task, which finishes even if the client stops waiting. Otherwise a correct password that took too long would
-        // count as a wrong one.
+        // task, with its own deadline, and finishes even if the client stops waiting. Otherwise a correct password that
+        // took too long would count as a wrong one.
         let checking = tokio::spawn(async move {
             let deadline = deadline.max(Deadline::now() + CALL_TIMEOUT_DEFAULT);
             let found = engine.inner.password_auth.verifier.verify(attempt, &password, candidates, deadline).await?;
@@ -163,7 +163,7 @@ impl Engine {
                 permit.succeeded();
             } else {
                 permit.failed();
-                let throttled = source.throttled_until().is_some();
+                let throttled = address_throttle.throttled_until().is_some();
                 tracing::warn!(?user, ?address, reason, throttled, "authentication failed");
             }
             Ok(found)
