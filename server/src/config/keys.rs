@@ -28,7 +28,7 @@ macro_rules! keys {
             }
         }
 
-        /// Every key with its value in TOML, in the order of the documentation.
+        /// Every key with its value in TOML (`None` if unset), in the order of the documentation.
         pub(super) fn all_values_as_toml(config: &RaftNodeConfig) -> Vec<(&'static str, Option<String>)> {
             vec![$(($key, config.$($field).+.to_toml())),+]
         }
@@ -165,7 +165,7 @@ impl<'de> Visitor<'de> for Section<'_> {
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut source: A) -> Result<(), A::Error> {
-        while let Some(key) = source.next_key_seed(Key(self.prefix))? {
+        while let Some(key) = source.next_key_seed(KeyInSection(self.prefix))? {
             if KEYS.contains(&key.as_str()) {
                 self.assignments.0.push(assignment(&key, &mut source)?);
             } else {
@@ -179,17 +179,17 @@ impl<'de> Visitor<'de> for Section<'_> {
 
 /// Deserializes a name in the section with this prefix, and returns the full dotted key. An unknown key fails here, so
 /// that the error has the name's position.
-struct Key<'a>(&'a str);
+struct KeyInSection<'a>(&'a str);
 
-impl<'de> DeserializeSeed<'de> for Key<'_> {
+impl<'de> DeserializeSeed<'de> for KeyInSection<'_> {
     type Value = String;
 
     fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<String, D::Error> {
         let name = String::deserialize(deserializer)?;
         let key = format!("{}{name}", self.0);
-        let is_key_or_below =
+        let equals_or_extends_key =
             |known: &&str| known.strip_prefix(&key).is_some_and(|rest| rest.is_empty() || rest.starts_with('.'));
-        if KEYS.iter().any(is_key_or_below) && !name.contains('.') { Ok(key) } else { Err(unknown(&key)) }
+        if KEYS.iter().any(equals_or_extends_key) && !name.contains('.') { Ok(key) } else { Err(unknown(&key)) }
     }
 }
 

@@ -17,13 +17,13 @@ const MIB: u64 = 1 << 20;
 /// The fixed part of the memory reserve, for responses in flight. The rest grows with the limit.
 const RESERVE_BYTES: u64 = 128 * MIB;
 /// The memory that a node needs after loading its store, to replay the log and to serve deletes.
-const START_BYTES: u64 = 64 * MIB;
+const AFTER_LOAD_BYTES: u64 = 64 * MIB;
 /// With less free memory than this, the kernel keeps evicting the pages of the node's executable, and loading crawls
 /// instead of failing.
-const CODE_BYTES: u64 = 24 * MIB;
+const EXECUTABLE_BYTES: u64 = 24 * MIB;
 /// Memory is measured whenever this much more of a store has been loaded.
 const LOAD_STEP_BYTES: u64 = 2 * MIB;
-/// cgroup v1 reports a greater number than this if there is no limit.
+/// A cgroup limit of this size or more means "unlimited", which cgroup v1 reports as a huge number.
 const CGROUP_BYTES_MAX: u64 = 1 << 60;
 
 /// The setting `store.memory_limit_bytes`. `None`: the limits are detected. `Some(0)`: no limit applies.
@@ -33,16 +33,16 @@ pub(crate) struct MemoryLimit(pub(crate) Option<u64>);
 impl MemoryLimit {
     pub(crate) const OFF: Self = Self(Some(0));
 
-    /// Measures every limit that applies. Reads no disk. A simulation must not depend on the real machine.
+    /// Measures every limit that applies. Reads only `/proc` and `/sys`, so it never waits for a disk.
     pub(crate) fn measure(self) -> Vec<MemoryUsage> {
         if self == Self::OFF {
             return Vec::new();
         }
         #[cfg(simulation)]
-        // `SIMULATION_HOOKS` is set only in a simulation, which decides how much memory is free.
-        if let Some(host) = crate::work::SIMULATION_HOOKS.get() {
+        // `SIMULATION_HOOKS` is set only in a simulation, which must not depend on the real machine's memory.
+        if let Some(hooks) = crate::work::SIMULATION_HOOKS.get() {
             let limit_bytes: u64 = 8 << 30;
-            let used = (host.free_memory_bytes)().map(|free_bytes| limit_bytes.saturating_sub(free_bytes));
+            let used = (hooks.free_memory_bytes)().map(|free_bytes| limit_bytes.saturating_sub(free_bytes));
             let usage = |used_bytes| MemoryUsage {
                 source: "the simulated machine",
                 is_virtual: false,
@@ -57,8 +57,9 @@ impl MemoryLimit {
     /// Warns if a deletion that temporarily needs `bytes` of memory may get the process killed, and says how much
     /// memory the node needs. The deletion is applied anyway: it is committed, and `bytes` is the worst case.
     pub(crate) fn warn_unless_deletion_fits(self, bytes: u64) {
+        // Measure only for a deletion of at least `LOAD_STEP_BYTES`, the same granularity as while loading.
         if bytes >= LOAD_STEP_BYTES
-            && let Some(usage) = self.measure().into_iter().find(|usage| usage.free_bytes() < bytes + CODE_BYTES)
+            && let Some(usage) = self.measure().into_iter().find(|usage| usage.free_bytes() < bytes + EXECUTABLE_BYTES)
         {
             let [needed, limit] =
                 [usage.used_bytes + bytes + RESERVE_BYTES, usage.limit_bytes].map(|bytes| bytes.div_ceil(MIB));
@@ -73,13 +74,13 @@ impl MemoryLimit {
     /// As `measure`, with `read` returning the text of a file, or an empty string if it cannot be read.
     fn measure_with(self, read: &dyn Fn(&Path) -> String) -> Vec<MemoryUsage> {
         let status = read(Path::new("/proc/self/status"));
-        // `used` names the line of `/proc/self/status` that has the usage, in KiB.
-        let process_usage = |source, limit_bytes: Option<u64>, used: &str| {
+        // `usage_line` names the line of `/proc/self/status` that has the usage, in KiB.
+        let process_usage = |source, limit_bytes: Option<u64>, usage_line: &str| {
             Some(MemoryUsage {
                 source,
-                is_virtual: used.starts_with("Vm"),
+                is_virtual: usage_line.starts_with("Vm"),
                 limit_bytes: limit_bytes?,
-                used_bytes: number_after(&status, used)? << 10,
+                used_bytes: number_after(&status, usage_line)? << 10,
             })
         };
         if self.0.is_some() {
@@ -101,7 +102,7 @@ fn machine_usage(meminfo: &str, zfs: &str) -> Option<MemoryUsage> {
     let zfs_statistic =
         |name| zfs.lines().find_map(|line| line.strip_prefix(name)?.split_whitespace().nth(1)?.parse().ok());
     let cache_bytes = u64::saturating_sub(zfs_statistic("size ").unwrap_or(0), zfs_statistic("c_min ").unwrap_or(0));
-    let bytes = |usage, swap| Some((number_after(meminfo, usage)? + number_after(meminfo, swap).unwrap_or(0)) << 10);
+    let bytes = |ram, swap| Some((number_after(meminfo, ram)? + number_after(meminfo, swap).unwrap_or(0)) << 10);
     let (limit_bytes, free_bytes) = (bytes("MemTotal:", "SwapTotal:")?, bytes("MemAvailable:", "SwapFree:")?);
     Some(MemoryUsage {
         source: "the machine's RAM and swap",
@@ -115,7 +116,8 @@ fn machine_usage(meminfo: &str, zfs: &str) -> Option<MemoryUsage> {
 fn cgroup_usages(read: &dyn Fn(&Path) -> String) -> Vec<MemoryUsage> {
     let mut found = Vec::new();
     for line in read(Path::new("/proc/self/cgroup")).lines() {
-        let (cgroup_path, root, limit, used) = match (line.strip_prefix("0::/"), line.split_once(":memory:/")) {
+        // A line of cgroup v2 begins with `0::/`, and the line of cgroup v1's memory controller contains `:memory:/`.
+        let (cgroup_path, root, max_file, counters) = match (line.strip_prefix("0::/"), line.split_once(":memory:/")) {
             (Some(cgroup_path), _) => (cgroup_path, "/sys/fs/cgroup", "memory.max", ["anon ", "shmem "]),
             (_, Some((_, cgroup_path))) => {
                 (cgroup_path, "/sys/fs/cgroup/memory", "memory.limit_in_bytes", ["total_rss ", "total_shmem "])
@@ -125,13 +127,13 @@ fn cgroup_usages(read: &dyn Fn(&Path) -> String) -> Vec<MemoryUsage> {
         found.extend(Path::new(cgroup_path).ancestors().filter_map(|cgroup| {
             let directory = Path::new(root).join(cgroup);
             // Above `memory.high`, the kernel throttles the node until it no longer responds.
-            let limits = [(limit, "the cgroup's memory limit"), ("memory.high", "the cgroup's memory.high")];
+            let limits = [(max_file, "the cgroup's memory limit"), ("memory.high", "the cgroup's memory.high")];
             let limits = limits
                 .into_iter()
                 .filter_map(|(file, source)| Some((number_after(&read(&directory.join(file)), "")?, source)));
             let (limit_bytes, source) = limits.min().filter(|(bytes, _)| *bytes < CGROUP_BYTES_MAX)?;
             let stat = read(&directory.join("memory.stat"));
-            let used_bytes = used.iter().filter_map(|name| number_after(&stat, name)).sum();
+            let used_bytes = counters.iter().filter_map(|name| number_after(&stat, name)).sum();
             Some(MemoryUsage { source, is_virtual: false, limit_bytes, used_bytes })
         }));
     }
@@ -189,7 +191,7 @@ impl MemoryUsage {
         let reserve = self.reserve_bytes();
         // Allow a quarter more than `store_bytes_min`, because writes in flight can push a store beyond its capacity.
         loaded_bytes <= self.store_bytes_min() / 4 * 5
-            || self.free_bytes() >= (reserve / 4).clamp(CODE_BYTES, START_BYTES).min(reserve)
+            || self.free_bytes() >= (reserve / 4).clamp(EXECUTABLE_BYTES, AFTER_LOAD_BYTES).min(reserve)
     }
 
     /// Whether a watch has enough memory to read past changes from disk. Half of the reserve is kept for deletions, and
@@ -209,10 +211,10 @@ impl MemoryUsage {
     pub(crate) fn store_capacity(self, store: StoreUsage, was_full: bool) -> u64 {
         let reserve = self.reserve_bytes();
         // Half of the reserve is for deletions, but deleting a store of many small keys needs more than that half.
-        let free_bytes_wanted = reserve.max(reserve / 2 + store.deletion_bytes);
-        // The allocator keeps the memory of deleted keys, so that memory still appears used. New keys of another size
-        // may not fit into it, so freed memory never replaces the whole reserve.
-        let kept_free = free_bytes_wanted.saturating_sub(store.freed_bytes).max(reserve / 4 + store.deletion_bytes);
+        let headroom = reserve.max(reserve / 2 + store.deletion_bytes);
+        // The allocator keeps the memory of deleted keys, so it appears used but is reusable: subtract it. New keys of
+        // another size may not fit into it, so a quarter of the reserve and the memory for deletions stay really free.
+        let kept_free = headroom.saturating_sub(store.freed_bytes).max(reserve / 4 + store.deletion_bytes);
         let spare = self.free_bytes().saturating_sub(kept_free);
         // Hysteresis: otherwise the store would flap between full and not full whenever a buffer is allocated or freed.
         let spare_min = if was_full { reserve / 8 } else { 0 };
@@ -260,7 +262,8 @@ impl LoadMemoryGuard {
     pub(crate) fn finish(self, path: &Path) -> Result<(), StorageError> {
         let Some((usage, kept_bytes)) = self.reached.into_inner() else { return Ok(()) };
         let store_bytes = self.read_bytes.into_inner();
-        // The allocator rounds sizes up, which adds half at worst.
+        // The keys that were left out count 1.5 times, because the allocator's rounding adds half at worst. The last
+        // two terms add the memory that must stay free: a fixed part, and a part that grows with the store.
         let needed_bytes = usage.used_bytes + (store_bytes - kept_bytes) / 2 * 3 + RESERVE_BYTES + store_bytes / 8;
         let [store, needed, limit] = [store_bytes, needed_bytes, usage.limit_bytes].map(|bytes| bytes.div_ceil(MIB));
         let message = format!(

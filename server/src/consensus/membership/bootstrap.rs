@@ -5,8 +5,9 @@
 //! Their incarnations go into the first membership. Since only the founder may form a cluster, and it asks all members
 //! first, a node whose peers already form a cluster never bootstraps another.
 //!
-//! Members that are marked as joining are asked too: they may have joined long ago, and have the data that the founder
-//! has lost. But they may also be started only once the cluster runs, so the founder waits for them only briefly.
+//! An initial member that is marked as *joining* waits to be added to a running cluster. The founder asks it too: it
+//! may have joined long ago, and have the data that the founder has lost. But it may also be started only once the
+//! cluster runs, so the founder waits for it only briefly.
 //!
 //! A restarted node sends hellos too, to learn whether the cluster still knows its data directory, and whether a
 //! *clone* runs: another process on a copy of that directory. Hellos are also sent by a node that waits to be added,
@@ -92,8 +93,9 @@ pub(crate) struct Bootstrap {
     pub(crate) former_incarnations: Vec<u64>,
     /// Records on disk why this node must stay stopped, even if its supervisor restarts it.
     pub(crate) stop_record: StopRecord,
-    /// The recorded peer address, while this process responds there and not at its configured address.
+    /// This node's peer address in the membership, while this process responds there and not at its configured address.
     pub(crate) retained_peer_address: Mutex<Option<String>>,
+    /// Limits the warning that another node responds at a member's address.
     pub(crate) address_warning: RateLimitedWarning,
     /// The state of self-replacement, in which an empty node (the *successor*) replaces the member that has its ID.
     pub(crate) self_replacement: Arc<SelfReplacement>,
@@ -105,7 +107,7 @@ pub(crate) struct Bootstrap {
 type MissingNodes = BTreeMap<u32, Vec<String>>;
 
 fn describe_missing(missing: &MissingNodes) -> String {
-    let clauses = missing.iter().map(|(id, found)| format!("; missing: node {id} at {}", found.join(", at ")));
+    let clauses = missing.iter().map(|(id, problems)| format!("; missing: node {id} at {}", problems.join(", at ")));
     clauses.collect::<Vec<_>>().concat()
 }
 
@@ -119,7 +121,7 @@ impl Bootstrap {
         let metrics = raft.metrics();
         let metrics = metrics.borrow_watched();
         let (effective, committed) = (&metrics.membership_config, &metrics.committed_membership_config);
-        let of_sender = |member: &Member| member.incarnation == route.from_incarnation;
+        let is_sender = |member: &Member| member.incarnation == route.from_incarnation;
         // In `route` and in the response, an ID or incarnation of 0 means "none".
         // A leader without a quorum may have been deposed. It does not name itself to a node that has joined a cluster,
         // because that node would trust its outdated membership, and might stop.
@@ -136,7 +138,7 @@ impl Bootstrap {
             application_address: self.application_address.clone(),
             known_incarnation: effective.membership().get_node(&route.from).map_or(0, |member| member.incarnation),
             membership: committed.log_id().as_ref().map(log_id_to_wire),
-            is_member: committed.membership().get_node(&route.from).is_some_and(of_sender),
+            is_member: committed.membership().get_node(&route.from).is_some_and(is_sender),
             was_added: effective
                 .membership()
                 .get_node(&self.local.node_id)
@@ -164,7 +166,7 @@ impl Bootstrap {
             known_address: effective
                 .membership()
                 .get_node(&route.from)
-                .filter(|member| of_sender(member))
+                .filter(|member| is_sender(member))
                 .map_or_else(String::new, |member| member.peer_address.clone()),
             replaces: self.self_replacement.incarnation_to_replace(),
             allows_self_replacement: self.self_replacement.is_enabled,
@@ -185,7 +187,7 @@ impl Bootstrap {
             committed_address: committed
                 .get_node(&route.from)
                 .filter(|member| {
-                    of_sender(member)
+                    is_sender(member)
                         && member.moved_from().is_none()
                         && !may_return_to_former_address(committed, route.from)
                 })
@@ -242,7 +244,7 @@ impl Bootstrap {
                 hellos.clear();
             }
             let cluster_id = self.local.cluster_id();
-            let has_asked_all = hellos.is_empty();
+            let round_asks_all = hellos.is_empty();
             let result = self.send_hellos(&peers, &local_membership, &mut hellos, stage).await;
             if result.is_err()
                 && !guard!("outdated-hellos", local_membership.is_member)
@@ -272,9 +274,9 @@ impl Bootstrap {
             let awaited = missing.keys().filter(|id| awaits_joining || !self.is_joining(**id));
             let step = next_step(self.status(&local_membership), &hellos, awaited.count());
             let is_isolated = local_membership.is_member && self.is_isolated(&leadership);
-            // The leader may be at an address that this node's log does not have. An isolated node contacts such a
-            // leader only if it has already accepted another member's move. Otherwise that leader may lead a cluster of
-            // clones.
+            // This node may be isolated because the leader has moved to an address that this node's log lacks. But a
+            // leader at an unknown address may also lead a cluster of clones. So this node contacts it only if it
+            // already reaches another member at an address that the log lacks.
             let has_missed_move = is_isolated && peers.addresses.current().has_unrecorded_moves();
             if step == NextStep::Announce || has_missed_move {
                 self.announce_to_leader(&peers, &local_membership, &hellos).await;
@@ -301,7 +303,7 @@ impl Bootstrap {
                     // A member that is down must not keep this node from asking the others again.
                     if period == HELLO_PERIOD_MAX && is_isolated {
                         hellos.clear();
-                        if has_asked_all && missing_warning.should_log() {
+                        if round_asks_all && missing_warning.should_log() {
                             tracing::warn!("{ISOLATED}{}", describe_missing(&missing));
                         }
                     }
@@ -320,14 +322,14 @@ impl Bootstrap {
         }
     }
 
-    /// Sends this node's addresses to the leader, because only the leader records an address: a new address, or an
-    /// address that the leader erased because this node was absent when the cluster moved (`cluster_move`). The leader
-    /// may have joined or moved since this node's last entry, and so may every member that knows the leader.
+    /// Sends this node's addresses to the leader, which alone can record them. They are new, or the leader erased them
+    /// because this node was absent when the whole cluster moved. This node's log may be too old to locate the leader,
+    /// so this also asks the initial members that the log lacks, then sends a hello to each leader that is reported.
     async fn announce_to_leader(&self, peers: &Peers, local_membership: &LocalMembership, hellos: &HelloResponses) {
-        let newcomers = self.initial_cluster.iter().filter(|listed| !local_membership.members.contains_key(&listed.id));
-        let newcomers = join_all(newcomers.map(|listed| self.hello(peers, listed.id, &listed.address))).await;
-        let newcomers = newcomers.iter().flatten().filter(|hello| Some(hello.cluster_id) == self.local.cluster_id());
-        let leaders = hellos.values().chain(newcomers).map(|hello| (hello.leader_id, &hello.leader_address));
+        let unknown = self.initial_cluster.iter().filter(|listed| !local_membership.members.contains_key(&listed.id));
+        let responses = join_all(unknown.map(|listed| self.hello(peers, listed.id, &listed.address))).await;
+        let responses = responses.iter().flatten().filter(|hello| Some(hello.cluster_id) == self.local.cluster_id());
+        let leaders = hellos.values().chain(responses).map(|hello| (hello.leader_id, &hello.leader_address));
         let uncontacted: BTreeSet<_> =
             leaders.filter(|(id, _)| ![0, self.local.node_id].contains(id) && !hellos.contains_key(id)).collect();
         join_all(uncontacted.into_iter().map(|(id, address)| self.hello(peers, id, address))).await;
@@ -422,23 +424,23 @@ impl Bootstrap {
         let own = self.initial_cluster.iter().find(|member| member.id == self.local.node_id);
         if let Some(configured) = own.map(|own| &own.address).filter(|_| !self.client_address.is_empty()) {
             let recorded = local_membership.members.get(&self.local.node_id).map(|member| &member.peer_address);
-            let known = hellos.values().filter_map(|hello| local_membership.reported_address(hello));
-            let addresses: BTreeSet<&String> = known.chain(recorded).chain([configured]).collect();
+            let reported = hellos.values().filter_map(|hello| local_membership.reported_address(hello));
+            let addresses: BTreeSet<&String> = reported.chain(recorded).chain([configured]).collect();
             let calls = addresses
                 .into_iter()
                 .map(async |address| Some((address, self.hello(peers, self.local.node_id, address).await.ok()?)));
-            let mut found: BTreeMap<_, _> = join_all(calls).await.into_iter().flatten().collect();
+            let mut responses: BTreeMap<_, _> = join_all(calls).await.into_iter().flatten().collect();
             let is_here =
-                |address: &String| found.get(address).is_some_and(|hello| hello.process == self.local.process_id);
+                |address: &String| responses.get(address).is_some_and(|hello| hello.process == self.local.process_id);
             if is_here(configured) {
                 self.retained_peer_address.lock().take();
             } else if let Some(recorded) = recorded.filter(|recorded| is_here(recorded)) {
                 self.retain_recorded_address(recorded, configured);
                 // A clone at the configured address is no reason for the member to stop.
-                found.remove(configured);
+                responses.remove(configured);
             }
-            found.retain(|_, hello| self.local.is_clone(hello.node_id, hello.incarnation, hello.process));
-            if let Some(there) = found.into_keys().next() {
+            responses.retain(|_, hello| self.local.is_clone(hello.node_id, hello.incarnation, hello.process));
+            if let Some(there) = responses.into_keys().next() {
                 reached!("clone/stops");
                 let (here, there) = (configured.clone(), there.clone());
                 return Err(MembershipRefused::InUse { node_id: self.local.node_id, here, there });
@@ -469,8 +471,8 @@ impl Bootstrap {
         let is_member = own.is_some_and(|member| member.incarnation == self.local.incarnation);
         let is_voter = is_member && membership.voter_ids().any(|id| id == self.local.node_id);
         let is_at_recorded_address = self.is_at_recorded_address(&membership, &committed);
-        let committed = committed.membership().get_node(&self.local.node_id);
-        let is_committed = committed.is_some_and(|member| member.incarnation == self.local.incarnation);
+        let own_committed = committed.membership().get_node(&self.local.node_id);
+        let is_committed = own_committed.is_some_and(|member| member.incarnation == self.local.incarnation);
         let may_self_replace = self.self_replacement.is_enabled && !is_voter && !is_committed;
         Some(LocalMembership {
             members,
@@ -555,12 +557,12 @@ impl Bootstrap {
             hellos.clear();
         }
         let calls = addresses.iter().flat_map(|(id, addresses)| addresses.iter().map(move |address| (*id, address)));
-        let probe = async |(id, address): (u32, &String)| HelloResult {
+        let ask = async |(id, address): (u32, &String)| HelloResult {
             id,
             address: address.clone(),
             response: self.hello(peers, id, address).await,
         };
-        let probes = join_all(calls.map(probe)).await;
+        let probes = join_all(calls.map(ask)).await;
         let members = local_membership.members.iter();
         let round = HelloRound {
             node_id: self.local.node_id,
@@ -618,13 +620,13 @@ impl Bootstrap {
         for initial in &self.initial_cluster {
             // An initial member that was removed is not waited for. A node that has a log forms no cluster, so it need
             // not ask the joining members, whose listed IDs may be mere placeholders (`node::auto_id`).
-            let awaited = if local_membership.is_member {
+            let should_ask = if local_membership.is_member {
                 local_membership.members.contains_key(&initial.id)
             } else {
                 !initial.joining || (local_membership.members.is_empty() && !without!("ask-joining"))
             };
             let known = addresses.entry(initial.id).or_default();
-            if awaited && !known.contains(&initial.address) {
+            if should_ask && !known.contains(&initial.address) {
                 known.push(initial.address.clone());
             }
         }

@@ -9,12 +9,12 @@ use crate::consensus::types::{Membership, watch_server_state};
 
 /// Publishes every membership once it is committed, and so can no longer be discarded. Runs until openraft stops.
 pub(crate) async fn publish_committed_membership(raft: Raft, published: watch::Sender<Membership>) {
-    let mut metrics = watch_server_state(&raft);
+    let mut server_state = watch_server_state(&raft);
     loop {
-        let stored = metrics.borrow_watched().committed_membership_config.clone();
+        let stored = server_state.borrow_watched().committed_membership_config.clone();
         let membership = Membership::from_stored(&stored);
         publish_if_changed(&published, membership);
-        if WatchReceiver::changed(&mut metrics).await.is_err() {
+        if WatchReceiver::changed(&mut server_state).await.is_err() {
             return;
         }
     }

@@ -62,8 +62,8 @@ pub(crate) struct ResponseCount {
     pub(crate) count: u64,
 }
 
-/// Bytes that are left free before a message for gRPC's frame header (the *envelope*), which the sender fills in, so
-/// that nothing has to be copied.
+/// The size of the *envelope*, gRPC's prefix before each message. Each buffer begins with this many spare bytes, so
+/// that the sender can fill in the envelope without copying the message.
 pub(crate) const GRPC_ENVELOPE_BYTES: usize = 5;
 
 /// Encoded responses that are sent together, as one gRPC message.
@@ -83,7 +83,7 @@ pub(super) struct ResponseBuffer {
     bytes: usize,
     /// The initial capacity of the next message: slightly more than the length of the last one.
     next_capacity: usize,
-    header: EncodedHeader,
+    header_cache: HeaderCache,
 }
 
 impl ResponseBuffer {
@@ -106,12 +106,12 @@ impl ResponseBuffer {
     }
 
     /// Responds to an operation with the result of its read.
-    pub(super) fn push_read_result(&mut self, id: u64, telemetry: Telemetry, found: &ReadResult) {
-        match found {
+    pub(super) fn push_read_result(&mut self, id: u64, telemetry: Telemetry, result: &ReadResult) {
+        match result {
             ReadResult::Key(header, version) => {
-                self.push(id, &telemetry, "Ok", |answer, encoded| {
+                self.push(id, &telemetry, "Ok", |answer, cache| {
                     put_message(answer, GET, |get| {
-                        encoded.put(get, header.as_ref());
+                        cache.write(get, header.as_ref());
                         if let Some(version) = version {
                             let with_value = true;
                             borrowed_key_value(version, with_value).write(get);
@@ -120,9 +120,9 @@ impl ResponseBuffer {
                 });
             }
             ReadResult::Page(header, page) => {
-                self.push(id, &telemetry, "Ok", |answer, encoded| {
+                self.push(id, &telemetry, "Ok", |answer, cache| {
                     put_message(answer, RANGE, |range| {
-                        encoded.put(range, header.as_ref());
+                        cache.write(range, header.as_ref());
                         put_page(range, page);
                     });
                 });
@@ -133,7 +133,7 @@ impl ResponseBuffer {
 
     /// Queues the response to a put, which has only a header.
     pub(super) fn push_put_response(&mut self, id: u64, telemetry: &Telemetry, header: Option<&v1::ResponseHeader>) {
-        self.push(id, telemetry, "Ok", |answer, encoded| put_message(answer, PUT, |put| encoded.put(put, header)));
+        self.push(id, telemetry, "Ok", |answer, cache| put_message(answer, PUT, |put| cache.write(put, header)));
     }
 
     /// Responds to an operation.
@@ -148,12 +148,13 @@ impl ResponseBuffer {
         self.push(id, &telemetry, code, |answer, _| reply.encode(answer));
     }
 
+    /// Appends the `v1::Answer` for operation `id`. `write` encodes its reply, and `code` is as in `ResponseCount`.
     fn push(
         &mut self,
         id: u64,
         telemetry: &Telemetry,
         code: &'static str,
-        write: impl FnOnce(&mut Vec<u8>, &mut EncodedHeader),
+        write: impl FnOnce(&mut Vec<u8>, &mut HeaderCache),
     ) {
         telemetry.record_result(code);
         if self.messages.is_empty() {
@@ -163,7 +164,7 @@ impl ResponseBuffer {
         let start = message.bytes.len();
         put_message(&mut message.bytes, ANSWERS, |answer| {
             put_number(answer, ID, id);
-            write(answer, &mut self.header);
+            write(answer, &mut self.header_cache);
         });
         self.bytes += message.bytes.len() - start;
         // If this response has made the message too long and is not its only one, move the response to a new message.
@@ -171,10 +172,10 @@ impl ResponseBuffer {
             let mut next = ResponseBatch::with_capacity(message.bytes.len());
             next.bytes.extend_from_slice(&message.bytes[start..]);
             message.bytes.truncate(start);
-            next.count(telemetry, code);
+            next.count_response(telemetry, code);
             self.messages.push_back(next);
         } else {
-            message.count(telemetry, code);
+            message.count_response(telemetry, code);
         }
     }
 }
@@ -186,7 +187,7 @@ impl ResponseBatch {
         Self { bytes: message, counts: Vec::new() }
     }
 
-    fn count(&mut self, telemetry: &Telemetry, code: &'static str) {
+    fn count_response(&mut self, telemetry: &Telemetry, code: &'static str) {
         match self.counts.last_mut() {
             // The names are constants, so comparing addresses suffices: at worst, equal names are counted separately.
             Some(last)
@@ -203,14 +204,15 @@ impl ResponseBatch {
 
 /// The header that was written last: most responses of a message have the same one.
 #[derive(Default)]
-struct EncodedHeader {
+struct HeaderCache {
     header: v1::ResponseHeader,
     /// The header, encoded as a field of a response.
     bytes: Vec<u8>,
 }
 
-impl EncodedHeader {
-    fn put(&mut self, response: &mut Vec<u8>, header: Option<&v1::ResponseHeader>) {
+impl HeaderCache {
+    /// Appends `header` to `response`. Encodes it only if it differs from the cached header.
+    fn write(&mut self, response: &mut Vec<u8>, header: Option<&v1::ResponseHeader>) {
         let Some(header) = header else { return };
         if self.bytes.is_empty() || self.header != *header {
             self.header = *header;
@@ -296,7 +298,7 @@ mod tests {
         while let Some(message) = answers.take() {
             let batch = v1::AnswerBatch::decode(&message.bytes[GRPC_ENVELOPE_BYTES..]).unwrap().answers;
             ids.push(batch.iter().map(|answer| answer.id).collect::<Vec<_>>());
-            let rejected = message.counts.iter().flat_map(|counts| (0..counts.count).map(|_| counts.code != "Ok"));
+            let rejected = message.counts.iter().flat_map(|group| (0..group.count).map(|_| group.code != "Ok"));
             assert!(rejected.eq(batch.iter().map(|answer| answer.id == 6)));
         }
         assert_eq!(ids, [vec![1], vec![2], vec![3, 4, 5, 6]]);

@@ -1,8 +1,10 @@
-//! Estimates the work that a command causes beyond its size: a few bytes can compare or delete a million keys.
+//! Estimates a command's *extra cost*, the work beyond its size: a few bytes can compare or delete a million keys.
 //!
 //! One unit of cost is about 10 ns, the time that the cluster needs to process one byte of a large value. The estimate
-//! decides only when and on which thread a command is applied, never its result. The estimate reads the encoded command
-//! in place, since decoding costs as much as applying. The numbers in the patterns are protobuf field numbers.
+//! decides only when and on which thread a command is applied, never its result.
+//!
+//! Decoding a command costs as much as applying it, so this module reads the encoded bytes in place. The numbers in
+//! the patterns, and those passed to `number_field` and `bytes_field`, are protobuf field numbers.
 
 use d_engine_proto::fields::{Field, Fields};
 use d_engine_proto::{LeaseId, limits};
@@ -55,8 +57,8 @@ impl Store {
         }
     }
 
-    fn txn_cost(&self, txn: &[u8], depth: u32) -> u64 {
-        let operation_cost = |kind, request| match kind {
+    fn txn_cost(&self, txn: &[u8], depth_left: u32) -> u64 {
+        let operation_cost = |field_number, request| match field_number {
             // A range read.
             3 => {
                 let limit = Some(number_field(request, 3)).filter(|limit| *limit > 0).unwrap_or(u64::MAX);
@@ -65,23 +67,23 @@ impl Store {
             // A range deletion.
             5 => DELETED_KEY_COST * self.estimate_keys_in_range(request),
             // A nested transaction.
-            6 if depth > 0 => self.txn_cost(request, depth - 1),
+            6 if depth_left > 0 => self.txn_cost(request, depth_left - 1),
             _ => 0,
         };
-        transaction_cost(txn, |_| 0, operation_cost)
+        worst_case_cost(txn, |_comparison| 0, operation_cost)
     }
 
-    fn plan_cost(&self, plan: &[u8], depth: u32) -> u64 {
-        let step_cost = |kind, step| match kind {
+    fn plan_cost(&self, plan: &[u8], depth_left: u32) -> u64 {
+        let step_cost = |field_number, step| match field_number {
             // A range deletion.
             2 => DELETED_KEY_COST * self.estimate_keys_in_range(step),
             // With a filter or a sort order, a selection scans the whole range, whatever its limit.
             3 => SCANNED_KEY_COST * self.estimate_keys_in_range(step),
             // A nested plan.
-            4 if depth > 0 => self.plan_cost(step, depth - 1),
+            4 if depth_left > 0 => self.plan_cost(step, depth_left - 1),
             _ => 0,
         };
-        transaction_cost(plan, |check| SCANNED_KEY_COST * self.estimate_keys_in_range(check), step_cost)
+        worst_case_cost(plan, |comparison| SCANNED_KEY_COST * self.estimate_keys_in_range(comparison), step_cost)
     }
 
     /// Estimates the number of keys in the `KeyRange` in field 1 of a message; 0 for the range of a single key.
@@ -96,35 +98,35 @@ impl Store {
 }
 
 /// The cost of the comparisons and of the more expensive branch. `TxnRequest` and `Plan` use the same field numbers.
-fn transaction_cost<'a>(
+fn worst_case_cost<'a>(
     transaction: &'a [u8],
     comparison_cost: impl Fn(&'a [u8]) -> u64,
     step_cost: impl Fn(u32, &'a [u8]) -> u64,
 ) -> u64 {
     let (mut comparisons, mut then, mut otherwise) = (0, 0, 0);
-    let of_step = |step| match Fields::of(step).next() {
-        Some(Ok((kind, Field::Bytes(request)))) => step_cost(kind, request),
+    let cost_of_step = |step| match Fields::of(step).next() {
+        Some(Ok((field_number, Field::Bytes(request)))) => step_cost(field_number, request),
         _ => 0,
     };
     for field in Fields::of(transaction).flatten() {
         match field {
             (1, Field::Bytes(comparison)) => comparisons += comparison_cost(comparison),
-            (2, Field::Bytes(step)) => then += of_step(step),
-            (3, Field::Bytes(step)) => otherwise += of_step(step),
+            (2, Field::Bytes(step)) => then += cost_of_step(step),
+            (3, Field::Bytes(step)) => otherwise += cost_of_step(step),
             _ => {}
         }
     }
     comparisons + then.max(otherwise)
 }
 
-fn field(message: &[u8], wanted: u32) -> Option<Field<'_>> {
-    Fields::of(message).flatten().find(|(number, _)| *number == wanted).map(|(_, field)| field)
+fn field(message: &[u8], field_number: u32) -> Option<Field<'_>> {
+    Fields::of(message).flatten().find(|(number, _)| *number == field_number).map(|(_, field)| field)
 }
 
-fn bytes_field(message: &[u8], wanted: u32) -> &[u8] {
-    if let Some(Field::Bytes(bytes)) = field(message, wanted) { bytes } else { &[] }
+fn bytes_field(message: &[u8], field_number: u32) -> &[u8] {
+    if let Some(Field::Bytes(bytes)) = field(message, field_number) { bytes } else { &[] }
 }
 
-fn number_field(message: &[u8], wanted: u32) -> u64 {
-    if let Some(Field::Number(number)) = field(message, wanted) { number } else { 0 }
+fn number_field(message: &[u8], field_number: u32) -> u64 {
+    if let Some(Field::Number(number)) = field(message, field_number) { number } else { 0 }
 }

@@ -9,7 +9,7 @@ use super::error::KvError;
 use super::sessions::Sessions;
 use crate::state_machine::StoreTime;
 
-/// In place of a user ID: the caller may use any session.
+/// The user ID that may use any session. Every call passes it, because a typed state machine has no users.
 const ANY_USER: u64 = 0;
 
 /// Sessions with their cached responses.
@@ -20,8 +20,8 @@ impl SessionTable {
     /// Opens a session under an ID that was never used. Expired sessions are removed only here, because the table grows
     /// only here. So sessions need neither an expiry timer nor explicit renewals.
     pub(in crate::state_machine) fn open(&mut self, id: u64, ttl_ms: u64, now: StoreTime) -> Result<(), KvError> {
-        while let Some((_, expired)) = self.0.next_to_expire().filter(|(deadline, _)| *deadline <= now) {
-            self.0.close(expired);
+        while let Some((_, expired_id)) = self.0.next_to_expire().filter(|(deadline, _)| *deadline <= now) {
+            self.0.close(expired_id);
         }
         self.0.open(SessionId(id), ttl_ms, now, ANY_USER)
     }

@@ -1,12 +1,12 @@
 //! The log, wire and snapshot formats of a typed state machine (a [`Machine`]): protobuf envelopes around the
-//! application's encoded values. Every later release must be able to read these formats: `tests/recording.rs` has the
-//! recorded bytes.
+//! application's encoded values. Every later release must be able to read these formats: `typed/tests/recording.rs`
+//! tests that with recorded bytes.
 //!
 //! ```text
 //! a command, in the log and when forwarded     MAGIC  format  Request
 //! its result, when forwarded                   Reply
-//! a snapshot's file `engine`                   MAGIC  format  SnapshotMetadata
-//! a snapshot's file `machine`                  what Machine::save wrote
+//! a snapshot's `METADATA_FILE`                 MAGIC  format  SnapshotMetadata
+//! a snapshot's `STATE_FILE`                    what Machine::save wrote
 //! ```
 //!
 //! Above, `MAGIC` and `format` (the format number) are one byte each, and "forwarded" means sent from a follower to the
@@ -80,7 +80,7 @@ pub(crate) struct Reply {
     /// The session that was opened.
     #[prost(uint64, tag = "2")]
     pub(crate) session: u64,
-    /// Empty if the response could not be encoded.
+    /// The application's encoded response to the command; empty if it could not be encoded.
     #[prost(bytes = "bytes", tag = "3")]
     pub(crate) response: Bytes,
     #[prost(message, optional, tag = "4")]
@@ -141,9 +141,10 @@ impl From<Position> for LogPosition {
     }
 }
 
-fn encode(message: &impl Message, version: u32) -> Bytes {
+/// Wraps `message` in an envelope of the oldest format that can carry `machine_version`.
+fn encode(message: &impl Message, machine_version: u32) -> Bytes {
     let mut encoded = Vec::with_capacity(2 + message.encoded_len());
-    encoded.extend([MAGIC, if version > 0 { 2 } else { 1 }]);
+    encoded.extend([MAGIC, if machine_version > 0 { 2 } else { 1 }]);
     message.encode_raw(&mut encoded);
     encoded.into()
 }
@@ -158,7 +159,7 @@ pub(super) fn decode<T: Message + Default>(encoded: &Bytes) -> io::Result<T> {
     }
 }
 
-/// A decoded [`Request`].
+/// A decoded [`Request`]. `hash` is the CRC-32C of the encoded command, by which a retry is recognized.
 pub(crate) enum DecodedRequest<C> {
     OpenSession,
     AgreeOnVersion(u32),

@@ -18,8 +18,8 @@ use super::{LOG_DIRECTORY, effective_data_directory, has_log};
 use crate::storage::quarantine::is_node_data_name;
 use crate::storage::{StorageError, crash_points, create_dir_durably, io_error, lock_directory};
 
-const PARTIAL: &str = "replacement.partial";
-const READY: &str = "replacement.ready";
+const PARTIAL_DIRECTORY: &str = "replacement.partial";
+const READY_DIRECTORY: &str = "replacement.ready";
 pub(super) const MOVING_DIRECTORY: &str = "replacement.moving";
 /// The subdirectory for the old data. Only the data of the last replacement is kept.
 pub(crate) const REPLACED_DATA_DIRECTORY: &str = "replaced";
@@ -38,21 +38,21 @@ pub(crate) fn replace_data<T, E: From<StorageError>>(
                        restore --from-data-dir`";
         return Err(StorageError::Io { action: "replace", path, message: message.to_owned() }.into());
     }
-    let partial = root.join(PARTIAL);
+    let partial = root.join(PARTIAL_DIRECTORY);
     remove_directory_if_exists(&partial)?;
     let built = build(&partial).inspect_err(|_| drop(remove_directory_if_exists(&partial)))?;
-    // A running node holds this lock.
-    let _log =
+    // A running node holds the lock on its log, so this fails instead of replacing data that is in use.
+    let _log_lock =
         has_log(root).then(|| lock_directory(&effective_data_directory(root).join(LOG_DIRECTORY))).transpose()?;
     remove_directory_if_exists(&root.join(REPLACED_DATA_DIRECTORY))?;
-    rename_durably(&partial, &root.join(READY))?;
+    rename_durably(&partial, &root.join(READY_DIRECTORY))?;
     finish(root)?;
     Ok(built)
 }
 
 /// Whether a replacement was interrupted, so that no node may open the directory.
 pub(crate) fn is_unfinished(root: &Path) -> bool {
-    root.join(READY).exists() || root.join(MOVING_DIRECTORY).exists()
+    root.join(READY_DIRECTORY).exists() || root.join(MOVING_DIRECTORY).exists()
 }
 
 /// Finishes an interrupted replacement, if there is one. Blocks.
@@ -74,7 +74,8 @@ pub(crate) fn remove_directory_if_exists(directory: &Path) -> Result<(), Storage
 
 /// Moves the old data out, unless that is already done, and then moves the new data in. Can be repeated after a crash.
 fn finish(root: &Path) -> Result<(), StorageError> {
-    let [ready, moving, replaced] = [READY, MOVING_DIRECTORY, REPLACED_DATA_DIRECTORY].map(|name| root.join(name));
+    let [ready, moving, replaced] =
+        [READY_DIRECTORY, MOVING_DIRECTORY, REPLACED_DATA_DIRECTORY].map(|name| root.join(name));
     if ready.exists() {
         create_dir_durably(&replaced).map_err(|error| io_error("create", &replaced, &error))?;
         move_matching_entries(root, is_data, &replaced)?;
@@ -85,11 +86,11 @@ fn finish(root: &Path) -> Result<(), StorageError> {
 }
 
 /// Finds a data subdirectory or file that is a symbolic link or a mount point, whose data a rename would not move. Also
-/// searches `member/d-engine`, where a node that replaces etcd keeps its data.
+/// searches `effective_data_directory`, which is `member/d-engine` for a node that replaces etcd.
 pub(super) fn find_symlink_or_mount_point(root: &Path) -> Result<Option<PathBuf>, StorageError> {
-    let device = |path: &Path| path.metadata().map(|found| found.dev()).ok();
-    let mut parts = entries(root, is_data)?.into_iter().chain(entries(&effective_data_directory(root), is_data)?);
-    Ok(parts.find(|part| part.is_symlink() || part.is_dir() && device(part) != device(root)))
+    let device = |path: &Path| path.metadata().map(|metadata| metadata.dev()).ok();
+    let mut paths = entries(root, is_data)?.into_iter().chain(entries(&effective_data_directory(root), is_data)?);
+    Ok(paths.find(|path| path.is_symlink() || path.is_dir() && device(path) != device(root)))
 }
 
 /// Moves the matching entries of a directory into another. Durable on return.

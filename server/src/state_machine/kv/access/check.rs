@@ -11,8 +11,8 @@ use crate::state_machine::kv::key_access::{AccessesKeys, KeyAccess, KeyOrRange, 
 use crate::state_machine::kv::store::Store;
 
 /// The sender of a command, as recorded in the log: [`TRUSTED`](Self::TRUSTED), [`ANONYMOUS`](Self::ANONYMOUS), a user
-/// ID, or the password ID of the password with which the user logged in. These IDs are never reused, so an ID stops
-/// matching any user once that user or password is removed.
+/// ID, or a *password ID*, which identifies the password with which a user authenticated. These IDs are never reused,
+/// so an ID stops matching any user once that user or password is removed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Principal(pub(crate) u64);
 
@@ -53,15 +53,15 @@ pub enum Denied {
 }
 
 impl Principal {
-    /// The author of a request without credentials.
+    /// The sender of a request without credentials.
     pub(crate) const ANONYMOUS: Self = Self(0);
-    /// The author of a request that needs no check against roles: it comes from a member or the embedding application,
-    /// or `tls.access_file` has allowed it.
+    /// The sender of a request that needs no check against roles: it comes from a member or the embedding application,
+    /// or it is allowed by `tls.access_file`, which grants permissions to client certificates.
     pub(crate) const TRUSTED: Self = Self(1);
     /// User IDs and password IDs are greater than this.
     pub(super) const LAST_RESERVED: u64 = 1;
 
-    /// Whether the author is a user, whose roles determine its permissions.
+    /// Whether this principal is a user, whose roles determine its permissions.
     pub(crate) fn is_user(self) -> bool {
         self.0 > Self::LAST_RESERVED
     }
@@ -166,8 +166,8 @@ impl Store {
     }
 
     fn user_of(&self, author: Principal) -> Result<&User, Denied> {
-        let unknown = if author == Principal::ANONYMOUS { Denied::Nobody } else { Denied::Token };
-        self.auth_store.user_by_id(author.0).map(|user| &**user).ok_or(unknown)
+        let denial = if author == Principal::ANONYMOUS { Denied::Nobody } else { Denied::Token };
+        self.auth_store.user_by_id(author.0).map(|user| &**user).ok_or(denial)
     }
 
     fn check_user(&self, user: &User, requirement: RequiredPermission<'_>) -> Result<(), Denied> {
@@ -192,11 +192,12 @@ impl Store {
     /// The first key of a lease for which the user lacks the permission. A lease may have very many keys, so this skips
     /// all keys within a permitted interval at once.
     fn first_denied_key(&self, user: &User, permission: KeyPermission, lease: LeaseId) -> Option<KeyText> {
-        let allowed = self.auth_store.effective_permissions(user);
-        let covered = if permission == KeyPermission::Read { &allowed.reads } else { &allowed.writes };
+        let granted = self.auth_store.effective_permissions(user);
+        let intervals = if permission == KeyPermission::Read { &granted.reads } else { &granted.writes };
         let mut next = self.leases.first_key_from(lease, &[]);
         while let Some(key) = next {
-            let Some(interval) = covered.interval_containing(key) else { return Some(KeyText::new(key)) };
+            let Some(interval) = intervals.interval_containing(key) else { return Some(KeyText::new(key)) };
+            // An interval without an end permits all remaining keys, so `?` returns `None`: no key is denied.
             next = self.leases.first_key_from(lease, interval.end.as_ref()?);
         }
         None
