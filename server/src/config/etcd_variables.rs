@@ -3,7 +3,7 @@
 //! Only the command `d-engine etcd` translates these variables into settings. A server that is started in any other way
 //! does not apply them, but never ignores one silently. Startup fails if a variable asks for a security feature or a
 //! cluster that the configuration does not provide. The other variables are named in a warning. Their values are never
-//! shown. The `place` of an error is the variable that caused it.
+//! shown. An error names the variable that caused it.
 
 use std::collections::BTreeSet;
 
@@ -74,11 +74,11 @@ fn filter_server_variables(variables: impl Iterator<Item = (String, String)>) ->
     let mut variables: Vec<_> = variables.filter(|(_, value)| !value.is_empty()).collect();
     let has_client = variables.iter().any(|(name, _)| name == "ETCD_ENDPOINTS");
     variables.retain(|(name, value)| {
-        let Some(rest) = name.strip_prefix(PREFIX) else { return false };
-        // Kubernetes sets these in every pod, for each service whose name begins with `etcd`.
+        let Some(suffix) = name.strip_prefix(PREFIX) else { return false };
+        // Kubernetes sets these "service link" variables in every pod, for each service whose name begins with `etcd`.
         let is_service_link = ["_SERVICE_HOST", "_SERVICE_PORT", "_PORT_"].iter().any(|part| name.contains(part))
             || name.ends_with("_PORT") && value.contains("://");
-        !(is_service_link || NOT_FOR_SERVERS.contains(&rest) || has_client && ALSO_FOR_CLIENTS.contains(&rest))
+        !(is_service_link || NOT_FOR_SERVERS.contains(&suffix) || has_client && ALSO_FOR_CLIENTS.contains(&suffix))
     });
     variables.sort();
     variables
@@ -115,6 +115,7 @@ impl Requirement {
     fn from_variable(name: &str, value: &str) -> Option<Self> {
         // The false values of Go's `strconv.ParseBool`.
         let is_true = !matches!(value, "0" | "f" | "false");
+        // Used only for `INITIAL_CLUSTER`, a list of `name=URL` in which a name may repeat.
         let members: BTreeSet<_> = value.split(',').filter_map(|member| Some(member.split_once('=')?.0)).collect();
         Some(match name {
             "CERT_FILE" | "KEY_FILE" | "PEER_CERT_FILE" | "PEER_KEY_FILE" | "PEER_TRUSTED_CA_FILE" => Self::Tls,
@@ -156,7 +157,7 @@ impl Requirement {
 
     /// The closest d-engine setting, a description of the requirement, and the remedy.
     fn describe(self) -> (&'static str, &'static str, &'static str) {
-        const MEMBERS: &str = "list the members in cluster.initial_cluster";
+        const LIST_MEMBERS: &str = "list the members in cluster.initial_cluster";
         match self {
             Self::Tls => ("tls.cert_file", "TLS", "configure TLS as docs/operating/tls.md shows"),
             Self::ClientCertificates => (
@@ -171,8 +172,8 @@ impl Requirement {
                 ("tls.crl_file", "a certificate revocation list", "set it (peer.crl_file for a separate peer port)")
             }
             Self::Tls13Only => ("tls.tls12_cipher_suites", "TLS 1.3 only", "set it to an empty list"),
-            Self::Cluster => ("cluster.initial_cluster", "a cluster of several members", MEMBERS),
-            Self::ExistingCluster => ("cluster.initial_cluster", "joining an existing cluster", MEMBERS),
+            Self::Cluster => ("cluster.initial_cluster", "a cluster of several members", LIST_MEMBERS),
+            Self::ExistingCluster => ("cluster.initial_cluster", "joining an existing cluster", LIST_MEMBERS),
         }
     }
 }

@@ -7,7 +7,8 @@
 //! - The certificate must also be valid for a server, as every member's is. Client certificates usually are not. This
 //!   rule is skipped if members connect with a separate client certificate.
 //! - It must have one of the allowed names, if any are configured.
-//! - It must be valid for a host in `cluster.initial_cluster`, or for the host that it connects from.
+//! - It must be valid for a host in `cluster.initial_cluster`, or for the host that it connects from. That host is
+//!   the source IP address, a member that this node last reached at that address, or a DNS name that resolves to it.
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
@@ -97,8 +98,8 @@ impl PeerCertRules {
         if is_valid_for(leaf, &source.to_string()) || member_hosts.iter().any(|host| is_valid_for(leaf, host)) {
             return Ok(());
         }
-        let last_seen_there = members_by_ip.map(|members_by_ip| members_by_ip(source)).unwrap_or_default();
-        if last_seen_there.iter().any(|address| is_valid_for(leaf, host_of(address))) {
+        let members_at_source = members_by_ip.map(|members_by_ip| members_by_ip(source)).unwrap_or_default();
+        if members_at_source.iter().any(|address| is_valid_for(leaf, host_of(address))) {
             return Ok(());
         }
         let names = CertificateIdentity::from_certificate(leaf).map(|identity| identity.alt_names).unwrap_or_default();
@@ -127,5 +128,6 @@ fn is_valid_for(leaf: &CertificateDer<'_>, host: &str) -> bool {
 }
 
 async fn resolves_to(host: &str, source: IpAddr) -> bool {
+    // The lookup needs a port, but only the IP addresses are compared.
     net::lookup(format!("{host}:0")).await.is_ok_and(|found| found.iter().any(|address| address.ip() == source))
 }

@@ -10,11 +10,11 @@ use rustls::SignatureScheme;
 use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms};
 use rustls::pki_types::{AlgorithmIdentifier, InvalidSignature, SignatureVerificationAlgorithm, alg_id};
 
-/// A CA may sign with any of these digests. A handshake uses the first.
-static P521: [&dyn SignatureVerificationAlgorithm; 3] = [
-    &EcdsaP521 { digest: &SHA512, id: alg_id::ECDSA_SHA512 },
-    &EcdsaP521 { digest: &SHA384, id: alg_id::ECDSA_SHA384 },
-    &EcdsaP521 { digest: &SHA256, id: alg_id::ECDSA_SHA256 },
+/// ECDSA on P-521 with each digest that a CA may sign with. A TLS handshake uses only the first.
+static P521_ALGORITHMS: [&dyn SignatureVerificationAlgorithm; 3] = [
+    &EcdsaP521 { digest: &SHA512, signature_id: alg_id::ECDSA_SHA512 },
+    &EcdsaP521 { digest: &SHA384, signature_id: alg_id::ECDSA_SHA384 },
+    &EcdsaP521 { digest: &SHA256, signature_id: alg_id::ECDSA_SHA256 },
 ];
 
 pub(super) static CRYPTO_PROVIDER: LazyLock<CryptoProvider> = LazyLock::new(|| {
@@ -22,8 +22,8 @@ pub(super) static CRYPTO_PROVIDER: LazyLock<CryptoProvider> = LazyLock::new(|| {
     let ring = rustls::crypto::ring::default_provider();
     let WebPkiSupportedAlgorithms { all, mapping } = ring.signature_verification_algorithms;
     let (mut all, mut mapping) = (all.to_vec(), mapping.to_vec());
-    all.extend(P521);
-    mapping.push((SignatureScheme::ECDSA_NISTP521_SHA512, &P521[..1]));
+    all.extend(P521_ALGORITHMS);
+    mapping.push((SignatureScheme::ECDSA_NISTP521_SHA512, &P521_ALGORITHMS[..1]));
     let algorithms = WebPkiSupportedAlgorithms { all: all.leak(), mapping: mapping.leak() };
     CryptoProvider { signature_verification_algorithms: algorithms, ..ring }
 });
@@ -31,7 +31,7 @@ pub(super) static CRYPTO_PROVIDER: LazyLock<CryptoProvider> = LazyLock::new(|| {
 #[derive(Debug)]
 struct EcdsaP521 {
     digest: &'static digest::Algorithm,
-    id: AlgorithmIdentifier,
+    signature_id: AlgorithmIdentifier,
 }
 
 impl SignatureVerificationAlgorithm for EcdsaP521 {
@@ -47,6 +47,6 @@ impl SignatureVerificationAlgorithm for EcdsaP521 {
     }
 
     fn signature_alg_id(&self) -> AlgorithmIdentifier {
-        self.id
+        self.signature_id
     }
 }

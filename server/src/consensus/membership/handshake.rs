@@ -3,7 +3,8 @@
 //! decisions.
 //!
 //! A *clone* is a second process on a copy of a member's data directory. It has the member's node ID and incarnation,
-//! and differs only in `process`, a random ID drawn at startup. In a response, 0 means "none" for every ID.
+//! and differs only in `process`, a random ID drawn at startup. In a response, 0 means "none" for every ID. A node is
+//! *empty* if it belongs to no cluster yet.
 //!
 //! A response says what the responder knows about this node. `membership` is the log position of the responder's last
 //! committed membership, `is_member` says whether that membership has this node, and `committed_address` is this node's
@@ -78,6 +79,7 @@ pub(super) struct HelloRound<'a> {
     /// The last known address of each member of `local_membership`.
     pub(super) known_addresses: BTreeMap<u32, String>,
     pub(super) stage: HandshakeStage,
+    /// The result of each hello of this round.
     pub(super) probes: &'a [HelloResult],
 }
 
@@ -117,7 +119,7 @@ pub(super) enum NextStep {
 pub(super) enum MemberStatus {
     /// A member at the addresses that its membership records.
     Recorded,
-    /// A member with other addresses.
+    /// A member whose configured addresses its membership does not record yet.
     Unrecorded,
     /// Not a member, and the initial voter with the lowest ID, which forms a new cluster.
     Founder,
@@ -125,7 +127,7 @@ pub(super) enum MemberStatus {
     NonMember,
 }
 
-/// Decides the next step from the responses that count, and the number of nodes that gave no such response.
+/// Decides the next step from the accepted responses. `missing` is the number of nodes that gave no such response.
 pub(super) fn next_step(status: MemberStatus, hellos: &HelloResponses, missing: usize) -> NextStep {
     match (status, missing) {
         (MemberStatus::Recorded, 0) => NextStep::Confirm,
@@ -232,11 +234,11 @@ impl HelloRound<'_> {
         let is_configured =
             self.initial_cluster.iter().any(|it| it.id == id && it.address == address && is_binding(it));
         // A node that belongs to a cluster keeps running: the address may have been reused by another node, and this
-        // node's own peers may start at any time.
-        let has_data = self.cluster_id.is_some() && !matches!(mismatch, MembershipRefused::OtherProtocol { .. });
-        let is_outdated = self.local_membership.is_at_recorded_address
+        // node's own peers may start at any time. That does not excuse a different protocol version.
+        let is_tolerated = self.cluster_id.is_some() && !matches!(mismatch, MembershipRefused::OtherProtocol { .. });
+        let is_address_outdated = self.local_membership.is_at_recorded_address
             && self.known_addresses.get(&id).is_none_or(|known| known != address);
-        if has_data || is_outdated || self.stage == HandshakeStage::Confirmed || !is_configured {
+        if is_tolerated || is_address_outdated || self.stage == HandshakeStage::Confirmed || !is_configured {
             return Ok(HelloOutcome::UnexpectedNode(mismatch));
         }
         Err(mismatch)
@@ -261,6 +263,7 @@ impl HelloRound<'_> {
         let (node_id, cluster_id) = (self.node_id, hello.cluster_id);
         let position = hello.membership.map(log_id_from_wire);
         let knows_other_incarnation = ![0, self.incarnation].contains(&hello.known_incarnation);
+        // A lost data directory is no error if this node may replace the member that had it.
         if knows_other_incarnation && self.local_membership.may_self_replace {
             return Ok(());
         }
@@ -308,8 +311,9 @@ impl HelloRound<'_> {
         let both_are_empty = self.cluster_id.is_none() && hello.cluster_id == 0;
         let one_joins = joins(self.initial_cluster, self.node_id) || joins(&hello.initial_cluster, id);
         // Two members may both have lost their data, and have different lists because they joined at different times.
-        let replaces = self.local_membership.may_self_replace && self.responses().any(|other| other.cluster_id != 0);
-        if both_are_empty && !one_joins && !replaces && hello.initial_cluster != self.initial_cluster {
+        let is_self_replacing =
+            self.local_membership.may_self_replace && self.responses().any(|other| other.cluster_id != 0);
+        if both_are_empty && !one_joins && !is_self_replacing && hello.initial_cluster != self.initial_cluster {
             return Err(MembershipRefused::DifferingLists {
                 peer: id,
                 address: address.to_owned(),

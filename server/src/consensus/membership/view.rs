@@ -83,7 +83,7 @@ impl MembershipTask {
             .ok()?;
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
-        // `None` unless this node leads. `latency` has recorded when each member last responded.
+        // Returns early unless this node leads. A member counts as responsive if `latency` shows a recent response.
         let responsive_member_lags = responsive_members(&metrics, &self.transfer.latency)?;
         let members: BTreeMap<u32, Member> = effective.nodes().map(|(id, member)| (*id, member.clone())).collect();
         let configs = effective.membership().get_joint_config();
@@ -108,7 +108,7 @@ mod tests {
     use super::*;
 
     /// A view with no membership change in progress.
-    fn complete() -> LeaderView {
+    fn stable_view() -> LeaderView {
         let (members, voters, responsive_member_lags) = Default::default();
         let vote = RaftVote::new_committed(1, 1);
         LeaderView {
@@ -126,7 +126,7 @@ mod tests {
     #[test]
     fn a_change_is_complete_only_once_its_final_configuration_is_committed() {
         let is_complete = |(is_joint, is_committed)| {
-            LeaderView { is_joint, is_committed, ..complete() }.check_no_change_in_progress().is_ok()
+            LeaderView { is_joint, is_committed, ..stable_view() }.check_no_change_in_progress().is_ok()
         };
         let steps = [(true, false), (true, true), (false, false), (false, true)];
         assert_eq!(steps.map(is_complete), [false, false, false, true]);
@@ -134,7 +134,7 @@ mod tests {
 
     #[test]
     fn unrecorded_leader_address_change_blocks_membership_changes() {
-        let moved = LeaderView { unrecorded_own_move: Some(Member::default()), ..complete() };
+        let moved = LeaderView { unrecorded_own_move: Some(Member::default()), ..stable_view() };
         assert_eq!(moved.check_no_change_in_progress(), Err(ChangeError::InProgress));
     }
 }

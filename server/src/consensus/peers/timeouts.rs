@@ -12,7 +12,8 @@ use crate::consensus::election::TIMEOUT_GROWTH_MAX;
 const MEASUREMENT_PAUSE: Duration = Duration::from_secs(2);
 
 /// The timeout for connection setup, pings and small requests to one address. A request that times out does not show
-/// whether the peer is slow or dead. So the link is measured on separate connections, which use the longest timeout.
+/// whether the peer is slow or dead. So the link is measured on separate connections, which use the longest timeout:
+/// `TIMEOUT_GROWTH_MAX` times `shortest`.
 #[derive(Debug)]
 pub(super) struct LinkTimeout {
     shortest: Duration,
@@ -30,18 +31,20 @@ impl LinkTimeout {
     /// takes a third of the timeout is reason enough, because some requests need two round trips. A timeout that has
     /// grown is measured again and again, so that it can shrink.
     pub(super) fn begin_measurement(&mut self, now: Moment, hello_round_trip: Duration) -> bool {
-        let is_in_doubt =
+        let may_need_change =
             (3 * hello_round_trip > self.current || self.current > self.shortest) && !without!("link-timeout");
-        self.next_measurement.take_if(|next| is_in_doubt && now >= *next).is_some()
+        self.next_measurement.take_if(|next| may_need_change && now >= *next).is_some()
     }
 
-    /// Adapts the timeout to a measurement. `took` has the durations of two new connections with one hello each; `None`
-    /// if either failed, which resets the timeout to the shortest. Only the faster of the two can raise the timeout,
-    /// because the first may have waited for the end of an outage. Each change of the timeout replaces the connections,
-    /// so small differences are ignored.
-    pub(super) fn end_measurement(&mut self, now: Moment, took: Option<(Duration, Duration)>) {
+    /// Adapts the timeout to a measurement. `durations` has the times of two hellos, sent in turn, each on a new
+    /// connection; `None` if either failed.
+    ///
+    /// Each change of the timeout replaces the connections, so small differences are ignored.
+    pub(super) fn end_measurement(&mut self, now: Moment, durations: Option<(Duration, Duration)>) {
         self.next_measurement = Some(now + MEASUREMENT_PAUSE);
-        let (first, second) = took.unwrap_or_default();
+        // A failure counts as zero durations, which reset the timeout to the shortest.
+        let (first, second) = durations.unwrap_or_default();
+        // Only the faster hello can raise the timeout, because the first may have waited for the end of an outage.
         if 2 * first.min(second) > self.current {
             reached!("peer/link-timeout-grown");
             self.current = (3 * first.min(second)).min(TIMEOUT_GROWTH_MAX * self.shortest);
@@ -61,9 +64,9 @@ mod tests {
     fn link_timeout_grows_only_for_slow_link() {
         let (mut timeout, mut now) = (LinkTimeout::new(SECOND), Moment::default());
         assert!(!timeout.begin_measurement(now, SECOND / 10));
-        // Each case has the durations of the two probe connections (`None`: one failed), and the timeout afterwards,
+        // Each case has the durations of the two measured hellos (`None`: one failed), and the timeout afterwards,
         // all in seconds.
-        for (took, expected, case) in [
+        for (durations, expected, case) in [
             (None, 1, "down"),
             (Some((9, 0)), 1, "an outage has ended"),
             (Some((2, 3)), 6, "slow"),
@@ -72,7 +75,7 @@ mod tests {
             (Some((0, 0)), 1, "recovered"),
         ] {
             assert!(timeout.begin_measurement(now, SECOND) && !timeout.begin_measurement(now, SECOND), "{case}");
-            timeout.end_measurement(now, took.map(|(first, second)| (first * SECOND, second * SECOND)));
+            timeout.end_measurement(now, durations.map(|(first, second)| (first * SECOND, second * SECOND)));
             assert_eq!(timeout.current, expected * SECOND, "{case}");
             now = now + MEASUREMENT_PAUSE;
         }

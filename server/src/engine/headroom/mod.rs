@@ -63,8 +63,8 @@ const REPORT_BELOW_BYTES: u64 = 2 << 30;
 const RECLAIM_RETRY_PAUSE: Duration = Duration::from_secs(10);
 /// The history that an early compaction keeps unless a disk is full: paged lists and resumed watches need it.
 const RECENT_HISTORY: Duration = Duration::from_secs(5);
-/// Bytes of a command that is accepted however full the disk is, unless it puts a key or grants a lease. A put of this
-/// size that does not make the store larger may use the reserve.
+/// A command up to this size is *small*. It is accepted however full the disk is, unless it puts a key or grants a
+/// lease. A small put that does not make the store larger may use the reserve.
 const SMALL_COMMAND_BYTES_MAX: usize = 8 << 10;
 
 /// A node's view of the free disk space and memory of the cluster.
@@ -89,7 +89,7 @@ pub(super) struct Headroom {
     last_measurement: watch::Sender<Option<Measurement>>,
     /// The store's compacted revision when this node last freed all the space that it could. Set only while the
     /// history's disk is still low. The node reports it as `compact_beyond`, which asks the leader to compact further.
-    reclaimed: watch::Sender<Option<Revision>>,
+    reclaimed_revision: watch::Sender<Option<Revision>>,
     /// The last report of a member that asks for a compaction.
     compaction_request: watch::Sender<Option<DiskReport>>,
 }
@@ -139,7 +139,7 @@ impl Headroom {
             peak_store_bytes: AtomicU64::new(0),
             memory_limit: OnceLock::new(),
             last_measurement: watch::Sender::new(None),
-            reclaimed: watch::Sender::new(None),
+            reclaimed_revision: watch::Sender::new(None),
             compaction_request: watch::Sender::new(None),
         }
     }
@@ -156,19 +156,19 @@ impl Headroom {
 
     /// Rejects a command for which a member has no disk space or memory.
     pub(super) fn admit(&self, command: &Command) -> Result<(), EngineError> {
-        let puts = matches!(command, Command::LeaseGrant(_))
+        let puts_or_grants = matches!(command, Command::LeaseGrant(_))
             || any_key_access(command, |access| match access {
                 KeyAccess::Put { .. } | KeyAccess::Increment { .. } => true,
                 KeyAccess::Read(_) | KeyAccess::Delete(_) => false,
             });
         let is_small = command.encoded_len() <= SMALL_COMMAND_BYTES_MAX;
-        if (is_small && !puts) || self.consensus.role() == Role::Learner {
+        if (is_small && !puts_or_grants) || self.consensus.role() == Role::Learner {
             return Ok(());
         }
         // A small put that does not grow the store stays allowed, as under the storage quota. So a client that has won
         // a client-side leader election can rewrite its key, and a retried put gets the response to its first attempt.
         let grows_store = || self.kv.upgrade().is_none_or(|kv| kv.with_store(|store| may_grow_store(store, command)));
-        let adds_data = puts && (!is_small || grows_store());
+        let adds_data = puts_or_grants && (!is_small || grows_store());
         if adds_data {
             self.check_memory_headroom(grows_store)?;
         }
@@ -207,7 +207,7 @@ impl Headroom {
             self.record_compaction_request(report);
             self.metrics.set_disk_headroom(measurement.space.headroom_bytes);
             self.consensus.set_disk_full(measurement.space.is_full());
-            log_change(before, measurement.space);
+            log_if_newly_low(before, measurement.space);
             self.last_measurement.send_replace(Some(measurement));
             let interval = Duration::from_millis(measurement.space.headroom_bytes / (FILL_BYTES_PER_SECOND / 1000));
             tokio::time::sleep(interval.clamp(MEASURE_PAUSE_MIN, MEASURE_PAUSE_MAX)).await;
@@ -223,32 +223,32 @@ impl Headroom {
             return Measurement::of([(disk, true)].into_iter(), HistoryUsage::default(), was_full);
         }
         let (kv, mut directories) = (self.kv.clone(), self.directories.clone());
-        let (measured, result) = oneshot::channel();
+        let (sender, receiver) = oneshot::channel();
         let measure = move || {
             let Some(kv) = kv.upgrade() else { return };
-            let (count, key_bytes) = kv.with_store(|store| (store.key_count(), store.key_bytes()));
-            let versions = kv.history();
+            let (key_count, key_bytes) = kv.with_store(|store| (store.key_count(), store.key_bytes()));
+            let history_handle = kv.history();
             drop(kv);
             // The history's disk usage, including the space that the tombstones for deleting every key would need.
-            let history = versions.usage().with_deletion_cost(count, key_bytes);
-            let history_path = versions.path().to_owned();
+            let history = history_handle.usage().with_deletion_cost(key_count, key_bytes);
+            let history_path = history_handle.path().to_owned();
             // Release the handle before the disk is accessed: it would keep open a history that a snapshot has
             // replaced.
-            drop(versions);
-            let history_device = device(&history_path);
+            drop(history_handle);
+            let history_device = device_id(&history_path);
             directories.push(history_path);
             let disks = directories.iter().filter_map(|directory| {
                 let disk = disk_space(directory).ok().filter(|disk| disk.size_bytes > 0)?;
-                Some((disk, history_device.is_none() || device(directory) == history_device))
+                Some((disk, history_device.is_none() || device_id(directory) == history_device))
             });
-            let _ = measured.send(Measurement::of(disks, history, was_full));
+            let _ = sender.send(Measurement::of(disks, history, was_full));
         };
         // The closure does not run if the node has closed its files by the time the thread starts.
         let measure = self.consensus.file_access().unless_closed(measure);
         // A dedicated thread instead of `spawn_blocking`, which would keep the runtime from shutting down while the
         // disk hangs.
         std::thread::Builder::new().name("d-engine-disk".into()).spawn(measure).ok()?;
-        result.await.ok()?
+        receiver.await.ok()?
     }
 
     fn disk_report(&self, Measurement { space, history, is_history_low }: Measurement) -> DiskReport {
@@ -256,7 +256,8 @@ impl Headroom {
         // would lose their history for nothing.
         let store_bytes = self.kv.upgrade().map_or(u64::MAX, |kv| kv.bytes());
         let has_history = history.bytes().saturating_sub(store_bytes) >= space.reclaim_bytes_min;
-        let reclaimed = self.reclaimed.borrow().filter(|_| self.may_compact && is_history_low && has_history);
+        let reclaimed =
+            self.reclaimed_revision.borrow().filter(|_| self.may_compact && is_history_low && has_history);
         DiskReport {
             node: self.consensus.node_id().get(),
             free_bytes: space.free_bytes,
@@ -298,7 +299,7 @@ impl Headroom {
             let low =
                 measurements.borrow().filter(|measurement| measurement.space.is_low && measurement.space.can_flush);
             let (Some(Measurement { space, history, is_history_low }), Some(kv)) = (low, self.kv.upgrade()) else {
-                self.reclaimed.send_replace(None);
+                self.reclaimed_revision.send_replace(None);
                 attempted = None;
                 continue;
             };
@@ -321,7 +322,7 @@ impl Headroom {
             match result {
                 // Record the revision as reclaimed even if the merge failed for lack of space. That asks for another
                 // compaction, after which the merge needs less space.
-                Ok(()) => self.reclaimed.send_modify(|reclaimed| *reclaimed = is_history_low.then_some(compacted)),
+                Ok(()) => self.reclaimed_revision.send_modify(|slot| *slot = is_history_low.then_some(compacted)),
                 Err(error) => {
                     tracing::warn!(%error, "cannot reclaim disk space");
                     tokio::time::sleep(RECLAIM_RETRY_PAUSE).await;
@@ -333,9 +334,9 @@ impl Headroom {
 
     /// Frees the space of compacted revisions, if that is at least `bytes_min`, except what the last snapshot links.
     async fn reclaim_history(&self, bytes_min: u64) -> Result<(), EngineError> {
-        let reclaimed = self.kv.upgrade().ok_or(EngineError::Stopped)?.history().reclaim(bytes_min);
-        let reclaimed: Result<(), StorageError> = reclaimed.await.map_err(|_| EngineError::Stopped)?;
-        reclaimed.map_err(|error| EngineError::Storage(Arc::new(error)))
+        let completion = self.kv.upgrade().ok_or(EngineError::Stopped)?.history().reclaim(bytes_min);
+        let result: Result<(), StorageError> = completion.await.map_err(|_| EngineError::Stopped)?;
+        result.map_err(|error| EngineError::Storage(Arc::new(error)))
     }
 
     async fn reclaim_log(&self, bytes_min: u64) -> Result<(), EngineError> {
@@ -366,6 +367,7 @@ impl Headroom {
                 self.consensus.store_time().and_then(|now| self.revision_times.revision_before(now, RECENT_HISTORY));
             // A limit of 0 compacts nothing: no revision is known to be older than `RECENT_HISTORY`.
             let limit = if report::is_full(&request) { revision } else { recent.map_or(0, Revision::get) };
+            // `oldest` is the oldest revision that the compaction retains.
             let (oldest, compact) = match halfway(compacted, revision, limit) {
                 Some(oldest) => {
                     (oldest, Command::Compact(v1::CompactRequest { target: Some(Target::Revision(oldest)) }))
@@ -399,11 +401,11 @@ fn halfway(compacted: u64, revision: u64, limit: u64) -> Option<u64> {
     Some((compacted + (revision - compacted).div_ceil(2)).min(limit)).filter(|oldest| *oldest > compacted)
 }
 
-fn device(path: &Path) -> Option<u64> {
+fn device_id(path: &Path) -> Option<u64> {
     path.metadata().ok().map(|metadata| metadata.dev())
 }
 
-fn log_change(before: Option<SpaceBudget>, now: SpaceBudget) {
+fn log_if_newly_low(before: Option<SpaceBudget>, now: SpaceBudget) {
     if now.is_low && !before.is_some_and(|before| before.is_low) {
         let free_bytes = now.free_bytes;
         tracing::info!(free_bytes, "disk space is low; purging the log and freeing compacted revisions");

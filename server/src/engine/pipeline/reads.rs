@@ -1,6 +1,7 @@
 //! The reads of a pipeline (one client's stream of concurrent operations). Reads are batched: a *round* is one read
-//! barrier (such as a `ReadIndex` request) that all waiting reads share. The queues here hold only tickets; the reads
-//! themselves are in the pipeline's `OperationTable`, from which they are removed when they time out or are cancelled.
+//! barrier (such as a `ReadIndex` request) that all waiting reads share, or one shared wait for leases and sessions to
+//! expire. The queues here hold only tickets; the reads themselves are in the pipeline's `OperationTable`, from which
+//! they are removed when they time out or are cancelled.
 //!
 //! After its barrier a read has a `ReadTime`, a store time: it must show nothing that had expired by then. An eventual
 //! read has `None`. A large response also needs a *permit* from the node's memory pool, which bounds unsent responses.
@@ -56,18 +57,19 @@ pub(super) struct Reads {
     header: Option<(Revision, Option<v1::ResponseHeader>)>,
     /// The cached check of the leader lease, made when the first read of a message needs it. It is the read time if the
     /// lease allows reads now, `Ok(None)` if this leader has to pass a barrier first, and an error on a follower.
-    lease: Option<Result<ReadTime, EngineError>>,
+    lease_check: Option<Result<ReadTime, EngineError>>,
     /// Reads that have passed their barrier, and can be tried now.
     ready: VecDeque<(Ticket, ReadTime)>,
-    /// Reads for the next round.
-    round: Vec<Ticket>,
-    /// Whether a read in `round` needs a quorum.
+    /// Reads that will share the next read barrier.
+    awaiting_barrier: Vec<Ticket>,
+    /// Whether a read in `awaiting_barrier` needs a quorum.
     needs_quorum: bool,
-    /// Reads that wait until the leases and sessions that are due at `due_at` have expired.
+    /// Reads that wait until the leases and sessions that are due at `expiry_time` have expired.
     awaiting_expiry: Vec<Ticket>,
-    due_at: StoreTime,
+    expiry_time: StoreTime,
     /// The latest deadline of the reads for the next round. The pipeline enforces each operation's own deadline.
     latest_deadline: Option<Deadline>,
+    /// The rounds in flight.
     rounds: FuturesUnordered<BoxFuture<'static, Round>>,
     /// The reads of failed rounds.
     failed: VecDeque<(Vec<Ticket>, EngineError)>,
@@ -93,12 +95,12 @@ impl Reads {
     pub(super) fn new(revisions: watch::Receiver<Revision>) -> Self {
         Self {
             header: None,
-            lease: None,
+            lease_check: None,
             ready: VecDeque::new(),
-            round: Vec::new(),
+            awaiting_barrier: Vec::new(),
             needs_quorum: false,
             awaiting_expiry: Vec::new(),
-            due_at: StoreTime::default(),
+            expiry_time: StoreTime::default(),
             latest_deadline: None,
             rounds: FuturesUnordered::new(),
             failed: VecDeque::new(),
@@ -112,22 +114,26 @@ impl Reads {
 
     /// Clears the cached lease check and header: reads that arrive later need new ones.
     pub(super) fn reset_barrier(&mut self) {
-        (self.header, self.lease) = (None, None);
+        (self.header, self.lease_check) = (None, None);
     }
 
-    /// Serves a read at once if it needs no barrier, unless the output buffer is `full`.
-    pub(super) fn begin(&mut self, engine: &Engine, query: &Query, full: bool) -> ReadAttempt {
+    /// Serves a read at once if it needs no barrier, unless the output buffer is full.
+    pub(super) fn begin(&mut self, engine: &Engine, query: &Query, is_output_full: bool) -> ReadAttempt {
         let read_time = match query.check().and_then(|()| engine.effective_consistency(query.options().consistency())) {
             Ok(Consistency::Eventual) => None,
-            Ok(Consistency::Lease) => match self.lease.get_or_insert_with(|| read_time_by_leader_lease(engine)) {
+            Ok(Consistency::Lease) => match self.lease_check.get_or_insert_with(|| read_time_by_leader_lease(engine)) {
                 Ok(Some(now)) => Some(*now),
                 Ok(None) => return ReadAttempt::Blocked(Wait::Barrier(Consistency::Lease)),
                 Err(error) => return ReadAttempt::Done(Err(error.clone())),
             },
-            Ok(policy) => return ReadAttempt::Blocked(Wait::Barrier(policy)),
+            Ok(consistency) => return ReadAttempt::Blocked(Wait::Barrier(consistency)),
             Err(error) => return ReadAttempt::Done(Err(error)),
         };
-        if full { ReadAttempt::Blocked(Wait::OutputSpace(read_time)) } else { self.read(engine, query, read_time) }
+        if is_output_full {
+            ReadAttempt::Blocked(Wait::OutputSpace(read_time))
+        } else {
+            self.read(engine, query, read_time)
+        }
     }
 
     /// Serves a read from memory once it has passed its barrier, if the store has the requested state.
@@ -147,9 +153,9 @@ impl Reads {
                     return ReadAttempt::Done(Err(error));
                 }
                 let header = self.header(store, engine);
-                let found = find(query, store, header).map_err(EngineError::from);
-                // Only a large response has a cost. Without a permit for it, the result is discarded, and the read runs
-                // again once it has one.
+                let found = read_in_memory(query, store, header).map_err(EngineError::from);
+                // `cost` is the memory that a large response must reserve. Without a permit for that memory, the result
+                // is discarded, and the read runs again once it has a permit.
                 if let Some(cost) = found.as_ref().ok().and_then(ReadResult::cost)
                     && self.permit.take().or_else(|| engine.response_pools().try_acquire(cost)).is_none()
                 {
@@ -181,15 +187,15 @@ impl Reads {
         match wait {
             Wait::OutputSpace(read_time) => self.ready.push_back((ticket, read_time)),
             Wait::Memory(cost, read_time) => self.awaiting_memory.push_back((ticket, cost, read_time)),
-            Wait::Barrier(policy) => {
-                self.needs_quorum |= policy != Consistency::Lease;
-                self.round.push(ticket);
+            Wait::Barrier(consistency) => {
+                self.needs_quorum |= consistency != Consistency::Lease;
+                self.awaiting_barrier.push(ticket);
             }
             Wait::Store(ReadBlocker::Revision(minimum), read_time) => {
                 self.revision_waiters.push((minimum, ticket, read_time));
             }
             Wait::Store(ReadBlocker::Expiry(now), _) => {
-                self.due_at = self.due_at.max(now);
+                self.expiry_time = self.expiry_time.max(now);
                 self.awaiting_expiry.push(ticket);
             }
         }
@@ -211,17 +217,17 @@ impl Reads {
 
     /// Whether [`start_rounds`](Self::start_rounds) has something to do.
     pub(super) fn can_start_round(&self) -> bool {
-        self.has_round() || self.needs_permit()
+        self.is_round_due() || self.needs_permit()
     }
 
     fn needs_permit(&self) -> bool {
         !self.awaiting_memory.is_empty() && self.pending_permit.is_none() && self.permit.is_none()
     }
 
-    /// Whether something waits for a round that can begin.
-    fn has_round(&self) -> bool {
-        let waits = !self.round.is_empty() || !self.awaiting_expiry.is_empty();
-        waits && self.rounds.len() < PIPELINE_ROUNDS_MAX
+    /// Whether a read waits for a round that can begin.
+    fn is_round_due(&self) -> bool {
+        let has_waiting_reads = !self.awaiting_barrier.is_empty() || !self.awaiting_expiry.is_empty();
+        has_waiting_reads && self.rounds.len() < PIPELINE_ROUNDS_MAX
     }
 
     /// Begins a round for all reads that wait for one, unless too many rounds are in flight. Also requests a memory
@@ -235,22 +241,22 @@ impl Reads {
             self.pending_permit =
                 self.awaiting_memory.front().map(|(_, cost, _)| engine.response_pools().acquire_for_pipeline(*cost));
         }
-        if !self.has_round() {
+        if !self.is_round_due() {
             return;
         }
         let deadline = self.latest_deadline.take().unwrap_or_else(Deadline::now);
-        if !self.round.is_empty() {
-            let reads = mem::take(&mut self.round);
+        if !self.awaiting_barrier.is_empty() {
+            let reads = mem::take(&mut self.awaiting_barrier);
             let needs_quorum = mem::take(&mut self.needs_quorum);
-            let policy = if needs_quorum { Consistency::Linearizable } else { Consistency::Lease };
+            let consistency = if needs_quorum { Consistency::Linearizable } else { Consistency::Lease };
             let engine = engine.clone();
             self.rounds.push(Box::pin(async move {
-                let read_time = read_barrier(engine.consensus(), policy, deadline).await;
+                let read_time = read_barrier(engine.consensus(), consistency, deadline).await;
                 Round { reads, read_time }
             }));
         }
         if !self.awaiting_expiry.is_empty() {
-            let (reads, now) = (mem::take(&mut self.awaiting_expiry), mem::take(&mut self.due_at));
+            let (reads, now) = (mem::take(&mut self.awaiting_expiry), mem::take(&mut self.expiry_time));
             let engine = engine.clone();
             self.rounds.push(Box::pin(async move {
                 let read_time = engine.wait_for_expiry(now, deadline).await.map(|()| Some(now));
@@ -298,32 +304,32 @@ impl Reads {
     /// Frees the memory of the queues. Must be called only while no operation is in flight, when any tickets left in
     /// the queues are stale.
     pub(super) fn shrink(&mut self) {
-        (self.ready, self.round, self.awaiting_expiry, self.revision_waiters) = Default::default();
+        (self.ready, self.awaiting_barrier, self.awaiting_expiry, self.revision_waiters) = Default::default();
         (self.awaiting_memory, self.pending_permit, self.permit) = Default::default();
     }
 
     /// Bounds the number of stale tickets, which operations leave behind when they time out or are cancelled.
     fn drop_stale_tickets(&mut self, table: &OperationTable) {
-        const MANY: usize = 2 * PIPELINE_OPERATIONS_MAX;
-        for tickets in [&mut self.round, &mut self.awaiting_expiry] {
-            if tickets.len() > MANY {
+        const QUEUE_LENGTH_MAX: usize = 2 * PIPELINE_OPERATIONS_MAX;
+        for tickets in [&mut self.awaiting_barrier, &mut self.awaiting_expiry] {
+            if tickets.len() > QUEUE_LENGTH_MAX {
                 tickets.retain(|ticket| table.is_pending(*ticket));
             }
         }
-        if self.revision_waiters.len() > MANY {
+        if self.revision_waiters.len() > QUEUE_LENGTH_MAX {
             self.drop_stale_revision_waiters(table);
         }
-        if self.awaiting_memory.len() > MANY {
+        if self.awaiting_memory.len() > QUEUE_LENGTH_MAX {
             self.awaiting_memory.retain(|(ticket, ..)| table.is_pending(*ticket));
         }
-        if self.ready.len() > MANY {
+        if self.ready.len() > QUEUE_LENGTH_MAX {
             self.ready.retain(|(ticket, _)| table.is_pending(*ticket));
         }
     }
 }
 
-/// Evaluates a read in memory. The most frequent kinds are later encoded without an intermediate message.
-fn find(query: &Query, store: &Store, header: Option<v1::ResponseHeader>) -> Result<ReadResult, KvError> {
+/// The results of `Get` and `Range`, the most frequent reads, are later encoded without an intermediate message.
+fn read_in_memory(query: &Query, store: &Store, header: Option<v1::ResponseHeader>) -> Result<ReadResult, KvError> {
     Ok(match query {
         Query::Get(request) => {
             ReadResult::Key(header, store.current_version(&request.key).map(check_response_size).transpose()?.cloned())

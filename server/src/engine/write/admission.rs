@@ -39,7 +39,8 @@ pub(in crate::engine) enum WriteSource<'a> {
 pub(in crate::engine) struct AdmittedWrite {
     pub(super) encoded: Bytes,
     pub(super) level: FeatureLevel,
-    /// Whether this is an etcd transaction, which is proposed again if its log entry had no budget left for it.
+    /// Whether this is an etcd transaction, which is proposed again if the transactions before it in the same log entry
+    /// have used up their shared limit on keys and bytes.
     pub(super) is_etcd_txn: bool,
     #[cfg(fault_points)]
     pub(super) method: &'static str,
@@ -58,7 +59,7 @@ impl Engine {
         // The audit log and the settings are those of the member that has received the write.
         if let (WriteSource::Caller { audit, .. }, Some(command)) = (&source, &mut write.command) {
             self.begin_audit(command, audit);
-            if !self.inner.config.leases_enabled && makes_lease(command) {
+            if !self.inner.config.leases_enabled && creates_lease(command) {
                 return Err(EngineError::LeasesDisabled);
             }
             sessions::set_default_ttl(command);
@@ -73,7 +74,7 @@ impl Engine {
             WriteSource::Forwarded { .. } => self.authorize_forwarded_command(&write),
         };
         // A follower's permissions may be stale, so its denial becomes a redirect to the leader. A follower that
-        // forwards instead catches up and tries again, in the caller of this function.
+        // forwards gets the denial itself, so that the calling code can catch up and try again.
         if source.forwards() { permitted } else { self.redirect_to_leader_if_denied(permitted) }?;
         let command = write.command.as_ref().ok_or_else(|| EngineError::internal("a valid write has no command"))?;
         if self.is_near_storage_limit() {
@@ -141,7 +142,8 @@ impl Engine {
         self.inner.kv.with_store(Store::feature_level)
     }
 
-    /// Whether the log has had a command of this level or a higher one.
+    /// Whether this node has applied a command of this level or a higher one. `feature_level` may be higher, because it
+    /// also counts a feature that has no command of its own: bcrypt password hashes.
     fn is_level_in_use(&self, level: FeatureLevel) -> bool {
         level == FeatureLevel::Base || level <= self.inner.kv.with_store(|store| store.state().feature_level())
     }
@@ -167,7 +169,8 @@ impl Engine {
         let feature = level.info();
         let message =
             format!("{} need version {} or later on every member, but {reason}", feature.name, feature.release);
-        // For the levels before `Counters`, released versions return a retryable error, and clients rely on that.
+        // An older member causes a final error only from `FeatureLevel::Counters` on. For lower levels, released
+        // versions return a retryable error, and clients rely on that.
         if matches!(reason, FeatureLevelError::OlderMember(_)) && level >= FeatureLevel::Counters {
             return EngineError::from_detail(
                 v1::ErrorDetail::of(ErrorCode::Unsupported, v1::Outcome::NotApplied),
@@ -185,7 +188,7 @@ impl WriteSource<'_> {
 }
 
 /// Whether a command grants a lease, or writes a key with a TTL.
-fn makes_lease(command: &Command) -> bool {
+fn creates_lease(command: &Command) -> bool {
     matches!(command, Command::LeaseGrant(_))
         || any_key_access(command, |access| match access {
             KeyAccess::Put { ttl_ms, .. } | KeyAccess::Increment { ttl_ms, .. } => ttl_ms != 0,

@@ -92,7 +92,7 @@ struct WatchStream {
     is_input_open: bool,
     watches: HashMap<i64, WatchEntry>,
     next_id: i64,
-    events: SelectAll<Abortable<WatchUpdates>>,
+    updates: SelectAll<Abortable<WatchUpdates>>,
     /// Queued responses, which are sent before any further events.
     ready: VecDeque<etcd::WatchResponse>,
     /// The revision of a pending progress request, which is answered once all events up to it have been sent.
@@ -120,8 +120,8 @@ struct WatchEntry {
     accepts_fragments: bool,
 }
 
-/// A watch ID and its watch, as a stream of updates. Only the [`WatchStream`] locks the watch, so the lock is
-/// uncontended.
+/// A watch ID and its watch, as a stream that tags each update with the ID. Only the [`WatchStream`] locks the watch,
+/// so the lock is uncontended.
 struct WatchUpdates(i64, Arc<Mutex<Watch>>);
 
 impl Stream for WatchUpdates {
@@ -153,7 +153,7 @@ impl WatchStream {
             is_input_open: true,
             watches: HashMap::new(),
             next_id: 0,
-            events: SelectAll::new(),
+            updates: SelectAll::new(),
             ready: VecDeque::new(),
             progress_requested: None,
             progress_timer: None,
@@ -195,19 +195,20 @@ impl WatchStream {
             cancel_reason: reason,
             ..stream.response_for(NO_ID, revision)
         };
+        // A negative start revision is rejected with the same reason as a compacted one.
         let Ok(from_revision) = u64::try_from(create.start_revision) else {
             let rejected = rejection(self, etcd_status(COMPACTED).message().to_owned());
             self.ready.push_back(rejected);
             return Ok(());
         };
-        let Some(range) = range(create) else {
+        let Some(range) = watched_range(create) else {
             let rejected = rejection(self, "mvcc: watcher range is empty".to_owned());
             self.ready.push_back(rejected);
             return Ok(());
         };
         if let Err(error) = self.engine.authorize_watch(Some(&range)) {
             // Clients retry a failed stream, but treat a cancelled watch as final.
-            if code(&error) == Some(ErrorCode::Unavailable) {
+            if error_code(&error) == Some(ErrorCode::Unavailable) {
                 return Err(etcd_status(TIMED_OUT));
             }
             // Formatted like a gRPC error in Go, because etcd's clients compare the whole reason with that text.
@@ -249,7 +250,7 @@ impl WatchStream {
                 self.ready.push_back(created(watch.as_ref().map_or(revision, Watch::applied)));
                 let source = watch.map(|watch| {
                     let (watch, (abort, registration)) = (Arc::new(Mutex::new(watch)), AbortHandle::new_pair());
-                    self.events.push(Abortable::new(WatchUpdates(id, Arc::clone(&watch)), registration));
+                    self.updates.push(Abortable::new(WatchUpdates(id, Arc::clone(&watch)), registration));
                     (watch, abort)
                 });
                 let (progress_notify, accepts_fragments) = (create.progress_notify, create.fragment);
@@ -293,11 +294,11 @@ impl WatchStream {
     /// it has none and authentication is now enabled, the whole stream must fail instead: clients then authenticate and
     /// resume on a new stream, whereas they treat a cancelled watch as final.
     fn cancel_unauthorized(&mut self) -> Result<(), Status> {
-        let rejected =
+        let denial =
             |(id, entry): (&i64, &WatchEntry)| Some((*id, self.engine.authorize_watch(entry.range.as_ref()).err()?));
-        let rejected: Vec<_> = self.watches.iter().filter_map(rejected).collect();
-        for (id, error) in rejected {
-            if matches!(code(&error), Some(ErrorCode::Unauthenticated | ErrorCode::Unavailable)) {
+        let denials: Vec<_> = self.watches.iter().filter_map(denial).collect();
+        for (id, error) in denials {
+            if matches!(error_code(&error), Some(ErrorCode::Unauthenticated | ErrorCode::Unavailable)) {
                 return Err(etcd_status(TIMED_OUT));
             }
             self.end_watch(id);
@@ -313,7 +314,7 @@ impl WatchStream {
         etcd::WatchResponse { header: to_etcd_header(self.engine.header(revision)), watch_id, ..Default::default() }
     }
 
-    /// The response that cancels a watch because the history was compacted up to `minimum`.
+    /// The response that cancels a watch whose revision was compacted. `minimum` is the oldest retained revision.
     fn compacted_response(&self, id: i64, minimum: Revision) -> etcd::WatchResponse {
         let compact_revision = minimum.get().cast_signed();
         etcd::WatchResponse { canceled: true, compact_revision, ..self.response_for(id, Revision(0)) }
@@ -377,14 +378,14 @@ impl WatchStream {
         // The last revision whose events were dispatched to the watches. It is read before the watches' own progress,
         // so that events that are dispatched later do not count.
         let mut progress = self.engine.watches().map_or(Revision(0), |hub| hub.dispatched());
-        let mut max_sent = Revision(0);
+        let mut latest_resume_point = Revision(0);
         for (watch, _) in self.watches.values().filter_map(|entry| entry.source.as_ref()) {
             let watch = watch.lock();
             progress = progress.min(watch.progress());
-            // `cursor` is the revision up to which the watch has delivered its events.
-            max_sent = max_sent.max(watch.cursor());
+            // The watch's client would resume after `cursor`. Its `progress` is later if no event matched since then.
+            latest_resume_point = latest_resume_point.max(watch.cursor());
         }
-        (max_sent <= progress).then_some(progress)
+        (latest_resume_point <= progress).then_some(progress)
     }
 
     /// Returns the response to a pending progress request once all watches have reached its revision.
@@ -423,7 +424,7 @@ impl WatchStream {
     }
 }
 
-fn code(error: &EngineError) -> Option<ErrorCode> {
+fn error_code(error: &EngineError) -> Option<ErrorCode> {
     ErrorCode::from_number(error.detail().code)
 }
 
@@ -459,7 +460,7 @@ impl Stream for WatchStream {
                     Poll::Pending => {}
                 }
             }
-            match this.events.poll_next_unpin(context) {
+            match this.updates.poll_next_unpin(context) {
                 Poll::Ready(Some((id, update))) => match this.handle_update(id, update) {
                     Ok(Some(events)) => return Poll::Ready(Some(Ok(events))),
                     Ok(None) => continue,
@@ -479,9 +480,10 @@ impl Stream for WatchStream {
 }
 
 /// The key range of a new watch; `None` if the range is empty. An empty key means the smallest key.
-fn range(create: &etcd::WatchCreateRequest) -> Option<v1::KeyRange> {
+fn watched_range(create: &etcd::WatchCreateRequest) -> Option<v1::KeyRange> {
     let key = if create.key.is_empty() { Bytes::from_static(b"\0") } else { create.key.clone() };
     let range = translate::key_range(&key, &create.range_end);
+    // An empty end means that the range is unbounded.
     (range.end.is_empty() || range.end > range.start).then_some(range)
 }
 

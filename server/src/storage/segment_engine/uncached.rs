@@ -13,7 +13,7 @@ pub(super) fn open_for_direct_io(path: &Path) -> io::Result<File> {
     OpenOptions::new().write(true).custom_flags(direct).open(path)
 }
 
-/// Apple's systems have no `O_DIRECT`.
+/// Apple's systems have no `O_DIRECT`, so this turns on `F_NOCACHE` for the open file instead.
 #[cfg(target_vendor = "apple")]
 pub(super) fn open_for_direct_io(path: &Path) -> io::Result<File> {
     let file = OpenOptions::new().write(true).open(path)?;

@@ -15,7 +15,7 @@ const STEP_BYTES: u64 = 256 << 10;
 /// Its writer never pauses, and fewer syncs let it keep up.
 const URGENT_STEP_BYTES: u64 = 1 << 20;
 
-/// A throttling callback. It receives the size of the table after each step, and may block to slow the writer down.
+/// A throttling callback. After each step, it receives the bytes added so far, and may block to slow the writer down.
 /// Returns whether the table is urgent.
 pub(super) type ThrottleFn<'a> = &'a dyn Fn(u64) -> bool;
 
@@ -28,60 +28,68 @@ pub(super) struct SstWriter<'a> {
     writer: SstFileWriter<'a>,
     /// A second handle to the file, to sync it and to compute its checksum. `None` if it could not be opened.
     file: Option<File>,
-    bytes: u64,
-    /// The size at which the file is synced next.
+    /// The size of the keys and values that were added so far.
+    added_bytes: u64,
+    /// The value of `added_bytes` at which the file is synced next.
     next_sync: u64,
     throttle: ThrottleFn<'a>,
     /// The length and checksum of the part of `file` that was read so far.
-    read: (u64, u32),
+    length_and_checksum: (u64, u32),
 }
 
 impl<'a> SstWriter<'a> {
     pub(super) fn create(options: &'a Options, path: &Path, throttle: ThrottleFn<'a>) -> Result<Self, rocksdb::Error> {
         let writer = SstFileWriter::create(options);
         writer.open(path)?;
-        Ok(Self { writer, file: File::open(path).ok(), bytes: 0, next_sync: STEP_BYTES, throttle, read: (0, 0) })
+        Ok(Self {
+            writer,
+            file: File::open(path).ok(),
+            added_bytes: 0,
+            next_sync: STEP_BYTES,
+            throttle,
+            length_and_checksum: (0, 0)
+        })
     }
 
     /// Completes the table and makes it durable.
     pub(super) fn finish(mut self) -> Result<(), rocksdb::Error> {
         self.writer.finish()?;
         if let Some(mut file) = self.file
-            && file_checksum::update_from_reader(&mut file, &mut self.read).is_ok()
+            && file_checksum::update_from_reader(&mut file, &mut self.length_and_checksum).is_ok()
         {
-            file_checksum::save_in_xattr(&file, self.read);
+            file_checksum::save_in_xattr(&file, self.length_and_checksum);
         }
         Ok(())
     }
 
     /// Counts added bytes. After each step, updates the checksum, syncs the file, and lets the throttle pause.
-    fn grow(&mut self, bytes: usize) {
-        self.bytes += bytes as u64;
-        if self.bytes >= self.next_sync {
+    fn count_and_sync(&mut self, bytes: usize) {
+        self.added_bytes += bytes as u64;
+        if self.added_bytes >= self.next_sync {
             if let Some(file) = &mut self.file {
                 // If this fails, `finish` reads the rest.
-                let _ = file_checksum::update_from_reader(file, &mut self.read);
+                let _ = file_checksum::update_from_reader(file, &mut self.length_and_checksum);
                 // The system reports a failed sync to every file handle, so `finish` fails too.
                 let _ = file.sync_data();
             }
-            let is_urgent = (self.throttle)(self.bytes);
-            self.next_sync = self.bytes + if is_urgent { URGENT_STEP_BYTES } else { STEP_BYTES };
+            let is_urgent = (self.throttle)(self.added_bytes);
+            self.next_sync = self.added_bytes + if is_urgent { URGENT_STEP_BYTES } else { STEP_BYTES };
         }
     }
 }
 
 impl BatchSink for SstWriter<'_> {
     fn put(&mut self, key: &[u8], value: &[u8]) -> Result<(), rocksdb::Error> {
-        self.grow(key.len() + value.len());
+        self.count_and_sync(key.len() + value.len());
         self.writer.put(key, value)
     }
 
     fn delete(&mut self, key: &[u8]) -> Result<(), rocksdb::Error> {
-        self.grow(key.len());
+        self.count_and_sync(key.len());
         self.writer.delete(key)
     }
 
-    /// A table that is written outside of a database supports only ordinary deletions.
+    /// Writes an ordinary deletion, because `SstFileWriter` does not support RocksDB's `SingleDelete`.
     fn delete_single(&mut self, key: &[u8]) -> Result<(), rocksdb::Error> {
         self.delete(key)
     }
