@@ -1,8 +1,8 @@
 //! The lifecycle of an embedded engine: startup, readiness, leadership and shutdown.
 //!
-//! An `exclusive::scope` runs work that may continue only while this node leads. `cooperative_yield` and
-//! `return_after_yield` yield only if the task has run for too long, and never resume such work once its leadership has
-//! ended.
+//! `while_leader` runs the application's work in an `exclusive::scope`, so that it continues only while this node
+//! leads. Async methods call `cooperative_yield` or `return_after_yield`. These yield to the runtime if the task has
+//! run for too long, and never return to such work once its leadership has ended.
 
 use std::fmt;
 use std::future::poll_fn;
@@ -29,7 +29,7 @@ use crate::node::{NodeBuilder, NodeError, StateMachineHandle, StorageHandle};
 use crate::work::{cooperative_yield, return_after_yield};
 
 /// The default of `runtime.worker_threads` in [`EmbeddedEngine::start_machine`].
-const WORKER_THREADS: usize = 2;
+const MACHINE_WORKER_THREADS: usize = 2;
 
 /// A node that runs inside this process. Clones share the same node.
 ///
@@ -79,7 +79,7 @@ struct Inner {
     leader: watch::Receiver<Option<LeaderInfo>>,
     membership: watch::Receiver<Membership>,
     /// Set to true to ask the node to stop.
-    stop: watch::Sender<bool>,
+    stopping: watch::Sender<bool>,
     /// Cancelled when the node stops or fails. That closes the in-process gRPC clients, and the `leader` channel.
     stopped: CancellationToken,
     /// The result with which the node ended; `None` while it runs.
@@ -197,7 +197,7 @@ impl EmbeddedEngine {
         mut config: RaftNodeConfig,
         state_machine: impl Into<StateMachineHandle>,
     ) -> Result<Self, EmbeddedError> {
-        config.worker_threads.get_or_insert(WORKER_THREADS);
+        config.worker_threads.get_or_insert(MACHINE_WORKER_THREADS);
         let built_in_storage = None;
         Self::launch(config, built_in_storage, Some(state_machine.into())).await
     }
@@ -215,15 +215,15 @@ impl EmbeddedEngine {
         state_machine: Option<StateMachineHandle>,
     ) -> Result<Self, EmbeddedError> {
         let opens_grpc_port = config.embedded_opens_grpc_port();
-        let unused = unused_keys(&config, opens_grpc_port, storage.is_some());
+        let warnings = unused_key_warnings(&config, opens_grpc_port, storage.is_some());
         let mut config = config.validate()?;
-        config.warnings.extend(unused);
+        config.warnings.extend(warnings);
         let (node_id, call_timeout) = (config.cluster.node_id, config.network.call_timeout);
         let runtime = NodeRuntime::new(config.worker_threads).map_err(|error| {
             // `StartError::Raft` carries a free-form message, so it also serves for errors outside Raft.
             NodeError::from(StartError::Raft(format!("cannot start the engine's runtime: {error}")))
         })?;
-        let (stop, stop_requested) = watch::channel(false);
+        let (stopping, stop_requested) = watch::channel(false);
         let (exit_sender, ended) = watch::channel(None);
         let original_config = config.clone();
         let mut builder = NodeBuilder::new(config);
@@ -236,14 +236,14 @@ impl EmbeddedEngine {
         // The node holds this guard until it has closed its files and ports. `released` then closes.
         let shutdown_guard = builder.shutdown_guard();
         let (directory, released) = (original_config.cluster.db_root_dir.clone(), shutdown_guard.subscribe());
-        let engine = OpenEngine {
+        let registration = OpenEngine {
             directory,
             stop_requested: stop_requested.clone(),
             ended: ended.clone(),
             released: released.clone(),
         };
         // An earlier engine of this process may still be shutting down in the same directory.
-        engine.register_and_wait_for_directory().await;
+        registration.register_and_wait_for_directory().await;
         // The node starts in a task of its own. If the caller drops this future, the start still completes, and the
         // node then stops.
         let (start_sender, started) = oneshot::channel();
@@ -290,7 +290,7 @@ impl EmbeddedEngine {
             runtime: handle,
             leader,
             membership,
-            stop,
+            stopping,
             stopped,
             ended,
             released,
@@ -330,10 +330,10 @@ impl EmbeddedEngine {
             }
         };
         match return_after_yield(tokio::time::timeout(timeout, ready).await).await {
-            Ok(Some(leader)) if !*self.inner.stop.borrow() && self.inner.client.failure().is_none() => Ok(leader),
+            Ok(Some(leader)) if !*self.inner.stopping.borrow() && self.inner.client.failure().is_none() => Ok(leader),
             Ok(_) => Err(match (&*self.inner.ended.borrow(), self.inner.client.failure()) {
                 (Some(Err(error)), _) => error.clone(),
-                (None, Some(failure)) if !*self.inner.stop.borrow() => NodeError::from(failure).into(),
+                (None, Some(failure)) if !*self.inner.stopping.borrow() => NodeError::from(failure).into(),
                 _ => EmbeddedError::Stopped,
             }),
             Err(_) => {
@@ -417,8 +417,8 @@ impl EmbeddedEngine {
             if let Some(leadership) = published.filter(|_| published == consensus.leader()) {
                 break leadership;
             }
-            // The channel names this node, but is stale: for example, the leader lease has expired. With `false`, the
-            // call below sleeps a few milliseconds, so this loop polls for a renewal.
+            // The channel names this node, but is stale: for example, the leader lease has expired. For an invalid
+            // lease, the call below sleeps a few milliseconds, so this loop polls for a renewal.
             let lease_was_valid = false;
             consensus.lease_may_have_changed(lease_was_valid).await;
         };
@@ -432,7 +432,7 @@ impl EmbeddedEngine {
         });
         tokio::select! {
             output = checked => Ok(output),
-            _ = changes.wait_for(|now| *now != Some(leadership)) => Ok(None),
+            _ = changes.wait_for(|leader| *leader != Some(leadership)) => Ok(None),
         }
     }
 
@@ -448,8 +448,8 @@ impl EmbeddedEngine {
     /// # let engine = EmbeddedEngine::start_in(directory.path()).await?;
     /// let mut membership = engine.watch_membership();
     /// let members = membership.wait_for(|membership| !membership.members.is_empty()).await?.clone();
-    /// for (id, (member, votes)) in &members.members {
-    ///     println!("{id} at {}{}", member.peer_address, if *votes { "" } else { ", a learner" });
+    /// for (id, (member, is_voter)) in &members.members {
+    ///     println!("{id} at {}{}", member.peer_address, if *is_voter { "" } else { ", a learner" });
     /// }
     /// # assert_eq!(members.voters().map(|id| id.get()).collect::<Vec<_>>(), [engine.node_id()]);
     /// # engine.stop().await?;
@@ -489,7 +489,8 @@ impl EmbeddedEngine {
     /// # engine.wait_ready(std::time::Duration::from_secs(5)).await?;
     /// let (consensus, lost) = (engine.consensus()?, NodeId(3));
     /// if consensus.membership().get(lost).is_some() {
-    ///     consensus.change_members(MemberChange::Remove(lost), false).await?;
+    ///     let force = false;
+    ///     consensus.change_members(MemberChange::Remove(lost), force).await?;
     /// }
     /// # engine.stop().await?;
     /// # Ok(()) }
@@ -619,7 +620,7 @@ impl fmt::Debug for EmbeddedEngine {
 
 impl Inner {
     fn begin_stop(&self) {
-        self.stop.send_replace(true);
+        self.stopping.send_replace(true);
         self.client.stop();
         self.stopped.cancel();
     }
@@ -627,7 +628,7 @@ impl Inner {
 
 impl Drop for Inner {
     fn drop(&mut self) {
-        if self.ended.borrow().is_none() && !*self.stop.borrow() {
+        if self.ended.borrow().is_none() && !*self.stopping.borrow() {
             tracing::warn!(
                 node = self.node_id,
                 "the embedded engine was dropped without stop(): it shuts down in the background, and the process may \
@@ -638,8 +639,8 @@ impl Drop for Inner {
     }
 }
 
-/// A warning for each key that is set and has no effect in an embedded engine.
-fn unused_keys(config: &RaftNodeConfig, opens_grpc_port: bool, has_storage: bool) -> Vec<String> {
+/// A warning for each configuration key that is set and has no effect in an embedded engine.
+fn unused_key_warnings(config: &RaftNodeConfig, opens_grpc_port: bool, has_custom_storage: bool) -> Vec<String> {
     let no_port = "this node does not listen on a port: set cluster.listen_address";
     let unused = [
         (
@@ -650,7 +651,7 @@ fn unused_keys(config: &RaftNodeConfig, opens_grpc_port: bool, has_storage: bool
         (config.cluster.advertise_address.is_some() && !opens_grpc_port, "cluster.advertise_address", no_port),
         (config.tls.is_on() && !opens_grpc_port, "[tls]", no_port),
         (
-            config.raft.persistence.engine.is_some() && has_storage,
+            config.raft.persistence.engine.is_some() && has_custom_storage,
             "raft.persistence.engine",
             "the application provides its own storage engine",
         ),

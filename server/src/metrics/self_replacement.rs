@@ -63,6 +63,7 @@ impl SelfReplacementMetrics {
                 "1 while this node waits to replace a member, otherwise 0",
             ),
         };
+        // Create every series now, so that it is exported as 0 before its first step.
         for step in ReplacementStep::ALL {
             drop(metrics.steps.get_or_create(&step.labels()));
         }

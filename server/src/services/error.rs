@@ -28,7 +28,8 @@ pub enum ServeError {
     Bind {
         /// The address, as configured.
         address: String,
-        /// The operating system's error. The message includes it, so it is not a [`source`](std::error::Error::source).
+        /// The operating system's error. The message includes it, so the raw identifier keeps `thiserror` from also
+        /// returning it from [`source`](std::error::Error::source).
         r#source: io::Error,
     },
     /// Serving ended with an error.
@@ -56,8 +57,8 @@ pub(super) fn add_details_to_tonic_error(rejection: &Status) -> Status {
     let (code, message) = match rejection.code() {
         // tonic uses this code for a message that is too large.
         Code::OutOfRange => {
-            let limit = format!("the request exceeds the limit of {REQUEST_BYTES_MAX} bytes (request_bytes_max)");
-            (ErrorCode::ResourceExhausted, limit)
+            let message = format!("the request exceeds the limit of {REQUEST_BYTES_MAX} bytes (request_bytes_max)");
+            (ErrorCode::ResourceExhausted, message)
         }
         Code::Unimplemented if rejection.message().is_empty() => {
             (ErrorCode::Unsupported, "this server does not implement the requested method".to_owned())

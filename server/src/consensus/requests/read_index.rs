@@ -120,9 +120,9 @@ impl ReadIndex {
             #[cfg(simulation)]
             previous_vote: Mutex::default(),
         });
-        let (leader, member) = (Arc::clone(&confirmer), Arc::clone(&confirmer));
-        let rounds_as_leader = ReadBatcher::start(poison, move || Arc::clone(&leader).confirm());
-        let rounds_via_leader = ReadBatcher::start(poison, move || Arc::clone(&member).confirm_via_leader());
+        let (as_leader, via_leader) = (Arc::clone(&confirmer), Arc::clone(&confirmer));
+        let rounds_as_leader = ReadBatcher::start(poison, move || Arc::clone(&as_leader).confirm_as_leader());
+        let rounds_via_leader = ReadBatcher::start(poison, move || Arc::clone(&via_leader).confirm_via_leader());
         Self { confirmer, rounds_as_leader, rounds_via_leader }
     }
 
@@ -161,8 +161,10 @@ struct LocalRaftState {
 impl LocalRaftState {
     /// The commit index, if this node leads and has committed an entry of its own term.
     fn read_index(&self) -> Option<LogIndex> {
-        let is_own = |id: &LogId| **id.committed_leader_id() == self.vote.leader_id().term;
-        self.committed.filter(|id| self.leads && guard!("own-term-commit", is_own(id))).map(|id| LogIndex(id.index()))
+        let is_own_term = |id: &LogId| **id.committed_leader_id() == self.vote.leader_id().term;
+        self.committed
+            .filter(|id| self.leads && guard!("own-term-commit", is_own_term(id)))
+            .map(|id| LogIndex(id.index()))
     }
 
     /// Whether this node and `others` are a quorum.
@@ -178,7 +180,7 @@ impl LocalRaftState {
     }
 }
 
-/// The term and the membership for which heartbeat streams were opened.
+/// The leader's vote and the log ID of the membership for which heartbeat streams were opened.
 type OpenedFor = (RaftVote, Option<LogId>);
 
 /// Runs the confirmation of one round of reads.
@@ -208,10 +210,10 @@ impl Confirmer {
             reached!("read/during-transfer");
             return Err(ReadIndexError::NoLeader);
         }
-        let (answer, answered) = oneshot::channel();
+        let (sender, receiver) = oneshot::channel();
         // Not `with_raft_state`: that logs an error if this future is dropped.
-        let asking = self.raft.external_request(move |state| {
-            let _ = answer.send(LocalRaftState {
+        let request = self.raft.external_request(move |state| {
+            let _ = sender.send(LocalRaftState {
                 id,
                 vote: *state.vote_ref(),
                 leads: state.server_state == ServerState::Leader,
@@ -219,8 +221,8 @@ impl Confirmer {
                 membership: Arc::clone(state.membership_state.effective()),
             });
         });
-        let asked = async { asking.await.ok().and(answered.await.ok()) };
-        let Ok(state) = tokio::time::timeout(self.timings.election_max, asked).await else {
+        let response = async { request.await.ok().and(receiver.await.ok()) };
+        let Ok(state) = tokio::time::timeout(self.timings.election_max, response).await else {
             return Err(ReadIndexError::Unconfirmed {
                 reason: "this node is overloaded or its disk is hung".to_owned(),
             });
@@ -242,14 +244,17 @@ impl Confirmer {
             Some(vote) if without!("reader-vote") => LocalRaftState { vote, ..state },
             _ => state,
         };
-        let id = state.vote.leader_id().voted_for;
+        let leader_id = state.vote.leader_id().voted_for;
         // A vote is committed once a quorum has granted it, so only then does it name an elected leader.
-        let leader = state.membership.get_node(&id).filter(|_| state.vote.is_committed() && id != state.id);
-        let asked = self.peers.read_index(id, leader.ok_or(ReadIndexError::NoLeader)?, &state.vote).await;
-        asked.map_err(|status| ReadIndexError::Unconfirmed { reason: format!("leader {id}: {}", status.message()) })
+        let leader =
+            state.membership.get_node(&leader_id).filter(|_| state.vote.is_committed() && leader_id != state.id);
+        let response = self.peers.read_index(leader_id, leader.ok_or(ReadIndexError::NoLeader)?, &state.vote).await;
+        response.map_err(|status| ReadIndexError::Unconfirmed {
+            reason: format!("leader {leader_id}: {}", status.message()),
+        })
     }
 
-    async fn confirm(self: Arc<Self>) -> ConfirmResult {
+    async fn confirm_as_leader(self: Arc<Self>) -> ConfirmResult {
         self.confirm_with_state(&self.state().await?).await
     }
 
@@ -267,15 +272,16 @@ impl Confirmer {
         let (Some(index), Some(member)) = (state.read_index(), state.completes_quorum(requester)) else {
             return Ok(None);
         };
+        // A valid leader lease shows that a quorum has recently acknowledged heartbeats (see the module comment).
         // When the simulation disables one of these guards, it expects a stale read. The lease check would prevent that
         // read, so it is skipped then.
-        let ignores_lease = [without!("reader-quorum"), without!("reader-vote"), without!("own-term-commit")];
-        let has_lease = ignores_lease.contains(&true) || self.leadership.lease_is_valid();
+        let disabled_guards = [without!("reader-quorum"), without!("reader-vote"), without!("own-term-commit")];
+        let has_lease = disabled_guards.contains(&true) || self.leadership.lease_is_valid();
         let address = self.peers.address_of(requester.id, member);
-        let counts = has_lease
+        let is_trusted = has_lease
             && self.peers.is_process_at(&address, requester.id, member.incarnation, requester.process).await
                 == Ok(true);
-        Ok(counts.then_some(index))
+        Ok(is_trusted.then_some(index))
     }
 
     /// Whether a quorum acknowledges heartbeats that are sent now: within `timeout`, or later over slow links.

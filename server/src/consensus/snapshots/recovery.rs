@@ -1,5 +1,5 @@
 //! Snapshot recovery at startup: finishes installing a snapshot that arrived before a crash, and replaces a snapshot
-//! that is older than the last purged entry.
+//! that is older than the last purged entry. *The state* is the state machine's, and `engine` stores the log.
 //!
 //! A snapshot is installed in three steps. Their order lets the next start finish the installation after any crash, and
 //! leaves the log intact if the state machine cannot restore the snapshot:
@@ -41,11 +41,11 @@ pub(crate) fn recover_at_startup(
     state_machine: &dyn StateMachine,
 ) -> Result<(), StorageError> {
     finish_installation(snapshots, engine, state_machine)?;
-    let state = engine.state()?;
+    let log = engine.state()?;
     let applied = state_machine.applied().position;
     // If the log ends before the state, openraft purges it up to the state.
-    let ends_early = state.last.max(state.purged).map(|end| end.index) < applied.map(|applied| applied.index);
-    let purged = if ends_early { applied } else { state.purged };
+    let log_ends_before_state = log.last.max(log.purged).map(|end| end.index) < applied.map(|applied| applied.index);
+    let purged = if log_ends_before_state { applied } else { log.purged };
     // Entries that the state has not applied are purged, so only a snapshot could have restored them. If a snapshot was
     // unreadable, that is the more precise error.
     if let Some(purged) = purged.filter(|purged| applied.is_none_or(|applied| applied.index < purged.index)) {
@@ -73,7 +73,8 @@ pub(crate) fn recover_at_startup(
 }
 
 /// The state directory of the newest intact snapshot in `root`, if that snapshot is newer than `after`. `root` belongs
-/// to a lost node and may hold the only copy of the data, so this function changes nothing in it. Blocks.
+/// to a stopped node from which a cluster is recovered. It may hold the only copy of the data, so this function changes
+/// nothing in it. Blocks.
 ///
 /// # Errors
 /// [`StorageError::Io`].
@@ -92,8 +93,8 @@ pub(crate) fn newest_intact_snapshot(root: &Path, after: Option<LogPosition>) ->
     Ok(newest.map(|(_, directory)| directory.join(SNAPSHOT_STATE_DIRECTORY)))
 }
 
-/// Whether a lost node crashed between steps 2 and 3 of an installation, so that its log may end before `applied`.
-/// Changes nothing in `root`. Blocks.
+/// Whether the stopped node that owns `root` crashed between steps 2 and 3 of an installation, so that its log may end
+/// before `applied`. Changes nothing in `root`. Blocks.
 pub(crate) fn has_interrupted_snapshot_installation(root: &Path, applied: Option<LogPosition>) -> bool {
     fs::read_dir(root).into_iter().flatten().flatten().map(|entry| entry.path()).any(|directory| {
         directory.join(INSTALLING_MARKER).exists()
@@ -110,15 +111,16 @@ fn finish_installation(
 ) -> Result<(), StorageError> {
     let applied = state_machine.applied().position;
     if let Some(snapshot) = snapshots.current().filter(|_| snapshots.has_interrupted_installation(applied)) {
+        // The state was restored before the crash, so only step 3 is left.
         reached!("snapshot/purge-at-start");
         return purge_to(&snapshot, engine);
     }
     let Some(snapshot) = snapshots.current().filter(|snapshot| applied < Some(snapshot.position())) else {
         return Ok(());
     };
-    let state = engine.state()?;
+    let log = engine.state()?;
     // The snapshot is needed if entries that the state has not applied are purged.
-    let is_needed = state.purged.is_some_and(|purged| applied.is_none_or(|applied| applied.index < purged.index));
+    let is_needed = log.purged.is_some_and(|purged| applied.is_none_or(|applied| applied.index < purged.index));
     if let Err(error) = verify(&snapshot.manifest, &snapshot.directory) {
         if is_needed {
             return Err(error);
@@ -153,14 +155,15 @@ fn purge_to(snapshot: &Snapshot, engine: &dyn StorageEngine) -> Result<(), Stora
     snapshot.end_installation()
 }
 
-/// The writes that make a log begin after `position`. The log's tail is kept only if it follows exactly that entry.
+/// The writes that make a log begin after `position`. The later entries are kept only if the log has an entry with
+/// that term and index. Otherwise, `TruncateAfter(None)` drops all entries.
 fn purge_operations(
     engine: &dyn StorageEngine,
-    state: &StorageState,
+    log: &StorageState,
     position: LogPosition,
 ) -> Result<Vec<StorageOperation>, StorageError> {
     let purge = StorageOperation::PurgeTo(position);
-    if state.purged.is_some_and(|purged| purged.index >= position.index) {
+    if log.purged.is_some_and(|purged| purged.index >= position.index) {
         return Ok(Vec::new());
     }
     Ok(if log_contains(engine, position)? { vec![purge] } else { vec![StorageOperation::TruncateAfter(None), purge] })

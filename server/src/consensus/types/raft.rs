@@ -57,7 +57,7 @@ impl RaftTypeConfig for TypeConfig {
     type ErrorSource = openraft::impls::BoxedErrorSource;
 }
 
-/// The answers of one applied entry, one for each of its commands.
+/// The responses of one applied entry, one for each of its commands.
 #[derive(Default)]
 pub(crate) struct BatchResponses(pub(crate) Vec<Bytes>);
 
@@ -72,6 +72,7 @@ impl fmt::Debug for BatchResponses {
 pub(crate) struct ProposalCallback<T> {
     /// Notified as soon as the entry is committed.
     pub(crate) committed: Vec<tokio::sync::oneshot::Sender<()>>,
+    /// Called with the result, once the entry is applied or the proposal has failed.
     pub(crate) completed: Box<dyn FnOnce(T) + Send>,
 }
 

@@ -29,9 +29,9 @@ use crate::limits::{LEASE_REVIEW_LEAD, STORE_TIME_LOST_MAX, TICK_PAUSE_MAX, TICK
 use crate::state_machine::StoreTime;
 use crate::state_machine::kv::KvStateMachine;
 
-/// Whether something is due at `now`; `due` is the earliest deadline.
-pub(in crate::engine) fn is_due(due: Option<StoreTime>, now: StoreTime) -> bool {
-    due.is_some_and(|due| due <= now)
+/// Whether a lease or session is due to expire at `now`. `earliest` is the earliest of their deadlines.
+pub(in crate::engine) fn is_due(earliest: Option<StoreTime>, now: StoreTime) -> bool {
+    earliest.is_some_and(|earliest| earliest <= now)
 }
 
 impl Engine {
@@ -43,26 +43,26 @@ impl Engine {
         }
     }
 
-    /// The current store time, if something is due. `None` on a node that does not lead, or is transferring leadership.
+    /// The current store time, if a lease or session is due. `None` on a node that does not lead or is transferring
+    /// leadership, because such a node expires nothing.
     pub(in crate::engine) fn store_time_if_expiry_due(&self) -> Option<StoreTime> {
-        let due = self.inner.kv.due()?;
-        let now = self.inner.consensus.store_time().filter(|now| due <= *now)?;
+        let earliest = self.inner.kv.due()?;
+        let now = self.inner.consensus.store_time().filter(|now| earliest <= *now)?;
         (!self.inner.consensus.is_transferring_leadership()).then_some(now)
     }
 
-    /// Waits until everything that is due at `now` has expired.
+    /// Waits until everything that is due at `now` has expired, or fails at the request's `deadline`.
     pub(in crate::engine) async fn wait_for_expiry(
         &self,
         now: StoreTime,
         deadline: Deadline,
     ) -> Result<(), EngineError> {
-        // Follows the earliest deadline of any lease or session in the store.
-        let mut due = self.inner.kv.due_changes();
+        let mut earliest_deadline = self.inner.kv.due_changes();
         let mut leader = self.inner.consensus.leader_changes();
         self.inner.expirer.wake();
         let expired = async {
             tokio::select! {
-                expired = due.wait_for(|due| !is_due(*due, now)) => {
+                expired = earliest_deadline.wait_for(|earliest| !is_due(*earliest, now)) => {
                     expired.map(drop).map_err(|_| "it is shutting down")
                 }
                 // Give up if the leader changes: the new leader counts its own store time, and may take long to reach
@@ -92,7 +92,7 @@ impl Expirer {
         let wakeup = Arc::new(Notify::new());
         let task = ExpiryTask {
             is_leading: consensus.leading_changes(),
-            due: kv.due_changes(),
+            earliest_deadline: kv.due_changes(),
             wakeup: wakeup.clone(),
             failure: consensus.failure(),
             consensus,
@@ -117,7 +117,7 @@ struct ExpiryTask {
     lessor: Arc<Lessor>,
     is_leading: watch::Receiver<bool>,
     /// The earliest deadline of any lease or session in the store.
-    due: watch::Receiver<Option<StoreTime>>,
+    earliest_deadline: watch::Receiver<Option<StoreTime>>,
     wakeup: Arc<Notify>,
     failure: watch::Receiver<Option<StartError>>,
 }
@@ -140,11 +140,11 @@ impl ExpiryTask {
                 return;
             }
             // Mark the earliest deadline as seen, so that only a later change of it ends the sleep below.
-            self.due.borrow_and_update();
+            self.earliest_deadline.borrow_and_update();
             let applied_time = StoreTime(self.kv.with_store(|store| store.state().store_time));
             let wait = match self.consensus.store_time() {
                 Some(now) => next_tick(self.lessor.next_expiry_or_review(), applied_time, now),
-                // This term of leadership is ending: the next iteration waits for another one.
+                // Only a leader has a store time, so leadership is ending: sleep until `is_leading` changes.
                 None => None,
             };
             if wait != Some(Duration::ZERO) {
@@ -182,7 +182,7 @@ impl ExpiryTask {
         tokio::select! {
             () = timer => {}
             () = self.wakeup.notified() => {}
-            _ = self.due.changed() => {}
+            _ = self.earliest_deadline.changed() => {}
             _ = self.is_leading.changed() => {}
         }
     }
@@ -191,13 +191,14 @@ impl ExpiryTask {
 /// The time until the next tick: until something is due, or until `STORE_TIME_LOST_MAX` has passed since the last
 /// applied entry. A new leader resumes store time from the last entry, so a failover loses the time since then. `None`:
 /// nothing ever expires.
-fn next_tick(due: Option<StoreTime>, applied_time: StoreTime, now: StoreTime) -> Option<Duration> {
+fn next_tick(earliest: Option<StoreTime>, applied_time: StoreTime, now: StoreTime) -> Option<Duration> {
     let until = |time: Duration| time.saturating_sub(now.0);
-    due.map(|due| until(due.0).min(until(applied_time.0 + STORE_TIME_LOST_MAX)))
+    earliest.map(|earliest| until(earliest.0).min(until(applied_time.0 + STORE_TIME_LOST_MAX)))
 }
 
 /// How long to sleep before the deadlines are checked again. Meanwhile the leader may renew a lease in memory, which
-/// does not wake the task, and such a lease has to be reviewed some time before its deadline.
+/// does not wake the task. Such a lease has to be reviewed `LEASE_REVIEW_LEAD` before its logged deadline, so the task
+/// wakes that much earlier.
 fn until_next_check(wait: Duration) -> Duration {
     if wait > LEASE_REVIEW_LEAD { wait - LEASE_REVIEW_LEAD } else { wait }
 }

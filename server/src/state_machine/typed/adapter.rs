@@ -34,7 +34,7 @@ pub(crate) struct MachineAdapter<M> {
     machine: RwLock<Option<M>>,
     /// The [`Machine::VERSION`] that the cluster has agreed on. It has its own lock, because a peer handshake must not
     /// wait for the application.
-    version: Mutex<u32>,
+    agreed_version: Mutex<u32>,
     /// Sent after `machine` is unlocked, which wakes the readers.
     applied: watch::Sender<AppliedState>,
 }
@@ -50,7 +50,7 @@ impl<M: Machine> MachineAdapter<M> {
     pub(crate) fn new(machine: M) -> Self {
         const { assert!(!name::is_reserved(M::NAME), "Machine::NAME must not be empty, \"custom\" or \"d-engine-kv\"") };
         let (machine, applied) = (RwLock::new(Some(machine)), watch::Sender::default());
-        Self { sessions: Mutex::default(), machine, version: Mutex::default(), applied }
+        Self { sessions: Mutex::default(), machine, agreed_version: Mutex::default(), applied }
     }
 
     /// Reads the state between two entries, without blocking the thread. Never returns once `apply` or `restore` has
@@ -101,32 +101,32 @@ impl<M: Machine> MachineAdapter<M> {
         time: StoreTime,
         commands: &[Bytes],
     ) -> Result<Vec<Bytes>, StorageError> {
-        let (term, index, version) = (position.term.get(), position.index.get(), *self.version.lock());
+        let (term, index, version) = (position.term.get(), position.index.get(), *self.agreed_version.lock());
         let mut context = Context { time, version, term, index };
-        let actions = commands.iter().map(format::decode_request::<M>).collect::<io::Result<Vec<_>>>();
-        let actions = actions.map_err(|error| undecodable::<M>(&format!("a command in log entry {index}"), &error))?;
+        let requests = commands.iter().map(format::decode_request::<M>).collect::<io::Result<Vec<_>>>();
+        let requests = requests.map_err(|error| undecodable::<M>(&format!("a command in log entry {index}"), &error))?;
         let replies: Vec<_> = self.modify_state(|machine| {
-            let apply = |action| match action {
+            let apply = |request| match request {
                 DecodedRequest::OpenSession => sessions.open(time),
                 DecodedRequest::AgreeOnVersion(version) => {
                     if version > context.version {
                         tracing::info!(version, index, "the cluster has agreed on a new version of the machine");
                         context.version = version;
                     }
-                    *self.version.lock() = context.version;
+                    *self.agreed_version.lock() = context.version;
                     Ok(Reply::default())
                 }
                 DecodedRequest::Apply { call, hash, command } => sessions.apply(machine, call, hash, command, &context),
             };
-            Ok(actions.into_iter().map(apply).collect())
+            Ok(requests.into_iter().map(apply).collect())
         })?;
         // The table lists the changed sessions for incremental writes to disk, which this adapter does not make.
         sessions.table.clear_dirty_sessions();
-        let failed =
+        let to_failed_reply =
             |error: KvError| Reply::failed(v1::ErrorDetail::of(error.code(), error.outcome()), error.to_string());
         Ok(replies
             .into_iter()
-            .map(|reply| Reply { index, ..reply.unwrap_or_else(failed) }.encode_to_vec().into())
+            .map(|reply| Reply { index, ..reply.unwrap_or_else(to_failed_reply) }.encode_to_vec().into())
             .collect())
     }
 }
@@ -167,6 +167,7 @@ impl<M: Machine> StateMachine for MachineAdapter<M> {
         self.applied.borrow().clone()
     }
 
+    /// Nothing is durable here, so the log is purged only up to the latest snapshot.
     fn durable(&self) -> Option<LogPosition> {
         None
     }
@@ -205,14 +206,14 @@ impl<M: Machine> StateMachine for MachineAdapter<M> {
         let sessions = self.sessions.lock();
         let applied = self.applied();
         let (membership_position, membership) = applied.membership.clone().unzip();
-        let saved = SnapshotMetadata {
+        let metadata = SnapshotMetadata {
             position: applied.position.map(Into::into),
             store_time_ns: applied.store_time.as_nanos(),
             membership_position: membership_position.map(Into::into),
             membership: membership.unwrap_or_default(),
             last_session: sessions.last_id,
             sessions: sessions.table.records().filter(|_| !without!("snapshot-sessions")).collect(),
-            version: *self.version.lock(),
+            version: *self.agreed_version.lock(),
         };
         let (metadata_file, state_file) = (directory.join(METADATA_FILE), directory.join(STATE_FILE));
         let save_error = |error| failure::<M>(format!("Machine::save failed: {error}"));
@@ -231,7 +232,7 @@ impl<M: Machine> StateMachine for MachineAdapter<M> {
             drop((locked, sessions));
             fs::write(&state_file, state).map_err(write_error)?;
         }
-        fs::write(&metadata_file, saved.to_bytes()).map_err(|error| io_error("write", &metadata_file, &error))?;
+        fs::write(&metadata_file, metadata.to_bytes()).map_err(|error| io_error("write", &metadata_file, &error))?;
         Ok(applied)
     }
 
@@ -244,33 +245,34 @@ impl<M: Machine> StateMachine for MachineAdapter<M> {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
             read => read.map_err(|error| io_error("read", &metadata_file, &error))?,
         };
-        let saved: SnapshotMetadata = format::decode(&encoded.into()).map_err(invalid)?;
-        format::check_version_supported::<M>(saved.version).map_err(invalid)?;
-        let table = SessionTable::restore(saved.sessions).map_err(io::Error::other).map_err(invalid)?;
+        let metadata: SnapshotMetadata = format::decode(&encoded.into()).map_err(invalid)?;
+        format::check_version_supported::<M>(metadata.version).map_err(invalid)?;
+        let table = SessionTable::restore(metadata.sessions).map_err(io::Error::other).map_err(invalid)?;
         let state = File::open(&state_file).map_err(|error| io_error("read", &state_file, &error))?;
 
         let mut sessions = self.sessions.lock();
         self.modify_state(|machine| machine.restore(&mut BufReader::new(state)).map_err(invalid))?;
-        *sessions = Sessions { table, last_id: saved.last_session };
-        *self.version.lock() = saved.version;
+        *sessions = Sessions { table, last_id: metadata.last_session };
+        *self.agreed_version.lock() = metadata.version;
         self.applied.send_replace(AppliedState {
-            position: saved.position.map(Into::into),
-            store_time: StoreTime::from_nanos(saved.store_time_ns),
-            membership: saved.membership_position.map(|position| (position.into(), saved.membership)),
+            position: metadata.position.map(Into::into),
+            store_time: StoreTime::from_nanos(metadata.store_time_ns),
+            membership: metadata.membership_position.map(|position| (position.into(), metadata.membership)),
         });
         Ok(())
     }
 
     fn state_digest(&self) -> Option<StateDigest> {
         let digest = self.machine.read().as_ref()?.digest()?;
-        // A field that a newer application adds changes the hash even while the field is empty. So mix
-        // `Machine::VERSION` into the digest's version: members with different digest versions are not compared.
-        // Version 0 leaves the digest's version unchanged, for compatibility with members of 0.7.0.
+        // Members compare their hashes only if `digest.version`, the version of the hash function, is equal. A field
+        // that a newer application adds changes the hash even while the field is empty, so mix in `M::VERSION`. Its
+        // bits are reversed so that two small versions cannot cancel out. An `M::VERSION` of 0 changes nothing, which
+        // keeps the digest compatible with members that run d-engine 0.7.0.
         Some(StateDigest { version: digest.version ^ M::VERSION.reverse_bits(), ..digest })
     }
 
     fn machine_versions(&self) -> MachineVersions {
-        MachineVersions { supported: M::VERSION, agreed: *self.version.lock() }
+        MachineVersions { supported: M::VERSION, agreed: *self.agreed_version.lock() }
     }
 }
 

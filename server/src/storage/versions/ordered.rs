@@ -5,7 +5,7 @@
 //! keys of all versions are sorted in a temporary file inside the checkpoint. Large values are not copied. An entry of
 //! that file is:
 //! ```text
-//! <whether it is a deletion> <its size> <length of the key> <key of the version> <its record, if that is small>
+//! <whether it is a deletion> <its size> <length of the key> <key of the version> <the encoded version, if small>
 //! ```
 
 use std::path::{Path, PathBuf};
@@ -21,12 +21,12 @@ use super::{KeyVersion, RecordKey, StoreState};
 use crate::storage::{StorageError, rocksdb_options};
 
 const ORDER_FILE: &str = "order";
-/// A record of up to this size is sorted with its key, which costs less than a random read.
-const SORTED_RECORD_BYTES_MAX: usize = 256;
+/// An encoded version of up to this size is sorted with its key, which costs less than a random read.
+const INLINE_VERSION_BYTES_MAX: usize = 256;
 
 /// An open checkpoint that nothing else uses. All methods block on the disk.
 pub(crate) struct CheckpointReader {
-    copy: DB,
+    checkpoint: DB,
     /// The path that errors show.
     source: PathBuf,
     state: StoreState,
@@ -44,41 +44,41 @@ pub(crate) struct SortedVersion<'a> {
     pub(crate) size: usize,
     version_key: &'a [u8],
     /// The encoded version; empty if it is too large to be sorted with its key.
-    record: &'a [u8],
+    encoded: &'a [u8],
 }
 
 impl<'a> SortedVersion<'a> {
-    fn encode(out: &mut Vec<u8>, is_deletion: bool, size: usize, version_key: &[u8], record: &[u8]) {
+    fn encode(out: &mut Vec<u8>, is_deletion: bool, size: usize, version_key: &[u8], encoded: &[u8]) {
         out.clear();
         out.push(is_deletion.into());
         out.extend_from_slice(&size.to_ne_bytes());
         out.extend_from_slice(&version_key.len().to_ne_bytes());
         out.extend_from_slice(version_key);
-        if record.len() <= SORTED_RECORD_BYTES_MAX {
-            out.extend_from_slice(record);
+        if encoded.len() <= INLINE_VERSION_BYTES_MAX {
+            out.extend_from_slice(encoded);
         }
     }
 
     fn decode(entry: &'a [u8]) -> Option<Self> {
-        let (deletes, rest) = entry.split_first()?;
+        let (deleted, rest) = entry.split_first()?;
         let (size, rest) = rest.split_first_chunk()?;
-        let (key_bytes, rest) = rest.split_first_chunk()?;
-        let (version_key, record) = rest.split_at_checked(usize::from_ne_bytes(*key_bytes))?;
+        let (key_length, rest) = rest.split_first_chunk()?;
+        let (version_key, encoded) = rest.split_at_checked(usize::from_ne_bytes(*key_length))?;
         let (_, revision) = encoding::split_version_key(version_key).ok()?;
-        Some(Self { revision, is_deletion: *deletes == 1, size: usize::from_ne_bytes(*size), version_key, record })
+        Some(Self { revision, is_deletion: *deleted == 1, size: usize::from_ne_bytes(*size), version_key, encoded })
     }
 }
 
 impl CheckpointReader {
-    /// Opens `copy`, a checkpoint of the store in `source`.
-    pub(crate) fn open(copy: &Path, source: &Path) -> Result<Self, StorageError> {
-        let mut reading = rocksdb_options::defaults();
-        reading.set_block_based_table_factory(&table_options());
+    /// Opens `checkpoint`, a copy of the store in `source`.
+    pub(crate) fn open(checkpoint: &Path, source: &Path) -> Result<Self, StorageError> {
+        let mut options = rocksdb_options::defaults();
+        options.set_block_based_table_factory(&table_options());
         let error_if_wal_exists = false;
-        let copy =
-            DB::open_for_read_only(&reading, copy, error_if_wal_exists).map_err(|error| open_error(source, &error))?;
-        let state = read_state(&copy, source)?;
-        Ok(Self { copy, source: source.to_owned(), state, in_memory: Box::new(|_| None) })
+        let checkpoint = DB::open_for_read_only(&options, checkpoint, error_if_wal_exists)
+            .map_err(|error| open_error(source, &error))?;
+        let state = read_state(&checkpoint, source)?;
+        Ok(Self { checkpoint, source: source.to_owned(), state, in_memory: Box::new(|_| None) })
     }
 
     /// Lets [`read`](Self::read) try the memory of a running node first: on disk, each version costs a random read.
@@ -90,19 +90,19 @@ impl CheckpointReader {
         &self.state
     }
 
-    /// Reads and verifies all versions. Lists the changes since the compacted revision, and the keys as they were just
-    /// before it, each with the size that `measure` returns.
+    /// Reads and verifies all versions. Writes to the temporary file the changes since the compacted revision, and the
+    /// keys as they were just before that revision, each with the size that `measure` returns.
     pub(crate) fn sort_by_revision<E: From<StorageError>>(
         &self,
         mut measure: impl FnMut(&KeyVersion) -> Result<usize, E>,
     ) -> Result<SortedRuns, E> {
-        let mut sorter = ExternalSorter::create(self.copy.path().join(ORDER_FILE))?;
+        let mut sorter = ExternalSorter::create(self.checkpoint.path().join(ORDER_FILE))?;
         let (start, end) = encoding::version_key_range(&[], None);
         // Each version is held back in `previous`, and encoded in `entry`, until the next one shows whether it is
         // needed.
         let (mut previous, mut entry) = (None::<KeyVersion>, Vec::new());
-        self.scan::<E>(&start, &end, |key, record| {
-            let next = self.decode(key, record)?;
+        self.scan::<E>(&start, &end, |key, encoded| {
+            let next = self.decode(key, encoded)?;
             let is_compacted = next.mod_revision < self.state.compacted;
             // Garbage collection may not have run yet. So skip the previous version if `next` replaced it before the
             // compacted revision.
@@ -113,7 +113,7 @@ impl CheckpointReader {
             if next.key().is_empty() || next.is_deletion() && is_compacted {
                 return Ok(());
             }
-            SortedVersion::encode(&mut entry, next.is_deletion(), measure(&next)?, key, record);
+            SortedVersion::encode(&mut entry, next.is_deletion(), measure(&next)?, key, encoded);
             previous = Some(next);
             Ok(())
         })?;
@@ -123,8 +123,8 @@ impl CheckpointReader {
         Ok(sorter.finish()?)
     }
 
-    /// Visits the versions that [`sort_by_revision`](Self::sort_by_revision) has listed, sorted by revision and then by
-    /// key.
+    /// Visits the versions that [`sort_by_revision`](Self::sort_by_revision) has written, sorted by revision and then
+    /// by key.
     pub(crate) fn for_each<E: From<StorageError>>(
         &self,
         sorted: &SortedRuns,
@@ -137,17 +137,17 @@ impl CheckpointReader {
 
     /// Reads the whole version: from the sorted entry, else from the node's memory, else from the checkpoint.
     pub(crate) fn read(&self, sorted_version: &SortedVersion<'_>) -> Result<KeyVersion, StorageError> {
-        if !sorted_version.record.is_empty() {
-            return self.decode(sorted_version.version_key, sorted_version.record);
+        if !sorted_version.encoded.is_empty() {
+            return self.decode(sorted_version.version_key, sorted_version.encoded);
         }
         let (key, revision) = encoding::decode_version_key(sorted_version.version_key)
             .map_err(|error| self.corrupt(sorted_version.version_key, &error))?;
         if let Some(version) = (self.in_memory)(&key).filter(|version| version.mod_revision == revision) {
             return Ok(version);
         }
-        let record =
-            self.copy.get_pinned(sorted_version.version_key).map_err(|error| open_error(&self.source, &error))?;
-        self.decode(sorted_version.version_key, record.as_deref().unwrap_or_default())
+        let encoded =
+            self.checkpoint.get_pinned(sorted_version.version_key).map_err(|error| open_error(&self.source, &error))?;
+        self.decode(sorted_version.version_key, encoded.as_deref().unwrap_or_default())
     }
 
     /// Visits the leases, sessions, users and roles, each kind sorted by ID.
@@ -172,17 +172,17 @@ impl CheckpointReader {
         let mut options = ReadOptions::default();
         options.fill_cache(false);
         options.set_iterate_upper_bound(end);
-        let mut records = self.copy.raw_iterator_opt(options);
-        records.seek(start);
-        while let Some((key, value)) = records.item() {
+        let mut iterator = self.checkpoint.raw_iterator_opt(options);
+        iterator.seek(start);
+        while let Some((key, value)) = iterator.item() {
             visit(key, value)?;
-            records.next();
+            iterator.next();
         }
-        Ok(records.status().map_err(|error| open_error(&self.source, &error))?)
+        Ok(iterator.status().map_err(|error| open_error(&self.source, &error))?)
     }
 
-    fn decode(&self, version_key: &[u8], record: &[u8]) -> Result<KeyVersion, StorageError> {
-        let change = encoding::decode_change(version_key, record).map_err(|error| self.corrupt(version_key, &error))?;
+    fn decode(&self, version_key: &[u8], encoded: &[u8]) -> Result<KeyVersion, StorageError> {
+        let change = encoding::decode_change(version_key, encoded).map_err(|error| self.corrupt(version_key, &error))?;
         let version_or_tombstone = change.left();
         Ok(version_or_tombstone.clone())
     }

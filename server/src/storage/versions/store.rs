@@ -66,6 +66,7 @@ impl VersionStore {
         Self { open: None, recovered: StoreState::default(), path: path.into() }
     }
 
+    /// The database and its writer, or an error if the store is closed.
     pub(super) fn open_store(&self) -> Result<&OpenStore, StorageError> {
         self.open.as_ref().ok_or_else(|| {
             let (action, message) = ("use history in", "the node has stopped".to_owned());
@@ -106,9 +107,9 @@ impl VersionStore {
         Ok((descriptors::retry_on_fd_exhaustion(|| Self::open(&installed))?, validated))
     }
 
-    /// The flag that raises the alarm for a corrupt history. A read of a past revision does not set the flag, because a
-    /// missing version may also be due to a concurrent compaction. The reader's caller sets the flag once it has ruled
-    /// out a compaction.
+    /// The flag that records that this history was found corrupt. A read of a past revision does not set the flag,
+    /// because a missing version may also be due to a concurrent compaction. The caller of that read sets the flag once
+    /// it has ruled out a compaction.
     pub(crate) fn corruption_flag(&self) -> CorruptionFlag {
         self.open.as_ref().map(|open| open.database.corruption.clone()).unwrap_or_default()
     }
@@ -172,8 +173,8 @@ impl VersionStore {
         self.open.as_ref().is_some_and(|open| open.write_behind.is_full())
     }
 
-    /// The encoded records that were durable when the directory was opened: leases, then sessions, sorted by ID.
-    /// To be called before anything is submitted. Blocks on the disk.
+    /// The encoded records that were durable when the directory was opened: leases, then sessions, then users and
+    /// roles, each kind sorted by ID. To be called before anything is submitted. Blocks on the disk.
     ///
     /// # Errors
     /// [`StorageError::Corrupt`] or [`StorageError::Io`].
@@ -222,8 +223,8 @@ impl VersionStore {
         let is_everything = query.start.is_empty() && query.end.is_none();
         // For a narrow key interval, scanning its versions is cheaper than reading the revision index, which lists the
         // changes to all keys. `None` means that the index is cheaper.
-        let by_key = if is_everything { None } else { query.run_by_scanning_versions(database).transpose() };
-        by_key
+        let scanned = if is_everything { None } else { query.run_by_scanning_versions(database).transpose() };
+        scanned
             .unwrap_or_else(|| query.run_by_revision_index(database))
             .inspect_err(|error| database.corruption.set_if_corrupt(error))
     }
@@ -267,9 +268,9 @@ impl VersionStore {
         }
     }
 
-    /// Removes the versions that earlier compactions have made obsolete. If that leaves at least `garbage_bytes_min` of
-    /// garbage, or an earlier process may have left some, also frees its disk space, except for files that a checkpoint
-    /// still links. Submissions continue meanwhile.
+    /// Removes the versions that earlier compactions have made obsolete. Removed versions are *garbage*: they still
+    /// take disk space. If there is at least `garbage_bytes_min` of garbage, or an earlier process may have left some,
+    /// also frees that space, except for files that a checkpoint still links. Submissions continue meanwhile.
     ///
     /// The result is [`StorageError::Io`] if the disk lacks the space to rewrite the tables. The channel closes without
     /// a result if the store is closed first.
@@ -315,14 +316,14 @@ impl VersionStore {
         Cursor::new(self.open_store().map(|open| &*open.database), start, end, revision, order)
     }
 
-    /// Calls `take` with the newest version of every key that exists and that `keep` accepts, in ascending order. To be
-    /// called before anything is submitted. Blocks on the disk.
+    /// Calls `visit` with the newest version of every key that exists and that `filter` accepts, in ascending order. To
+    /// be called before anything is submitted. Blocks on the disk.
     pub(crate) fn load(
         &self,
-        keep: impl Fn(&KeyVersion) -> bool + Sync,
-        take: impl FnMut(KeyVersion),
+        filter: impl Fn(&KeyVersion) -> bool + Sync,
+        visit: impl FnMut(KeyVersion),
     ) -> Result<(), StorageError> {
-        loader::load(&self.open_store()?.database, &keep, take)
+        loader::load(&self.open_store()?.database, &filter, visit)
     }
 
     /// One key as of `revision`, which must be written and not compacted. Blocks on the disk.
