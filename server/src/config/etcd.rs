@@ -47,7 +47,9 @@ pub struct EtcdConfig {
     /// The longest time between two progress notifications to a watch that asks for them.
     pub progress_interval: Duration,
     /// For this long after its start, a member of a cluster with several voters rejects `MemberAdd` and `MemberRemove`.
-    /// Unless the delay is zero, `MemberAdd` also needs enough reachable voters for a quorum of the larger cluster.
+    ///
+    /// A nonzero delay also enables etcd's strict reconfiguration check, which has no setting of its own: `MemberAdd`
+    /// then needs enough reachable voters for a quorum of the larger cluster.
     pub member_change_delay: Duration,
     /// Whether `/metrics` on the client port needs no permission.
     pub public_metrics: bool,
@@ -141,13 +143,13 @@ impl MemberUrl {
     /// # Errors
     /// A description of the problem, with any password redacted.
     pub fn parse(url: &str) -> Result<Self, String> {
-        let shown = || d_engine_common::secret::hidden(url);
+        let redacted = || d_engine_common::secret::hidden(url);
         let (scheme, address) = url.split_once("://").unwrap_or_default();
         let is_tls = match scheme.to_ascii_lowercase().as_str() {
             "http" => false,
             "https" => true,
-            _ if url.starts_with("unix") => return Err(format!("`{}`: Unix sockets are not supported", shown())),
-            _ => return Err(format!("`{}` does not begin with http:// or https://", shown())),
+            _ if url.starts_with("unix") => return Err(format!("`{}`: Unix sockets are not supported", redacted())),
+            _ => return Err(format!("`{}` does not begin with http:// or https://", redacted())),
         };
         Ok(Self { is_tls, address: Address::parse(address.strip_suffix('/').unwrap_or(address))?.to_string() })
     }
@@ -171,9 +173,10 @@ impl RaftNodeConfig {
 
 /// Checks the keys of `MemberConfig` and the ranges of `EtcdConfig`.
 pub(super) fn validate(config: &RaftNodeConfig) -> Result<(), ConfigError> {
+    // The keys that errors name.
     const NAME: &str = "cluster.name";
     const URLS: &str = "cluster.advertise_urls";
-    const REQUEST: &str = "etcd.request_bytes_max";
+    const REQUEST_SIZE: &str = "etcd.request_bytes_max";
     let RaftNodeConfig { member, etcd, .. } = config;
     for url in &member.client_urls {
         MemberUrl::parse(url)
@@ -201,7 +204,7 @@ pub(super) fn validate(config: &RaftNodeConfig) -> Result<(), ConfigError> {
             let needs_name = [
                 (URLS, !member.client_urls.is_empty()),
                 ("cluster.auto_node_id", member.auto_id),
-                (REQUEST, is_raised),
+                (REQUEST_SIZE, is_raised),
             ];
             if let Some((key, _)) = needs_name.into_iter().find(|(_, is_set)| *is_set) {
                 return Err(invalid_setting(
@@ -215,11 +218,11 @@ pub(super) fn validate(config: &RaftNodeConfig) -> Result<(), ConfigError> {
     }
     // The proposal queue reserves a part of its memory for small requests, so one request may take at most half of it.
     let request_bytes_max = limits::ETCD_REQUEST_BYTES_MAX.min(config.raft.backpressure.max_pending_bytes / 2);
-    let interval = usize::try_from(etcd.progress_interval.as_millis()).unwrap_or(usize::MAX);
+    let interval_ms = usize::try_from(etcd.progress_interval.as_millis()).unwrap_or(usize::MAX);
     for (key, value, bounds) in [
-        (REQUEST, etcd.request_bytes_max, limits::ETCD_REQUEST_BYTES_MIN..=request_bytes_max),
+        (REQUEST_SIZE, etcd.request_bytes_max, limits::ETCD_REQUEST_BYTES_MIN..=request_bytes_max),
         ("etcd.txn_operations_max", etcd.txn_operations_max, 1..=limits::ETCD_TXN_OPERATIONS_MAX),
-        ("etcd.progress_interval_ms", interval, limits::ETCD_PROGRESS_INTERVAL_MS),
+        ("etcd.progress_interval_ms", interval_ms, limits::ETCD_PROGRESS_INTERVAL_MS),
     ] {
         if !bounds.contains(&value) {
             let remedy = format!("choose {} to {}", bounds.start(), bounds.end());

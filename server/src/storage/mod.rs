@@ -119,7 +119,7 @@ pub enum StorageOperation {
     SaveVote(Vote),
     /// Replaces the position known to be committed.
     SaveCommitted(LogPosition),
-    /// Replaces the identity.
+    /// Replaces the stored node ID, incarnation and cluster ID.
     SaveIdentity(Identity),
 }
 

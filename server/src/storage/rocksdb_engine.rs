@@ -22,7 +22,8 @@
 //! that write is lost silently, even if it was acknowledged.
 //!
 //! Opening always rewrites the state, so that the write-ahead log has a copy against which the SST files can be
-//! checked: if an SST file and its entry in the manifest are both lost, the state still names the missing log entries.
+//! checked: if an SST file and its entry in RocksDB's manifest are both lost, the state still names the missing log
+//! entries.
 
 use std::path::Path;
 
@@ -79,7 +80,7 @@ pub struct RocksDBStorageEngine {
 /// The mutable data that only writes and syncs use.
 #[derive(Debug)]
 struct Writer {
-    /// The state after the last successful write.
+    /// The content of the state record after the last successful write.
     log: LogState,
     /// The error of the first failed write. From then on, the disk may hold more than `log` says.
     failure: Option<String>,
@@ -88,7 +89,7 @@ struct Writer {
 }
 
 impl RocksDBStorageEngine {
-    /// An alias of [`open`](Self::open), for applications that provide their own storage.
+    /// An alias of [`open`](Self::open).
     ///
     /// # Errors
     /// As [`open`](Self::open).
@@ -115,6 +116,7 @@ impl RocksDBStorageEngine {
             rocksdb_records::check_wal_continuity(directory.path(), &database_options(is_new, sizes))?;
         }
         let mut state_options = family_options(STATE_MEMTABLE_BYTES);
+        // Setting this on one column family affects the whole database.
         rocksdb_options::fail_when_disk_is_full(&mut state_options, path).map_err(|error| open_error(path, &error))?;
         let families = [
             ColumnFamilyDescriptor::new(STATE_FAMILY, state_options),
@@ -123,8 +125,9 @@ impl RocksDBStorageEngine {
         let db = DB::open_cf_descriptors(&database_options(is_new, sizes), directory.path(), families)
             .map_err(|error| open_error(directory.path(), &error))?;
 
-        let log = if is_new { LogState::default() } else { load(&db, directory.path())? };
+        let log = if is_new { LogState::default() } else { load_state(&db, directory.path())? };
         let writer = Writer { log: log.clone(), failure: None, buffer: Vec::new() };
+        // A new state must be durable before `mark_initialized`. An existing state is only rewritten, unchanged.
         let durability = if is_new { Durability::Fsync } else { Durability::OperatingSystem };
         let mut batch = WriteBatch::default();
         put_state(&mut batch, &log, &mut Vec::new());
@@ -221,21 +224,21 @@ impl Writer {
         operations: &[StorageOperation],
         durability: Durability,
     ) -> Result<(), StorageError> {
-        let entries = entry_family(db, path)?;
+        let entries_family = entry_family(db, path)?;
         let mut log = self.log.clone();
         let mut batch = WriteBatch::default();
         for (step, operation) in operations.iter().enumerate() {
             // `apply` validates the operation, updates `log`, and returns the indexes that a truncation or a purge
             // drops.
             let dropped =
-                log.apply(operation, path, |index| position_of(index, &operations[..step], db, entries, path))?;
+                log.apply(operation, path, |index| position_of(index, &operations[..step], db, entries_family, path))?;
             if let Some(dropped) = dropped {
                 let (from, to) = (record::entry_key(*dropped.start()), record::key_after_entry(*dropped.end()));
-                batch.delete_range_cf(entries, &from[..], &to[..]);
+                batch.delete_range_cf(entries_family, &from[..], &to[..]);
             }
             if let StorageOperation::Append(record) = operation {
                 record::encode_entry(record, &mut self.buffer);
-                batch.put_cf(entries, record::entry_key(record.position.index.get()), &self.buffer);
+                batch.put_cf(entries_family, record::entry_key(record.position.index.get()), &self.buffer);
             }
         }
         put_state(&mut batch, &log, &mut self.buffer);
@@ -255,7 +258,7 @@ fn position_of(
     index: LogIndex,
     earlier: &[StorageOperation],
     db: &DB,
-    entries: &ColumnFamily,
+    entries_family: &ColumnFamily,
     path: &Path,
 ) -> Result<LogPosition, StorageError> {
     let appended = earlier.iter().rev().find_map(|operation| match operation {
@@ -266,13 +269,13 @@ fn position_of(
         return Ok(position);
     }
     let key = record::entry_key(index.get());
-    let value = db.get_pinned_cf(entries, key).map_err(|error| read_error(path, &error))?;
+    let value = db.get_pinned_cf(entries_family, key).map_err(|error| read_error(path, &error))?;
     let value = value.ok_or_else(|| missing_error(index.get(), path))?;
     record::decode_entry_position(&key, &value).map_err(|error| record_error(describe_entry(index.get()), path, &error))
 }
 
 /// Reads the state, and checks it against the first and the last stored entry.
-fn load(db: &DB, path: &Path) -> Result<LogState, StorageError> {
+fn load_state(db: &DB, path: &Path) -> Result<LogState, StorageError> {
     let value = db.get_pinned(STATE_KEY).map_err(|error| read_error(path, &error))?;
     let log = decode_state(value.as_deref(), path)?;
 

@@ -36,12 +36,12 @@ impl NodeHealth {
     /// problem, and a leader may still choose a successor whose only problem is a stalled disk.
     pub(super) fn problems(&self) -> impl Iterator<Item = HealthProblem> + use<> {
         let Peers { latency, priorities, failover, replication, .. } = &self.peers;
-        let lags = self.lag.lock().is_slow();
+        let has_apply_lag = self.lag.lock().is_slow();
         // A write to the Raft log has been pending for a whole election timeout.
-        let is_stalled = latency.log_write_times.lock().pending_write_duration() >= latency.timings.election_max;
+        let is_disk_stalled = latency.log_write_times.lock().pending_write_duration() >= latency.timings.election_max;
         let problems = [
             self.stalls.apply_problem().map(|_| HealthProblem::HungStateMachine),
-            lags.then_some(HealthProblem::ApplyLag),
+            has_apply_lag.then_some(HealthProblem::ApplyLag),
             latency.quorum_is_slow().then_some(HealthProblem::SlowLinks),
             // A node may not campaign just after a restart, or after its disk was rolled back.
             (!failover.may_campaign()).then_some(HealthProblem::Restarted),
@@ -50,7 +50,7 @@ impl NodeHealth {
             self.snapshots.upgrade().filter(|it| it.is_current_corrupt()).map(|_| HealthProblem::CorruptSnapshot),
             // Problems that other parts of the node report, such as a shutdown or a full disk.
             priorities.flagged_health_problem(),
-            is_stalled.then_some(HealthProblem::StalledDisk),
+            is_disk_stalled.then_some(HealthProblem::StalledDisk),
         ];
         problems.into_iter().flatten()
     }
@@ -66,12 +66,12 @@ impl NodeHealth {
     }
 
     /// While this node leads, measures whether it applies entries later than the other voters do, until openraft stops.
-    /// A voter's *report* is its applied index, which is requested only while this node applies entries late.
+    /// The voters' applied indexes are requested only while this node applies entries late.
     pub(crate) async fn measure_lag(self, raft: Raft) {
         // A round does not wait for all responses, which may arrive in later rounds: otherwise one slow voter would
-        // make all voters look slow. `pending` has the voters whose report has not arrived yet.
-        let (mut pending, mut reports) = (Vec::new(), FuturesUnordered::new());
-        while let Some((last_index, committed, mut voters)) = self.progress(&raft) {
+        // make all voters look slow. `pending` has the voters whose response has not arrived yet.
+        let (mut pending, mut requests) = (Vec::new(), FuturesUnordered::new());
+        while let Some((last_index, committed, mut voters)) = self.sample_raft(&raft) {
             let needs_applied_indexes = {
                 let mut lag = self.lag.lock();
                 lag.observe(last_index, self.stalls.applied_index());
@@ -81,10 +81,10 @@ impl NodeHealth {
                 lag.needs_applied_indexes(committed)
             };
             voters.retain(|id| needs_applied_indexes && !pending.contains(id));
-            reports.extend(voters.iter().map(|id| self.fetch_applied_index(*id, committed)));
+            requests.extend(voters.iter().map(|id| self.fetch_applied_index(*id, committed)));
             pending.append(&mut voters);
             let collecting = async {
-                while let Some((id, applied, round_trip)) = reports.next().await {
+                while let Some((id, applied, round_trip)) = requests.next().await {
                     pending.retain(|other| *other != id);
                     self.lag.lock().note_voter_applied(applied, round_trip);
                 }
@@ -98,7 +98,7 @@ impl NodeHealth {
 
     /// The last index, the commit index, and the other voters that respond to this node as their leader. `None` once
     /// openraft has stopped.
-    fn progress(&self, raft: &Raft) -> Option<(u64, u64, Vec<u32>)> {
+    fn sample_raft(&self, raft: &Raft) -> Option<(u64, u64, Vec<u32>)> {
         let metrics = raft.metrics();
         let metrics = metrics.borrow_watched();
         metrics.running_state.as_ref().ok()?;
@@ -108,9 +108,9 @@ impl NodeHealth {
         Some((metrics.last_log_index.unwrap_or(0), metrics.local_committed.as_ref().map_or(0, |id| id.index()), voters))
     }
 
-    /// Asks a voter for its report. Returns the voter's ID, its applied index (0 if it does not respond), and the round
-    /// trip to it if its link is slow. The lag measurement subtracts that network delay, so that a distant voter does
-    /// not seem slow to apply.
+    /// Returns a voter's ID, its applied index (0 if it does not respond), and the round trip to it (zero unless its
+    /// link is slow). The lag measurement subtracts the round trip, so that a distant voter does not seem slow to
+    /// apply.
     async fn fetch_applied_index(&self, id: u32, committed: u64) -> (u32, u64, Duration) {
         // An earlier release does not report its progress, and is assumed to keep up.
         let applied = self.peers.probe_member(id).await.map_or(0, |hello| hello.applied_index.unwrap_or(committed));

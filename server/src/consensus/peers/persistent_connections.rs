@@ -40,7 +40,7 @@ pub(crate) async fn maintain_peer_connections(peers: Peers, membership: watch::R
         loop {
             round_ended.notified().await;
             let current = membership.borrow().clone();
-            save(&peers, &current).await;
+            save_peer_data(&peers, &current).await;
         }
     };
     tokio::select! {
@@ -50,7 +50,7 @@ pub(crate) async fn maintain_peer_connections(peers: Peers, membership: watch::R
     }
 }
 
-async fn save(peers: &Peers, membership: &Membership) {
+async fn save_peer_data(peers: &Peers, membership: &Membership) {
     let members = &membership.members;
     if !members.is_empty() {
         let addresses: Vec<_> = members.iter().map(|(id, (member, _))| peers.address_of(id.get(), member)).collect();
@@ -60,7 +60,7 @@ async fn save(peers: &Peers, membership: &Membership) {
 }
 
 async fn run_rounds(peers: &Peers, mut membership: watch::Receiver<Membership>, round_ended: &Notify) {
-    let (mut unresolved, mut has_resolved_itself) = (BTreeSet::new(), false);
+    let (mut unresolved, mut has_reached_itself) = (BTreeSet::new(), false);
     loop {
         let current = membership.borrow_and_update().clone();
         let members: Vec<(u32, String, &Member)> = current
@@ -80,22 +80,23 @@ async fn run_rounds(peers: &Peers, mut membership: watch::Receiver<Membership>, 
             for (id, address, _) in &others {
                 log_dns_failure(peers, *id, address, &mut unresolved);
             }
-            // A node listens on its own host name by default, so a restart needs that IP address too.
+            // A node listens on its own host name by default, so a restart needs that IP address too. One successful
+            // hello to itself records the address in the address book.
             if let Some((id, address, member)) =
-                this_node.first().filter(|_| !has_resolved_itself && !others.is_empty())
+                this_node.first().filter(|_| !has_reached_itself && !others.is_empty())
             {
-                has_resolved_itself =
+                has_reached_itself =
                     check_connection(peers, *id, address, member.incarnation, ConnectionClass::Data).await.is_some();
                 peers.links.close(address, ConnectionClass::Data);
             }
             if without!("background-save") {
-                save(peers, &current).await;
+                save_peer_data(peers, &current).await;
             }
             round_ended.notify_one();
             tokio::time::sleep(SHORT_PAUSE).await;
             if peers.connectivity.readiness_problem(&current).is_none() {
-                let rest = (ROUND_PAUSE_FACTOR * peers.links.base_timeout).saturating_sub(SHORT_PAUSE);
-                let _ = tokio::time::timeout(rest, peers.connectivity.hello_from_unconnected_peer.notified()).await;
+                let pause = (ROUND_PAUSE_FACTOR * peers.links.base_timeout).saturating_sub(SHORT_PAUSE);
+                let _ = tokio::time::timeout(pause, peers.connectivity.hello_from_unconnected_peer.notified()).await;
             }
         };
         tokio::select! {
@@ -137,7 +138,7 @@ async fn check_connection(
             peers.priorities.note_no_response(id);
         }
     }
-    if let Some(moved) = find_at_new_address(peers, id, address, &link).await {
+    if let Some(new_hello) = find_at_new_address(peers, id, address, &link).await {
         link.unpin_ip_address();
         peers.links.close(address, class);
         let current_process = None;
@@ -145,7 +146,7 @@ async fn check_connection(
         peers.drop_cached_process_unless(id, current_process);
         // The member is whichever process responds at its address now. Another process at the old IP address runs on a
         // copy of the member's data, so its streams are aborted. The streams of the same process may continue.
-        if response.is_ok_and(|old| old.process != moved.process) {
+        if response.is_ok_and(|old_hello| old_hello.process != new_hello.process) {
             link.abort();
         }
         return None;
@@ -170,8 +171,8 @@ async fn check_connection(
             link.unpin_ip_address();
             peers.links.close(address, class);
         }
-        // On the data and forwarding connections, pings have a long timeout, and are slow to detect a dead connection.
-        // Closing one that is only busy does no harm: its open stream continues.
+        // On the data and forwarding connections, HTTP/2 pings take long to detect a dead connection, so a failed hello
+        // closes it. Closing one that is only busy does no harm: its open stream continues.
         Err(_) if class != ConnectionClass::Control => peers.links.close(address, class),
         Err(_) => {}
     }
@@ -183,10 +184,10 @@ async fn check_connection(
 /// The response of node `id` at the IP address that DNS lists, if `link` is connected to a different address.
 async fn find_at_new_address(peers: &Peers, id: u32, address: &str, link: &Link) -> Option<v1::HelloResponse> {
     let old = link.endpoints().filter(|endpoints| link.dialer.is_outdated(endpoints.remote))?;
-    let listed = peers.links.open_to_current_dns_address(address).ok()?;
-    let hello = listed.hello(peers.hello_request(id), listed.timeout).await.ok()?;
+    let new_link = peers.links.open_to_current_dns_address(address).ok()?;
+    let hello = new_link.hello(peers.hello_request(id), new_link.timeout).await.ok()?;
     // The lookup for the new connection may have hit another DNS cache.
-    (listed.endpoints()?.remote != old.remote && !peers.is_unexpected_node(id, &hello)).then_some(hello)
+    (new_link.endpoints()?.remote != old.remote && !peers.is_unexpected_node(id, &hello)).then_some(hello)
 }
 
 /// Logs, once for each DNS outage, that a member is reached at its cached address. `unresolved` has the members that

@@ -56,8 +56,8 @@ impl Gathering {
     #[must_use]
     pub fn withdraw(&self, serial: u64) -> bool {
         let mut state = self.0.state.lock();
-        // A proposal that was rejected from the queue counts as dequeued too, even if the caller has not taken its
-        // answer yet.
+        // A proposal that failed while it was queued counts as dequeued too. It already has an answer, even if the
+        // caller has not taken that yet, so it cannot be withdrawn.
         let is_still_queued = state.last_dequeued.is_none_or(|last_dequeued| serial > last_dequeued);
         if is_still_queued {
             state.withdrawn.insert(serial);
@@ -75,6 +75,7 @@ impl Drop for Gathering {
         let mut state = self.0.state.lock();
         state.closed = true;
         let (answers, waker) = (mem::take(&mut state.answers), state.waker.take());
+        // Unlocks first, so that no destructor runs under the lock.
         drop(state);
         drop((answers, waker));
     }
@@ -137,11 +138,11 @@ impl DequeueGuard<'_> {
     pub(super) fn mark_dequeued(&mut self, serial: u64) -> bool {
         let state = &mut *self.0;
         state.last_dequeued = Some(serial);
-        let mut wanted = true;
+        let mut is_still_wanted = true;
         while let Some(withdrawn) = state.withdrawn.first().copied().filter(|withdrawn| *withdrawn <= serial) {
-            wanted &= withdrawn != serial;
+            is_still_wanted &= withdrawn != serial;
             state.withdrawn.pop_first();
         }
-        wanted
+        is_still_wanted
     }
 }

@@ -16,7 +16,7 @@ use prost::Message;
 use super::Snapshot;
 use crate::storage::{LogPosition, StorageError, durable_file, file_checksum, io_error};
 
-/// Name of the file.
+/// The name of the manifest's file in a snapshot's directory.
 pub(super) const FILE: &str = "MANIFEST";
 const MAGIC: &[u8] = b"d-engine snapshot 1\n";
 /// How many files a snapshot may have.
@@ -39,8 +39,8 @@ impl Manifest {
         }
         for file in &wire.files {
             let path = Path::new(&file.path);
-            let inside = path.components().all(|part| matches!(part, Component::Normal(_)));
-            if !inside || file.path.is_empty() || path == Path::new(FILE) {
+            let stays_in_snapshot = path.components().all(|part| matches!(part, Component::Normal(_)));
+            if !stays_in_snapshot || file.path.is_empty() || path == Path::new(FILE) {
                 return Err(format!("invalid file name in the snapshot: {:?}", file.path));
             }
         }
@@ -63,11 +63,11 @@ impl Manifest {
                 .map(|file| (file.bytes, file.crc32c))
                 .or_else(|| file_checksum::load_from_xattr(&directory.join(name)))
         };
-        let (mut files, is_corrupt) = (Vec::new(), earlier.is_some_and(Snapshot::is_corrupt));
-        describe_files(directory, Path::new(""), &|name| if is_corrupt { None } else { known(name) }, &mut files)
+        let (mut files, reads_all) = (Vec::new(), earlier.is_some_and(Snapshot::is_corrupt));
+        describe_files(directory, Path::new(""), &|name| if reads_all { None } else { known(name) }, &mut files)
             .map_err(|error| io_error("read", directory, &error))?;
-        for file in files.iter().filter(|_| is_corrupt) {
-            if known(Path::new(&file.path)).is_some_and(|was| was != (file.bytes, file.crc32c)) {
+        for file in files.iter().filter(|_| reads_all) {
+            if known(Path::new(&file.path)).is_some_and(|expected| expected != (file.bytes, file.crc32c)) {
                 let message = "the file is corrupt, and the state machine uses the same file".into();
                 return Err(corrupt_snapshot_error(&directory.join(&file.path), message));
             }
@@ -159,22 +159,22 @@ impl Manifest {
 
 /// Length and checksum of a file, as it is now.
 pub(super) fn length_and_checksum(path: &Path) -> io::Result<(u64, u32)> {
-    let mut read = (0, 0);
-    file_checksum::update_from_reader(&mut File::open(path)?, &mut read)?;
-    Ok(read)
+    let mut length_and_crc = (0, 0);
+    file_checksum::update_from_reader(&mut File::open(path)?, &mut length_and_crc)?;
+    Ok(length_and_crc)
 }
 
-/// Describes the files below a directory of `root`. `known` returns length and checksum of a file that need not be
-/// read.
+/// Fsyncs the files below `root/subdirectory`, and appends their descriptions to `files`. `known` returns the length
+/// and checksum of a file that need not be read.
 fn describe_files(
     root: &Path,
-    below: &Path,
+    subdirectory: &Path,
     known: &dyn Fn(&Path) -> Option<(u64, u32)>,
     files: &mut Vec<v1::SnapshotFile>,
 ) -> io::Result<()> {
-    for entry in fs::read_dir(root.join(below))? {
+    for entry in fs::read_dir(root.join(subdirectory))? {
         let entry = entry?;
-        let name = below.join(entry.file_name());
+        let name = subdirectory.join(entry.file_name());
         if entry.file_type()?.is_dir() {
             describe_files(root, &name, known, files)?;
             continue;
@@ -192,8 +192,8 @@ fn describe_files(
 fn hard_linked_file<'a>(directory: &Path, name: &Path, earlier: &'a Snapshot) -> Option<&'a v1::SnapshotFile> {
     let file = earlier.manifest.files().iter().find(|file| Path::new(&file.path) == name)?;
     let (ours, theirs) = (fs::metadata(directory.join(name)).ok()?, fs::metadata(earlier.directory.join(name)).ok()?);
-    let identity = |metadata: &fs::Metadata| (metadata.dev(), metadata.ino(), metadata.len());
-    (identity(&ours) == identity(&theirs) && ours.len() == file.bytes).then_some(file)
+    let inode_and_length = |metadata: &fs::Metadata| (metadata.dev(), metadata.ino(), metadata.len());
+    (inode_and_length(&ours) == inode_and_length(&theirs) && ours.len() == file.bytes).then_some(file)
 }
 
 /// Fsyncs a directory and all directories below it.

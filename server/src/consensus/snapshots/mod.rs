@@ -22,7 +22,6 @@
 //! - `catch_up`: tracks the members that catch up from a snapshot, for which the leader retains its log.
 //! - `ownership`: checks that the snapshots and the state belong to the same node as the log, and records that node.
 //! - `recovery`: reconciles the snapshots, the state and the log at startup, and inspects a stopped node's snapshots.
-//!   `log_contains` says whether the log has the entry with a given term and index.
 
 mod catch_up;
 mod incoming;
@@ -78,7 +77,7 @@ pub(crate) struct Snapshot {
     is_verified: Mutex<bool>,
     /// Bytes that the snapshot did not share with the state machine by hard links when it was built. That is all bytes
     /// if the state machine writes new files for a snapshot.
-    never_shared: AtomicU64,
+    never_shared_bytes: AtomicU64,
 }
 
 impl Snapshot {
@@ -88,7 +87,7 @@ impl Snapshot {
             manifest,
             is_corrupt: AtomicBool::new(false),
             is_verified: Mutex::new(false),
-            never_shared: AtomicU64::new(0),
+            never_shared_bytes: AtomicU64::new(0),
         })
     }
 
@@ -114,7 +113,7 @@ impl Snapshot {
         state_machine.restore(&self.state())?;
         let found = state_machine.applied();
         let membership = self.manifest.membership().map(|(position, members)| (position, members.to_vec().into()));
-        // The manifest has no store time.
+        // The manifest has no store time, so any restored store time is accepted.
         let expected = AppliedState { position: Some(self.position()), membership, store_time: found.store_time };
         check_applied_state("StateMachine::restore", &found, &expected)
     }
@@ -148,7 +147,7 @@ impl Snapshot {
     /// Bytes that the state machine has freed since the snapshot was built, and that only the snapshot still holds. The
     /// next snapshot frees them on disk. Blocks.
     pub(crate) fn stale_bytes(&self) -> u64 {
-        self.unshared_bytes().saturating_sub(self.never_shared.load(Ordering::Relaxed))
+        self.unshared_bytes().saturating_sub(self.never_shared_bytes.load(Ordering::Relaxed))
     }
 
     /// Bytes of the files that have no other hard link.
@@ -162,7 +161,7 @@ impl Snapshot {
 #[derive(Debug)]
 pub(crate) struct SnapshotStore {
     root: PathBuf,
-    /// File I/O holds a guard from this, and the node's shutdown waits for all guards. Later, no guard is granted.
+    /// File I/O holds a guard from this gate. The node's shutdown waits for all guards, and then the gate grants none.
     pub(crate) file_access: FileIoGate,
     current: Mutex<Option<Arc<Snapshot>>>,
     /// Replaced snapshots, which may still be being sent.
@@ -174,11 +173,11 @@ pub(crate) struct SnapshotStore {
     building: Mutex<()>,
     incoming: Mutex<Option<IncomingSnapshot>>,
     /// The ID of the last snapshot that was already corrupt at the sender. A leader of an older release keeps offering
-    /// it.
+    /// that snapshot, so this node rejects it without receiving it again.
     id_corrupt_at_leader: Mutex<Option<u64>>,
     /// Whether a build has found corruption since the last snapshot.
     is_state_corrupt: AtomicBool,
-    /// How many transfers to this node have begun.
+    /// Gives each transfer to this node a unique number.
     next_transfer_number: AtomicU64,
     /// Payload bytes applied since the start.
     applied_bytes: AtomicU64,
@@ -281,7 +280,7 @@ impl SnapshotStore {
     }
 
     fn try_build(&self, state_machine: &dyn StateMachine) -> Result<Option<Arc<Snapshot>>, StorageError> {
-        let _access = self.file_access.try_acquire()?;
+        let _io_guard = self.file_access.try_acquire()?;
         let _building = self.building.lock();
         let Some(applied) = state_machine.applied().position else { return Ok(None) };
         let current = self.current().filter(|current| current.position() >= applied && current.is_reusable());
@@ -309,7 +308,7 @@ impl SnapshotStore {
         manifest.write(&directory)?;
         crash_points::reach("build/described")?;
         let snapshot = self.rename_to_complete(&directory, manifest)?;
-        snapshot.never_shared.store(snapshot.unshared_bytes(), Ordering::Relaxed);
+        snapshot.never_shared_bytes.store(snapshot.unshared_bytes(), Ordering::Relaxed);
         crash_points::reach("build/renamed")?;
         self.set_current(snapshot.clone());
         self.remove_incoming(position)?;
@@ -381,11 +380,11 @@ fn snapshot_name(index: u64, id: u64) -> String {
 
 /// Whether this is exactly the name of a complete snapshot. A copy under another name was not made by d-engine.
 fn is_snapshot_name(name: &str) -> bool {
-    let numbers = || {
+    let parse_index_and_id = || {
         let (index, id) = name.strip_prefix(COMPLETE_PREFIX)?.split_once('-')?;
         Some((index.parse::<u64>().ok()?, u64::from_str_radix(id, 16).ok()?))
     };
-    numbers().is_some_and(|(index, id)| snapshot_name(index, id) == name)
+    parse_index_and_id().is_some_and(|(index, id)| snapshot_name(index, id) == name)
 }
 
 fn remove_directory(directory: &Path) -> Result<(), StorageError> {

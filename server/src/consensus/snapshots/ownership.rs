@@ -70,15 +70,15 @@ fn is_unrelated(
     engine: &dyn StorageEngine,
     applied: &AppliedState,
 ) -> Result<bool, StartError> {
-    let listed = snapshot.manifest.membership().and_then(|(_, bytes)| decode_incarnations(bytes));
-    let Some(listed) = listed.filter(|listed| !listed.contains(&identity.incarnation)) else { return Ok(false) };
-    let known = match &applied.membership {
+    let in_snapshot = snapshot.manifest.membership().and_then(|(_, bytes)| decode_incarnations(bytes));
+    let Some(in_snapshot) = in_snapshot.filter(|all| !all.contains(&identity.incarnation)) else { return Ok(false) };
+    let known_members = match &applied.membership {
         Some((_, bytes)) => decode_incarnations(bytes),
         // The state has no membership: it is kept in memory, or was never flushed. Use the log's first entry instead,
         // if it has not been purged.
         None => initial_incarnations(engine)?,
     };
-    Ok(known.is_some_and(|known| listed.is_disjoint(&known)))
+    Ok(known_members.is_some_and(|known_members| in_snapshot.is_disjoint(&known_members)))
 }
 
 /// The incarnations of the members that formed the cluster, if the log still has its first entry.
@@ -124,7 +124,7 @@ fn decode_incarnations(membership: &[u8]) -> Option<BTreeSet<u64>> {
     entry::decode_membership(membership).ok().as_ref().map(incarnations)
 }
 
-/// Leaves out members that an operator has added, but as which no node has started yet.
+/// The members' incarnations. A member that was added but has never started has none yet.
 fn incarnations(membership: &RaftMembership) -> BTreeSet<u64> {
     membership.nodes().filter(|(_, member)| member.has_started()).map(|(_, member)| member.incarnation).collect()
 }

@@ -23,7 +23,9 @@ use crate::storage::versions::{Record, RecordKey, RecordValue};
 /// Memory use of a session, without its cached responses. Measured with 60 000 sessions in a restarted node.
 const SESSION_BYTES: usize = 330;
 
-/// All sessions, at most `limits::SESSIONS_MAX`. Cloning is free, as for [`KeyTree`](super::keys::KeyTree).
+/// All sessions, at most `limits::SESSIONS_MAX`. Cloning is cheap, because clones share the trees' nodes.
+///
+/// In all methods, `user` is the ID of the user who sent the command, or 0 for a caller that may use any session.
 #[derive(Clone, Default)]
 pub(super) struct Sessions {
     by_id: OrdMap<SessionId, Arc<Session>>,
@@ -43,8 +45,8 @@ struct Session {
     /// The only user who may use the session; 0: the session is bound to the first user who uses it.
     user: u64,
     /// Identifies the caller that opened the session, which may be a client certificate instead of a user; 0: unknown.
-    /// It is checked only before a command is proposed. Releases up to 0.4.0 do not record it, so the value may differ
-    /// between members, and applying a command must never depend on it.
+    /// Unlike `user`, it is checked only before a command is proposed. Releases up to 0.4.0 do not record it, so the
+    /// value may differ between members, and applying a command must never depend on it.
     owner: u64,
 }
 
@@ -63,8 +65,7 @@ impl Sessions {
         self.deadlines.get_min().copied()
     }
 
-    /// Opens a session with an unused ID. In all methods, `user` is the sender of the command, or 0 for a caller that
-    /// may use any session.
+    /// Opens a session with an unused ID.
     pub(super) fn open(&mut self, id: SessionId, ttl_ms: u64, now: StoreTime, user: u64) -> Result<(), KvError> {
         if self.by_id.len() as u64 >= limits::SESSIONS_MAX {
             return Err(KvError::TooManySessions);
@@ -189,24 +190,24 @@ impl Sessions {
         Ok(())
     }
 
-    /// Checks the invariants that hold between entries; an error states the rule that was broken. `last` is the
+    /// Checks the invariants that hold between entries; an error states the rule that was broken. `last_id` is the
     /// greatest ID assigned so far.
-    pub(super) fn validate(&self, now: StoreTime, last: SessionId) -> Result<(), InvariantViolation> {
+    pub(super) fn validate(&self, now: StoreTime, last_id: SessionId) -> Result<(), InvariantViolation> {
         let mut response_bytes = 0;
         for (id, session) in &self.by_id {
             response_bytes += session.responses.memory_bytes();
             let violation =
                 |rule| Err(InvariantViolation::Record { key: RecordKey::Session(*id), message: String::from(rule) });
-            if *id == SessionId(0) || *id > last {
+            if *id == SessionId(0) || *id > last_id {
                 return violation("its id was given");
             }
             if session.deadline > now.after_ms(session.ttl_ms) || !self.deadlines.contains(&(session.deadline, *id)) {
                 return violation("it is due when its deadline says, within its time to live");
             }
-            let bytes: Vec<_> = session.responses.iter().map(|(_, response)| response.bytes()).collect();
-            if session.responses.bytes() != bytes.iter().sum::<u64>()
+            let sizes: Vec<_> = session.responses.iter().map(|(_, response)| response.bytes()).collect();
+            if session.responses.bytes() != sizes.iter().sum::<u64>()
                 || session.responses.bytes() > limits::SESSION_ANSWERS_BYTES_MAX
-                || bytes.iter().any(|bytes| *bytes > limits::SESSION_ANSWER_BYTES_MAX)
+                || sizes.iter().any(|size| *size > limits::SESSION_ANSWER_BYTES_MAX)
             {
                 return violation("the bytes of its answers are counted and bounded");
             }
@@ -267,7 +268,7 @@ impl Session {
 
     fn stored(&self) -> v1::StoredSession {
         let mut replies = BytesMut::with_capacity(usize::try_from(self.responses.bytes()).unwrap_or_default());
-        let response = |(sequence, response): (u64, &CachedResponse)| {
+        let to_stored = |(sequence, response): (u64, &CachedResponse)| {
             response.encode_into(&mut replies);
             let reply = replies.split().freeze();
             v1::StoredAnswer { sequence, payload_hash: response.payload_hash, reply }
@@ -276,7 +277,7 @@ impl Session {
             ttl_ms: self.ttl_ms,
             deadline_ns: self.deadline.as_nanos(),
             acknowledged_through: self.responses.acknowledged_through(),
-            answers: self.responses.iter().map(response).collect(),
+            answers: self.responses.iter().map(to_stored).collect(),
             user: self.user,
             owner: self.owner,
         }
