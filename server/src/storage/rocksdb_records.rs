@@ -31,7 +31,7 @@ use super::directory::io_error;
 
 const BLOCK_BYTES: u64 = 32 << 10;
 const HEADER_BYTES: usize = 7;
-/// RocksDB numbers its record types from 1; 0 is space never written.
+/// An upper bound on the record types that the databases here write. Types start at 1; 0 is space never written.
 const RECORD_TYPE_MAX: u8 = 13;
 /// The types of a record that has a whole write, its first part, and its last part.
 const FULL: u8 = 1;
@@ -73,24 +73,26 @@ pub(super) fn check_last_blocks(directory: &Path) -> Result<(), StorageError> {
     Ok(())
 }
 
-/// Checks that each write-ahead log in `directory` ends where the next one begins. The `options` must be those of the
-/// database: RocksDB crashes if it opens one read-only without the tracking of write-ahead logs that its manifest has.
+/// Checks that each write-ahead log in `directory` ends where the next one begins.
+///
+/// The check may open the database read-only, so `options` must be the database's own. RocksDB crashes if the manifest
+/// was written with `track_and_verify_wals_in_manifest`, and a read-only open lacks that option.
 ///
 /// # Errors
 /// [`StorageError::Corrupt`] naming the file, or [`StorageError::Io`].
 pub(super) fn check_wal_continuity(directory: &Path, options: &Options) -> Result<(), StorageError> {
-    let number = |path: &Path| path.file_name()?.to_str()?.strip_suffix(".log")?.parse::<u64>().ok();
+    let number_of = |path: &Path| path.file_name()?.to_str()?.strip_suffix(".log")?.parse::<u64>().ok();
     let mut logs: Vec<_> =
-        record_files(directory)?.into_iter().filter_map(|path| Some((number(&path)?, path))).collect();
+        record_files(directory)?.into_iter().filter_map(|path| Some((number_of(&path)?, path))).collect();
     logs.sort();
     // Go from the newest file to the oldest. `next_start` is the first sequence number of the following file.
     let mut next_start = 0;
     for (number, path) in logs.into_iter().rev() {
-        let written = sequence_numbers(&path).map_err(|error| io_error("read", &path, &error))?;
-        if written.end < next_start && !is_obsolete(directory, options, number) {
+        let sequences = sequence_numbers(&path).map_err(|error| io_error("read", &path, &error))?;
+        if sequences.end < next_start && !is_obsolete(directory, options, number) {
             return Err(corrupt(path, "its last writes are missing, and later ones follow in the next file".into()));
         }
-        next_start = written.start;
+        next_start = sequences.start;
     }
     Ok(())
 }
@@ -109,7 +111,7 @@ fn is_obsolete(directory: &Path, options: &Options, number: u64) -> bool {
 /// the count of its operations, a `u32` (`db/write_batch.cc`). That header may span two records.
 fn sequence_numbers(path: &Path) -> io::Result<Range<u64>> {
     let file = File::open(path)?;
-    let (mut block, mut write_header, mut written) = (Vec::new(), Vec::<u8>::new(), 0..0);
+    let (mut block, mut write_header, mut sequences) = (Vec::new(), Vec::<u8>::new(), 0..0);
     while (&file).take(BLOCK_BYTES).read_to_end(&mut block)? > 0 {
         let mut rest = &block[..];
         while let Some(record) = record_length(rest).and_then(|length| rest.split_off(..length)) {
@@ -123,13 +125,13 @@ fn sequence_numbers(path: &Path) -> io::Result<Range<u64>> {
                 && let Some(count) = after.first_chunk()
             {
                 let first = u64::from_le_bytes(*first);
-                let start = if written.start == 0 { first } else { written.start };
-                written = start..first.saturating_add(u32::from_le_bytes(*count).into());
+                let start = if sequences.start == 0 { first } else { sequences.start };
+                sequences = start..first.saturating_add(u32::from_le_bytes(*count).into());
             }
         }
         block.clear();
     }
-    Ok(written)
+    Ok(sequences)
 }
 
 fn corrupt(path: PathBuf, message: String) -> StorageError {
@@ -186,9 +188,9 @@ fn premature_end(block: &[u8]) -> Option<usize> {
 /// Length of the record at the start of `bytes`, header included, if all of it is there.
 fn record_length(bytes: &[u8]) -> Option<usize> {
     let header = bytes.first_chunk::<HEADER_BYTES>()?;
-    let content = u16::from_le_bytes([header[4], header[5]]);
-    let length = HEADER_BYTES + usize::from(content);
-    ((header[6], content) != (0, 0) && length <= bytes.len()).then_some(length)
+    let content_length = u16::from_le_bytes([header[4], header[5]]);
+    let length = HEADER_BYTES + usize::from(content_length);
+    ((header[6], content_length) != (0, 0) && length <= bytes.len()).then_some(length)
 }
 
 fn is_valid_record(bytes: &[u8]) -> bool {

@@ -54,9 +54,9 @@ pub(super) fn assert_matches(engine: &impl StorageEngine, model: &Model, rng: &m
     assert_eq!(state(engine), model.state(), "{context}: state");
     let all = read(engine, 0, u64::MAX, usize::MAX);
     assert!(all == model.records(), "{context}: holds other records than it should");
-    let end = model.state().last.map_or(1, |last| last.index.get() + 2);
+    let index_max = model.state().last.map_or(1, |last| last.index.get() + 2);
     for _ in 0..4 {
-        let (start, end, bytes_max) = (rng.u64(0..=end), rng.u64(0..=end), rng.usize(0..2000));
+        let (start, end, bytes_max) = (rng.u64(0..=index_max), rng.u64(0..=index_max), rng.usize(0..2000));
         let expected = model.read(LogIndex(start), LogIndex(end), bytes_max);
         assert!(
             read(engine, start, end, bytes_max) == expected,
@@ -99,7 +99,8 @@ fn metadata_survives_reopen<S: Subject>(subject: &mut S) {
 
 fn reads_appended_entries<S: Subject>(subject: &mut S) {
     let mut engine = subject.empty();
-    // Indices at which a wrong encoding would no longer sort them, and an entry larger than any buffer.
+    // The indexes cross from 255 to 256, where little-endian keys would sort wrongly. Entry 255 is larger than any
+    // buffer.
     for index in 250..260 {
         write(&engine, [append(1, index, &vec![0; if index == 255 { 5 << 20 } else { 3 }])]);
     }
@@ -125,6 +126,7 @@ fn reads_appended_entries<S: Subject>(subject: &mut S) {
         assert_eq!(read(&engine, 255, 256, usize::MAX)[0].payload.len(), 5 << 20);
     }
 
+    // The highest index that a read can return, since the end of a read is exclusive.
     let engine = subject.empty();
     write(&engine, [append(1, u64::MAX - 1, b"late")]);
     let engine = subject.reopen(engine);
@@ -136,10 +138,10 @@ fn stops_reading_at_bytes_max<S: Subject>(subject: &mut S) {
     for (index, length) in [(1, 10), (2, 0), (3, 10), (4, 10)] {
         write(&engine, [append(1, index, &vec![7; length])]);
     }
-    for (start, bytes_max, expected) in
+    for (start, bytes_max, expected_count) in
         [(1, 0, 1), (1, 1, 1), (1, 10, 1), (1, 11, 3), (1, 20, 3), (1, 21, 4), (1, usize::MAX, 4), (2, 0, 1), (2, 1, 2)]
     {
-        assert_eq!(read(&engine, start, 9, bytes_max).len(), expected, "from {start} up to {bytes_max} bytes");
+        assert_eq!(read(&engine, start, 9, bytes_max).len(), expected_count, "from {start} up to {bytes_max} bytes");
     }
 }
 
@@ -187,9 +189,10 @@ fn purges<S: Subject>(subject: &mut S) {
         assert_eq!(held, expected.clone().collect::<Vec<_>>(), "purged to {index}");
         assert_eq!(state(&engine).last, expected.clone().last().map(|last| position(1, last)));
 
-        // The purged position never decreases. The log continues after it, with a gap if the log is empty.
+        // The purged position never decreases.
         write(&engine, [StorageOperation::PurgeTo(position(9, index - 1))]);
         assert_eq!(state(&engine).purged, Some(position(7, index)), "PurgeTo must never lower the purged position");
+        // An empty log may continue at any index above the purged one, so skip some.
         let next = expected.last().map_or(index + 10, |last| last + 1);
         write(&engine, [append(8, next, b"next")]);
         let engine = subject.reopen(engine);
@@ -217,6 +220,7 @@ fn operations_see_earlier_appends_in_the_same_write<S: Subject>(subject: &mut S)
 
 /// An append that does not directly follow the last entry fails its whole write, and all writes until a reopen.
 fn log_gap_fails_the_write_and_all_later_writes<S: Subject>(subject: &mut S) {
+    // Each write below truncates the log after entry 4, so 5 is the only index that it could then append.
     for rejected in [4, 3, 2, 1, 0, 6] {
         let mut engine = subject.empty();
         write(&engine, [append(1, 3, b"kept"), append(1, 4, b"kept"), StorageOperation::PurgeTo(position(1, 3))]);

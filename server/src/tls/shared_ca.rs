@@ -11,17 +11,18 @@ use x509_cert::der::Decode;
 
 use crate::config::RaftNodeConfig;
 
-/// Whether a separate peer port trusts a client CA, and does not restrict peers by name. Reads the CA files, and
-/// ignores their errors, which are reported when they are loaded. The `peer.*` settings configure that port, and
-/// `tls.*` the client port.
+/// Whether a separate peer port (the `peer.*` settings) would accept certificates that were issued for the client port
+/// (`tls.*`): it trusts a CA of the clients, and does not restrict peers by name.
+///
+/// Reads the CA files, and ignores their errors, which are reported when they are loaded.
 #[must_use]
 pub fn peer_port_trusts_client_ca(node: &RaftNodeConfig) -> bool {
-    let (Some(clients), Some(peers)) = (&node.tls.client_ca_file, &node.peer.ca_file) else { return false };
+    let (Some(client_file), Some(peer_file)) = (&node.tls.client_ca_file, &node.peer.ca_file) else { return false };
     if !node.peer.allowed_common_names.is_empty() || !node.peer.allowed_hosts.is_empty() {
         return false;
     }
-    let (clients, peers) = (certificates(clients), certificates(peers));
-    clients.iter().any(|client| peers.iter().any(|peer| have_same_key(client, peer) || is_issued_by(client, peer)))
+    let (client_cas, peer_cas) = (certificates(client_file), certificates(peer_file));
+    client_cas.iter().any(|ca| peer_cas.iter().any(|peer_ca| have_same_key(ca, peer_ca) || is_issued_by(ca, peer_ca)))
 }
 
 fn certificates(path: &Path) -> Vec<CertificateDer<'static>> {
@@ -29,7 +30,7 @@ fn certificates(path: &Path) -> Vec<CertificateDer<'static>> {
     CertificateDer::pem_slice_iter(&pem).map_while(Result::ok).collect()
 }
 
-/// A CA whose certificate was renewed is still the same CA.
+/// Compares only the public keys, because a CA whose certificate was renewed is still the same CA.
 fn have_same_key(one: &CertificateDer<'_>, other: &CertificateDer<'_>) -> bool {
     let mut store = RootCertStore::empty();
     store.add_parsable_certificates([one.clone(), other.clone()]);
@@ -41,6 +42,6 @@ fn have_same_key(one: &CertificateDer<'_>, other: &CertificateDer<'_>) -> bool {
 fn is_issued_by(ca: &CertificateDer<'_>, issuer: &CertificateDer<'_>) -> bool {
     let (Ok(ca), Ok(issuer)) = (Certificate::from_der(ca), Certificate::from_der(issuer)) else { return false };
     let (ca, issuer) = (ca.tbs_certificate, issuer.tbs_certificate);
-    // Unrelated root CAs often have the same name.
+    // A root CA names itself as its issuer. Exclude it, because unrelated root CAs often have the same name.
     ca.issuer != ca.subject && ca.issuer == issuer.subject
 }

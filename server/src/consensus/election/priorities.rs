@@ -22,11 +22,11 @@ pub(crate) const MANUAL_TRANSFER_HOLD: Duration = Duration::from_secs(300);
 /// The members' leader priorities, and which members are healthy enough to lead.
 #[derive(Debug, Default)]
 pub(crate) struct LeaderPriorities {
-    /// The priority of each member, including this node. A member that is down keeps its last priority.
+    /// Each member's priority by node ID, including this node's. A member that is down keeps its last priority.
     priorities: Mutex<BTreeMap<u32, u32>>,
     /// The other members that responded to their last hello, each with whether it reported no health problem.
     responding: Mutex<BTreeMap<u32, bool>>,
-    /// The term in which an operator last asked this node to transfer leadership, and the successor.
+    /// The term in which an operator last asked this node to transfer leadership, and the successor's node ID.
     manual_transfer: Mutex<Option<(u64, u32)>>,
     /// The term in which this node leads because an operator chose it, and since when.
     chosen: Mutex<Option<(u64, Moment)>>,
@@ -66,7 +66,7 @@ impl LeaderPriorities {
         self.responding.lock().keys().copied().collect()
     }
 
-    /// The priority of a member, if it has reported no health problem.
+    /// The priority of a member, if it responded to its last hello and reported no health problem.
     pub(crate) fn priority_if_healthy(&self, id: u32) -> Option<u32> {
         let is_healthy = self.responding.lock().get(&id) == Some(&true);
         is_healthy.then(|| self.priority_of(id))
@@ -97,7 +97,7 @@ impl LeaderPriorities {
 
     /// Whether this node, as the leader of `term`, still ignores priorities because an operator chose it.
     pub(crate) fn is_chosen_by_operator(&self, term: u64, now: Moment) -> bool {
-        self.chosen.lock().is_some_and(|(chosen, since)| chosen == term && now.since(since) < MANUAL_TRANSFER_HOLD)
+        self.chosen.lock().is_some_and(|(chosen_term, at)| chosen_term == term && now.since(at) < MANUAL_TRANSFER_HOLD)
     }
 }
 

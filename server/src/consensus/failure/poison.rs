@@ -30,14 +30,15 @@ pub struct Poison {
 
 #[derive(Debug, Default)]
 struct Shared {
-    /// Whether there is a failure. An atomic, since every read of an embedded client checks it.
+    /// Whether `failure` holds a fatal error, which `StartError::Stopped` is not. An atomic, since every read of an
+    /// embedded client checks it.
     failed: AtomicBool,
     failure: watch::Sender<Option<StartError>>,
 }
 
 impl Poison {
-    /// Makes `reason` the node's failure, unless the node has already failed. [`StartError::Stopped`] is not a failure,
-    /// but stops the same tasks.
+    /// Makes `reason` the node's failure, unless it already has one. [`StartError::Stopped`] marks a normal shutdown:
+    /// the tasks that watch `failure` see it too, but it is not logged, and `has_failed` stays false.
     pub fn fail(&self, reason: StartError) {
         self.shared.failure.send_if_modified(|failure| {
             let is_first_failure = failure.is_none();
@@ -52,13 +53,13 @@ impl Poison {
         });
     }
 
-    /// Watches the failure.
+    /// Watches the reason why the node stops: a fatal error, or `StartError::Stopped` after a normal shutdown.
     #[must_use]
     pub fn failure(&self) -> watch::Receiver<Option<StartError>> {
         self.shared.failure.subscribe()
     }
 
-    /// Whether there is a failure. Takes no lock.
+    /// Whether the node has had a fatal error. Takes no lock.
     #[must_use]
     pub fn has_failed(&self) -> bool {
         self.shared.failed.load(Ordering::Acquire)
@@ -72,12 +73,12 @@ impl Poison {
         let future = crate::work::with_simulated_delays(task, future);
         async move {
             let mut future = pin!(future);
-            let polls = poll_fn(|context| {
+            let with_fault_point = poll_fn(|context| {
                 fault_point(task);
                 future.as_mut().poll(context)
             });
             // Unwind safe: nothing that the future leaves behind is used any more.
-            match AssertUnwindSafe(polls).catch_unwind().await {
+            match AssertUnwindSafe(with_fault_point).catch_unwind().await {
                 Ok(output) => output,
                 Err(panic) => {
                     poison.fail(StartError::Panicked { task });

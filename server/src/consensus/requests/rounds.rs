@@ -13,8 +13,8 @@ use tokio::time::Instant;
 use crate::consensus::failure::Poison;
 use crate::limits::{READ_ROUND_SPACING, READ_ROUNDS_MAX, READS_WAITING_MAX};
 
-/// A round that takes this long shows that the members are far apart. The next round then starts without waiting for
-/// [`READ_ROUND_SPACING`], the usual pause between the starts of two rounds.
+/// A round that takes this long shows that the members are far apart. The next round then skips the *spacing*: the
+/// wait until the newest round has ended, or has run for [`READ_ROUND_SPACING`].
 const SLOW_ROUND: Duration = Duration::from_millis(1);
 /// With this many rounds running, reads wait for the spacing again, so that a heavy load still shares its rounds.
 const UNSPACED_ROUNDS_MAX: usize = 8;
@@ -56,11 +56,11 @@ impl<T: Clone + Send + 'static> ReadBatcher<T> {
 async fn serve<T: Clone, F: Future<Output = T>>(mut arrivals: mpsc::Receiver<oneshot::Sender<T>>, run: impl Fn() -> F) {
     let mut running = FuturesUnordered::new();
     // The start time of the newest round. `None` once that round has ended, or `READ_ROUND_SPACING` has passed.
-    let mut newest: Option<Instant> = None;
+    let mut newest_start: Option<Instant> = None;
     let mut was_last_round_slow = false;
     loop {
         // If set, the next round has to wait for the spacing, counted from this time.
-        let spaced_from = newest.filter(|_| !was_last_round_slow || running.len() >= UNSPACED_ROUNDS_MAX);
+        let spaced_from = newest_start.filter(|_| !was_last_round_slow || running.len() >= UNSPACED_ROUNDS_MAX);
         let may_start = spaced_from.is_none() && running.len() < READ_ROUNDS_MAX;
         let spacing = async move {
             tokio::time::sleep_until(spaced_from? + READ_ROUND_SPACING).await;
@@ -71,14 +71,14 @@ async fn serve<T: Clone, F: Future<Output = T>>(mut arrivals: mpsc::Receiver<one
             biased;
             Some(began) = running.next() => {
                 was_last_round_slow = Instant::now().duration_since(began) >= SLOW_ROUND;
-                newest.take_if(|newest| *newest == began);
+                newest_start.take_if(|start| *start == began);
             }
-            Some(()) = spacing => newest = None,
+            Some(()) = spacing => newest_start = None,
             arrived = arrivals.recv_many(&mut readers, READS_WAITING_MAX), if may_start => {
                 if arrived == 0 {
                     return;
                 }
-                let began = *newest.insert(Instant::now());
+                let began = *newest_start.insert(Instant::now());
                 running.push(run().map(move |result| {
                     for reader in readers {
                         // The reader may have stopped waiting.
@@ -95,69 +95,69 @@ async fn serve<T: Clone, F: Future<Output = T>>(mut arrivals: mpsc::Receiver<one
 mod tests {
     use super::*;
 
-    /// Mock rounds. When a round starts, the receiver yields a sender with which the test completes that round.
-    fn rounds() -> (ReadBatcher<usize>, mpsc::Receiver<oneshot::Sender<usize>>) {
-        let (begin, begun) = mpsc::channel(READ_ROUNDS_MAX);
-        let rounds = ReadBatcher::start(&Poison::default(), move || {
+    /// A batcher with mock rounds. For each round that starts, the receiver yields a sender that completes it.
+    fn mock_batcher() -> (ReadBatcher<usize>, mpsc::Receiver<oneshot::Sender<usize>>) {
+        let (report_start, started) = mpsc::channel(READ_ROUNDS_MAX);
+        let batcher = ReadBatcher::start(&Poison::default(), move || {
             let (finish, finished) = oneshot::channel();
-            begin.try_send(finish).unwrap();
+            report_start.try_send(finish).unwrap();
             finished.map(|result| result.unwrap_or_default())
         });
-        (rounds, begun)
+        (batcher, started)
     }
 
     /// Starts a read, and polls it once so that it is already waiting for a round.
-    fn join(rounds: &ReadBatcher<usize>) -> impl Future<Output = Result<usize, ReadBatchError>> {
-        let mut read = Box::pin(rounds.join_next_round());
+    fn join(batcher: &ReadBatcher<usize>) -> impl Future<Output = Result<usize, ReadBatchError>> {
+        let mut read = Box::pin(batcher.join_next_round());
         assert_eq!((&mut read).now_or_never(), None);
         read
     }
 
     /// The next round that starts, if any. Time is paused, so the timeout fires only once all tasks are idle.
-    async fn next<T>(begun: &mut mpsc::Receiver<T>) -> Option<T> {
-        tokio::time::timeout(Duration::from_secs(60), begun.recv()).await.ok().flatten()
+    async fn next_round<T>(started: &mut mpsc::Receiver<T>) -> Option<T> {
+        tokio::time::timeout(Duration::from_secs(60), started.recv()).await.ok().flatten()
     }
 
     #[tokio::test(start_paused = true)]
     async fn later_reads_share_a_new_concurrent_round() {
-        let (rounds, mut begun) = rounds();
-        let early = join(&rounds);
-        let first = next(&mut begun).await.unwrap();
-        let late = [join(&rounds), join(&rounds)];
-        next(&mut begun).await.expect("the rounds overlap").send(2).unwrap();
+        let (batcher, mut started) = mock_batcher();
+        let early = join(&batcher);
+        let first = next_round(&mut started).await.unwrap();
+        let late = [join(&batcher), join(&batcher)];
+        next_round(&mut started).await.expect("the rounds overlap").send(2).unwrap();
         for read in late {
             assert_eq!(read.await, Ok(2));
         }
         first.send(1).unwrap();
         assert_eq!(early.await, Ok(1));
-        assert!(next(&mut begun).await.is_none(), "no read is waiting");
+        assert!(next_round(&mut started).await.is_none(), "no read is waiting");
     }
 
     #[tokio::test(start_paused = true)]
     async fn slow_rounds_are_delayed_only_above_unspaced_limit() {
-        let (rounds, mut begun) = rounds();
-        let (read, slow) = (join(&rounds), next(&mut begun).await.unwrap());
+        let (batcher, mut started) = mock_batcher();
+        let (read, slow) = (join(&batcher), next_round(&mut started).await.unwrap());
         tokio::time::advance(4 * SLOW_ROUND).await;
         slow.send(1).unwrap();
         assert_eq!(read.await, Ok(1));
         let (start, mut running) = (Instant::now(), Vec::new());
         for _ in 0..=UNSPACED_ROUNDS_MAX {
-            running.push((join(&rounds), next(&mut begun).await.unwrap()));
+            running.push((join(&batcher), next_round(&mut started).await.unwrap()));
             assert_eq!(Instant::now() == start, running.len() <= UNSPACED_ROUNDS_MAX);
         }
     }
 
     #[tokio::test(start_paused = true)]
     async fn concurrent_rounds_are_limited() {
-        let (rounds, mut begun) = rounds();
+        let (batcher, mut started) = mock_batcher();
         let mut running = Vec::new();
         for _ in 0..READ_ROUNDS_MAX {
-            running.push((join(&rounds), next(&mut begun).await.unwrap()));
+            running.push((join(&batcher), next_round(&mut started).await.unwrap()));
         }
-        let waiting = join(&rounds);
-        assert!(next(&mut begun).await.is_none());
+        let waiting = join(&batcher);
+        assert!(next_round(&mut started).await.is_none());
         running.pop();
-        next(&mut begun).await.unwrap().send(7).unwrap();
+        next_round(&mut started).await.unwrap().send(7).unwrap();
         assert_eq!(waiting.await, Ok(7));
     }
 }

@@ -29,15 +29,16 @@ impl Timer {
     }
 
     /// When to check the deadlines: not before one may have passed, and not too often.
-    fn next(&self) -> Option<Deadline> {
+    fn next_check(&self) -> Option<Deadline> {
         Some(self.earliest_deadline?.max(self.last_checked + PIPELINE_DEADLINES_PAUSE))
     }
 
+    /// Ready when it is time to check the deadlines.
     pub(super) fn poll(&mut self, context: &mut Context<'_>) -> Poll<()> {
-        let Some(next) = self.next() else { return Poll::Pending };
-        let sleep = self.sleep.get_or_insert_with(|| Box::pin(tokio::time::sleep_until(next)));
-        if sleep.deadline() != next {
-            sleep.as_mut().reset(next);
+        let Some(next_check) = self.next_check() else { return Poll::Pending };
+        let sleep = self.sleep.get_or_insert_with(|| Box::pin(tokio::time::sleep_until(next_check)));
+        if sleep.deadline() != next_check {
+            sleep.as_mut().reset(next_check);
         }
         sleep.as_mut().poll(context)
     }

@@ -18,8 +18,8 @@ use super::past::PastStore;
 use super::store::Store;
 use crate::storage::versions::KeyVersion;
 
-/// The version of the algorithm of [`Store::hash`]. Hashes of different versions cannot be compared, so every change to
-/// the algorithm needs a new number.
+/// The version of the algorithm of [`Store::hash`], which members publish with each hash as its `kind`. Hashes of
+/// different versions cannot be compared, so every change to the algorithm needs a new number.
 pub const STATE_HASH_KIND: u32 = 1;
 
 impl Store {
@@ -62,8 +62,8 @@ impl Store {
             write_bytes(&mut hasher, &record);
         }
         // Without users this adds nothing, so the hash equals that of older members, which do not support users.
-        for (number, record) in self.auth_store.records() {
-            hasher.write_u64(number);
+        for (id, record) in self.auth_store.records() {
+            hasher.write_u64(id);
             write_bytes(&mut hasher, &record);
         }
         hasher.finish()
@@ -121,6 +121,7 @@ mod tests {
         let mut store = Store::default();
         store.restore_key(version(b"a", b"1"));
         store.restore_key(version(b"b", b"2"));
+        // The last arguments: the lease is not implicit (created by a put with a TTL), and the session has no user.
         store.leases.open(LeaseId(7), 1000, StoreTime::default(), false);
         store.sessions.open(SessionId(3), 1000, StoreTime::default(), 0).unwrap();
         store

@@ -22,7 +22,7 @@ pub(super) trait KeySource {
 
     fn get(&self, key: &[u8]) -> Result<Option<KeyVersion>, Self::Error>;
 
-    /// Reads one page of an interval, and charges it to the response's budget.
+    /// Reads one page of a range of keys, and charges it to the response's budget.
     fn range(&self, query: &RangeQuery, budget: &mut ResponseBudget) -> Result<v1::RangeResponse, Self::Error>;
 
     /// Applies a write, which later reads see. A read-only source keeps this default, which rejects the write. The
@@ -98,7 +98,7 @@ reads! {
     get(GetRequest) -> GetResponse;
     /// Reads several keys.
     get_many(GetManyRequest) -> GetManyResponse;
-    /// Reads one page of an interval. A count covers the whole interval.
+    /// Reads one page of a range of keys. A count covers the whole range.
     range(RangeRequest) -> RangeResponse;
     /// Executes a read-only transaction. Rejects a transaction that writes.
     txn(TxnRequest) -> TxnResponse;
@@ -162,18 +162,18 @@ pub(super) fn execute_txn<S: KeySource>(
 /// Evaluates a comparison. For a missing key, all numbers are 0, and the value is unequal to every value, but neither
 /// less nor greater.
 fn comparison_holds(compare: &Compare, existing: Option<&KeyVersion>) -> bool {
-    let number = |of: fn(&KeyVersion) -> u64| existing.map_or(0, of);
+    let or_zero = |field: fn(&KeyVersion) -> u64| existing.map_or(0, field);
     let ordering = match &compare.target {
         CompareTarget::Value(value) => match existing {
             Some(existing) => existing.value().cmp(value),
             None => return compare.relation == Relation::NotEqual,
         },
-        CompareTarget::Version(version) => number(|existing| existing.version).cmp(version),
+        CompareTarget::Version(version) => or_zero(|existing| existing.version).cmp(version),
         CompareTarget::CreateRevision(revision) => {
-            number(|existing| existing.create_revision.get()).cmp(&revision.get())
+            or_zero(|existing| existing.create_revision.get()).cmp(&revision.get())
         }
-        CompareTarget::ModRevision(revision) => number(|existing| existing.mod_revision.get()).cmp(&revision.get()),
-        CompareTarget::Lease(lease) => number(|existing| existing.lease.get()).cmp(lease),
+        CompareTarget::ModRevision(revision) => or_zero(|existing| existing.mod_revision.get()).cmp(&revision.get()),
+        CompareTarget::Lease(lease) => or_zero(|existing| existing.lease.get()).cmp(lease),
     };
     satisfies_relation(compare.relation, ordering)
 }

@@ -72,9 +72,11 @@ pub fn validate(command: &v1::Command) -> Result<(), KvError> {
             validate_session(session, revoke.session)?;
             validate_id(revoke.lease, "lease")
         }
-        // The server itself proposes these commands, so they belong to no client session. In order, they log lease
-        // renewals, extend or expire the leases that the leader renews in memory, advance the store time so that leases
-        // can expire, and make the members compare their state hashes.
+        // The server itself proposes these commands, so they belong to no client session:
+        // - `LeaseRenewals` renews a batch of leases.
+        // - `LeaseReview` extends or expires the leases that the leader renews in memory.
+        // - `Tick` advances the store time, so that leases can expire.
+        // - `StateCheck` makes every member hash its state, for comparison.
         Command::LeaseRenewals(_) | Command::LeaseReview(_) | Command::Tick(_) | Command::StateCheck(_) => {
             reject_session(session)
         }
@@ -185,7 +187,7 @@ pub fn validate_get_many(get: &v1::GetManyRequest) -> Result<(), KvError> {
     validate_read(get.read.as_ref())
 }
 
-/// Checks a read of an interval.
+/// Checks a read of a range of keys.
 ///
 /// # Errors
 /// The first validation error.
@@ -270,7 +272,7 @@ fn validate_ttl(ttl_ms: u64, bounds: RangeInclusive<u64>) -> Result<(), KvError>
     Err(KvError::TtlOutOfBounds { ttl_ms, min_ms: *bounds.start(), max_ms: *bounds.end() })
 }
 
-/// Neither leases nor sessions have the ID 0.
+/// Requires a lease ID, a session ID or a sequence number to be set, that is, not 0.
 fn validate_id(id: u64, field: &'static str) -> Result<(), KvError> {
     if id == 0 { Err(KvError::Missing { field }) } else { Ok(()) }
 }
@@ -318,8 +320,8 @@ fn has_options(read: Option<&v1::ReadOptions>) -> bool {
     read.is_some_and(|read| *read != v1::ReadOptions::default())
 }
 
-/// Counts comparisons and operations, including nested ones. Must run first: no other check may recurse into a request
-/// before its depth is validated.
+/// Counts comparisons and operations, including nested ones. `depth` is 1 for the outermost transaction. Must run
+/// first: no other check may recurse into a request before its depth is validated.
 fn count_operations(txn: &v1::TxnRequest, depth: u64) -> Result<u64, KvError> {
     if depth > limits::TXN_DEPTH_MAX {
         return Err(KvError::NestedTooDeep);
@@ -393,7 +395,7 @@ fn reject_duplicate_puts(txn: &v1::TxnRequest) -> Result<BTreeSet<&Bytes>, KvErr
 fn reject_duplicate_puts_in_branch(branch: &[v1::TxnOperation]) -> Result<BTreeSet<&Bytes>, KvError> {
     let mut keys = BTreeSet::new();
     for operation in branch {
-        let more = match &operation.operation {
+        let operation_keys = match &operation.operation {
             Some(Operation::Put(put)) => BTreeSet::from([&put.key]),
             Some(Operation::Increment(increment)) => BTreeSet::from([&increment.key]),
             Some(Operation::Txn(nested)) => reject_duplicate_puts(nested)?,
@@ -401,7 +403,7 @@ fn reject_duplicate_puts_in_branch(branch: &[v1::TxnOperation]) -> Result<BTreeS
                 continue;
             }
         };
-        for key in more {
+        for key in operation_keys {
             if !keys.insert(key) {
                 return Err(KvError::TwoPuts { key: KeyText::new(key) });
             }

@@ -16,7 +16,7 @@ use super::encoding::{self, INDEX_END_KEY, IndexEntry, RECORD_KEY_RANGES};
 use super::{Change, KeyVersion, RecordKey};
 use crate::storage::StorageError;
 
-/// The bytes that scanning an index entry counts besides its key.
+/// The fixed cost of scanning an index entry, which counts towards a read's byte limit along with the entry's key.
 pub(super) const ENTRY_OVERHEAD_BYTES: usize = 64;
 
 /// A read that has collected this many bytes is large: it checks for free memory, and checks again after every further
@@ -33,8 +33,8 @@ pub(crate) struct ChangesQuery<'a> {
     pub(crate) includes_previous: bool,
     /// No further revision is started once this many bytes were read.
     pub(crate) bytes_max: usize,
-    /// Whether there is memory for a large read to continue. A revision is never split, and may have deleted the whole
-    /// store.
+    /// Whether there is memory for a large read to continue. `bytes_max` alone does not bound the memory: a revision is
+    /// never split, and a single one may have deleted every key.
     pub(crate) has_memory: &'a dyn Fn() -> bool,
 }
 
@@ -71,42 +71,41 @@ impl ChangesQuery<'_> {
         let options = index_read_options(encoding::index_start_key(first));
         let mut iterator = snapshot.raw_iterator_opt(options);
         iterator.seek_to_first();
-        // `bytes` counts towards `bytes_max`, and includes the entries of other keys. `covered` is the revision being
-        // read.
-        let (mut changes, mut bytes, mut covered) = (Vec::new(), 0, first);
+        // `scanned_bytes` counts towards `bytes_max`, and includes the entries of keys outside the range.
+        let (mut changes, mut scanned_bytes, mut current_revision) = (Vec::new(), 0, first);
         // The memory that `changes` takes, and the amount at which free memory is checked next.
-        let (mut kept_bytes, mut allowed_bytes) = (0, LARGE_BYTES);
+        let (mut kept_bytes, mut next_check_bytes) = (0, LARGE_BYTES);
         while let Some(entries) = index_record_at(database, &iterator)? {
             for entry in entries.into_iter().skip_while(|entry| entry.revision < first) {
                 if entry.revision > last {
                     return Ok(ChangesPage::new(changes, last));
                 }
-                if entry.revision > covered {
+                if entry.revision > current_revision {
                     // Checked only between revisions: none is ever split, however large it is.
-                    if bytes > self.bytes_max {
-                        return Ok(ChangesPage::new(changes, covered));
+                    if scanned_bytes > self.bytes_max {
+                        return Ok(ChangesPage::new(changes, current_revision));
                     }
-                    covered = entry.revision;
+                    current_revision = entry.revision;
                 }
-                bytes += ENTRY_OVERHEAD_BYTES + entry.key.len();
+                scanned_bytes += ENTRY_OVERHEAD_BYTES + entry.key.len();
                 if entry.key >= self.start && self.end.is_none_or(|end| entry.key < end) {
-                    let before = entry.before.filter(|_| self.includes_previous);
-                    let before = before.map(|before| version(entry.key, before)).transpose()?;
+                    let previous_revision = entry.before.filter(|_| self.includes_previous);
+                    let before = previous_revision.map(|revision| version(entry.key, revision)).transpose()?;
                     let change = if entry.deletes {
                         Change::deletion(entry.key, entry.revision, before)
                     } else {
                         Change::put(version(entry.key, entry.revision)?, before)
                     };
-                    bytes += change.value_bytes();
+                    scanned_bytes += change.value_bytes();
                     // The version or tombstone that the change wrote.
                     let new_version = change.left();
                     kept_bytes +=
                         new_version.memory_bytes() + change.before.as_ref().map_or(0, KeyVersion::memory_bytes);
-                    if kept_bytes > allowed_bytes {
+                    if kept_bytes > next_check_bytes {
                         if !(self.has_memory)() {
                             return Ok(ChangesPage::out_of_memory_at(entry.revision, changes));
                         }
-                        allowed_bytes = kept_bytes + LARGE_STEP_BYTES;
+                        next_check_bytes = kept_bytes + LARGE_STEP_BYTES;
                     }
                     changes.push(change);
                 }

@@ -13,12 +13,13 @@ use super::database::{HISTORY_FORMAT, open_error};
 use super::encoding::{self, INDEX_END_KEY, RECORD_KEY_RANGES};
 use crate::storage::{StorageError, descriptors, directory, rocksdb_options, rocksdb_records};
 
-/// Whether `path` is a history directory in a format that this version reads. Blocks.
+/// Whether `path` is a history directory in a format that this version reads. Does blocking I/O.
 pub(crate) fn is_history_directory(path: &Path) -> bool {
     directory::has_readable_format(path, HISTORY_FORMAT)
 }
 
-/// Reads all of `copy`, a checkpoint of the [`VersionStore`](super::VersionStore) in `source`. Changes no file. Blocks.
+/// Reads all of `copy`, a checkpoint of the [`VersionStore`](super::VersionStore) in `source`. Does blocking I/O, and
+/// changes no file.
 ///
 /// # Errors
 /// [`StorageError::Corrupt`] or [`StorageError::Io`], with the path of `source`.
@@ -32,12 +33,13 @@ pub(crate) fn verify_checkpoint(copy: &Path, source: &Path) -> Result<(), Storag
         other => other,
     };
     let rocks = descriptors::retry_on_fd_exhaustion(|| {
-        // Finds corruption in RocksDB's own metadata files that RocksDB would miss or hang on.
+        // Before the open, because RocksDB would hang on a corrupt record type in a manifest or a write-ahead log.
         rocksdb_records::check_record_types(copy)?;
         let error_if_wal_exists = false;
         DB::open_for_read_only(&rocksdb_options::defaults(), copy, error_if_wal_exists).map_err(to_error)
     })?;
-    let (index, versions) = (encoding::index_start_key(Revision(0)), encoding::version_key_range(&[], None));
+    // The RocksDB key at which the revision index starts, and the start and end of the versions of all keys.
+    let (index_start, all_versions) = (encoding::index_start_key(Revision(0)), encoding::version_key_range(&[], None));
     let mut options = ReadOptions::default();
     options.fill_cache(false);
     let mut records = rocks.raw_iterator_opt(options);
@@ -46,9 +48,9 @@ pub(crate) fn verify_checkpoint(copy: &Path, source: &Path) -> Result<(), Storag
         let is_in = |start: &[u8], end: &[u8]| start <= key && key < end;
         // The key's range tells the kind of record: a key version, a part of the revision index, or a lease, session or
         // user. Decoding a record verifies its checksum.
-        let malformed = if is_in(&versions.0, &versions.1) {
+        let malformed = if is_in(&all_versions.0, &all_versions.1) {
             encoding::decode_version(key, record).err()
-        } else if is_in(&index, INDEX_END_KEY) {
+        } else if is_in(&index_start, INDEX_END_KEY) {
             encoding::decode_index_record(key, record).err()
         } else if RECORD_KEY_RANGES.iter().any(|(start, end)| is_in(start, end)) {
             encoding::decode_record(key, record).err()

@@ -1,10 +1,11 @@
 //! Applies changes to users and roles, following etcd's rules.
 //!
 //! Every user, password and role has an ID (`number` in the storage format), which comes from one counter and is never
-//! reused. A user or a role is stored on disk as a record under its ID. `dirty` lists the records that the current log
-//! entry has changed, with `None` for a deleted one. `MODE_RECORD` holds the authentication mode, the last assigned ID
-//! and the auth revision (`revision`), which counts changes to users and roles and is unrelated to the revision of the
-//! keys.
+//! reused. The auth revision (`revision`) counts changes to users and roles, and is unrelated to the keys' revision.
+//!
+//! A user or a role is stored on disk as a record under its ID. The record `MODE_RECORD` holds the authentication mode,
+//! the last assigned ID and the auth revision. `dirty` lists the records that the current log entry has changed, with
+//! `None` for a deleted one.
 
 use std::sync::{Arc, OnceLock};
 
@@ -51,7 +52,7 @@ pub enum AccessError {
     /// The role has no grant for this range.
     #[error("permission is not granted to the role")]
     NotGranted,
-    /// The grant allows neither reading nor writing.
+    /// The grant allows neither reading nor writing. Also returned if the grant, or the whole change, is missing.
     #[error("permission not given")]
     NothingGranted,
     /// The change would delete the user or the role `root`, or take that role from that user, while authentication is
@@ -125,12 +126,14 @@ impl AuthStore {
         self.mode == AccessMode::On
     }
 
-    /// Sets the authentication mode. Any mode but `Off`, including the dry run, requires the user `root` with its role.
+    /// Sets the authentication mode. Any mode but `Off` requires the user `root` with the role `root`. That includes
+    /// the dry run, which only logs and counts the requests that would be denied.
     fn set_mode(&mut self, mode: AccessMode) -> Result<(), AccessError> {
         if mode == self.mode {
             return Ok(());
         }
         if mode == AccessMode::Off {
+            // As in etcd, disabling authentication increments the auth revision, and enabling it does not.
             self.revision += 1;
         } else if !self.user(ROOT).ok_or(AccessError::NoRoot)?.is_root() {
             return Err(AccessError::PowerlessRoot);
@@ -155,12 +158,12 @@ impl AuthStore {
         }
         let password = stored_password(added.password.as_ref())?;
         let id = self.next_id();
-        let passwords = password.map(|password| v1::StoredPassword { number: self.next_id(), ..password });
+        let password = password.map(|password| v1::StoredPassword { number: self.next_id(), ..password });
         let user = User {
             id,
             name: (*added.user).into(),
             roles: Vec::new(),
-            passwords: passwords.into_iter().collect(),
+            passwords: password.into_iter().collect(),
             password_revision: self.revision + 1,
             allowed: OnceLock::new(),
         };
@@ -178,11 +181,11 @@ impl AuthStore {
         Ok(true)
     }
 
-    fn set_password(&mut self, set: &v1::UserPassword) -> Result<bool, AccessError> {
-        let user = self.user(&set.user).cloned().ok_or(AccessError::UserNotFound)?;
-        let password = stored_password(set.password.as_ref())?;
+    fn set_password(&mut self, request: &v1::UserPassword) -> Result<bool, AccessError> {
+        let user = self.user(&request.user).cloned().ok_or(AccessError::UserNotFound)?;
+        let password = stored_password(request.password.as_ref())?;
         let password = password.map(|password| v1::StoredPassword { number: self.next_id(), ..password });
-        let old = user.passwords.iter().filter(|_| set.keep_old).cloned();
+        let old = user.passwords.iter().filter(|_| request.keep_old).cloned();
         let passwords = password.into_iter().chain(old).take(PASSWORDS_MAX).collect();
         // The auth revision of this change: `apply_change` increments it afterwards.
         let password_revision = self.revision + 1;
@@ -289,6 +292,7 @@ impl AuthStore {
         self.dirty.push((role.id, Some(role.to_record(name))));
         self.roles.insert(name.into(), Arc::new(role));
         for user in self.users_with_role(name) {
+            // The copy differs only in that it has no cached permissions.
             self.insert_user(user.changed(|_| {}));
         }
     }
@@ -327,9 +331,9 @@ impl User {
     }
 }
 
-fn check_name(name: &str, empty: AccessError) -> Result<(), AccessError> {
+fn check_name(name: &str, error_if_empty: AccessError) -> Result<(), AccessError> {
     match name.len() as u64 {
-        0 => Err(empty),
+        0 => Err(error_if_empty),
         bytes if bytes > limits::USER_NAME_BYTES_MAX => Err(AccessError::Limit("user_name_bytes_max")),
         _ => Ok(()),
     }
