@@ -25,6 +25,7 @@ impl WatchRequest {
     #[must_use]
     pub fn key(key: impl AsRef<[u8]>) -> Self {
         let start = Bytes::copy_from_slice(key.as_ref());
+        // The end is exclusive, and the next key in byte order is this key plus a zero byte.
         let end = [key.as_ref(), &[0]].concat();
         Self::range(start, end.into())
     }
@@ -65,29 +66,29 @@ impl<K: AsRef<[u8]>> From<K> for WatchRequest {
 /// The first key after all that begin with `prefix`; empty if there is none.
 pub(super) fn prefix_range_end(prefix: &[u8]) -> Bytes {
     // The last byte that is not 0xFF is incremented, and the bytes after it are dropped.
-    let keep = prefix.iter().rposition(|&byte| byte != u8::MAX).map_or(0, |last| last + 1);
-    let mut end = prefix[..keep].to_vec();
+    let kept_len = prefix.iter().rposition(|&byte| byte != u8::MAX).map_or(0, |last| last + 1);
+    let mut end = prefix[..kept_len].to_vec();
     if let Some(last) = end.last_mut() {
         *last += 1;
     }
     end.into()
 }
 
-/// Receives the full events of a watch in revision order, each exactly once. It is also a [`Stream`]. Dropping it
-/// cancels the watch; keeping it after the engine has stopped only costs memory.
+/// Receives the events of a watch, with their metadata, in revision order, each exactly once. It is also a [`Stream`].
+/// Dropping it cancels the watch; keeping it after the engine has stopped only costs memory.
 pub struct EventReceiver {
     /// `None` once the watch has ended, so that the receiver keeps nothing of the engine alive.
     watch: Option<Watch>,
     /// The current batch of events, and how many of its events have been returned.
     delivery: Option<(Arc<Delivery>, usize)>,
-    reason: Option<LocalClientError>,
+    end_reason: Option<LocalClientError>,
     /// Kept between polls for `poll_cooperatively`, which makes a long run of ready events yield to other tasks.
     has_yielded: bool,
 }
 
 impl EventReceiver {
     pub(super) fn new(watch: Watch) -> Self {
-        Self { watch: Some(watch), delivery: None, reason: None, has_yielded: false }
+        Self { watch: Some(watch), delivery: None, end_reason: None, has_yielded: false }
     }
 
     /// Returns the next event, or `None` once the watch has ended; [`end_reason`](Self::end_reason) then tells why. It
@@ -129,14 +130,14 @@ impl EventReceiver {
 
     fn end(&mut self, reason: LocalClientError) {
         self.watch = None;
-        self.reason = Some(reason);
+        self.end_reason = Some(reason);
     }
 
     /// Returns why the watch ended, or `None` while it is active: [`LocalClientError::Stopped`] if the engine stopped,
     /// or `Compacted` if the next revision has been compacted.
     #[must_use]
     pub fn end_reason(&self) -> Option<&LocalClientError> {
-        self.reason.as_ref()
+        self.end_reason.as_ref()
     }
 }
 
@@ -153,7 +154,7 @@ impl fmt::Debug for EventReceiver {
         let cursor = self.watch.as_ref().map(Watch::cursor);
         f.debug_struct("EventReceiver")
             .field("cursor", &cursor)
-            .field("end_reason", &self.reason)
+            .field("end_reason", &self.end_reason)
             .finish_non_exhaustive()
     }
 }
@@ -172,7 +173,7 @@ impl WatchReceiver {
         loop {
             let Some(event) = ready!(self.0.poll_recv(context)) else { return Poll::Ready(None) };
             let kind = event.kind();
-            // Every event names its key.
+            // No event is skipped: `kv` is optional in protobuf, but every event has it.
             let Some(kv) = event.kv else { continue };
             return Poll::Ready(Some(match kind {
                 v1::watch_event::Kind::Delete => WatchEvent::Delete(kv.key),

@@ -1,7 +1,7 @@
 //! The operations behind etcd's API. A *plan* is a transaction with etcd's semantics, a *selection* is a range read,
 //! and *forget* is a compaction. A selection at revision 0 reads the current state. Any member serves these operations.
 //!
-//! The memory of a large response counts against one of the node's response pools until the response is sent. While a
+//! A large response counts against one of the node's *response pools* (memory budgets) until it is sent. While a
 //! response is being built, its memory is limited by the read's *allowance*. A read that exceeds its allowance fails
 //! with `AnswerTooLarge`, and is run once more with a larger allowance.
 //!
@@ -207,7 +207,7 @@ impl Engine {
                 let _slot = self.acquire_past_plan_slot(deadline).await?;
                 self.read_past_selections(selections, allowance, deadline).await
             };
-            // No memory is charged here, because the caller charges the whole response to the memory pool.
+            // `|_| None` charges no memory, because the caller charges the whole response to a response pool.
             let (selected, _) =
                 Box::pin(self.response_pools().read_any_size(deadline, read, |_| None)).await.map_err(|error| {
                     // The plan's writes have been applied, and only its response is lost.
@@ -221,8 +221,8 @@ impl Engine {
 
     /// Checks the permissions for a plan without applying it. A denial is written to the audit log.
     pub(crate) async fn authorize_etcd_txn(&self, plan: &v1::Plan, deadline: Deadline) -> Result<(), EngineError> {
-        let permit = || self.inner.kv.with_store(|store| self.authorize_key_access(store, plan)).map(drop);
-        let permitted = self.authorize_linearizably(deadline, permit).await;
+        let check = || self.inner.kv.with_store(|store| self.authorize_key_access(store, plan)).map(drop);
+        let permitted = self.authorize_linearizably(deadline, check).await;
         permitted.inspect_err(|error| self.audit_permission_check("Kv/Txn", Some(plan), Err(error)))
     }
 
@@ -254,6 +254,7 @@ impl Engine {
         let plan_copy = reads_past_revision(&plan).then(|| Arc::clone(&plan));
         let read = RangeRead::<Arc<v1::Plan>, _, _> {
             evaluate_current: |store, plan, allowance| store.read_plan_with_memory_limit(plan, allowance.bytes_max),
+            // Never runs: the default `options` below read the current state.
             evaluate_past: |_, _, _| Err(KvError::NotReadOnly.into()),
             allowance: allowance.clone(),
             build_response: |header, reply| (header, reply),
@@ -261,8 +262,8 @@ impl Engine {
         };
         let _slot = if plan_copy.is_some() { Some(self.acquire_past_plan_slot(deadline).await?) } else { None };
         let options = v1::ReadOptions::default();
-        let policy = self.etcd_read_consistency(linearizable);
-        let (header, mut reply) = self.read_with_retry(policy, options, deadline, plan, read).await?;
+        let consistency = self.etcd_read_consistency(linearizable);
+        let (header, mut reply) = self.read_with_retry(consistency, options, deadline, plan, read).await?;
         if let Some(plan) = plan_copy {
             let (selections, result_slots) = past_selections(&plan, &mut reply);
             let selected = self.read_past_selections(&selections, allowance, deadline).await?;
@@ -280,13 +281,14 @@ impl Engine {
         before: Revision,
         deadline: Deadline,
     ) -> Result<Option<v1::ResponseHeader>, EngineError> {
+        // Without `raise`, a future revision is rejected, instead of becoming the store's revision.
         let forget = v1::Forget { before: before.get(), raise: false };
         return_after_yield(self.propose(Command::Forget(forget), OnFollower::ForwardAndRetry, deadline).await)
             .await
             .map(|(header, _)| header)
     }
 
-    /// Every lease that was granted, in the order of their ids.
+    /// The IDs of all existing leases, in order, except the implicit leases of keys with a TTL.
     ///
     /// # Errors
     /// As [`get`](Self::get).
@@ -298,7 +300,7 @@ impl Engine {
         self.catch_up(deadline).await?;
         match self.wait_for_read_point(v1::Consistency::Eventual, v1::ReadOptions::default(), deadline).await?.0 {
             ReadPoint::Current(store) => {
-                // Lists the leases with an ID above 0, which is all of them.
+                // Starts after the ID 0, which no lease has.
                 let leases: Vec<_> = store.leases(LeaseId(0)).map(|lease| lease.id).collect();
                 self.authorize_lease_list(&store, &leases)?;
                 Ok((self.header(store.revision()), leases))
@@ -334,11 +336,11 @@ impl Engine {
     /// runs an older release, which could not receive so large a log entry. A member is known to run a newer release if
     /// it has published an etcd member name in its `application_address`.
     pub(super) fn check_request_size(&self, bytes: usize) -> Result<(), EngineError> {
-        let is_current = |(member, _): &(Member, bool)| {
+        let accepts_large_entries = |(member, _): &(Member, bool)| {
             !member.has_started() || EtcdMemberInfo::parse(&member.application_address).is_some()
         };
         let mut max = self.inner.extra_config.request_bytes_max;
-        if bytes > REQUEST_BYTES_MAX && !self.consensus().membership().members.values().all(is_current) {
+        if bytes > REQUEST_BYTES_MAX && !self.consensus().membership().members.values().all(accepts_large_entries) {
             max = max.min(REQUEST_BYTES_MAX);
         }
         if bytes > max { Err(EngineError::TooLarge { bytes, max: max as u64 }) } else { Ok(()) }
@@ -360,7 +362,7 @@ impl Engine {
         // A smaller allowance is only the first attempt, after which `AnswerTooLarge` makes the caller retry with more.
         let is_last_attempt = allowance.bytes_max >= PLAN_PAST_BYTES_MAX;
         allowance.bytes_max = allowance.bytes_max.min(PLAN_PAST_BYTES_MAX);
-        let mut all = Vec::with_capacity(selections.len());
+        let mut results = Vec::with_capacity(selections.len());
         for selection in selections {
             let revision = selection.revision;
             let options = v1::ReadOptions { revision, min_revision: revision, ..v1::ReadOptions::default() };
@@ -379,16 +381,16 @@ impl Engine {
                 is_small: kv::names_one_key(selection),
                 allowance: allowance.clone(),
             };
-            let read =
+            let result =
                 self.read_with_retry(v1::Consistency::Eventual, options, deadline, selection.clone(), read).await;
-            let (selected, bytes) = read.map_err(|error| match error {
+            let (selected, bytes) = result.map_err(|error| match error {
                 EngineError::Refused(KvError::AnswerTooLarge) if is_last_attempt => KvError::PlanTooLarge.into(),
                 error => error,
             })?;
             allowance.bytes_max -= bytes;
-            all.push(selected);
+            results.push(selected);
         }
-        Ok(all)
+        Ok(results)
     }
 }
 

@@ -53,17 +53,17 @@ mod tests {
     use super::*;
     use crate::storage::crash_points::tests::interrupted;
 
-    /// The content of a file after a crash at each step of `write`, and after the last step. Checks that a retry
-    /// succeeds.
-    fn contents_after_crashes(write: impl Fn(&Path) -> io::Result<()>) -> Vec<String> {
+    /// The content of a file after a crash at each crash point of `write_file`, and then without a crash. Checks that
+    /// a retry succeeds.
+    fn contents_after_crashes(write_file: impl Fn(&Path) -> io::Result<()>) -> Vec<String> {
         let mut contents = Vec::new();
-        for steps in 0.. {
+        for points_before_crash in 0.. {
             let directory = tempfile::tempdir().unwrap();
             let path = directory.path().join("file");
             fs::write(&path, "old content").unwrap();
-            let (result, _) = interrupted(steps, || write(&path));
+            let (result, _) = interrupted(points_before_crash, || write_file(&path));
             contents.push(fs::read_to_string(&path).unwrap());
-            write(&path).unwrap();
+            write_file(&path).unwrap();
             assert_eq!(fs::read_to_string(&path).unwrap(), "new");
             assert_eq!(fs::read_dir(&directory).unwrap().count(), 1, "no temporary file stays");
             if result.is_ok() {

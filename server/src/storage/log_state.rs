@@ -1,5 +1,5 @@
 //! Tracks the first, last and purged positions of a log as write operations are applied. Pure code, shared by all
-//! engines.
+//! storage engines.
 
 use std::ops::RangeInclusive;
 use std::path::Path;
@@ -13,13 +13,13 @@ use super::{LogPosition, StorageError, StorageOperation, StorageState};
 /// Invariant: `first` is known if and only if `state.last` is; `state.purged < first <= state.last` by index.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct LogState {
-    /// The state that the engine reports.
+    /// The state that the storage engine reports.
     pub(super) state: StorageState,
     /// Index of the first stored entry.
     pub(super) first: Option<LogIndex>,
 }
 
-/// Indices of entries to drop.
+/// The indexes of entries to drop.
 pub(super) type DroppedIndexes = RangeInclusive<u64>;
 
 impl LogState {
@@ -79,6 +79,7 @@ impl LogState {
         Ok(())
     }
 
+    /// An `index` of `None` drops all entries.
     fn truncate_after(
         &mut self,
         index: Option<LogIndex>,

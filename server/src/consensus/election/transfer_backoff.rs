@@ -14,8 +14,8 @@ use crate::clock::Moment;
 
 /// The maximum factor by which a pause grows.
 const PAUSE_GROWTH_MAX: u32 = 20;
-/// The backoff resets after this many times the length of the last pause.
-const REMEMBERED_PAUSES: u32 = 4;
+/// The backoff resets once the time since the last transfer is this many times the pause after that transfer.
+const RESET_AFTER_PAUSES: u32 = 4;
 
 /// Why a leader transfers leadership automatically.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -48,7 +48,7 @@ impl TransferBackoff {
 
     /// Records a transfer. Call it after each transfer that interrupted writes, whatever its outcome.
     pub(crate) fn note_transfer(&mut self, now: Moment, reason: TransferReason) {
-        self.0.retain(|_, (at, pause)| now.since(*at) < REMEMBERED_PAUSES * *pause);
+        self.0.retain(|_, (at, pause)| now.since(*at) < RESET_AFTER_PAUSES * *pause);
         let first = reason.first_pause();
         let pause = self.0.get(&reason).map_or(first, |(_, pause)| (2 * *pause).min(PAUSE_GROWTH_MAX * first));
         self.0.insert(reason, (now, pause));

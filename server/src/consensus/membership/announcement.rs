@@ -31,10 +31,10 @@ impl Announcement {
     /// `None` if the hello announces nothing.
     pub(crate) fn from_hello(request: v1::HelloRequest) -> Option<Self> {
         let (route, addresses) = (request.route?, request.addresses?);
-        let own = request.initial_cluster.into_iter().find(|member| member.id == route.from)?;
+        let sender = request.initial_cluster.into_iter().find(|member| member.id == route.from)?;
         // In `initial_cluster`, `joining` asks to be added and then promoted, and `learner` alone asks to stay a
         // learner.
-        let joins_as_voter = (own.joining || own.learner).then_some(own.joining);
+        let joins_as_voter = (sender.joining || sender.learner).then_some(sender.joining);
         Some(Self { id: route.from, incarnation: route.from_incarnation, addresses, joins_as_voter })
     }
 }
@@ -52,14 +52,14 @@ impl MembershipTask {
     ) -> Option<Announcement> {
         let recorded =
             self.raft.metrics().borrow_watched().membership_config.membership().get_node(&announced.id).cloned();
-        let known = recorded.as_ref().filter(|member| member.incarnation == announced.incarnation);
+        let same_incarnation = recorded.as_ref().filter(|member| member.incarnation == announced.incarnation);
         let leads = self.raft.metrics().borrow_watched().state == ServerState::Leader;
         // The member may be back at its recorded address, after a move that this node accepted and no leader recorded.
         let has_moved_back = |member: &Member| {
             member.peer_address == announced.addresses.peer
                 && self.peers.address_of(announced.id, member) != member.peer_address
         };
-        let moved = known
+        let moved = same_incarnation
             .filter(|member| !membership_records_addresses(member, &announced.addresses) || has_moved_back(member));
         let asks_to_join = recorded.is_none() && leads && announced.joins_as_voter.is_some();
         let is_first_start =
@@ -87,9 +87,8 @@ impl MembershipTask {
         }
         let hello = hello.ok()?;
         let is_left_behind = self.peers.addresses.current().is_stale_copy_at_old_address(address, &hello);
-        // `is_left_behind`: the process is a stale copy that kept running at the member's old address after a move. It
-        // is rejected, unless the move is unfinished: a voter that moves is demoted, and may return to its old address
-        // until it is promoted again.
+        // A stale copy that a move has left behind at the member's old address is rejected, unless the move is
+        // unfinished. A voter that moves is demoted, and may return to its old address until it is promoted again.
         if is_left_behind
             && !may_return_to_former_address(&self.raft.metrics().borrow_watched().membership_config, announced.id)
         {
@@ -109,8 +108,8 @@ impl MembershipTask {
                 let is_member = |other: &v1::HelloResponse| {
                     (other.node_id, other.incarnation) == (announced.id, announced.incarnation)
                 };
-                // `process` is a random ID drawn at startup. Another process at the old address means that this is a
-                // clone.
+                // `process` is a random ID drawn at startup. If the member still runs at its old address as another
+                // process, the announcement comes from a clone.
                 if hello_at_old_address.is_ok_and(|other| is_member(&other) && other.process != hello.process) {
                     reached!("clone/introduces-itself");
                     tracing::warn!(member = announced.id, at = old_address, copy = address, "{CLONE_FOUND}");
@@ -150,11 +149,11 @@ pub(super) fn is_unstarted_member_at(member: &Member, addresses: &v1::Addresses)
 pub(super) fn member_with_addresses(member: &Member, addresses: v1::Addresses) -> Member {
     // In etcd mode, `application_address` holds an `EtcdMemberInfo`. Its `moved_from` is the peer address that an
     // operator has replaced. A member that still announces that address keeps the operator's new address.
-    if let (Some(recorded), Some(own)) =
+    if let (Some(recorded), Some(announced)) =
         (EtcdMemberInfo::parse(&member.application_address), EtcdMemberInfo::parse(&addresses.application))
         && recorded.moved_from == Some(addresses.peer.as_str())
     {
-        let application_address = EtcdMemberInfo { moved_from: recorded.moved_from, ..own }.to_string();
+        let application_address = EtcdMemberInfo { moved_from: recorded.moved_from, ..announced }.to_string();
         return Member { client_address: addresses.client, application_address, ..member.clone() };
     }
     Member {

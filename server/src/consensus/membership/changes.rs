@@ -22,8 +22,8 @@ use crate::consensus::types::{LogId, Member, TypeConfig, change_membership};
 use crate::state_machine::are_state_machines_compatible;
 
 impl MembershipTask {
-    /// As [`change_now`](Self::change_now), but retries while too few voters respond, or the learner to promote does
-    /// not (`behind: None`): a newly elected leader has not heard from any member yet.
+    /// As [`change_now`](Self::change_now), but retries while too few voters respond, or while the learner to promote
+    /// does not respond (its lag, `behind`, is unknown). A newly elected leader has not heard from any member yet.
     pub(super) async fn change_with_retry(&self, change: &ChangeRequest, force: bool) -> Result<(), ChangeError> {
         let timings = self.transfer.timings;
         let deadline = Moment::now() + timings.liveness_timeout();
@@ -133,9 +133,9 @@ impl MembershipTask {
 
     /// Records the new address of a voter, and demotes the voter to a learner until it has caught up.
     pub(super) async fn move_voter(&self, view: &LeaderView, id: u32, member: Member) -> Result<(), ChangeError> {
-        let others = view.voters.iter().copied().filter(|voter| *voter != id).collect();
+        let other_voters = view.voters.iter().copied().filter(|voter| *voter != id).collect();
         let force = false;
-        view.check_quorum(&others, force)?;
+        view.check_quorum(&other_voters, force)?;
         reached!("membership/voter-moved");
         tracing::info!(
             node = id,
@@ -167,10 +167,9 @@ impl MembershipTask {
         }
         let voters = view.voters.iter().copied().chain([id]).collect();
         view.check_quorum(&voters, force)?;
-        // This node may have accepted that another member has moved to an address that the log does not record yet.
-        // Unless that address is in this node's configuration, that is allowed only while the two are the only voters.
-        // So the move must be recorded before a third voter is added. Otherwise this node would forget the address and
-        // lose the quorum.
+        // This node may be using another member's new address, which neither the log nor this node's configuration
+        // has. It may do so only while the two are the only voters. With a third voter, it would forget the address and
+        // lose the quorum, so the promotion is rejected until the log records the move.
         if !self.peers.addresses.current().accepted_moves_stay_valid_under(std::slice::from_ref(&voters)) {
             return Err(ChangeError::InProgress);
         }
@@ -222,9 +221,9 @@ impl MembershipTask {
     ) -> Result<LogId, ChangeError> {
         let interrupted = |reason: String| ChangeError::Interrupted { reason };
         let timeout = self.transfer.timings.liveness_timeout();
-        let current = *self.raft.metrics().borrow_watched().membership_config.log_id();
+        let membership_log_id = *self.raft.metrics().borrow_watched().membership_config.log_id();
         // A sole voter's leader lease never expires. This change may add a voter, so the lease needs an expiry first.
-        self.leadership.limit_sole_voter_lease(current.map(|id| id.index()));
+        self.leadership.limit_sole_voter_lease(membership_log_id.map(|id| id.index()));
         let position = match change_membership(&self.raft, change, precondition, timeout).await {
             Ok(response) => response.log_id,
             Err(RaftError::APIError(ClientWriteError::ChangeMembershipError(

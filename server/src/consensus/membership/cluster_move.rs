@@ -1,6 +1,6 @@
 //! Records the new addresses of all members in one log entry, after the whole cluster has moved.
 //!
-//! If a node's configuration has none of the member addresses in its log, either the whole cluster has moved, or the
+//! If none of the member addresses in a node's log is in its configuration, either the whole cluster has moved, or the
 //! node is a *clone*: it runs on a copy of a member's data directory. It cannot tell which, so it is *confined*: it
 //! contacts only the addresses in its configuration, and stays out of the original cluster.
 //!

@@ -98,7 +98,7 @@ impl Proposal {
         load
     }
 
-    /// Whether this is a single command whose sender has stopped waiting.
+    /// Whether this is a single command whose caller has withdrawn it, by dropping the response's receiver.
     pub(super) fn is_withdrawn(&self) -> bool {
         matches!(&self.recipient, Recipient::One(sender) if sender.as_ref().is_none_or(oneshot::Sender::is_closed))
     }
@@ -117,7 +117,7 @@ impl Proposal {
                     let _ = sender.send(answer);
                 }
             }
-            Recipient::Many(gathering) => gathering.respond(answers),
+            Recipient::Many(completions) => completions.respond(answers),
         }
     }
 
@@ -127,10 +127,10 @@ impl Proposal {
 
     /// Fails the commands of a queued proposal, except those that were withdrawn.
     pub(super) fn fail_unless_withdrawn(mut self, error: &ProposeError) {
-        if let Recipient::Many(gathering) = &self.recipient {
+        if let Recipient::Many(completions) = &self.recipient {
             // `mark_dequeued` returns false for a withdrawn command.
-            let mut guard = gathering.lock_for_dequeue();
-            self.commands.retain(|command| guard.mark_dequeued(command.ticket.serial));
+            let mut queue = completions.lock_for_dequeue();
+            self.commands.retain(|command| queue.mark_dequeued(command.ticket.serial));
         }
         self.fail(error);
     }
@@ -144,7 +144,7 @@ impl Proposal {
         let (recipient, committed) = match &mut self.recipient {
             Recipient::One(_) if count == 0 => (Recipient::One(None), None),
             Recipient::One(sender) => (Recipient::One(sender.take()), self.committed.take()),
-            Recipient::Many(gathering) => (Recipient::Many(gathering.clone()), None),
+            Recipient::Many(completions) => (Recipient::Many(completions.clone()), None),
         };
         Self { commands, requirements: self.requirements, committed, recipient }
     }
@@ -169,12 +169,12 @@ impl Proposal {
         }
         let mut taken = self.split_to(count);
         match &taken.recipient {
-            // Safe to drop: no client was told that the command was applied.
+            // A withdrawn command is left out. That is safe: no client was told that it was applied.
             Recipient::One(_) if taken.is_withdrawn() => taken.commands.clear(),
             Recipient::One(_) => {}
-            Recipient::Many(gathering) => {
-                let mut guard = gathering.lock_for_dequeue();
-                taken.commands.retain(|command| !guard.is_caller_gone() && guard.mark_dequeued(command.ticket.serial));
+            Recipient::Many(completions) => {
+                let mut queue = completions.lock_for_dequeue();
+                taken.commands.retain(|command| !queue.is_caller_gone() && queue.mark_dequeued(command.ticket.serial));
             }
         }
         Some((taken, load))
@@ -182,7 +182,7 @@ impl Proposal {
 }
 
 impl Drop for Proposal {
-    /// Commands are left only if openraft or the proposer has stopped.
+    /// Commands are left only if openraft, or the task that batches commands into entries, has stopped.
     fn drop(&mut self) {
         if !self.commands.is_empty() {
             self.respond_to_remaining(&mut std::iter::repeat(Err(ProposeError::Stopped)));

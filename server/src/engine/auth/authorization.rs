@@ -15,9 +15,10 @@
 //! - `AccessMode::Off`: authentication is disabled, and only the access file applies.
 //! - `AccessMode::Rehearsal`: a dry run. A request that the roles would deny is counted and logged, but allowed.
 //! - `store.auth_store()`: the replicated table of users and roles, with the authentication mode (`AccessMode`).
-//! - `Principal`: the ID of the authenticated user, or of the password with which that user logged in, which the
-//!   `authorize_*` methods return and a command carries in the log. `Principal::TRUSTED` marks a request that needs no
-//!   check against roles: it comes from a node or the embedding application, or the access file has allowed it.
+//! - `Principal`: a request's *author*, which the `authorize_*` methods return and a command carries in the log. It is
+//!   the ID of the authenticated user, or of the password with which that user logged in. `Principal::TRUSTED` marks a
+//!   request that needs no check against roles: it comes from a node or the embedding application, or the access file
+//!   has allowed it.
 //!   `Principal::ANONYMOUS` marks a request without credentials.
 //! - `self.caller`: the client on whose behalf an `Engine` handle acts. `None` is the node itself or the embedding
 //!   application, which have all permissions.
@@ -100,22 +101,22 @@ impl Engine {
         let Some(caller) = self.caller.as_ref().filter(|caller| caller.forwarded_author() != Principal::TRUSTED) else {
             return Ok(if mode == AccessMode::Off { Principal::ANONYMOUS } else { Principal::TRUSTED });
         };
-        let by_file = caller.file_permissions.as_ref().map(by_file);
+        let file_decision = caller.file_permissions.as_ref().map(by_file);
         if mode == AccessMode::Off {
-            return by_file.unwrap_or(Ok(())).map(|()| Principal::ANONYMOUS).map_err(EngineError::from);
+            return file_decision.unwrap_or(Ok(())).map(|()| Principal::ANONYMOUS).map_err(EngineError::from);
         }
-        if matches!(by_file, Some(Ok(()))) {
+        if matches!(file_decision, Some(Ok(()))) {
             return Ok(Principal::TRUSTED);
         }
-        // A client that has a password, and authenticates only after a denial, is denied even in a dry
-        // run, so that it does authenticate and its roles are tested.
+        // A client that has a password, and authenticates only after a denial, is denied even in a dry run, so
+        // that it does authenticate and its roles are tested.
         let is_dry_run = mode == AccessMode::Rehearsal && !caller.authenticates_on_denial();
         if is_dry_run && caller.is_forwarded() {
             // The forwarding member has already counted the request for the dry run.
             return Ok(caller.forwarded_author());
         }
         let author = caller.authenticate(store.auth_store()).and_then(|author| by_user(author).map(|()| author));
-        match (author, by_file) {
+        match (author, file_decision) {
             (Err(denied), None) if is_dry_run => {
                 self.inner.metrics.count_dry_run_denial();
                 // One line per second is enough to find all such clients over time, and cannot flood the log.
@@ -126,6 +127,7 @@ impl Engine {
                 }
                 Ok(Principal::ANONYMOUS)
             }
+            // A dry run waives only the roles: a denial by the access file stands.
             (Err(_), Some(Err(forbidden))) if is_dry_run => Err(forbidden.into()),
             (author, _) => author.map_err(EngineError::from),
         }
@@ -151,24 +153,24 @@ impl Engine {
         store: &Store,
         operation: &dyn AccessesKeys,
     ) -> Result<Principal, EngineError> {
-        let permitted = self.authorize(
+        let author = self.authorize(
             store,
             |file| check_accesses(file, operation),
             |author| store.authorize_key_accesses(author, operation),
         );
-        self.check_provisional_token(permitted.map_err(hide_unknown_user)?, store.auth_store())
+        self.check_provisional_token(author.map_err(hide_unknown_user)?, store.auth_store())
     }
 
     /// Authorizes a request that needs a single permission.
     pub(in crate::engine) fn authorize_requirement(
         &self,
-        need: RequiredPermission<'_>,
+        required: RequiredPermission<'_>,
     ) -> Result<Principal, EngineError> {
         self.inner.kv.with_store(|store| {
             let author = self.authorize(
                 store,
-                |file| check_requirement_by_file(file, store, need),
-                |author| store.authorize_requirement(author, need),
+                |file| check_requirement_by_file(file, store, required),
+                |author| store.authorize_requirement(author, required),
             )?;
             self.check_provisional_token(author, store.auth_store())
         })
@@ -218,12 +220,12 @@ impl Engine {
 
     /// Authorizes a request for the status, the members or the metrics. These explain why a member has not joined, so
     /// such a member serves them according to the permissions that it knows.
-    pub(crate) fn authorize_diagnostics(&self, need: RequiredPermission<'_>) -> Result<(), EngineError> {
+    pub(crate) fn authorize_diagnostics(&self, required: RequiredPermission<'_>) -> Result<(), EngineError> {
         self.inner.kv.with_store(|store| {
             let author = self.authorize_even_if_joining(
                 store,
-                |file| file.check(need),
-                |author| store.authorize_requirement(author, need),
+                |file| file.check(required),
+                |author| store.authorize_requirement(author, required),
             )?;
             self.check_provisional_token(author, store.auth_store()).map(drop)
         })
@@ -258,8 +260,8 @@ impl Engine {
                 None => file.check(RequiredPermission::Admin),
             },
         };
-        let permitted = self.authorize(store, by_file, |author| store.authorize_command(author, Some(command)));
-        if key_accesses_of(command).is_some() { permitted.map_err(hide_unknown_user) } else { permitted }
+        let author = self.authorize(store, by_file, |author| store.authorize_command(author, Some(command)));
+        if key_accesses_of(command).is_some() { author.map_err(hide_unknown_user) } else { author }
     }
 
     /// Checks the author of a command that another member has forwarded, as it will be checked when it is applied.
@@ -291,6 +293,7 @@ impl Engine {
             Request::ShowAccess(_) | Request::LeaseTimeToLive(_) => {
                 self.authorize_requirement(RequiredPermission::Authenticated)
             }
+            // The leases are not known yet, so only the checks that do not depend on them run.
             Request::LeaseList(_) => self.inner.kv.with_store(|store| {
                 self.check_provisional_token(self.authorize_lease_list(store, &[])?, store.auth_store())
             }),
@@ -338,15 +341,16 @@ impl Engine {
         if lease.keys.is_empty() || self.caller.is_none() {
             return Ok(());
         }
-        let needs = || lease.keys.iter().map(|key| RequiredPermission::Keys(KeyPermission::Read, KeyOrRange::One(key)));
+        let requirements =
+            || lease.keys.iter().map(|key| RequiredPermission::Keys(KeyPermission::Read, KeyOrRange::One(key)));
         let message_without_keys = || format!("lease {} has keys that the caller may not read", lease.lease);
         self.inner.kv.with_store(|store| {
             let by_file = |file: &AccessFilePermissions| {
-                let reads_all = needs().all(|need| file.allows(need));
+                let reads_all = requirements().all(|required| file.allows(required));
                 if reads_all { Ok(()) } else { Err(PermissionDenied(message_without_keys() + " (tls.access_file)")) }
             };
             let by_user = |author| {
-                let reads_all = needs().try_for_each(|need| store.authorize_requirement(author, need));
+                let reads_all = requirements().try_for_each(|required| store.authorize_requirement(author, required));
                 reads_all.map_err(|denied| match denied {
                     // A missing permission. Its message is replaced, because it would reveal the key.
                     Denied::Right(_) => Denied::Right(message_without_keys()),
@@ -413,9 +417,9 @@ fn check_accesses(file: &AccessFilePermissions, operation: &dyn AccessesKeys) ->
 fn check_requirement_by_file(
     file: &AccessFilePermissions,
     store: &Store,
-    need: RequiredPermission<'_>,
+    required: RequiredPermission<'_>,
 ) -> Result<(), PermissionDenied> {
-    let RequiredPermission::Lease(permission, lease) = need else { return file.check(need) };
+    let RequiredPermission::Lease(permission, lease) = required else { return file.check(required) };
     file.check(RequiredPermission::Authenticated)?;
     let allows_all = store.lease(lease).is_none_or(|lease| {
         lease.keys().all(|key| file.allows(RequiredPermission::Keys(permission, KeyOrRange::One(key))))

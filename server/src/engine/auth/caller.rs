@@ -1,9 +1,9 @@
 //! The sender of a request: a user with a token, the holder of a certificate, or an anonymous client.
 //!
 //! `AuthStore`, which `store.auth_store()` returns, is the replicated table of users and roles. In it, each user has a
-//! *user ID* and each stored password a *password ID*. Both are called `number`, come from one counter, and are never
-//! reused; `user_by_id` finds the user by either ID. A `Principal` is such an ID, as a command records its sender in
-//! the log.
+//! *user ID* and each stored password a *password ID*. Both come from one counter, and are never reused; `user_by_id`
+//! finds the user by either ID. A `Principal` is such an ID. A command carries one in the log to name its sender, who
+//! is called its *author*.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -48,12 +48,15 @@ enum Credentials {
 
 impl Caller {
     /// Returns `None` for a caller with all permissions, such as another member. A token takes precedence over a
-    /// certificate, even if the token is invalid. `issuer` verifies JWTs. A client that has a password but no token yet
-    /// sends a placeholder as its token: `WILL_LOG_IN` if its user is `root`, and `MUST_LOG_IN` otherwise. A caller
-    /// that sends `WILL_LOG_IN` with a member's peer certificate gets all permissions without a login: the Helm chart
-    /// passes both a certificate and a password, and must be able to reset an outdated password.
+    /// certificate, even if the token is invalid. `issuer` verifies JWTs.
+    ///
+    /// A client that has a password but no token yet sends a placeholder as its token: `WILL_LOG_IN` if its user is
+    /// `root`, and `MUST_LOG_IN` otherwise.
+    ///
+    /// A caller that sends `WILL_LOG_IN` with a member's peer certificate gets all permissions without a login: the
+    /// Helm chart passes both a certificate and a password, and must be able to reset an outdated password.
     pub(crate) fn new(
-        file: Option<AccessFilePermissions>,
+        granted_by_file: Option<AccessFilePermissions>,
         connection: Option<&Connection>,
         token: Option<&str>,
         issuer: Option<&JwtIssuer>,
@@ -72,8 +75,8 @@ impl Caller {
         };
         let address = connection.and_then(|connection| connection.address);
         // `tls.access_file` grants a peer certificate all permissions, which would override the user's roles.
-        let file = file.filter(|_| !is_member);
-        Some(Arc::new(Self { file_permissions: file, credentials, certificate: identity.cloned(), address }))
+        let granted_by_file = granted_by_file.filter(|_| !is_member);
+        Some(Arc::new(Self { file_permissions: granted_by_file, credentials, certificate: identity.cloned(), address }))
     }
 
     /// The caller of a forwarded request, whom another member has authenticated as `author`.
@@ -107,8 +110,8 @@ impl Caller {
     }
 
     /// The name of the user, or the name in the certificate, and the authentication method.
-    pub(in crate::engine) fn name_and_auth_method(&self, access: &AuthStore) -> (Option<String>, &'static str) {
-        let user = || Some(access.user_by_id(self.authenticate(access).ok()?.0)?.name.to_string());
+    pub(in crate::engine) fn name_and_auth_method(&self, auth_store: &AuthStore) -> (Option<String>, &'static str) {
+        let user = || Some(auth_store.user_by_id(self.authenticate(auth_store).ok()?.0)?.name.to_string());
         match &self.credentials {
             Credentials::Anonymous | Credentials::WillLogIn => (None, "nobody"),
             Credentials::Token(_) => (user(), "password"),
@@ -119,9 +122,9 @@ impl Caller {
     }
 
     /// The reason why the caller's JWT is rejected; `None` if the caller has no JWT, or a valid one.
-    pub(super) fn jwt_rejection(&self, access: &AuthStore) -> Option<JwtRejection> {
+    pub(super) fn jwt_rejection(&self, auth_store: &AuthStore) -> Option<JwtRejection> {
         let Credentials::Jwt(token) = &self.credentials else { return None };
-        jwt_author(token, access).err()
+        jwt_author(token, auth_store).err()
     }
 
     /// Returns when the key that signed the caller's JWT is removed; never for other callers.
@@ -158,14 +161,14 @@ impl Caller {
 
     /// Authenticates the caller, and returns its user ID or password ID. `Denied::Nobody` means that there are no
     /// credentials, and `Denied::Token` that the token is invalid.
-    pub(super) fn authenticate(&self, access: &AuthStore) -> Result<Principal, Denied> {
+    pub(super) fn authenticate(&self, auth_store: &AuthStore) -> Result<Principal, Denied> {
         match &self.credentials {
             Credentials::Anonymous | Credentials::WillLogIn => Err(Denied::Nobody),
             Credentials::Token(token) => {
-                let valid_token = token.as_ref().filter(|token| token.matches_stored_password(access));
+                let valid_token = token.as_ref().filter(|token| token.matches_stored_password(auth_store));
                 valid_token.map(|token| Principal(token.password_id)).ok_or(Denied::Token)
             }
-            Credentials::Jwt(token) => jwt_author(token, access).map_err(|rejection| {
+            Credentials::Jwt(token) => jwt_author(token, auth_store).map_err(|rejection| {
                 rejection.log(self.address());
                 Denied::Token
             }),
@@ -174,7 +177,7 @@ impl Caller {
             }
             Credentials::Certificate(identity) => {
                 let mut names = identity.common_name.iter().chain(&identity.alt_names);
-                let user = names.find_map(|name| access.user(name));
+                let user = names.find_map(|name| auth_store.user(name));
                 user.map(|user| Principal(user.id)).ok_or(Denied::UnknownUser)
             }
             Credentials::Forwarded { author, .. } => Ok(*author),
@@ -196,8 +199,8 @@ impl Engine {
     }
 }
 
-fn jwt_author(token: &Result<VerifiedJwt, JwtRejection>, access: &AuthStore) -> Result<Principal, JwtRejection> {
-    token.as_ref().map_err(JwtRejection::clone)?.author(access)
+fn jwt_author(token: &Result<VerifiedJwt, JwtRejection>, auth_store: &AuthStore) -> Result<Principal, JwtRejection> {
+    token.as_ref().map_err(JwtRejection::clone)?.author(auth_store)
 }
 
 pub(super) fn sha256(bytes: &[u8]) -> [u8; 32] {

@@ -25,8 +25,8 @@ use crate::engine::{Deadline, Engine, EngineError};
 use crate::state_machine::kv::{Denied, KvError, Principal};
 
 impl Engine {
-    /// Whether an error may only mean that this member lacks recent entries. A caller without credentials gains nothing
-    /// from those entries, and must not cause load on the cluster.
+    /// Whether an error may only mean that this member lacks recent entries. False for the denial of a caller without
+    /// credentials: such a caller must not cause load on the cluster, and no new user or role would apply to it.
     fn may_be_stale(&self, error: &EngineError) -> bool {
         let depends_on_state = match error {
             // This member may not have applied the opening of the session yet.
@@ -66,7 +66,9 @@ impl Engine {
     /// On the leader, denies a forwarded request that the forwarding member permitted by a user's roles, if
     /// authentication has been disabled since. Roles no longer apply then, but the forwarding member's
     /// `tls.access_file` (permissions by client certificate) does. The denial, an invalid-token error, makes that
-    /// member catch up and decide again. `names_caller` is false if that member runs version 0.4.0 or older.
+    /// member catch up and decide again.
+    ///
+    /// `names_caller` is a flag in the forwarded request, which is false if its sender runs version 0.4.0 or older.
     pub(in crate::engine) async fn deny_if_auth_was_disabled(
         &self,
         author: Principal,
@@ -111,10 +113,10 @@ impl Engine {
         deadline: Deadline,
         check: impl Fn() -> Result<(), EngineError>,
     ) -> Result<(), EngineError> {
-        // Always false outside the simulation. When the simulation disables one of these two safeguards, it must find
-        // the resulting bug, which `confirm_leadership` below would mask.
-        let is_skipped = [without!("renewal-lease"), without!("change-lease")].contains(&true);
-        if self.caller.is_some() && !guard!("leader-permissions", self.is_leader()) && !is_skipped {
+        // Always false outside the simulation. When the simulation disables the leader lease check of a lease renewal
+        // or of a membership change, it must find the resulting bug, which `confirm_leadership` below would mask.
+        let skips_confirm = [without!("renewal-lease"), without!("change-lease")].contains(&true);
+        if self.caller.is_some() && !guard!("leader-permissions", self.is_leader()) && !skips_confirm {
             // A caller who is denied must not cause load on the cluster.
             check()?;
             Box::pin(confirm_leadership(self.consensus(), deadline)).await?;

@@ -41,18 +41,17 @@ impl Pipeline {
             .insert(id, PendingOperation::new(self.now, telemetry, 0, Stage::Running { handle, cancellable: true }));
         let resume: Resume = Box::new(resume);
         self.paused
-            .push(Abortable::new(fault.map(move |passed| (ticket, passed.map(|()| resume))).boxed(), registration));
+            .push(Abortable::new(fault.map(move |outcome| (ticket, outcome.map(|()| resume))).boxed(), registration));
     }
 
     /// Resumes or rejects an operation whose fault is over. Returns whether there is more to poll.
     pub(super) fn poll_paused(&mut self, context: &mut Context<'_>) -> bool {
         let Poll::Ready(Some(ended)) = self.paused.poll_next_unpin(context) else { return false };
-        if let Ok((ticket, passed)) = ended
+        if let Ok((ticket, outcome)) = ended
             && let Some(pending) = self.table.remove_by_ticket(ticket)
         {
-            match passed {
+            match outcome {
                 Ok(resume) => resume(self, pending.telemetry),
-                // Queues the error as the operation's response.
                 Err(error) => self.queue_response(ticket.id, pending.telemetry, Err(error)),
             }
         }

@@ -22,8 +22,8 @@ pub(in crate::engine) fn set_default_ttl(command: &mut Command) {
     }
 }
 
-/// Encodes a command for the log, with a hash of its payload if it has a session. Takes the memory from an empty buffer
-/// that many commands share.
+/// Encodes a command for the log, with a hash of its payload if it has a session. `buffer` must be empty, and is left
+/// empty: the result is split off from it, so that many commands share one allocation.
 pub(in crate::engine) fn encode(mut command: v1::Command, buffer: &mut BytesMut) -> Bytes {
     let session = command.session.take();
     buffer.reserve(command.encoded_len() + if session.is_some() { SESSION_BYTES_MAX } else { 0 });
@@ -33,6 +33,7 @@ pub(in crate::engine) fn encode(mut command: v1::Command, buffer: &mut BytesMut)
     command.encode_raw(buffer);
     // The buffer now holds only the payload. Append the other fields: in protobuf, the concatenated encodings of two
     // parts of a message are an encoding of the whole.
+    // `session_owner` is already in the buffer, and protobuf does not encode the 0 below.
     if session.is_some() {
         let payload_hash = payload_hash(buffer);
         v1::Command { command: None, session, payload_hash, trace, author, session_owner: 0 }.encode_raw(buffer);
