@@ -2,8 +2,8 @@
 //! member's data, using only the methods of the `StateMachine` trait.
 //!
 //! The state machine and the log may keep their files anywhere, so they cannot be staged and renamed like the key-value
-//! store's. Instead, the directory `restoring` exists until the restore is complete, and a node does not start while it
-//! exists.
+//! store's. Instead, `STAGING_DIRECTORY` marks the restore as incomplete: a node does not start while that directory
+//! exists. It also serves as scratch space.
 //!
 //! In a recovery from a surviving member (the *survivor*), the state is rebuilt from that member's snapshot and log,
 //! which suffice because the snapshot covers at least the purged part of the log.
@@ -88,7 +88,8 @@ impl RestoreTarget<'_> {
         // them. The log must belong to the same incarnation.
         let owner = SnapshotOwner::read(&snapshots);
         let identity = log.state()?.identity;
-        let identity = identity.filter(|log| owner.as_ref().is_none_or(|owner| owner.incarnation == log.incarnation));
+        let identity =
+            identity.filter(|identity| owner.as_ref().is_none_or(|owner| owner.incarnation == identity.incarnation));
         let identity = identity.ok_or_else(|| {
             mismatch_error(
                 survivor,
@@ -105,7 +106,8 @@ impl RestoreTarget<'_> {
             source @ ReplayError::Entry { .. } => BackupError::Replay { path: survivor.to_owned(), source },
         })?;
         let (root, membership) = (&self.node.data_directory, latest_membership(log, &self.state_machine.applied())?);
-        // The new node reports which member it was recovered from, so that the other old members stop.
+        // The new node will report the survivor's incarnation in its hellos. An old member that gets such a hello from
+        // the survivor's address stops, so that the old cluster does not keep serving beside the new one.
         record_recovery_source(root, survivor, identity, membership).map_err(io_error("write into", root))
     }
 
@@ -119,7 +121,8 @@ impl RestoreTarget<'_> {
         sync_directory(root)?;
         let filled = fill(&staging);
         let Some(last) = state_machine.applied().position else {
-            // Nothing has changed, so the operator can try another source. Only the first error is reported.
+            // The state machine is still empty, so remove the staging directory to let the operator try another source.
+            // An error of `fill` takes precedence over the one below.
             let _ = fs::remove_dir_all(&staging);
             return filled.and(Err(mismatch_error(source, "it has no log entries: use another member or a backup")));
         };
@@ -140,6 +143,7 @@ impl RestoreTarget<'_> {
         sync_directory(root)
     }
 
+    /// Checks that this state machine can read `source`, which was written by the state machine named `found`.
     fn check_name(&self, source: &Path, found: &str) -> Result<(), BackupError> {
         match self.state_machine.state_machine_name() {
             name if are_state_machines_compatible(name, found) => Ok(()),

@@ -20,6 +20,7 @@ pub(super) struct Authenticator {
     /// The permissions of the names in client certificates. `None`: there is no `tls.access_file`.
     access_file: Option<Arc<AccessFile>>,
     clients: Arc<ClientRegistry>,
+    /// Paces the streams that notify clients of a leader or membership change, so that not all clients react at once.
     cluster_change_limiter: ReconnectLimiter,
     /// Whether all requests come from the application that embeds the node. Never true for a network port.
     is_in_process: bool,
@@ -57,7 +58,6 @@ impl Authenticator {
         self.is_in_process
     }
 
-    /// Paces the streams that notify clients of a leader or membership change, so that not all clients react at once.
     pub(super) fn cluster_change_limiter(&self) -> &ReconnectLimiter {
         &self.cluster_change_limiter
     }
@@ -98,17 +98,17 @@ impl Authenticator {
         authenticated.inspect_err(|_| self.count_request(connection, caller.as_ref()))
     }
 
-    /// Builds the engine's view of a request's sender from its client certificate and its token. The engine's `issuer`
-    /// has the keys for verifying a JWT.
+    /// Builds the engine's view of a request's sender from its client certificate and its token. If the token is a JWT,
+    /// it is verified with the public keys of its issuer, which the engine holds.
     fn caller(&self, token_header: Option<&HeaderValue>, connection: Option<&ConnectionInfo>) -> Option<Arc<Caller>> {
         // The access file does not apply to connections without TLS, which `tls.allow_plain` admits while the cluster
         // migrates to TLS.
         let access_file = self.access_file.clone().filter(|_| connection.is_none_or(|connection| connection.uses_tls));
-        let access_file = access_file.map(|access_file| AccessFilePermissions::new(access_file, connection));
-        // An expired token is replaced with an empty, and therefore invalid, token, so that the client authenticates
-        // again.
+        let permissions = access_file.map(|access_file| AccessFilePermissions::new(access_file, connection));
+        // An expired token is replaced with an empty one, which the engine rejects as invalid, so that the client
+        // authenticates again.
         let token = token_header.map(token).map(|token| if self.engine.has_token_expired(token) { "" } else { token });
-        Caller::new(access_file, connection, token, self.engine.issuer())
+        Caller::new(permissions, connection, token, self.engine.issuer())
     }
 
     /// Counts a request in the per-client statistics of `d-engine top`.

@@ -137,7 +137,7 @@ impl LockedDirectory {
     /// Marks an empty directory as incomplete, by writing `FORMAT.new`. A directory with content is accepted only if it
     /// already has a valid `FORMAT.new`, which means that its creation was interrupted.
     fn mark_incomplete(&self, format: DirectoryFormat) -> Result<(), StorageError> {
-        if !self.other_names()?.is_empty() {
+        if !self.content_names()?.is_empty() {
             let interrupted =
                 self.read_marker(FORMAT_NEW_FILE)?.filter(|text| check_marker(text, &self.path, format).is_ok());
             return match interrupted {
@@ -153,10 +153,10 @@ impl LockedDirectory {
     ///
     /// The error is `Corrupt` only if the directory is provably d-engine's, and otherwise `Foreign`, because a node may
     /// move corrupt data aside and later delete it (`cluster.self_replacement`). Familiar file names are no proof:
-    /// another application's RocksDB has the same names. So the marker must also be blank, or a node must have run
-    /// here.
+    /// another application's RocksDB has the same names. So besides such names, the proof needs a blank marker or a
+    /// sign that a node has run here.
     fn missing_marker_error(&self, text: Option<&str>) -> Result<StorageError, StorageError> {
-        let (path, mut names) = (self.path.clone(), self.other_names()?);
+        let (path, mut names) = (self.path.clone(), self.content_names()?);
         // A file system repair may leave an empty or zero-filled file.
         let is_blank = text.is_some_and(|text| text.bytes().all(|byte| byte == 0));
         // A node writes an owner file into the snapshot directory, which is a sibling of this one.
@@ -175,7 +175,7 @@ impl LockedDirectory {
 
     /// The sorted names in the directory, without the unfinished marker, `lost+found` and the subdirectory into which
     /// corrupt data was moved.
-    fn other_names(&self) -> Result<Vec<String>, StorageError> {
+    fn content_names(&self) -> Result<Vec<String>, StorageError> {
         let list = || {
             let mut names = Vec::new();
             for entry in fs::read_dir(&self.path)? {
@@ -203,11 +203,12 @@ impl LockedDirectory {
 
 /// Whether the Raft log or the key-value store's MVCC history may have a file of this name.
 fn is_storage_file(name: &str) -> bool {
-    const NAMED: [&str; 9] =
+    const STEMS: [&str; 9] =
         [FORMAT_FILE, "CURRENT", "IDENTITY", "INSTALLED", "LOCK", "LOG", "MANIFEST", "OPTIONS", "unfinished"];
-    const NUMBERED: [&str; 5] = ["dbtmp", "log", "segment", "segment.new", "sst"];
-    let (stem, rest) = name.split_once(['.', '-']).unwrap_or((name, ""));
-    NAMED.contains(&stem) || NUMBERED.contains(&rest) && u64::from_str_radix(stem, 16).is_ok()
+    const SUFFIXES: [&str; 5] = ["dbtmp", "log", "segment", "segment.new", "sst"];
+    // A name begins with a fixed word (`MANIFEST-000005`), or is a number with a known suffix (`000008.sst`).
+    let (stem, suffix) = name.split_once(['.', '-']).unwrap_or((name, ""));
+    STEMS.contains(&stem) || SUFFIXES.contains(&suffix) && u64::from_str_radix(stem, 16).is_ok()
 }
 
 /// An exclusive lock on a directory, against other processes and within this one. Released when dropped.
@@ -325,7 +326,7 @@ fn create_and_sync(path: &Path, sync: &mut dyn FnMut(&Path) -> io::Result<()>) -
         None => return Ok(()),
     };
     if path.is_dir() {
-        // If the sync is denied, the parent belongs to another user, who also created this directory.
+        // Errors are ignored: the parent may belong to another user, who then also created this directory.
         let _ = sync(parent);
         return Ok(());
     }

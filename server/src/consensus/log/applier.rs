@@ -53,7 +53,7 @@ pub(crate) struct Applier {
     /// The end of the log at startup. A *consistency check* is an entry after which every member computes a digest of
     /// its state, for the leader to compare. Checks up to this position are only being replayed, and no leader waits
     /// for their result, so no digest is computed for them.
-    replayed_to: Option<LogPosition>,
+    replay_end: Option<LogPosition>,
     /// The digest after the last consistency check of an application's state machine.
     pub(crate) digests: watch::Sender<Option<(LogIndex, StateDigest)>>,
 }
@@ -69,8 +69,8 @@ impl Applier {
         poison: Poison,
     ) -> Self {
         let durable = log.watch_durable_position();
-        let (replayed_to, digests) = (*durable.borrow(), watch::Sender::default());
-        Self { state_machine, log, durable, applied, snapshots, metrics, poison, replayed_to, digests }
+        let (replay_end, digests) = (*durable.borrow(), watch::Sender::default());
+        Self { state_machine, log, durable, applied, snapshots, metrics, poison, replay_end, digests }
     }
 
     /// Stops the node with the typed error, because openraft would pass on only its text.
@@ -81,10 +81,10 @@ impl Applier {
     }
 
     /// Runs a step of the installation of a snapshot on a blocking thread. The step fails if the node has stopped and
-    /// closed its file access.
+    /// closed `file_access`, the gate that admits file I/O.
     async fn install_step(&self, step: impl FnOnce() -> Result<(), StorageError> + Send + 'static) -> io::Result<()> {
-        let access = self.snapshots.file_access.clone();
-        let done = crate::work::spawn_blocking(move || access.try_acquire().and_then(|_access| step())).await;
+        let gate = self.snapshots.file_access.clone();
+        let done = crate::work::spawn_blocking(move || gate.try_acquire().and_then(|_permit| step())).await;
         done.map_err(io::Error::other)?.map_err(|error| self.fail(error))
     }
 
@@ -96,8 +96,8 @@ impl Applier {
         if let Payload::Normal(batch) = payload {
             self.snapshots.count_applied_bytes(batch.bytes());
         }
-        let before = self.applied.borrow().store_time;
-        let (store_time, content) = entry::decode_for_state_machine(payload, before).map_err(io::Error::other)?;
+        let previous_time = self.applied.borrow().store_time;
+        let (store_time, content) = entry::decode_for_state_machine(payload, previous_time).map_err(io::Error::other)?;
         let commands = if let EntryContent::Commands { commands, .. } = &content { commands.len() } else { 0 };
         let entry = CommittedEntry { position, content };
         let answers = if self.state_machine.may_block(&entry) {
@@ -125,7 +125,7 @@ impl Applier {
             );
         }
         // A batch without commands is a consistency check: every member hashes its state after that entry.
-        if commands == 0 && matches!(payload, Payload::Normal(_)) && Some(position) > self.replayed_to {
+        if commands == 0 && matches!(payload, Payload::Normal(_)) && Some(position) > self.replay_end {
             let state_machine = self.state_machine.clone();
             let digest = crate::work::spawn_blocking(move || state_machine.state_digest()).await;
             self.digests.send_replace(digest.map_err(io::Error::other)?.map(|digest| (position.index, digest)));
@@ -169,6 +169,7 @@ impl RaftStateMachine<TypeConfig> for Applier {
     }
 
     async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<CurrentSnapshotProvider> {
+        // With `force`, openraft needs a snapshot for replication, and does not accept `None`.
         (force || self.snapshots.current().is_some()).then(|| self.builder())
     }
 
@@ -185,13 +186,13 @@ impl RaftStateMachine<TypeConfig> for Applier {
         // The state is restored before the log is purged, so that the next start can finish the installation after a
         // crash. A marker file shows that the installation is unfinished, until `end_installation` removes it. The
         // crash points let tests stop the node between the steps.
-        let (state_machine, restored, installed) = (self.state_machine.clone(), snapshot.clone(), snapshot.clone());
-        self.install_step(move || restored.restore_into(&*state_machine)).await?;
+        let (state_machine, to_restore, to_finish) = (self.state_machine.clone(), snapshot.clone(), snapshot.clone());
+        self.install_step(move || to_restore.restore_into(&*state_machine)).await?;
         crash_points::reach("install/restored").map_err(io::Error::other)?;
         self.log.purge_durably(position).await?;
         reached!("snapshot/installed");
         crash_points::reach("install/purged").map_err(io::Error::other)?;
-        self.install_step(move || installed.end_installation()).await?;
+        self.install_step(move || to_finish.end_installation()).await?;
         let elapsed = started.elapsed();
         self.metrics.snapshot_installed(elapsed);
         tracing::info!(index = position.index.get(), ?elapsed, "installed a snapshot");
@@ -206,8 +207,8 @@ impl RaftStateMachine<TypeConfig> for Applier {
     }
 }
 
-/// Gives openraft the current snapshot, and builds none. `compaction` builds snapshots, and so does startup if the log
-/// is purged and no snapshot exists.
+/// Gives openraft the current snapshot, and builds none. Log compaction builds snapshots, and so does startup if the
+/// log is purged and no snapshot exists.
 pub(crate) struct CurrentSnapshotProvider(Arc<SnapshotStore>);
 
 impl RaftSnapshotBuilder<TypeConfig> for CurrentSnapshotProvider {

@@ -42,7 +42,7 @@ use crate::consensus::types::{LogId, StoredMembership};
 use crate::limits::LEARNER_LAG_ENTRIES_MAX;
 
 /// How long the links must be slow, or incoming connections must fail, before a transfer. By then, the other voters
-/// have noticed whether they have the same problem.
+/// have noticed whether they have the same problem. Also the pause after a transfer that could not begin.
 const NETWORK_PROBLEM_MIN: Duration = Duration::from_secs(10);
 
 /// The pause between two searches for a successor, while no voter would be a better leader.
@@ -77,7 +77,7 @@ impl LeaderView {
         behind <= self.retained.min(LEARNER_LAG_ENTRIES_MAX)
     }
 
-    fn needs_snapshot(&self) -> Option<u32> {
+    fn member_needing_snapshot(&self) -> Option<u32> {
         self.responsive.iter().find(|(_, behind)| **behind > self.retained).map(|(id, _)| *id)
     }
 }
@@ -95,9 +95,10 @@ struct MonitorState {
     priority_check: Option<(Moment, u64, u64)>,
     /// Selects a successor among the voters of higher priority, and tracks for how long each has been eligible.
     selector: PrioritySelector,
-    /// The last messages that were logged, so that they are not repeated.
+    /// The last logged reason why each voter of higher priority cannot lead, so that it is not logged again.
     ineligible: BTreeMap<u32, Ineligible>,
-    warning: String,
+    /// The last logged warning, so that it is not repeated.
+    last_warning: String,
     /// Whether it was logged that priorities are ignored after a manual transfer.
     has_logged_hold: bool,
 }
@@ -132,8 +133,8 @@ impl TransferMonitor {
         }
     }
 
-    /// The current view of the cluster. `None` unless this node leads, and also once a transfer has begun in this term:
-    /// the membership manager retries a failed transfer.
+    /// The current view of the cluster. `None` unless this node leads. Also `None` once a transfer has suspended the
+    /// leader lease in this term, because `MembershipManager`, not this task, retries a failed transfer.
     fn view(&self) -> Option<LeaderView> {
         let view = {
             let metrics = self.transfer.raft.metrics();
@@ -178,7 +179,7 @@ impl TransferMonitor {
         let candidates = self.fetch_reports(view, view.responsive_voters()).await;
         self.state.next_search = Moment::now() + SEARCH_PAUSE;
         // The problem may have gone meanwhile.
-        let Some(view) = self.view().filter(|now| now.term == view.term) else { return false };
+        let Some(view) = self.view().filter(|latest| latest.term == view.term) else { return false };
         // `Unreachable` was derived from the periodic hellos, which are rare if the leader lease is long. So check it
         // against the responses that have just arrived.
         let is_reachable = candidates.iter().any(|(_, hello)| reports_connection_to(hello, view.me));
@@ -191,7 +192,9 @@ impl TransferMonitor {
             if let Some((successor, _)) = better.max_by_key(|(voter, _)| voter.rank(&required)) {
                 self.transfer_for_problem(&view, problem, successor.id).await;
                 return true;
-            } else if let Some(member) = view.needs_snapshot().filter(|_| problem == HealthProblem::CorruptSnapshot) {
+            } else if let Some(member) =
+                view.member_needing_snapshot().filter(|_| problem == HealthProblem::CorruptSnapshot)
+            {
                 self.warn(format!(
                     "member {member} needs a snapshot, this node's snapshot is corrupt, and no other voter can take \
                      over. Start the voters that are down. If there are none, keep this node running, export the keys \
@@ -217,7 +220,7 @@ impl TransferMonitor {
             ),
             HealthProblem::Unreachable => (lasted >= NETWORK_PROBLEM_MIN && !without!("unreachable-leader"), false),
             HealthProblem::ReplicationStalled => (peers.replication.transfer_would_help(), false),
-            HealthProblem::CorruptSnapshot => (view.needs_snapshot().is_some(), false),
+            HealthProblem::CorruptSnapshot => (view.member_needing_snapshot().is_some(), false),
             // These problems cause lag, or other parts of the node handle them.
             HealthProblem::HungStateMachine
             | HealthProblem::StalledDisk
@@ -302,7 +305,7 @@ impl TransferMonitor {
                     "member {} needs a snapshot, and this node's snapshot is corrupt; transferring leadership. Check \
                      this node's disk; if the node raises the alarm `corruption`, replace it once that member has \
                      caught up",
-                    view.needs_snapshot().unwrap_or_default()
+                    view.member_needing_snapshot().unwrap_or_default()
                 );
             }
             other => return format!("transferring leadership, because {other}"),
@@ -330,12 +333,12 @@ impl TransferMonitor {
         // far apart as the time that a transfer would give a voter to store and apply an entry: the minimum election
         // timeout, plus the time of an append if this node's disk is slow.
         let interval = self.transfer.timings.election_min + self.transfer.slow_disk_append_time().unwrap_or_default();
-        let current_indexes = (now, view.last_index, view.committed_index);
-        let (checked, last_index, committed_index) = *self.state.priority_check.get_or_insert(current_indexes);
-        if now.since(checked) < interval {
+        let this_check = (now, view.last_index, view.committed_index);
+        let (checked_at, last_index, committed_index) = *self.state.priority_check.get_or_insert(this_check);
+        if now.since(checked_at) < interval {
             return;
         }
-        self.state.priority_check = Some(current_indexes);
+        self.state.priority_check = Some(this_check);
         let reports = self.fetch_reports(view, view.voters().filter(is_preferred)).await;
         // A response may have brought a new priority.
         let candidates: Vec<SuccessorCandidate> =
@@ -351,7 +354,7 @@ impl TransferMonitor {
         self.state.ineligible = decision.ineligible;
         // Without a lease, this leader has no quorum or is transferring leadership already.
         let may_transfer = self.transfer.leadership.lease_is_valid()
-            && self.view().is_some_and(|now| now.term == view.term && !now.is_membership_changing)
+            && self.view().is_some_and(|latest| latest.term == view.term && !latest.is_membership_changing)
             && !priorities.is_chosen_by_operator(view.term, Moment::now());
         let Some(successor) = decision.successor.filter(|_| may_transfer) else { return };
         let (priority, own_priority) = (priorities.priority_of(successor), priorities.priority_of(view.me));
@@ -409,7 +412,8 @@ impl TransferMonitor {
     /// Returns whether `successor` has taken over; `None` if the transfer has not begun, so that no write was paused.
     /// The error `NotTaken` means that the transfer began, but no voter took over in time.
     async fn transfer_to(&mut self, successor: u32, reason: TransferReason) -> Option<bool> {
-        // This node may learn of its successor only when its slow disk or state machine resumes.
+        // The transfer can take long: this node may learn of its successor only when its slow disk or state machine
+        // resumes.
         let result = if matches!(reason, TransferReason::HealthProblem(HealthProblem::Unreachable)) {
             self.transfer.run_while_unreachable(successor).await
         } else {
@@ -430,9 +434,9 @@ impl TransferMonitor {
     }
 
     fn warn(&mut self, warning: String) {
-        if warning != self.state.warning {
+        if warning != self.state.last_warning {
             tracing::warn!("{warning}");
-            self.state.warning = warning;
+            self.state.last_warning = warning;
         }
     }
 }

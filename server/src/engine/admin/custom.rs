@@ -85,7 +85,8 @@ impl CustomAdmin {
         self.tasks.lock().abort_all();
     }
 
-    /// A node that is not a member rejects the request, so that the client asks another one.
+    /// A node that is not a member rejects the request, so that the client asks another one. It is a member only if
+    /// its ID is listed with its own incarnation.
     pub(crate) fn members(&self) -> Result<v1::MembersResponse, EngineError> {
         let consensus = &self.consensus;
         let listed_incarnation =
@@ -104,6 +105,8 @@ impl CustomAdmin {
         let report = move || {
             let Self { consensus, config, metrics, started, .. } = &*admin;
             let alarms = alarms::active_alarms(CUSTOM_CONDITIONS, &*admin);
+            // The empty lists are the key-value methods to count as reads and as writes, which this node lacks. A
+            // custom state machine's commands may have to wait while a backup is saved.
             let load =
                 v1::NodeLoad { alarms, backup_may_pause_writes: true, ..metrics.load(&consensus.figures(), &[], &[]) };
             let status = status::common_status(consensus, config, *started, readiness_problem(consensus), load);
@@ -139,8 +142,8 @@ impl CustomAdmin {
             return Err(unavailable(&self.consensus, "it has no data to back up yet"));
         }
         let machine = self.state_machine.clone();
-        let copy = move |into: &Path, origin| Backup::begin_custom(&*machine, into, origin);
-        self.backups.stream(&self.consensus, self.backups.try_acquire_slot()?, copy, Backup::write_archive).await
+        let begin = move |into: &Path, origin| Backup::begin_custom(&*machine, into, origin);
+        self.backups.stream(&self.consensus, self.backups.try_acquire_slot()?, begin, Backup::write_archive).await
     }
 
     pub(crate) async fn check(&self, deadline: Deadline) -> Result<v1::CheckResponse, EngineError> {

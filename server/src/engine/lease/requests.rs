@@ -1,8 +1,8 @@
 //! Serves the requests that renew and read client leases.
 //!
-//! Only the leader renews leases, mostly in its memory (`lessor`) and without a log entry. A follower forwards a
-//! renewal or redirects it, as `OnFollower` says. A renewal may name a *holder*: the key of a lock that the client
-//! believes it holds under that lease.
+//! Only the leader renews leases, mostly without a log entry: its `lessor` tracks their deadlines in memory. A follower
+//! forwards a renewal or redirects it, as `OnFollower` says. A renewal may name a *holder*: the key of a lock that the
+//! client believes it holds under that lease.
 
 use std::sync::Arc;
 
@@ -55,7 +55,7 @@ impl Engine {
                 Err(error) => return Err(error),
             }
         }
-        // `kept` lets the leader renew these leases in memory from now on, without log entries.
+        // `kept` marks the leases as kept by the leader: from now on it renews them in memory, without log entries.
         let call = Call::Renewals(v1::LeaseRenewals { leases: leases_of(&renewals), kept: true });
         let Answer::Renewed(renewed) = ask(call).await? else { return Err(EngineError::unexpected_reply()) };
         let results = renewals.iter().zip(renewed.ttl_ms);
@@ -114,7 +114,7 @@ impl Engine {
                 keys.push(key.clone());
             }
         }
-        let summary = self.summary(&lease, now);
+        let summary = self.summarize(&lease, now);
         let response = v1::LeaseTimeToLiveResponse {
             header: self.header(store.revision()),
             lease: summary.lease,
@@ -138,19 +138,21 @@ impl Engine {
     ) -> Result<v1::LeaseListResponse, EngineError> {
         cooperative_yield().await;
         let (store, now) = self.current_store(request.read, deadline).await?;
-        let page = match request.limit {
+        let page_size = match request.limit {
             // The client set no limit.
             0 => limits::LEASE_PAGE_MAX,
             limit => limit.min(limits::LEASE_PAGE_MAX),
         };
         let mut found = store.leases(LeaseId(request.after));
-        let page = usize::try_from(page).unwrap_or(usize::MAX);
-        let leases: Vec<_> = found.by_ref().take(page).map(|lease| self.summary(&lease, now)).collect();
+        let page_size = usize::try_from(page_size).unwrap_or(usize::MAX);
+        let leases: Vec<_> = found.by_ref().take(page_size).map(|lease| self.summarize(&lease, now)).collect();
         self.authorize_lease_list(&store, &leases.iter().map(|lease| LeaseId(lease.lease)).collect::<Vec<_>>())?;
         Ok(v1::LeaseListResponse { header: self.header(store.revision()), leases, more: found.next().is_some() })
     }
 
-    /// The current store, after the read barrier, and its store time: the leader's, or that of the last entry applied.
+    /// The current store, after the read barrier, and the store time from which to compute remaining TTLs. That is the
+    /// barrier's time. An eventual read has none, and uses this node's time if it leads. The result is never earlier
+    /// than the time of the last applied entry.
     async fn current_store(
         &self,
         options: Option<v1::ReadOptions>,
@@ -185,7 +187,7 @@ impl Engine {
         reply
     }
 
-    fn summary(&self, lease: &LeaseView<'_>, now: StoreTime) -> v1::LeaseSummary {
+    fn summarize(&self, lease: &LeaseView<'_>, now: StoreTime) -> v1::LeaseSummary {
         v1::LeaseSummary {
             lease: lease.id.get(),
             ttl_ms: milliseconds(lease.ttl),
