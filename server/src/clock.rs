@@ -1,11 +1,14 @@
-//! The server's only clocks: the monotonic clock for all decisions, and the wall clock for display.
+//! The server's only clocks: the monotonic clock (`Moment`) for timeouts and leases, and the wall clock for dates.
 
 use std::time::Duration;
 
 pub use d_engine_common::clock::Moment;
 
-/// The wall clock, as the time since 1970. It is used for displayed dates, such as that of a backup, to order
-/// independent restores, and for clients to check their own clocks. Nothing else may depend on the wall clock.
+/// The wall clock, as the time since 1970. It can jump, so elections and leases must not be timed by it. It is used:
+/// - for displayed dates, such as that of a backup, and to limit the rate of a log message;
+/// - to expire login tokens and JWTs;
+/// - to tell which of two restores from a backup is the later one;
+/// - for clients to check their own clocks against the cluster's.
 #[must_use]
 #[expect(clippy::disallowed_methods, reason = "this module is where clocks are read")]
 pub fn unix_time() -> Duration {

@@ -1,5 +1,5 @@
 //! Explains file system errors, such as a denied permission: who owns the file, which user this process runs as, and
-//! how to fix the error. Few such errors are caused by a faulty disk.
+//! how to fix the error. The cause is rarely a faulty disk, so general advice to check the disk would mislead.
 
 use std::fmt::Display;
 use std::fs;
@@ -34,13 +34,13 @@ pub fn explain(path: &Path, os_error: &dyn Display, otherwise: &str) -> String {
             .as_ref()
             .and_then(|path| fs::metadata(path).ok())
             .is_some_and(|found| is_process_user(found.uid()));
-        let owner = inaccessible_path.and_then(|path| describe_ownership(&path)).unwrap_or_default();
+        let ownership = inaccessible_path.and_then(|path| describe_ownership(&path)).unwrap_or_default();
         let remedy = if is_owned_by_us {
             "give its owner read and write permission (chmod u+rwX)"
         } else {
             "change its owner to the user of this process (chown), or run the process as its owner"
         };
-        return format!("{os_error}{owner}; {remedy}");
+        return format!("{os_error}{ownership}; {remedy}");
     }
     if os_error.contains("No space left")
         && let Some(shortage) = inode_shortage(path)

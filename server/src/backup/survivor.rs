@@ -32,12 +32,12 @@ impl Survivor {
     /// [`BackupError::Storage`] if the node runs, or its log cannot be read.
     pub fn read(data_directory: &Path, scratch: &Path) -> Result<Self, BackupError> {
         let copy = WorkingCopy::copy_log(&effective_data_directory(data_directory), scratch)?;
-        let log = open_existing_log(&scratch.join(LOG_DIRECTORY)).and_then(|log| log.state());
-        let log = log.map_err(|error| copy.with_original_paths(error))?;
+        let log_state = open_existing_log(&scratch.join(LOG_DIRECTORY)).and_then(|log| log.state());
+        let log_state = log_state.map_err(|error| copy.with_original_paths(error))?;
         Ok(Self {
-            cluster_id: log.identity.and_then(|identity| identity.cluster_id),
-            node_id: log.identity.map(|identity| identity.node_id),
-            last_entry: log.last.or(log.purged),
+            cluster_id: log_state.identity.and_then(|identity| identity.cluster_id),
+            node_id: log_state.identity.map(|identity| identity.node_id),
+            last_entry: log_state.last.or(log_state.purged),
             is_diverged: read_divergence_marker(data_directory).is_some(),
         })
     }

@@ -112,8 +112,8 @@ pub struct RaftNodeConfig {
     pub worker_threads: Option<usize>,
     /// Warnings for the operator. [`validate`](Self::validate) fills them in, and the node logs them at startup.
     pub warnings: Vec<String>,
-    /// Whether the node opens a gRPC port if it is embedded in an application. That depends on whether the user has set
-    /// a listen address, so `validate` saves the result here before it fills in the default address.
+    /// Whether an embedded node opens a gRPC port; `None` until `validate` runs. The result depends on whether the user
+    /// has set a listen address, so `validate` saves it here before filling in the default address.
     embedded_opens_grpc_port: Option<bool>,
     /// The `D_ENGINE__` variables with their values. They are applied again after each file, so that they win.
     environment: Vec<(String, String)>,
@@ -688,9 +688,11 @@ impl RaftNodeConfig {
         config
     }
 
-    /// Adds a warning that the environment is ignored, and changes no setting. It is meant for a configuration that was
-    /// built from `default()` instead of [`new`](Self::new), because of the flag `origin`, such as `--dev`. The warning
-    /// lists those of `CONFIG_PATH`, `D_ENGINE__*` and etcd's `ETCD_*` server variables that are set.
+    /// Adds a warning if `CONFIG_PATH`, a `D_ENGINE__*` variable or one of etcd's `ETCD_*` server variables is set.
+    /// Changes no setting.
+    ///
+    /// Call it on a configuration that ignores the environment, because it was built from `default()` instead of
+    /// [`new`](Self::new). `origin` is the command-line flag that the warning gives as the reason, such as `--dev`.
     #[must_use]
     pub fn without_environment(mut self, origin: &str) -> Self {
         let names =
@@ -749,7 +751,7 @@ impl RaftNodeConfig {
         })
     }
 
-    /// The file and line, variable or flag (a `Place`) that set `key` last; `None` for a default.
+    /// The file and line, variable or flag that set `key` last; `None` for a default.
     pub(crate) fn location_of(&self, key: &str) -> Option<Place> {
         self.sources.iter().rev().find_map(|source| source.location_of(key))
     }

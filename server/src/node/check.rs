@@ -157,21 +157,22 @@ pub(super) fn data_directory_is_usable(root: &Path) -> Result<Option<String>, No
 /// `marker_implies_data` says whether the marker in `root` proves that a node has had data there, which must then
 /// still exist, unless the node has quarantined it (moved it aside as corrupt).
 pub(super) fn data_location_is_valid(root: &Path, marker_implies_data: fn(&Path) -> bool) -> Result<(), NodeError> {
-    // `node` is `member/d-engine` if that exists, and otherwise `root`.
-    let node = effective_data_directory(root);
+    // `node_dir` is `member/d-engine` if that exists, and otherwise `root`.
+    let node_dir = effective_data_directory(root);
     let is_lost = || {
-        let was_moved_aside = node.join(QUARANTINE_DIRECTORY).exists() || quarantine::is_unfinished(&node);
-        !has_node_data(&node) && !was_moved_aside && member_directory_is_readable(root).is_ok()
+        let was_moved_aside = node_dir.join(QUARANTINE_DIRECTORY).exists() || quarantine::is_unfinished(&node_dir);
+        // Data in an unreadable `member` only looks lost.
+        !has_node_data(&node_dir) && !was_moved_aside && member_directory_is_readable(root).is_ok()
     };
     // `is_marker_directory(root)`: `root` itself looks like a `member` directory that contains the marker.
     let (problem, remedy) = if etcd_marker::is_marker_directory(root) && !has_node_data(root) {
         ("is a copy of the directory `member`", "move it into an empty data directory, under the name `member`")
-    } else if node != root && has_node_data(root) {
+    } else if node_dir != root && has_node_data(root) {
         (
             "has data both in member/d-engine and beside `member`",
             "to start with the data in `member`, move everything else away; otherwise move member/d-engine away",
         )
-    } else if node != root && has_node_data(&node) && etcd_marker::is_database_file_missing(root) {
+    } else if node_dir != root && has_node_data(&node_dir) && etcd_marker::is_database_file_missing(root) {
         (
             "still has the member's data, although member/snap/db was deleted",
             "to start without that data, move `member` aside; to keep it, run `mkdir -p member/snap member/wal && \
@@ -197,6 +198,7 @@ pub(super) fn data_location_is_valid(root: &Path, marker_implies_data: fn(&Path)
 /// data directory would otherwise look empty.
 pub(super) fn member_directory_is_readable(root: &Path) -> Result<(), NodeError> {
     let is_denied = |path: &Path| path.read_dir().is_err_and(|error| error.kind() == io::ErrorKind::PermissionDenied);
+    // `member` is not the problem if `root` itself is unreadable, or if the node's data is beside `member`.
     if !is_denied(&nesting::nested_data_path(root)) || is_denied(root) || has_node_data(root) {
         return Ok(());
     }
@@ -212,7 +214,7 @@ fn unwritable(key: &'static str, path: &Path, error: &io::Error, remedy: &'stati
     NodeError::Access { key, path: path.to_owned(), problem: format!("cannot be written: {error}"), remedy }
 }
 
-/// Whether this process can write in a directory, after creating it if necessary.
+/// Checks that this process could write in a directory, or could create it if it is missing. Creates nothing.
 fn may_use_directory(path: &Path) -> io::Result<()> {
     let path = std::path::absolute(path)?;
     let nearest = path.ancestors().find(|path| path.exists()).unwrap_or(&path);

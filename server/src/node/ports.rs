@@ -31,8 +31,8 @@ pub(super) struct Ports {
     pub(super) address: Option<SocketAddr>,
     /// The address that `monitoring.listen_address` was bound to.
     pub(super) monitoring_address: Option<SocketAddr>,
-    /// Held for as long as a listener is open. The next start of the node waits for its release, so that the ports are
-    /// free.
+    /// Held for as long as a listener is open. A restart of the node in this process waits for its release, so that the
+    /// ports are free.
     shutdown_guard: ShutdownGuard,
 }
 
@@ -82,14 +82,14 @@ impl Ports {
     ) -> Option<ServeFuture> {
         // Returns `None` if no gRPC port was bound.
         self.address?;
-        let mut for_clients = sockets(self.client, tls.clients.as_ref());
-        for_clients.extend(sockets(self.plain, None));
+        let mut for_clients = with_tls(self.client, tls.clients.as_ref());
+        for_clients.extend(with_tls(self.plain, None));
         let mut serving = Vec::new();
-        let peers = match config.peer.is_separate() {
+        // `shared_peers` is the peer service, if it shares the client ports.
+        let shared_peers = match config.peer.is_separate() {
             true => {
-                let (sockets, stop_requested) = (sockets(self.peer, tls.peers.as_ref()), stop_signal(stopped.clone()));
-                serving
-                    .push(services::serve_only_peers(sockets, peers, config, metrics.clone(), stop_requested).boxed());
+                let (ports, stop_requested) = (with_tls(self.peer, tls.peers.as_ref()), stop_signal(stopped.clone()));
+                serving.push(services::serve_only_peers(ports, peers, config, metrics.clone(), stop_requested).boxed());
                 None
             }
             false => Some(peers),
@@ -97,10 +97,12 @@ impl Ports {
         let (metrics, stop_requested) = (metrics.clone(), stop_signal(stopped.clone()));
         serving.push(match request_engine.clone() {
             RequestEngine::Kv(engine) => {
-                services::serve_clients(for_clients, engine, peers, config, metrics, stop_requested).boxed()
+                services::serve_clients(for_clients, engine, shared_peers, config, metrics, stop_requested).boxed()
             }
             RequestEngine::Custom(engine) => {
-                services::serve_admin_api(for_clients, engine.admin?, peers, config, metrics, stop_requested).boxed()
+                // `admin` is always set in an engine that a node has created.
+                services::serve_admin_api(for_clients, engine.admin?, shared_peers, config, metrics, stop_requested)
+                    .boxed()
             }
         });
         serve_all(serving, self.shutdown_guard)
@@ -122,7 +124,8 @@ async fn bind_all(listeners: &mut Vec<TcpListener>, addresses: &[String]) -> Res
     Ok(())
 }
 
-fn sockets(listeners: Vec<TcpListener>, tls: Option<&Arc<Tls>>) -> Vec<BoundPort> {
+/// Pairs each listener with the TLS configuration; `None` means plain text.
+fn with_tls(listeners: Vec<TcpListener>, tls: Option<&Arc<Tls>>) -> Vec<BoundPort> {
     listeners.into_iter().map(|listener| BoundPort { listener, tls: tls.cloned() }).collect()
 }
 

@@ -58,7 +58,8 @@ impl Restore {
     ///
     /// # Errors
     /// If the node runs or has data, or the source is corrupt or belongs to another state machine. If the error comes
-    /// after the state machine has changed, no node starts on the directory: empty both, and restore again.
+    /// after the state machine has changed, no node starts on the data directory: empty the directory and the state
+    /// machine, and restore again.
     pub fn run(self, config: RaftNodeConfig, state_machine: impl Into<StateMachineHandle>) -> Result<(), NodeError> {
         match state_machine.into().0 {
             // `ContractChecked` turns a violation of the `StateMachine` contract into an error.
@@ -98,7 +99,8 @@ impl Restore {
         let snapshots = root.join(SNAPSHOT_DIRECTORY);
         let mut entries = snapshots.read_dir().map_err(|error| io_error("list", &snapshots, &error))?.flatten();
         let found = entries.find(|entry| entry.file_name() != "lost+found").map(|entry| entry.path());
-        // Also looks for a log or a store that has data and that the application has not opened; no path is exempt.
+        // Also looks for a log or a store that has data and that the application has not opened. `|_| false` tells the
+        // search to skip no path.
         if let Some(found) = found.or_else(|| other_layout::find_unopened_data(root, |_| false)) {
             let found = found.strip_prefix(root).unwrap_or(&found).display().to_string();
             return Err(BackupError::NotEmpty { path: root.to_owned(), found }.into());

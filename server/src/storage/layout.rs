@@ -34,8 +34,8 @@ pub(crate) const PEER_ADDRESSES_FILE: &str = "PEER_ADDRESSES";
 /// The feature levels (the sets of supported commands) that the members last reported. Optional: it is used only for
 /// members that are down.
 pub(crate) const PEER_FEATURE_LEVELS_FILE: &str = "PEER_LEVELS";
-/// The additional milliseconds during which a restarted member must not vote, because it has promised its leader a
-/// longer leader lease. The file exists only while the link to that leader is slow.
+/// The milliseconds by which this member has agreed to extend the leader lease. After a restart, the member waits that
+/// much longer before it votes. The file exists only while the link to the leader is slow.
 pub(crate) const LEASE_EXTENSION_FILE: &str = "LEASE_EXTENSION";
 /// The file that keeps a member whose disk was rolled back from electing a leader without the entries that it lost.
 pub(crate) const ROLLED_BACK_FILE: &str = "ROLLED_BACK";
@@ -59,16 +59,18 @@ pub(crate) const FORMER_MEMBER_FILE: &str = "FORMER_MEMBER";
 /// The file that records that the last start had etcd's `--force-new-cluster`. It contains the peer address, so that
 /// the flag takes effect again on a copy of the directory at another address.
 pub(crate) const FORCED_NEW_CLUSTER_FILE: &str = "FORCED_NEW_CLUSTER";
-/// The file that says that a node has run in etcd mode with its data still beside `member`, instead of
-/// [inside](nesting) it. `member` then held only the [`etcd_marker`], a fake database that keeps etcd from starting. So
-/// the node can tell if an operator has since deleted or replaced `member`.
+/// The file that records that a node has run in etcd mode with its data beside `member`, not [inside](nesting) it.
+/// `member` then held only the [`etcd_marker`]. So if this file exists without the marker, an operator has deleted or
+/// replaced `member`.
 pub(crate) const ETCD_MODE_FILE: &str = "ETCD_MODE";
-/// The incarnations of the members from whose data this directory was recovered, and their clusters.
+/// The history of this directory's disaster recoveries: the incarnation of each survivor that it was recovered from,
+/// and the ID and peer addresses of that survivor's cluster.
 pub(crate) const FORMER_INCARNATIONS_FILE: &str = "FORMER_INCARNATIONS";
 /// The file that keeps a member stopped once another member has been forced into a new cluster.
 pub(crate) const CLUSTER_REPLACED_FILE: &str = "CLUSTER_REPLACED";
-/// The Unix time, in seconds, at which a member was restored together with others. The member compares terms with this
-/// time, to deny its vote to a candidate that is left over from an earlier restore.
+/// The Unix time, in seconds, at which a member was restored from a backup as one of several. Such a restore sets the
+/// Raft term to that time. So a candidate whose log ends in a lower term may be left over from an earlier restore, and
+/// the member can deny it its vote.
 pub(crate) const RESTORED_AT_FILE: &str = "RESTORED_AT";
 
 /// Whether a node has started on this data directory, or a backup was restored into it.
@@ -98,8 +100,8 @@ pub(crate) fn has_node_data(data_directory: &Path) -> bool {
 /// with another ID has started on the directory.
 pub fn allow_new_cluster(data_directory: &Path) -> io::Result<()> {
     let directory = effective_data_directory(data_directory);
-    if let Ok(founder) = fs::read_to_string(directory.join(BOOTSTRAP_MEMBER_FILE)) {
-        let problem = format!("only {} can bootstrap the cluster: run this command on its machine", founder.trim_end());
+    if let Ok(member) = fs::read_to_string(directory.join(BOOTSTRAP_MEMBER_FILE)) {
+        let problem = format!("only {} can bootstrap the cluster: run this command on its machine", member.trim_end());
         return Err(io::Error::new(io::ErrorKind::InvalidInput, problem));
     }
     fs::File::create(directory.join(NEW_CLUSTER_FILE)).map(drop)
@@ -110,7 +112,7 @@ pub fn allow_new_cluster(data_directory: &Path) -> io::Result<()> {
 pub(crate) fn record_bootstrap_member(directory: &Path, other: Option<String>) {
     let file = directory.join(BOOTSTRAP_MEMBER_FILE);
     let _ = match other {
-        Some(founder) => fs::write(file, founder + "\n"),
+        Some(member) => fs::write(file, member + "\n"),
         None => fs::remove_file(file),
     };
 }

@@ -11,7 +11,7 @@ use crate::storage::versions::Change;
 /// events.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct WatchFilter {
-    /// Never empty.
+    /// The watched keys: a range that at least one possible key falls in.
     pub(super) interval: KeyInterval,
     pub(super) options: WatchOptions,
 }
@@ -54,8 +54,9 @@ impl WatchFilter {
     pub(super) fn is_single_key_unchanged_from(&self, first: Revision, store: &Store) -> bool {
         let version = self.interval.one_key().and_then(|key| store.current_version(key));
         // A restore from a backup loses the newest revisions. If the client last saw one of those, the key may have
-        // gone back to an older value, although its `mod_revision` is before `first`.
-        store.is_revision_after_last_restore(first) && version.is_some_and(|held| held.mod_revision < first)
+        // gone back to an older value, although its `mod_revision` is before `first`. So `first` must also be after
+        // the last restore.
+        store.is_revision_after_last_restore(first) && version.is_some_and(|current| current.mod_revision < first)
     }
 
     /// The changes that match and were made after a revision.
@@ -73,7 +74,8 @@ impl WatchOptions {
     }
 
     pub(super) fn matches_event_type(self, change: &Change) -> bool {
-        // The store records a revision that changed no key as a deletion of the empty key, which is never delivered.
+        // If the store raises its revision without changing a key, as in a restore, it records a deletion of the empty
+        // key. That deletion is never delivered.
         if change.after().is_some() { self.puts } else { self.deletes && !change.key().is_empty() }
     }
 }

@@ -44,7 +44,7 @@ pub struct Watch {
     group: Arc<Group>,
     /// Identifies this watch, and its waker, within the group.
     id: WatchId,
-    /// The number of watches that this one represents: itself, and those that joined it.
+    /// The number of watches that this one represents: itself, and those that `join` merged into it.
     merged_watches: usize,
     /// Limits how many watches of this consumer read the history on disk at the same time.
     history_read_limit: Lane,
@@ -54,7 +54,8 @@ pub struct Watch {
     from: Revision,
     /// Every matching event from `from` up to this revision was delivered.
     cursor: Revision,
-    /// The greatest revision that the consumer was told about. Never after `cursor`, once something was delivered.
+    /// The greatest revision that the consumer was told about, by an event or a bookmark. It starts just before `from`,
+    /// and can be after `cursor` only until the first delivery.
     last_reported: Revision,
     /// The last round of bookmarks that this watch took part in.
     bookmark_round: u64,
@@ -216,6 +217,7 @@ impl Watch {
             WindowLookup::UpToDate => {
                 self.state = State::Synced;
                 self.cursor = cursor;
+                // The consumer has not been told about this progress, so ask the hub for another round of bookmarks.
                 if waits && cursor > last_reported {
                     hub.request_bookmark();
                 }
@@ -235,6 +237,7 @@ impl Watch {
         if let Some(revision) = self.unchanged_until() {
             return Poll::Ready(self.advance(None, revision));
         }
+        // One list of changes for each log entry.
         let entries = self.hub.kv.cached_changes_after(self.cursor, self.hub.settings.chunk_bytes);
         // `None`: the changes are no longer in memory, so they are read from disk.
         let entries = entries.unwrap_or_default();
@@ -256,7 +259,7 @@ impl Watch {
         match self.advance(delivery, through) {
             Some(update) => Poll::Ready(Some(update)),
             None => {
-                // Other tasks run between two steps.
+                // Yield, so that other tasks run before the next step.
                 context.waker().wake_by_ref();
                 Poll::Pending
             }
@@ -264,7 +267,7 @@ impl Watch {
     }
 
     /// The store's revision, if this is a watch of one key that has not changed since the cursor. Thousands of such
-    /// watches may resume at once, and each would have to look through the changes of all other keys.
+    /// watches may resume at once, and each would otherwise look through the changes of all other keys.
     fn unchanged_until(&self) -> Option<Revision> {
         let first = self.cursor.next();
         self.hub

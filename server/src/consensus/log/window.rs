@@ -8,12 +8,12 @@ use crate::storage::LogPosition;
 
 /// The maximum payload bytes of one read, and so of one message to a peer.
 pub(super) const READ_BYTES_MAX: usize = 1 << 20;
-/// Bytes of entries that are cached. Older entries are read from disk, but a follower that keeps up needs none of them,
-/// and every server uses this memory all the time.
-const WINDOW_BYTES: usize = 4 << 20;
-/// The higher limit that applies while the cache holds at most `ENTRIES_IN_FLIGHT_MAX` entries. So many entries may be
-/// proposed but not yet applied, and all of them are then still needed.
-const WINDOW_BYTES_MAX: usize = 16 << 20;
+/// The usual limit on the size of the cache. It is small, because every server uses this memory all the time, and a
+/// follower that keeps up needs only the latest entries. Older entries are read from disk.
+const CACHE_BYTES_MAX: usize = 4 << 20;
+/// The higher limit that applies while the cache holds at most `ENTRIES_IN_FLIGHT_MAX` entries. That many entries can
+/// be proposed but not yet applied, so all of them may still be needed.
+const IN_FLIGHT_CACHE_BYTES_MAX: usize = 16 << 20;
 
 /// The most recent entries, and the bounds of the log.
 #[derive(Default)]
@@ -38,8 +38,8 @@ impl RecentEntries {
         self.entries.front().map(|(entry, _)| entry.log_id.index())
     }
 
-    /// Entries of `[start, end)`, at most [`READ_BYTES_MAX`] but at least one if there is one. `start` is not before
-    /// the first cached entry.
+    /// The entries in `[start, end)`, up to a total size of [`READ_BYTES_MAX`]. The first one is returned even if it is
+    /// larger. `start` must not be before the first cached entry.
     pub(super) fn read(&self, start: u64, end: u64) -> Vec<Entry> {
         let Some(first) = self.first_index() else { return Vec::new() };
         let skip = usize::try_from(start.saturating_sub(first)).unwrap_or(usize::MAX);
@@ -65,7 +65,8 @@ impl RecentEntries {
 
     /// Evicts the oldest durable entries, until the cache is within its limits.
     pub(super) fn trim(&mut self, durable: Option<LogPosition>) {
-        while self.bytes > WINDOW_BYTES_MAX || (self.bytes > WINDOW_BYTES && self.entries.len() > ENTRIES_IN_FLIGHT_MAX)
+        while self.bytes > IN_FLIGHT_CACHE_BYTES_MAX
+            || (self.bytes > CACHE_BYTES_MAX && self.entries.len() > ENTRIES_IN_FLIGHT_MAX)
         {
             match self.entries.front() {
                 Some((entry, _)) if Some(to_log_position(&entry.log_id)) <= durable => self.pop_front(),
@@ -108,14 +109,14 @@ mod tests {
 
     #[test]
     fn trim_bounds_window_size_but_keeps_in_flight_entries() {
-        for (entry_bytes, kept) in [(WINDOW_BYTES / 100, 100), (1 << 19, ENTRIES_IN_FLIGHT_MAX), (4 << 20, 4)] {
-            let mut window = RecentEntries::default();
+        for (entry_bytes, kept) in [(CACHE_BYTES_MAX / 100, 100), (1 << 19, ENTRIES_IN_FLIGHT_MAX), (4 << 20, 4)] {
+            let mut cache = RecentEntries::default();
             for index in 0..200 {
                 let log_id = LogId::new_term_index(1, index);
-                window.push(Entry { log_id, payload: Payload::Blank }, entry_bytes);
-                window.trim(window.last);
+                cache.push(Entry { log_id, payload: Payload::Blank }, entry_bytes);
+                cache.trim(cache.last);
             }
-            assert_eq!(window.entries.len(), kept);
+            assert_eq!(cache.entries.len(), kept);
         }
     }
 }

@@ -12,9 +12,9 @@ use crate::state_machine::StateDigest;
 /// The hash of a node's state after a log entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StateHash {
-    /// The entry.
+    /// The index of the last entry that was applied to the hashed state.
     pub index: LogIndex,
-    /// The version of the hash function. Hashes of different kinds are not comparable.
+    /// Identifies the hash function, including its version. Hashes from different functions are not comparable.
     pub kind: u32,
     /// The hash.
     pub hash: u64,
@@ -33,8 +33,8 @@ pub(crate) struct StateHashes {
     pub(crate) local_hash: watch::Sender<Option<StateHash>>,
     /// The correct hash, once the consistency check has reported that this node's hash is wrong.
     pub(crate) mismatch: watch::Sender<Option<StateHash>>,
-    /// The latest digest (a versioned hash) that an application's own state machine has computed, with the index of the
-    /// entry after which it did so.
+    /// The latest hash that an application's own state machine has computed, with the index of the entry after which it
+    /// did so. A `StateDigest` is a `StateHash` without the index, and its `version` becomes the `kind`.
     pub(crate) digests: watch::Sender<Option<(LogIndex, StateDigest)>>,
 }
 

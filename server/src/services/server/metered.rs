@@ -44,14 +44,14 @@ impl MemoryCharge {
 pub(super) fn release_memory_as_sent(mut response: Response) -> Response {
     let Some(charge) = response.extensions_mut().remove::<MemoryCharge>() else { return response };
     response.map(|body| {
-        let unsent = UnsentBody { body, frame: Bytes::new(), frame_bytes: 0, permit: None };
-        let mut metered = MeteredBody { unsent: Arc::new(Mutex::new(Some(unsent))), responses: None };
+        let unsent = UnsentBody { body, frame_rest: Bytes::new(), frame_bytes: 0, permit: None };
+        let mut metered = MeteredBody { unsent: Arc::new(Mutex::new(Some(unsent))), per_message_pool: None };
         match charge {
             MemoryCharge::Whole(permit) => {
                 metered.abort_on_eviction(&permit);
                 metered.unsent.lock().iter_mut().for_each(|unsent| unsent.permit = Some(Arc::clone(&permit)));
             }
-            MemoryCharge::EachMessage(responses) => metered.responses = Some(responses),
+            MemoryCharge::EachMessage(pool) => metered.per_message_pool = Some(pool),
         }
         Body::new(metered)
     })
@@ -61,13 +61,13 @@ struct MeteredBody {
     /// `None`: the response was aborted.
     unsent: Arc<Mutex<Option<UnsentBody>>>,
     /// The memory pool, if each message takes its own permit from it.
-    responses: Option<ResponsePools>,
+    per_message_pool: Option<ResponsePools>,
 }
 
 struct UnsentBody {
     body: Body,
     /// The part of a large frame that has not been passed to the connection yet.
-    frame: Bytes,
+    frame_rest: Bytes,
     /// The full length of the current frame, which stays in memory until its last chunk is taken.
     frame_bytes: usize,
     permit: Option<Arc<MemoryPermit>>,
@@ -112,7 +112,7 @@ impl http_body::Body for MeteredBody {
             return Poll::Ready(Some(Err(Status::unavailable(message))));
         };
         let mut unsplit_frame = None;
-        if unsent.frame.is_empty() {
+        if unsent.frame_rest.is_empty() {
             let data = match ready!(Pin::new(&mut unsent.body).poll_frame(context)) {
                 Some(Ok(frame)) => match frame.into_data() {
                     Ok(data) => data,
@@ -121,28 +121,29 @@ impl http_body::Body for MeteredBody {
                 Some(Err(error)) => return Poll::Ready(Some(Err(Status::from_error(error.into_inner())))),
                 None => return Poll::Ready(None),
             };
-            if let Some(responses) = &self.responses {
-                unsent.permit = ResponseMemory::if_large(data.len()).map(|cost| Arc::new(responses.charge(cost)));
+            if let Some(pool) = &self.per_message_pool {
+                unsent.permit = ResponseMemory::if_large(data.len()).map(|cost| Arc::new(pool.charge(cost)));
                 unsent.permit.iter().for_each(|permit| self.abort_on_eviction(permit));
             }
             unsent.frame_bytes = data.len();
-            if data.len() <= CHUNK_BYTES_MAX { unsplit_frame = Some(data) } else { unsent.frame = data }
+            if data.len() <= CHUNK_BYTES_MAX { unsplit_frame = Some(data) } else { unsent.frame_rest = data }
         }
         let bytes = unsplit_frame.unwrap_or_else(|| {
             // A copy, because a slice would keep the whole frame in memory after an abort.
-            let chunk = Bytes::copy_from_slice(&unsent.frame[..unsent.frame.len().min(CHUNK_BYTES_MAX)]);
-            unsent.frame.advance(chunk.len());
+            let chunk = Bytes::copy_from_slice(&unsent.frame_rest[..unsent.frame_rest.len().min(CHUNK_BYTES_MAX)]);
+            unsent.frame_rest.advance(chunk.len());
             chunk
         });
         let permit = unsent.permit.clone();
-        if unsent.frame.is_empty() {
-            unsent.frame = Bytes::new();
+        if unsent.frame_rest.is_empty() {
+            // An exhausted `Bytes` can still hold its allocation. Replacing it frees the frame.
+            unsent.frame_rest = Bytes::new();
             // The whole frame has been passed on, so its memory no longer counts against the pool.
             if let Some(permit) = &permit {
                 permit.release(unsent.frame_bytes);
             }
             // A permit for a single message ends with that message's chunks.
-            unsent.permit.take_if(|_| self.responses.is_some());
+            unsent.permit.take_if(|_| self.per_message_pool.is_some());
         }
         let bytes = match permit {
             Some(permit) => Bytes::from_owner(Chunk { bytes, permit }),
@@ -154,7 +155,7 @@ impl http_body::Body for MeteredBody {
     fn size_hint(&self) -> SizeHint {
         let unsent = self.unsent.lock();
         let exact =
-            unsent.as_ref().and_then(|unsent| Some(unsent.body.size_hint().exact()? + unsent.frame.len() as u64));
+            unsent.as_ref().and_then(|unsent| Some(unsent.body.size_hint().exact()? + unsent.frame_rest.len() as u64));
         exact.map_or_else(SizeHint::default, SizeHint::with_exact)
     }
 }

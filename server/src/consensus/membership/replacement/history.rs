@@ -1,4 +1,4 @@
-//! Limits how often self-replacement may replace a member that has lost its data with an empty node.
+//! Limits the rate of self-replacement, in which an empty node takes the place of a member that has lost its data.
 //!
 //! Every member counts the replacements that it sees, and the leader asks the voters before it replaces a member. So
 //! the count is lost only if all voters that respond have restarted since.
@@ -15,23 +15,23 @@ use crate::limits::{SELF_REPLACEMENT_WINDOW, SELF_REPLACEMENTS_MAX};
 impl MembershipTask {
     /// Watches the committed membership, and counts the replacements. Runs until openraft stops.
     pub(crate) async fn count_replacements(self) {
-        let (local, state) = (&self.bootstrap.local, &self.bootstrap.self_replacement);
+        let (local, self_replacement) = (&self.bootstrap.local, &self.bootstrap.self_replacement);
         let incarnation = |members: &BTreeMap<u32, Member>, id| members.get(&id).map(|member| member.incarnation);
         // A watch channel with openraft's state, which includes the committed membership.
-        let mut metrics = watch_server_state(&self.raft);
+        let mut raft_state = watch_server_state(&self.raft);
         let mut before = BTreeMap::new();
         loop {
-            let committed = metrics.borrow_watched().committed_membership_config.clone();
+            let committed = raft_state.borrow_watched().committed_membership_config.clone();
             let after = committed.nodes().map(|(id, member)| (*id, member.clone())).collect();
             // Replacements are counted only once this node is a member: the earlier changes, which a new node replays
             // from the log, happened at unknown times.
             if incarnation(&before, local.node_id) == Some(local.incarnation) {
-                state.history.lock().observe(&before, &after, Moment::now());
+                self_replacement.history.lock().observe(&before, &after, Moment::now());
             }
             // The reason for which a replacement was rejected is obsolete once that member is replaced or removed.
-            state.rejections.lock().retain(|id, _| incarnation(&before, *id) == incarnation(&after, *id));
+            self_replacement.rejections.lock().retain(|id, _| incarnation(&before, *id) == incarnation(&after, *id));
             before = after;
-            if WatchReceiver::changed(&mut metrics).await.is_err() {
+            if WatchReceiver::changed(&mut raft_state).await.is_err() {
                 return;
             }
         }
@@ -74,7 +74,7 @@ mod tests {
     use super::*;
 
     /// A membership with only member 3. Incarnation 0 means that its node has never started.
-    fn with(incarnation: u64) -> BTreeMap<u32, Member> {
+    fn members(incarnation: u64) -> BTreeMap<u32, Member> {
         BTreeMap::from([(3, Member { incarnation, ..Member::default() })])
     }
 
@@ -88,13 +88,13 @@ mod tests {
         // The member's first start is not a replacement.
         for incarnation in 0..4 {
             assert!(history.at_limit(minute(10 * incarnation)).is_empty());
-            history.observe(&with(incarnation), &with(incarnation + 1), minute(10 * incarnation));
+            history.observe(&members(incarnation), &members(incarnation + 1), minute(10 * incarnation));
         }
         assert_eq!(history.at_limit(minute(69)), [3]);
         assert!(history.at_limit(minute(70)).is_empty());
-        history.observe(&with(4), &with(5), minute(70));
+        history.observe(&members(4), &members(5), minute(70));
         assert_eq!(history.at_limit(minute(79)), [3]);
-        history.observe(&with(5), &BTreeMap::new(), minute(79));
+        history.observe(&members(5), &BTreeMap::new(), minute(79));
         assert!(history.at_limit(minute(79)).is_empty(), "an operator has removed it");
     }
 }

@@ -51,8 +51,8 @@ pub(super) fn json_to_grpc_messages(
     let (mut messages, mut start) = (Vec::new(), 0);
     while let Some(value) = values.next() {
         if messages.len() == MESSAGES_MAX {
-            let limit = format!("the body has more than {MESSAGES_MAX} messages: split it into several requests");
-            return Err(Status::invalid_argument(limit));
+            let problem = format!("the body has more than {MESSAGES_MAX} messages: split it into several requests");
+            return Err(Status::invalid_argument(problem));
         }
         let (number, end) = (messages.len() + 1, values.byte_offset());
         check_entries(&body[start..end])?;
@@ -73,6 +73,7 @@ fn list_entries(mut json: &[u8]) -> usize {
         match byte {
             b'[' | b'{' => open.push(byte == b'['),
             b']' | b'}' => drop(open.pop()),
+            // Skip a string and its closing quote: brackets and commas in it do not count.
             b'"' => {
                 while let Some(character) = first_character(json) {
                     json = &json[character.len()..];
@@ -86,10 +87,11 @@ fn list_entries(mut json: &[u8]) -> usize {
     entries
 }
 
-fn encode(message: &MessageDescriptor, json: &[u8]) -> serde_json::Result<Vec<u8>> {
+/// Converts one message from JSON to protobuf.
+fn encode(descriptor: &MessageDescriptor, json: &[u8]) -> serde_json::Result<Vec<u8>> {
     let mut json = serde_json::Deserializer::from_slice(json);
     let options = DeserializeOptions::new().deny_unknown_fields(false);
-    Ok(DynamicMessage::deserialize_with_options(message.clone(), &mut json, &options)?.encode_to_vec())
+    Ok(DynamicMessage::deserialize_with_options(descriptor.clone(), &mut json, &options)?.encode_to_vec())
 }
 
 /// Removes line breaks from the values of `bytes` fields. `base64` and MIME encoders wrap their output, and etcd
@@ -104,6 +106,7 @@ fn unwrap_base64<'a>(message: &MessageDescriptor, body: &'a [u8]) -> Cow<'a, [u8
     let mut unwrapped = Vec::with_capacity(body.len());
     let (mut rest, mut previous_string) = (body, &b""[..]);
     while let Some(quote) = rest.iter().position(|byte| *byte == b'"') {
+        // A string that follows a colon is the value of the field that the previous string names.
         let is_base64 = rest[..quote].trim_ascii() == b":" && fields.contains(previous_string);
         let (opening, string) = rest.split_at(quote + 1);
         unwrapped.extend_from_slice(opening);
@@ -115,9 +118,9 @@ fn unwrap_base64<'a>(message: &MessageDescriptor, body: &'a [u8]) -> Cow<'a, [u8
             end += character.len();
         }
         // The closing quote is missing if the body is truncated, which the parser reports.
-        let closed = string.len().min(end + 1);
-        unwrapped.extend_from_slice(&string[end..closed]);
-        (previous_string, rest) = (&string[..end], &string[closed..]);
+        let after_quote = string.len().min(end + 1);
+        unwrapped.extend_from_slice(&string[end..after_quote]);
+        (previous_string, rest) = (&string[..end], &string[after_quote..]);
     }
     unwrapped.extend_from_slice(rest);
     Cow::Owned(unwrapped)

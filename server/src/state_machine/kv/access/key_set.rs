@@ -5,7 +5,7 @@ use d_engine_proto::v1;
 
 use crate::state_machine::kv::{KeyInterval, KeyOrRange};
 
-/// The smallest valid key.
+/// The smallest valid key: a key is never empty.
 const FIRST_KEY: &[u8] = &[0];
 
 /// Sorted intervals, no two of which overlap or are adjacent.
@@ -22,7 +22,7 @@ impl KeySet {
             match merged.last_mut() {
                 Some(last) if last.end.as_ref().is_none_or(|end| next.start <= *end) => {
                     // `None` means unbounded, but `Option` orders it first, so a plain `max` would be wrong.
-                    last.end = last.end.take().zip(next.end).map(|(end, next): (Bytes, Bytes)| end.max(next));
+                    last.end = last.end.take().zip(next.end).map(|(a, b): (Bytes, Bytes)| a.max(b));
                 }
                 _ => merged.push(next),
             }
@@ -38,7 +38,7 @@ impl KeySet {
                 // No two intervals are adjacent, so a single interval must cover the whole range. In a `KeyRange`, an
                 // empty `start` means the smallest key, and an empty `end` means unbounded.
                 let first = self.interval_containing(FIRST_KEY.max(start));
-                first.is_some_and(|interval| interval.end.as_ref().is_none_or(|last| !end.is_empty() && *end <= *last))
+                first.is_some_and(|first| first.end.as_ref().is_none_or(|limit| !end.is_empty() && *end <= *limit))
             }
         }
     }
