@@ -26,9 +26,9 @@ impl LeaderPublisher {
         stopped: CancellationToken,
     ) -> io::Result<(Self, watch::Receiver<Option<LeaderInfo>>)> {
         let (sender, receiver) = watch::channel(None);
-        let until = stopped.clone();
+        let thread_stopped = stopped.clone();
         let thread = DedicatedThread::start("d-engine-leader", async move {
-            until.run_until_cancelled(publish_leader_changes(&consensus, &sender)).await;
+            thread_stopped.run_until_cancelled(publish_leader_changes(&consensus, &sender)).await;
             publish_if_changed(&sender, None);
         })?;
         Ok((Self { stopped, thread: Some(thread) }, receiver))
@@ -48,7 +48,7 @@ impl Drop for LeaderPublisher {
 async fn publish_leader_changes(consensus: &Consensus, sender: &watch::Sender<Option<LeaderInfo>>) {
     let mut changes = consensus.leader_changes();
     loop {
-        let names_this_node =
+        let this_node_leads =
             changes.borrow_and_update().is_some_and(|info| info.leader_id == consensus.node_id().get());
         // Unlike the internal channel, `leader()` reads the clock: it is `None` once this node's lease has expired.
         let leader = consensus.leader();
@@ -56,9 +56,9 @@ async fn publish_leader_changes(consensus: &Consensus, sender: &watch::Sender<Op
         tokio::select! {
             // `consensus` keeps this channel open, so the wait cannot fail.
             _ = changes.changed() => {}
-            // The argument says whether the lease was valid. If so, this waits until the lease expires or is shortened.
-            // If not, it waits a few milliseconds, to poll for a renewal.
-            () = consensus.lease_may_have_changed(leader.is_some()), if names_this_node => {}
+            // If the leader lease was valid (`leader.is_some()`), this waits until it expires or is shortened.
+            // Otherwise, it waits a few milliseconds, to poll for a renewal.
+            () = consensus.lease_may_have_changed(leader.is_some()), if this_node_leads => {}
         }
     }
 }

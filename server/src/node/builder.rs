@@ -47,7 +47,7 @@ impl<T: StateMachine> From<Arc<T>> for StateMachineHandle {
     }
 }
 
-/// Builds a node that serves its port: for a server, or for an application that runs one beside other things.
+/// Builds a node that serves a gRPC port, either as a standalone server or as part of a larger application.
 ///
 /// ```
 /// use d_engine_server::config::RaftNodeConfig;
@@ -101,7 +101,8 @@ impl NodeBuilder {
         Self { stop_requested: Some(Box::pin(stop_requested)), ..Self::new(config) }
     }
 
-    /// Sets the storage engine for log, vote and identity.
+    /// Sets the storage engine for the Raft log, the vote, and the node's identity (node ID, incarnation and
+    /// cluster ID).
     #[must_use]
     pub fn storage_engine(mut self, storage: impl Into<StorageHandle>) -> Self {
         self.components.storage = Some(storage.into());

@@ -30,7 +30,7 @@ const DURATION_DEFAULT: Duration = Duration::from_secs(1);
 const MEASUREMENTS_MAX: usize = 8;
 /// A response has the clients with the most requests and those with the most bytes, this many of each.
 const BUSIEST_MAX: usize = 1000;
-/// Below this number of connections, closed ones are not swept.
+/// Below this number of connections, closed ones are not swept (removed from the registry).
 const SWEEP_MIN: usize = 256;
 /// During a measurement, closed connections are kept until there are this many connections.
 const CLOSED_KEPT_MAX: usize = 65_536;
@@ -44,13 +44,13 @@ pub(super) struct ClientRegistry {
 #[derive(Default)]
 struct Connections {
     /// Indexed by [`key`].
-    by_key: HashMap<usize, Client>,
+    by_key: HashMap<usize, ClientConnection>,
     /// Closed connections are removed once the map is larger than this.
     sweep_threshold: usize,
 }
 
 #[derive(Clone)]
-struct Client {
+struct ClientConnection {
     address: IpAddr,
     traffic: Arc<ConnectionTraffic>,
 }
@@ -79,7 +79,7 @@ impl ClientRegistry {
             return;
         }
         let mut connections = self.connections.lock();
-        let client = Client { address, traffic: Arc::clone(&connection.traffic) };
+        let client = ClientConnection { address, traffic: Arc::clone(&connection.traffic) };
         connections.by_key.insert(key(&connection.traffic), client);
         let count = connections.by_key.len();
         if count > connections.sweep_threshold
@@ -93,7 +93,7 @@ impl ClientRegistry {
     }
 
     /// Each connection with its counters: requests, bytes received and bytes sent.
-    fn read(&self) -> HashMap<usize, (Client, [u64; 3])> {
+    fn read_counters(&self) -> HashMap<usize, (ClientConnection, [u64; 3])> {
         let connections = self.connections.lock();
         connections.by_key.iter().map(|(key, client)| (*key, (client.clone(), client.traffic.counters()))).collect()
     }
@@ -109,24 +109,23 @@ impl ClientRegistry {
             let message = format!("this node already runs {MEASUREMENTS_MAX} measurements: retry when one has ended");
             detailed_status(ErrorCode::ResourceExhausted, Outcome::NotApplied, message)
         })?;
-        let before = self.read();
+        let before = self.read_counters();
         period.await;
-        let mut after = self.read();
+        let mut after = self.read_counters();
         if let Some(excluded) = excluded {
             after.remove(&key(&excluded.traffic));
         }
         let mut clients: BTreeMap<(String, IpAddr), v1::ClientTraffic> = BTreeMap::new();
-        for (key, (client, counted)) in after {
-            let earlier = before.get(&key).map_or([0; 3], |(_, counted)| *counted);
-            if counted != earlier {
+        for (key, (client, counters)) in after {
+            let earlier = before.get(&key).map_or([0; 3], |(_, counters)| *counters);
+            if counters != earlier {
                 let last_caller = client.traffic.last_caller.lock().clone();
                 let user = last_caller.and_then(|last_caller| user_of(last_caller.downcast_ref()?)).unwrap_or_default();
                 let sum = clients.entry((user, client.address)).or_default();
-                // The counters are the requests, the bytes received and the bytes sent.
                 sum.connections += 1;
-                sum.requests += counted[0] - earlier[0];
-                sum.received_bytes += counted[1] - earlier[1];
-                sum.sent_bytes += counted[2] - earlier[2];
+                sum.requests += counters[0] - earlier[0];
+                sum.received_bytes += counters[1] - earlier[1];
+                sum.sent_bytes += counters[2] - earlier[2];
             }
         }
         let with_user_and_address = |((user, address), sum): ((String, IpAddr), v1::ClientTraffic)| v1::ClientTraffic {
@@ -204,13 +203,13 @@ mod tests {
 
     #[tokio::test]
     async fn registry_is_bounded_and_keeps_busiest_clients() {
-        let (clients, large) = (ClientRegistry::default(), connection(u32::from(u16::MAX) * 9));
+        let (clients, most_bytes) = (ClientRegistry::default(), connection(u32::from(u16::MAX) * 9));
         (0..10_000).for_each(|host| clients.record_request(&connection(host), None));
         assert!(clients.connections.lock().by_key.len() <= SWEEP_MIN + 1);
         let during = async {
             (0..70_000).for_each(|host| clients.record_request(&connection(host), None));
-            clients.record_request(&large, None);
-            large.traffic.count_sent(1 << 20);
+            clients.record_request(&most_bytes, None);
+            most_bytes.traffic.count_sent(1 << 20);
             assert!(clients.connections.lock().by_key.len() <= CLOSED_KEPT_MAX);
         };
         let busiest = clients.measure(during, None, |_| None).await.unwrap();

@@ -46,6 +46,7 @@ pub(super) struct SlowRequests {
     pub(super) code: &'static str,
     /// The time until the response began.
     pub(super) elapsed: Duration,
+    /// The number of requests.
     pub(super) count: u64,
 }
 
@@ -57,6 +58,7 @@ impl SlowRequests {
         if LONG_RUNNING_METHODS.contains(&method) || EXPECTED_SLOW.contains(&method) {
             return;
         }
+        // The log field `left_out` is the number of suppressed requests.
         let Some(left_out) = check_rate_limit(&mut RATE_LIMITS.lock(), method, count, Instant::now()) else { return };
         let from = caller.and_then(|caller| caller.address).map(display);
         let identity = caller.and_then(|caller| caller.identity.as_deref());
@@ -71,14 +73,14 @@ impl SlowRequests {
 /// Counts `count` slow requests to a method. If a line may be logged now, returns how many other requests were
 /// suppressed.
 fn check_rate_limit(rate_limits: &mut RateLimits, method: &'static str, count: u64, now: Instant) -> Option<u64> {
-    let (next, left_out) = rate_limits.entry(method).or_insert((now, 0));
-    *left_out += count;
-    if now < *next {
+    let (next_line_at, suppressed) = rate_limits.entry(method).or_insert((now, 0));
+    *suppressed += count;
+    if now < *next_line_at {
         return None;
     }
-    *next = now + SLOW_CALL_LOG_PAUSE;
+    *next_line_at = now + SLOW_CALL_LOG_PAUSE;
     // The logged request itself is not suppressed.
-    Some(mem::take(left_out).saturating_sub(1))
+    Some(mem::take(suppressed).saturating_sub(1))
 }
 
 #[cfg(test)]

@@ -34,8 +34,8 @@ impl OwnCertificates {
     /// Describes the first certificate that has expired.
     pub(crate) fn describe_expired(&self) -> Option<String> {
         self.0.iter().find_map(|(CertificateRequirements { key, callers, .. }, tls)| {
-            // The port's earliest expiry. The setting is `None` unless that is the expiry of the separate client
-            // certificate with which this node connects to peers.
+            // A port may also have a separate client certificate, with which this node connects to peers. If that one
+            // expires first, `expiring_setting` names its setting. Otherwise it is `None`.
             let (expiry, expiring_setting) = &tls.current.load().earliest_expiry;
             let (key, time) = (expiring_setting.unwrap_or(key), expiry.time);
             (expiry.unix_seconds() < UnixTime::now().as_secs()).then(|| match &expiry.ca {
@@ -64,7 +64,7 @@ impl OwnCertificates {
             (CertificateRequirements::peers(config), &config.peer.cert_file),
         ];
         let warnings = ports.into_iter().filter_map(|(requirements, path)| {
-            // A pipe cannot be read a second time.
+            // Skip anything but regular files: a pipe cannot be read a second time.
             let path = path.as_ref().filter(|path| path.is_file())?;
             requirements.check(&std::fs::read(path).map(text::pem).ok()?)
         });
@@ -74,7 +74,7 @@ impl OwnCertificates {
 
 /// The hosts for which a port's certificate must be valid.
 struct CertificateRequirements {
-    /// The setting that names the certificate.
+    /// The configuration key of the setting that names the certificate file, such as `tls.cert_file`.
     key: &'static str,
     /// The word for those who connect to the port, in messages: "clients" or "peers".
     callers: &'static str,
@@ -85,7 +85,7 @@ impl CertificateRequirements {
     fn clients(config: &RaftNodeConfig) -> Self {
         let urls = config.member.client_urls.iter().filter_map(|url| url.strip_prefix("https://"));
         let addresses = urls.chain(config.cluster.advertise_address.as_deref());
-        // Callers usually do not verify a self-signed certificate.
+        // Callers usually do not verify a self-signed certificate, so it needs no hosts.
         let hosts =
             addresses.filter(|_| !config.tls_policy.self_signed).map(|address| host_of(address).to_owned()).collect();
         Self { key: "tls.cert_file", callers: "clients", hosts }

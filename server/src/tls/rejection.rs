@@ -81,12 +81,12 @@ fn explain_unsupported(leaf: &TbsCertificate) -> Option<(String, &'static str)> 
     let key = &leaf.subject_public_key_info;
     let algorithm = Any::encode_from(&key.algorithm).ok()?;
     if algorithm.value() == &*alg_id::RSA_ENCRYPTION {
-        let numbers = Vec::<UintRef<'_>>::from_der(key.subject_public_key.raw_bytes()).ok()?;
-        let bytes = numbers.first()?.as_bytes().len();
+        let modulus_and_exponent = Vec::<UintRef<'_>>::from_der(key.subject_public_key.raw_bytes()).ok()?;
+        let bytes = modulus_and_exponent.first()?.as_bytes().len();
         return (!RSA_BYTES.contains(&bytes)).then(|| (format!("its RSA key has {} bits", 8 * bytes), REMEDY_NEW_KEY));
     }
-    let known = CRYPTO_PROVIDER.signature_verification_algorithms.all;
-    let is_known = known.iter().any(|known| algorithm.value() == &*known.public_key_alg_id());
+    let verifiers = CRYPTO_PROVIDER.signature_verification_algorithms.all;
+    let is_known = verifiers.iter().any(|verifier| algorithm.value() == &*verifier.public_key_alg_id());
     (!is_known).then(|| ("the type of its key is not supported".to_owned(), REMEDY_NEW_KEY))
 }
 

@@ -3,7 +3,7 @@
 //!
 //! The *hub*, one for each node, *dispatches* changes: it adds each applied change to the windows of the matching
 //! groups. A watch's *cursor* is the revision up to which it has delivered events. A watch whose cursor is before the
-//! window *catches up* from the state machine's memory or from disk.
+//! window reads the missed changes from the state machine's memory or from disk.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -31,8 +31,7 @@ struct Window {
     deliveries: VecDeque<Arc<Delivery>>,
     /// The watches that have read everything.
     waiting: HashMap<WatchId, Waker>,
-    /// The number of watches in the group.
-    members: usize,
+    watch_count: usize,
 }
 
 /// The result of looking up a watch's cursor in the window.
@@ -46,21 +45,21 @@ pub(super) enum WindowLookup {
 }
 
 impl Group {
-    /// A group without members, whose window holds the changes that are dispatched from now on.
+    /// A group without watches, whose window holds the changes that are dispatched from now on.
     pub(super) fn new(filter: WatchFilter, dispatched: Revision) -> Self {
         let (deliveries, waiting) = (VecDeque::new(), HashMap::new());
-        Self { filter, window: Mutex::new(Window { after: dispatched, deliveries, waiting, members: 0 }) }
+        Self { filter, window: Mutex::new(Window { after: dispatched, deliveries, waiting, watch_count: 0 }) }
     }
 
     pub(super) fn join(&self) {
-        self.window.lock().members += 1;
+        self.window.lock().watch_count += 1;
     }
 
-    /// Removes some watches. Returns whether none is left.
-    pub(super) fn leave(&self, watches: usize) -> bool {
+    /// Removes `count` watches. Returns whether none is left.
+    pub(super) fn leave(&self, count: usize) -> bool {
         let mut window = self.window.lock();
-        window.members -= watches;
-        window.members == 0
+        window.watch_count -= count;
+        window.watch_count == 0
     }
 
     /// Removes the waker of this watch.
@@ -84,7 +83,8 @@ impl Group {
         Some(oldest)
     }
 
-    /// Leaves changes up to a revision out of the window, so that the watches catch up on them.
+    /// Makes the window begin after `revision`, but keeps its deliveries. Watches with an earlier cursor are then
+    /// `Behind`, and read the skipped changes from the state machine or from disk.
     pub(super) fn skip_through(&self, revision: Revision, woken: &mut Vec<Waker>) {
         let mut window = self.window.lock();
         window.after = window.after.max(revision);

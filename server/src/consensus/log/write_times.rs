@@ -28,7 +28,7 @@ impl LogWriteTimes {
     }
 }
 
-/// A vote, when it reached the disk, and how long that took.
+/// The term of a vote, when the vote reached the disk, and how long the write took.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct VoteWriteTiming {
     pub(crate) term: u64,

@@ -14,11 +14,11 @@ use super::manifest::corrupt_snapshot_error;
 use crate::limits::SNAPSHOT_CHUNK_BYTES;
 use crate::storage::{StorageError, descriptors, io_error};
 
-/// A snapshot that is being sent. Its files stay until this value is dropped.
+/// A snapshot that is being sent. Its files stay on disk until this value is dropped.
 pub(crate) struct OutgoingSnapshot {
     snapshot: Arc<Snapshot>,
     /// The file that is being read, as its position in the snapshot's manifest.
-    file: usize,
+    file_index: usize,
     offset: u64,
     /// The checksum of the file up to `offset`. `None` if the file was not read from its beginning: then only the
     /// receiver can verify the file.
@@ -28,7 +28,7 @@ pub(crate) struct OutgoingSnapshot {
 impl OutgoingSnapshot {
     pub(crate) fn new(snapshot: Arc<Snapshot>, resume: v1::snapshot_response::Resume) -> Self {
         let crc32c = (resume.offset == 0).then_some(0);
-        Self { snapshot, file: resume.file as usize, offset: resume.offset, crc32c }
+        Self { snapshot, file_index: resume.file as usize, offset: resume.offset, crc32c }
     }
 
     /// The next chunk; `None` at the end. Blocks.
@@ -43,35 +43,35 @@ impl OutgoingSnapshot {
             return Err(io_error("send", &self.snapshot.directory, &io::Error::other("an earlier read failed")));
         }
         // The first transfer of a snapshot verifies the checksums of the records in its files.
-        let read = self.snapshot.verify_once().and_then(|()| self.read());
-        read.inspect_err(|_| self.snapshot.is_corrupt.store(true, Ordering::Relaxed))
+        let result = self.snapshot.verify_once().and_then(|()| self.read_chunk());
+        result.inspect_err(|_| self.snapshot.is_corrupt.store(true, Ordering::Relaxed))
     }
 
-    fn read(&mut self) -> Result<Option<v1::SnapshotChunk>, StorageError> {
-        let (file, path) = loop {
-            let Some(file) = self.snapshot.manifest.files().get(self.file) else { return Ok(None) };
-            let path = self.snapshot.directory.join(&file.path);
-            if self.offset < file.bytes {
-                break (file, path);
+    fn read_chunk(&mut self) -> Result<Option<v1::SnapshotChunk>, StorageError> {
+        let (file_info, path) = loop {
+            let Some(file_info) = self.snapshot.manifest.files().get(self.file_index) else { return Ok(None) };
+            let path = self.snapshot.directory.join(&file_info.path);
+            if self.offset < file_info.bytes {
+                break (file_info, path);
             }
-            if self.crc32c.is_some_and(|crc32c| crc32c != file.crc32c) {
+            if self.crc32c.is_some_and(|crc32c| crc32c != file_info.crc32c) {
                 return Err(corrupt_snapshot_error(&path, "checksum mismatch".into()));
             }
-            (self.file, self.offset, self.crc32c) = (self.file + 1, 0, Some(0));
+            (self.file_index, self.offset, self.crc32c) = (self.file_index + 1, 0, Some(0));
         };
         // The file is opened for each chunk: a transfer that waits for its receiver may outlive the node, and a stopped
         // node must have no file open.
-        let open = descriptors::retry_on_fd_exhaustion(|| File::open(&path))
+        let file = descriptors::retry_on_fd_exhaustion(|| File::open(&path))
             .map_err(|error| io_error("read", &path, &error))?;
-        let left = usize::try_from(file.bytes - self.offset).unwrap_or(usize::MAX);
-        let mut data = vec![0; left.min(SNAPSHOT_CHUNK_BYTES)];
-        open.read_exact_at(&mut data, self.offset).map_err(|error| match error.kind() {
+        let bytes_left = usize::try_from(file_info.bytes - self.offset).unwrap_or(usize::MAX);
+        let mut data = vec![0; bytes_left.min(SNAPSHOT_CHUNK_BYTES)];
+        file.read_exact_at(&mut data, self.offset).map_err(|error| match error.kind() {
             io::ErrorKind::UnexpectedEof => corrupt_snapshot_error(&path, error.to_string()),
             _ => io_error("read", &path, &error),
         })?;
-        let number = u32::try_from(self.file).unwrap_or(u32::MAX);
+        let file_index = u32::try_from(self.file_index).unwrap_or(u32::MAX);
         let chunk = v1::SnapshotChunk {
-            file: number,
+            file: file_index,
             offset: self.offset,
             crc32c: crc32c::crc32c(&data),
             data: Bytes::from(data),

@@ -7,8 +7,8 @@
 //!
 //! `self.caller` holds the credentials of the request. It is `None` for the node itself and the embedding application,
 //! which have all permissions. `store.auth_store()` is the replicated table of users and roles. In it, each user has a
-//! *user ID* and each stored password a *password ID*. Both are called `number`, come from one counter, and are never
-//! reused. The reserved ID 1, `Principal::TRUSTED`, stands for a sender that needs no check against roles.
+//! *user ID* and each stored password a *password ID*. Both come from one counter, and are never reused. The
+//! reserved ID 1, `Principal::TRUSTED`, stands for a sender that needs no check against roles.
 //!
 //! An owner is one `u64`: a user ID, a hash of a client certificate, `Principal::TRUSTED` if `self.caller` is `None`,
 //! or 0 for no owner.
@@ -43,8 +43,10 @@ impl Engine {
         let Some(caller) = &self.caller else { return Ok(()) };
         let is_from_user = ![0, Principal::TRUSTED.0].contains(&command.author);
         // Ownership matters only if authentication is enabled, or `tls.access_file` limits the permissions of client
-        // certificates. But a user is also checked while authentication is in dry-run mode, which denies nothing else:
-        // the leader may already have enabled authentication, and does not check owners itself.
+        // certificates.
+        //
+        // A command from a user is checked even if authentication is not enabled on this member. This member may lag
+        // behind a leader that has already enabled it, and the leader does not check owners itself.
         if store.auth_store().mode() != AccessMode::On && !self.has_access_file() && !is_from_user {
             return Ok(());
         }
@@ -66,7 +68,7 @@ impl Engine {
                 None
             }
             Some(Command::SessionRenew(renew)) => Some(renew.session),
-            _ => command.session.map(|call| call.session),
+            _ => command.session.map(|session_call| session_call.session),
         };
         match session.filter(|session| !guard!("session-owner", may_use(*session))) {
             Some(session) => Err(KvError::SessionExpired { session: SessionId(session) }.into()),
@@ -77,8 +79,8 @@ impl Engine {
 
 /// The caller's user ID. `authenticate` may return a password ID instead. `user_by_id` finds the user by either ID,
 /// so that a session survives a password change.
-fn user_id(caller: &Caller, access: &AuthStore) -> Option<u64> {
-    Some(access.user_by_id(caller.authenticate(access).ok()?.0)?.id)
+fn user_id(caller: &Caller, auth_store: &AuthStore) -> Option<u64> {
+    Some(auth_store.user_by_id(caller.authenticate(auth_store).ok()?.0)?.id)
 }
 
 /// The owner ID of a certificate: a hash of its names, which a renewal of the certificate does not change. The ID is

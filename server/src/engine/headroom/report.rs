@@ -34,16 +34,17 @@ impl Headroom {
     pub(super) async fn report_to_leader(&self) -> Vec<u32> {
         let measurement = *self.last_measurement.borrow();
         // If the disk has not been measured, report unlimited disk space, so that only the memory counts.
-        // `headroom_bytes` is the space for writes that add data, `spare_bytes` the space for any write, including
-        // deletes, and `store_capacity_bytes` the store size at which this node's memory is full.
-        let without_disk = DiskReport {
+        let memory_only_report = DiskReport {
             node: self.consensus.node_id().get(),
+            // The disk space for writes that add data.
             headroom_bytes: u64::MAX,
+            // The disk space for any write, including deletes.
             spare_bytes: u64::MAX,
+            // The store size at which this node's memory is full.
             store_capacity_bytes: self.local_store_capacity(),
             ..DiskReport::default()
         };
-        let report = measurement.map_or(without_disk, |measurement| self.disk_report(measurement));
+        let report = measurement.map_or(memory_only_report, |measurement| self.disk_report(measurement));
         let call = v1::ForwardedCall { call: Some(Call::DiskReport(report)), ..Default::default() };
         let sending = self.consensus.forward(call.encode_to_vec().into(), TIMEOUT);
         let Ok(Ok(response)) = tokio::time::timeout(TIMEOUT, sending).await else { return Vec::new() };
@@ -58,7 +59,8 @@ impl Headroom {
     pub(in crate::engine) fn record_follower_report(&self, report: DiskReport) -> v1::FullDisks {
         let member = NodeId(report.node);
         if member != self.consensus.node_id() && self.consensus.replicates_to_voter(member) {
-            // `budget` deducts later writes from the reported space, so it needs the count of bytes applied so far.
+            // `budget` tracks how many more bytes the members' disks can take. It deducts later writes from the
+            // reported space, so it needs the count of bytes applied so far.
             self.budget.set_follower_report(report, self.consensus.applied_bytes(), Moment::now());
             // The report may ask for an early compaction of the history, to free disk space.
             self.record_compaction_request(report);

@@ -31,18 +31,18 @@ pub(super) struct GracePeriod {
     began: StoreTime,
     /// Pairs of a TTL and the time of the latest late return of a lease with at most that TTL. Both TTLs and times
     /// ascend. There is at most one pair for each lease.
-    returns: Vec<(Duration, StoreTime)>,
+    late_returns: Vec<(Duration, StoreTime)>,
 }
 
 impl GracePeriod {
     pub(super) fn new(began: StoreTime) -> Self {
-        Self { began, returns: Vec::new() }
+        Self { began, late_returns: Vec::new() }
     }
 
     /// When the period ends for leases with this TTL.
     pub(super) fn end(&self, ttl: Duration) -> StoreTime {
-        let counted = self.returns.partition_point(|(other, _)| *other <= ttl);
-        let start = self.returns[..counted].last().map_or(self.began, |(_, returned)| *returned);
+        let applicable_count = self.late_returns.partition_point(|(other_ttl, _)| *other_ttl <= ttl);
+        let start = self.late_returns[..applicable_count].last().map_or(self.began, |(_, returned)| *returned);
         start.min(self.began.after(ttl.saturating_mul(EXTENSION_TTLS_MAX))).after(ttl)
     }
 
@@ -50,8 +50,8 @@ impl GracePeriod {
     pub(super) fn record_first_renewal(&mut self, ttl: Duration, now: StoreTime) {
         let is_late = now > self.began.after(ttl / 2) || without!("punctual-return");
         if is_late && now < self.end(ttl) && !without!("late-return") {
-            self.returns.truncate(self.returns.partition_point(|(other, _)| *other < ttl));
-            self.returns.push((ttl, now));
+            self.late_returns.truncate(self.late_returns.partition_point(|(other_ttl, _)| *other_ttl < ttl));
+            self.late_returns.push((ttl, now));
         }
     }
 }

@@ -1,7 +1,8 @@
 //! The streams on which clients renew leases. All APIs share one loop, [`Engine::renew_stream`].
 //!
-//! A `v1::Renewal` names a lease, and may also name a lock *holder*, in which case the renewal checks that the client
-//! still holds that lock. `renewal_without_holder` builds a plain renewal, whose ID is the lease ID.
+//! A `v1::Renewal` names a lease, and has an ID that its result repeats. It may also name a lock *holder*, in which
+//! case the renewal checks that the client still holds that lock. `renewal_without_holder` builds a plain renewal, and
+//! uses the lease ID as its ID.
 
 use std::time::Duration;
 
@@ -33,9 +34,9 @@ pub(crate) enum KeepAliveApi {
 
 impl Engine {
     /// Renews leases for as long as requests come, with one response for each request, in order. A TTL of 0 means that
-    /// there is no such lease, or that the caller may not renew this one of its several leases. The number of requests
-    /// in flight is limited; the others wait in their stream. The responses end with the first error, which also comes
-    /// when this node loses leadership.
+    /// there is no such lease, or, on a stream with several leases, that the caller may not renew this lease. The
+    /// number of requests in flight is limited; the others wait in their stream. The responses end with the first
+    /// error. If this node loses leadership, that is an error too.
     pub fn keep_leases<Requests>(
         &self,
         requests: Requests,
@@ -93,7 +94,7 @@ impl Engine {
         })
     }
 
-    /// Renews the leases that have arrived as one batch, and yields the ID of each renewal with its result.
+    /// Combines the renewals that have arrived into one batch, and yields the ID of each renewal with its result.
     ///
     /// If a batch takes longer than [`BATCH_TIMEOUT`], its leases are renewed one by one, and their results may
     /// overtake each other, because clients give up a lease whose response is late. The same goes for a batch that is
@@ -122,16 +123,16 @@ impl Engine {
                 let start = |batch| renew(engine.clone(), batch, deadline).boxed();
                 let mut renewing = start(batch.clone());
                 // Each renewal becomes a future of its result: either ready now, or renewed in a batch of its own.
-                let done = |id, result| Either::Left(ready((id, result)));
-                let alone = |id, renewing| Either::Right(only_result(id, renewing));
+                let finished = |id, result| Either::Left(ready((id, result)));
+                let pending = |id, renewing| Either::Right(only_result(id, renewing));
                 let results: Vec<_> = match tokio::time::timeout(BATCH_TIMEOUT, &mut renewing).await {
-                    Ok(Ok(all)) => all.into_iter().map(|result| done(result.id, Ok(result))).collect(),
+                    Ok(Ok(results)) => results.into_iter().map(|result| finished(result.id, Ok(result))).collect(),
                     Ok(Err(error)) if !is_per_lease_denial(&engine, &error) => {
-                        batch.into_iter().map(|renewal| done(renewal.id, Err(error.clone()))).collect()
+                        batch.into_iter().map(|renewal| finished(renewal.id, Err(error.clone()))).collect()
                     }
                     // Keep waiting for a single renewal: sending it again would only add to the load of a slow leader.
-                    Err(_) if batch.len() == 1 => vec![alone(batch.remove(0).id, renewing)],
-                    Ok(Err(_)) | Err(_) => batch.into_iter().map(|one| alone(one.id, start(vec![one]))).collect(),
+                    Err(_) if batch.len() == 1 => vec![pending(batch.remove(0).id, renewing)],
+                    Ok(Err(_)) | Err(_) => batch.into_iter().map(|item| pending(item.id, start(vec![item]))).collect(),
                 };
                 stream::iter(results)
             }

@@ -29,12 +29,12 @@
 /// Passes a fault point, at which a test may delay or reject the operation, and continues with a closure that gets the
 /// pipeline and the operation's telemetry. Without the feature `fault-points`, only the closure's body remains.
 macro_rules! pass_fault_point {
-    ($pipeline:expr, $point:ident, $id:expr, $from:expr, |$this:ident, $telemetry:ident| $resume:expr) => {{
+    ($pipeline:expr, $point:ident, $id:expr, $op_telemetry:expr, |$this:ident, $telemetry:ident| $resume:expr) => {{
         #[cfg(fault_points)]
-        $pipeline.pass_fault_point(crate::faults::$point, $id, $from, move |$this, $telemetry| $resume);
+        $pipeline.pass_fault_point(crate::faults::$point, $id, $op_telemetry, move |$this, $telemetry| $resume);
         #[cfg(not(fault_points))]
         {
-            let ($telemetry, $this) = ($from, &mut *$pipeline);
+            let ($telemetry, $this) = ($op_telemetry, &mut *$pipeline);
             $resume;
         }
     }};
@@ -67,7 +67,7 @@ use super::operation::{OperationKind, Query, header_of, method_of};
 use super::write::admission::AdmittedWrite;
 use super::write::{commit_timeout_error, revision_of};
 use super::{Deadline, Engine, EngineError, WAITING_FOR_QUORUM, WAITING_IN_QUEUE, deadline_exceeded};
-use crate::consensus::{Answer as Applied, Gathering, Role, Ticket};
+use crate::consensus::{Answer as ProposalResult, Gathering, Role, Ticket};
 use crate::limits::PIPELINE_CALLS_MAX;
 pub(crate) use answers::{GRPC_ENVELOPE_BYTES, ResponseBatch, ResponseCount};
 use answers::{ReadResult, ResponseBuffer};
@@ -89,7 +89,7 @@ pub(crate) enum ProtocolViolation {
         /// The id.
         id: u64,
     },
-    /// Neither a request nor a cancellation, or one of a newer version.
+    /// An operation whose request is missing, or of a kind that only a newer version knows.
     #[error("operation {id} has no request that this server supports: set a request, or upgrade the server")]
     NoRequest {
         /// The id.
@@ -113,9 +113,9 @@ pub(crate) struct Pipeline {
     /// Collects the replies to the proposed writes.
     completion_queue: Gathering,
     /// A reused buffer for the replies that are taken from `completion_queue`.
-    applied: Vec<(Ticket, Applied)>,
+    applied: Vec<(Ticket, ProposalResult)>,
     /// Operations that wait for a free slot in `calls`.
-    waiting: VecDeque<Ticket>,
+    queued_calls: VecDeque<Ticket>,
     /// The running calls, at most `calls_max`.
     calls: FuturesUnordered<Abortable<CallFuture>>,
     calls_max: usize,
@@ -142,7 +142,7 @@ impl Pipeline {
             held_writes: None,
             completion_queue: Gathering::default(),
             applied: Vec::new(),
-            waiting: VecDeque::new(),
+            queued_calls: VecDeque::new(),
             calls: FuturesUnordered::new(),
             calls_max: PIPELINE_CALLS_MAX,
             timer: Timer::new(now),
@@ -290,7 +290,7 @@ impl Pipeline {
     fn queue_call(&mut self, id: u64, telemetry: Telemetry, call: SlowPathCall, bytes: usize, deadline: Deadline) {
         let stage = Stage::Queued(Box::new(call));
         let ticket = self.insert(id, PendingOperation::new(deadline, telemetry, bytes, stage));
-        self.waiting.push_back(ticket);
+        self.queued_calls.push_back(ticket);
     }
 
     fn insert(&mut self, id: u64, pending: PendingOperation) -> Ticket {
@@ -328,10 +328,10 @@ impl Pipeline {
             while let Some((reads, error)) = self.reads.next_failed() {
                 reads.into_iter().for_each(|ticket| self.complete_operation(ticket, Err(error.clone())));
             }
-            self.read();
+            self.serve_ready_reads();
             // This is polled last, since reads that were just tried may be waiting for a revision now.
             self.reads.poll_revision_waiters(context);
-            self.read();
+            self.serve_ready_reads();
             self.poll_calls(context);
             #[cfg(fault_points)]
             if self.poll_paused(context) {
@@ -353,7 +353,7 @@ impl Pipeline {
     }
 
     /// Serves the reads that are ready, while the output buffer has space.
-    fn read(&mut self) {
+    fn serve_ready_reads(&mut self) {
         while !self.is_full()
             && let Some((ticket, read_time)) = self.reads.next_ready()
         {
@@ -372,7 +372,7 @@ impl Pipeline {
                         && let Stage::Read(query) = mem::take(stage)
                     {
                         *stage = Stage::Queued(Box::new(SlowPathCall::HistoricalRead(query)));
-                        self.waiting.push_back(ticket);
+                        self.queued_calls.push_back(ticket);
                     }
                 }
             }
@@ -383,9 +383,9 @@ impl Pipeline {
     fn poll_calls(&mut self, context: &mut Context<'_>) {
         loop {
             while self.calls.len() < self.calls_max
-                && let Some(ticket) = self.waiting.pop_front()
+                && let Some(ticket) = self.queued_calls.pop_front()
             {
-                self.call(ticket);
+                self.start_call(ticket);
             }
             match self.calls.poll_next_unpin(context) {
                 // The call was aborted by `cancel`, which has already responded to the operation.
@@ -401,8 +401,8 @@ impl Pipeline {
         }
     }
 
-    /// Begins the call of an operation, if it is still in flight.
-    fn call(&mut self, ticket: Ticket) {
+    /// Starts the queued call of an operation, if it is still in flight.
+    fn start_call(&mut self, ticket: Ticket) {
         let Some(PendingOperation { stage, deadline, telemetry, .. }) = self.table.find_mut(ticket) else { return };
         let (handle, registration) = AbortHandle::new_pair();
         if let Stage::Queued(call) = mem::take(stage) {
@@ -429,22 +429,23 @@ impl Pipeline {
     }
 
     fn check_deadlines(&mut self, now: Deadline) {
-        let (due, earliest) = self.table.take_timed_out(now);
+        let (timed_out, earliest) = self.table.take_timed_out(now);
         self.reads.drop_stale_revision_waiters(&self.table);
         self.timer.earliest_deadline = earliest;
         self.timer.last_checked = now;
-        for (id, pending) in due {
+        for (id, pending) in timed_out {
             let error = match &pending.stage {
                 Stage::Read(query) => {
-                    let minimum = Revision(query.options().min_revision);
+                    let min_revision = Revision(query.options().min_revision);
                     let applied = self.engine.revision();
-                    if minimum > applied {
-                        self.engine.revision_not_applied_error(minimum)
+                    if min_revision > applied {
+                        self.engine.revision_not_applied_error(min_revision)
                     } else {
                         deadline_exceeded(WAITING_FOR_QUORUM)
                     }
                 }
                 Stage::Queued(_) => deadline_exceeded(WAITING_IN_QUEUE),
+                // A write that can still be withdrawn is in no log entry, so it certainly had no effect.
                 Stage::Write if self.completion_queue.withdraw(pending.serial) => deadline_exceeded(WAITING_IN_QUEUE),
                 Stage::Write | Stage::Running { .. } => commit_timeout_error(),
             };
@@ -452,7 +453,7 @@ impl Pipeline {
         }
         if self.is_idle() {
             // Frees the memory of a burst: the timer fires once more after the last operation.
-            (self.writes, self.applied, self.waiting) = Default::default();
+            (self.writes, self.applied, self.queued_calls) = Default::default();
             self.completion_queue.shrink();
             self.reads.shrink();
         }

@@ -31,7 +31,7 @@ const BUFFER_BYTES: usize = 8 << 10;
 /// Writes that are held back until all overdue leases and sessions have expired.
 pub(super) struct HeldWrites {
     writes: Vec<(Ticket, AdmittedWrite)>,
-    expired: BoxFuture<'static, Result<(), EngineError>>,
+    expiry_wait: BoxFuture<'static, Result<(), EngineError>>,
 }
 
 impl Pipeline {
@@ -59,10 +59,11 @@ impl Pipeline {
                 KeyAccess::Read(_) => true,
                 KeyAccess::Put { .. } | KeyAccess::Increment { .. } | KeyAccess::Delete(_) => false,
             });
-        // The response to an increment reports its key's remaining TTL, so the key is kept.
+        // The response to an increment reports its key's remaining TTL, so remember the key until then.
         let counter_key = incremented_key(&command);
         // `admit` puts the write's audit event into `audit`, to be logged when the write completes.
         let ((mut telemetry, trace), audit) = (telemetry.begin_proposal(), OnceLock::new());
+        // `forwards: false`: a follower redirects the client to the leader, instead of forwarding the write.
         let source = WriteSource::Caller { forwards: false, trace, audit: &audit, buffer: &mut self.buffer };
         let admitted = self.engine.admit(command.into(), source);
         if let Some(event) = audit.into_inner() {
@@ -92,8 +93,9 @@ impl Pipeline {
         // Writes that have already timed out are not proposed. That is rare: most operations have seconds left.
         if self.timer.earliest_deadline.is_some_and(|earliest| earliest <= now) {
             let in_time = |ticket: Ticket| self.table.find(ticket).is_some_and(|pending| pending.deadline > now);
-            let due: Vec<_> = self.writes.extract_if(.., |(ticket, _)| !in_time(*ticket)).collect();
-            due.into_iter()
+            let timed_out: Vec<_> = self.writes.extract_if(.., |(ticket, _)| !in_time(*ticket)).collect();
+            timed_out
+                .into_iter()
                 .for_each(|(ticket, _)| self.complete_operation(ticket, Err(deadline_exceeded(WAITING_IN_QUEUE))));
         }
         if self.engine.store_time_if_expiry_due().is_none() {
@@ -102,18 +104,18 @@ impl Pipeline {
         }
         let writes = mem::take(&mut self.writes);
         let deadlines = writes.iter().filter_map(|(ticket, _)| Some(self.table.get(ticket.id)?.deadline));
-        let (engine, latest) = (self.engine.clone(), deadlines.max().unwrap_or(now));
-        let expired = Box::pin(async move { engine.wait_for_due_expiries(latest).await });
-        self.held_writes = Some(HeldWrites { writes, expired });
+        let (engine, latest_deadline) = (self.engine.clone(), deadlines.max().unwrap_or(now));
+        let expiry_wait = Box::pin(async move { engine.wait_for_due_expiries(latest_deadline).await });
+        self.held_writes = Some(HeldWrites { writes, expiry_wait });
     }
 
     /// Proposes the held writes once their wait is over, and responds to the writes whose results have arrived.
     pub(super) fn poll_writes(&mut self, context: &mut Context<'_>) {
-        if let Some(HeldWrites { expired, .. }) = &mut self.held_writes
-            && let Poll::Ready(expired) = expired.poll_unpin(context)
+        if let Some(HeldWrites { expiry_wait, .. }) = &mut self.held_writes
+            && let Poll::Ready(wait_result) = expiry_wait.poll_unpin(context)
         {
             let mut writes = self.held_writes.take().map(|held| held.writes).unwrap_or_default();
-            match expired {
+            match wait_result {
                 Ok(()) => {
                     writes.retain(|(ticket, _)| self.table.is_pending(*ticket));
                     self.engine.propose_all(writes.into_iter(), &self.completion_queue);
@@ -130,14 +132,14 @@ impl Pipeline {
         while self.completion_queue.poll_take(context, &mut applied).is_ready() {
             // The header is the same for all responses, apart from the revision.
             let header = self.engine.header(Revision(0));
-            for (ticket, answer) in applied.drain(..) {
-                match answer {
+            for (ticket, result) in applied.drain(..) {
+                match result {
                     Ok(reply) => {
                         let Some(pending) = self.table.remove_by_ticket(ticket) else { continue };
                         let counter_key = pending.counter_key;
                         pass_fault_point!(self, AFTER_COMMIT, ticket.id, pending.telemetry, |this, telemetry| {
                             pass_fault_point!(this, BEFORE_REPLY, ticket.id, telemetry, |this, telemetry| this
-                                .push_applied(ticket.id, telemetry, header, reply, counter_key.as_deref()));
+                                .respond_to_write(ticket.id, telemetry, header, reply, counter_key.as_deref()));
                         });
                     }
                     Err(error) => {
@@ -154,7 +156,7 @@ impl Pipeline {
 
     /// Responds to a write with the encoded reply of the state machine. The reply to a plain put needs no decoding.
     #[inline]
-    fn push_applied(
+    fn respond_to_write(
         &mut self,
         id: u64,
         mut telemetry: Telemetry,

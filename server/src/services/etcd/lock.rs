@@ -1,6 +1,5 @@
 //! `v3lockpb.Lock`: distributed locks for etcd's clients. Each client writes a key, attached to its lease, under the
-//! lock's name. These keys form a queue, and the client with the oldest key holds the lock. A `Plan` is the engine's
-//! type for an etcd transaction.
+//! lock's name. These keys form a queue, and the client with the oldest key holds the lock.
 
 use bytes::Bytes;
 use d_engine_proto::v1;
@@ -16,11 +15,11 @@ impl Lock for EtcdService {
     async fn lock(&self, request: Request<LockRequest>) -> Result<Response<LockResponse>, Status> {
         let context = self.request_context(&request).await?;
         let LockRequest { name, lease } = request.into_inner();
-        // Dropping `entry` deletes the key, so a client that fails or disconnects while it waits leaves the queue.
-        let entry = context.add_key_to_queue(&name, lease, Bytes::new()).await?;
-        let header = context.wait_until_oldest_in_queue(&name, &entry).await?;
-        let key = entry.key.clone();
-        entry.cancel_delete_on_drop();
+        // Dropping `queued_key` deletes the key, so a client that fails or disconnects while it waits leaves the queue.
+        let queued_key = context.add_key_to_queue(&name, lease, Bytes::new()).await?;
+        let header = context.wait_until_oldest_in_queue(&name, &queued_key).await?;
+        let key = queued_key.key.clone();
+        queued_key.cancel_delete_on_drop();
         Ok(Response::new(LockResponse { header: to_etcd_header(header), key }))
     }
 

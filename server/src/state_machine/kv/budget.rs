@@ -48,7 +48,7 @@ impl Default for ResponseBudget {
 }
 
 impl ResponseBudget {
-    /// Charges a version to the budget, and converts it to a message.
+    /// Charges a version of a key to the budget, and converts it to a protobuf message.
     pub(super) fn charge_and_convert(&mut self, version: &KeyVersion) -> Result<v1::KeyValue, KvError> {
         self.charge(encoded_size(version, WITH_VALUE))?;
         Ok(key_value(version))
@@ -80,14 +80,14 @@ impl ResponseBudget {
     }
 }
 
-/// The bytes that all etcd transactions (plans) of one log entry may still return, and the keys that they may still
+/// The bytes that all etcd transactions of one log entry may still return, and the keys that they may still
 /// scan. The accounting is identical on every member.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct EtcdTxnBudget {
     bytes: u64,
     keys: u64,
-    /// Whether this is the first plan of the entry. That plan has the whole budget, so if it exceeds the budget, a
-    /// retry cannot succeed (`PlanTooLarge`). A later plan may succeed in another entry (`PlansTooLarge`).
+    /// Whether this is the entry's first transaction, which has the whole budget: if it exceeds the budget, a retry
+    /// cannot succeed (`PlanTooLarge`). A later transaction may succeed in another entry (`PlansTooLarge`).
     is_first: bool,
 }
 
@@ -101,17 +101,17 @@ impl EtcdTxnBudget {
     /// For etcd ranges outside a transaction.
     pub(super) const UNLIMITED: Self = Self { bytes: u64::MAX, keys: u64::MAX, is_first: true };
 
-    /// The budget of a read-only plan that may return at most `bytes`.
+    /// The budget of a read-only transaction that may return at most `bytes`.
     pub(super) fn for_read_only_txn(bytes: u64) -> Self {
         Self { bytes: bytes.min(PLAN_ANSWER_BYTES_MAX), ..Self::default() }
     }
 
-    /// The budget after a rejected plan: the keys that it scanned are charged, but its response is not.
-    pub(super) fn refund_response_bytes(self, before: Self) -> Self {
-        Self { bytes: before.bytes, ..self }
+    /// The budget after a rejected transaction: the keys that it scanned are charged, but its response is not.
+    pub(super) fn refund_response_bytes(self, before_txn: Self) -> Self {
+        Self { bytes: before_txn.bytes, ..self }
     }
 
-    /// The remaining budget, for the next plan of the entry.
+    /// The remaining budget, for the next transaction of the entry.
     pub(super) fn for_next_txn(self) -> Self {
         Self { is_first: false, ..self }
     }
@@ -120,8 +120,8 @@ impl EtcdTxnBudget {
         self.charge_scanned_keys(1)
     }
 
-    /// Charges scanned keys. A failure exhausts the budget for the next plan too, as if the keys had been charged one
-    /// by one.
+    /// Charges scanned keys. A failure exhausts the budget for the next transaction too, as if the keys had been
+    /// charged one by one.
     pub(super) fn charge_scanned_keys(&mut self, keys: u64) -> Result<(), KvError> {
         let left = self.keys.checked_sub(keys);
         self.keys = left.unwrap_or(0);
@@ -198,11 +198,11 @@ mod tests {
 
     #[test]
     fn encoded_size_matches_protobuf_length() {
-        for bytes in [0, 1, 100, 127, 128, 20_000] {
+        for key_len in [0, 1, 100, 127, 128, 20_000] {
             for number in [0, 1, 127, 128, u64::MAX] {
                 let (create_revision, mod_revision) = (Revision(number), Revision(number / 2));
                 let numbers = VersionNumbers { create_revision, mod_revision, version: 3, lease: LeaseId(number) };
-                let version = KeyVersion::new(&vec![b'k'; bytes], &vec![b'v'; 2 * bytes], numbers);
+                let version = KeyVersion::new(&vec![b'k'; key_len], &vec![b'v'; 2 * key_len], numbers);
                 for (with_value, kv) in [(true, key_value(&version)), (false, key_only(&version))] {
                     let response = v1::RangeResponse { kvs: vec![kv], ..Default::default() };
                     assert_eq!(encoded_size(&version, with_value), response.encoded_len() as u64, "{version:?}");
