@@ -47,17 +47,17 @@ levels! {
     Base     = 1, 1, 3, "0.1.0", "keys, leases and sessions";
     Etcd     = 2, 3, 4, "0.2.0", "etcd's transactions and compactions";
     Users    = 3, 4, 5, "0.3.0", "users and roles";
-    // This level adds no entry kind or store format. An older member can store such a hash, but cannot verify a
-    // password against it.
+    // This level adds no entry kind or store format. An older member can store a standard bcrypt password hash, but
+    // cannot verify a password against it.
     Bcrypt   = 4, 4, 5, "0.4.0", "standard bcrypt hashes";
     Counters = 5, 5, 6, "0.4.0", "counters";
 }
 
 impl FeatureLevel {
-    /// The highest level that this version supports.
+    /// The highest level that this release supports.
     pub(crate) const LATEST: Self = Self::ALL[Self::ALL.len() - 1];
 
-    /// The level that this node advertises. A simulated node may pose as an older version.
+    /// The level that this node advertises. A simulated node may pose as an older release.
     pub(crate) fn advertised() -> Self {
         #[cfg(simulation)]
         if let Some(number) = crate::work::SIMULATION_HOOKS.get().and_then(|hooks| (hooks.feature_level)()) {

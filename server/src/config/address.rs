@@ -51,7 +51,7 @@ impl Address {
         Self { port: if self.is_ephemeral_port() { other.port } else { self.port }, ..self }
     }
 
-    /// Whether the host is a DNS name, which may resolve differently on each machine.
+    /// Whether the host is a DNS name other than `localhost`. Such a name may resolve differently on each machine.
     pub(super) fn is_dns_name(&self) -> bool {
         self.host != "localhost" && self.host.trim_matches(['[', ']']).parse::<IpAddr>().is_err()
     }

@@ -1,4 +1,4 @@
-//! Entry points for the benchmark in `bench` that guards against regressions by counting CPU instructions. They carry a
+//! Entry points for the benchmark in `bench` that detects regressions by counting CPU instructions. They carry a
 //! batch of commands from a leader to a follower's state machine through the same functions that `proposer`, `network`,
 //! `peer_service` and `applier` call, and must do nothing else. Not part of the API.
 
@@ -32,7 +32,7 @@ pub fn append(index: LogIndex, commands: &[Bytes]) -> v1::AppendRequest {
 pub fn committed(request: v1::AppendRequest) -> Option<Vec<CommittedEntry>> {
     let entries = append_from_wire(request).ok()?.entries;
     let committed = entries.into_iter().map(|entry| {
-        let (_, content) = entry::decode_for_state_machine(&entry.payload, StoreTime::default()).ok()?;
+        let (_store_time, content) = entry::decode_for_state_machine(&entry.payload, StoreTime::default()).ok()?;
         Some(CommittedEntry { position: to_log_position(&entry.log_id), content })
     });
     committed.collect()

@@ -13,26 +13,31 @@ use super::types::{CommandBatch, ProposalCallback, WriteResult};
 use crate::state_machine::{StateDigest, StoreTime};
 
 impl Consensus {
-    /// Proposes the empty batch, and returns its index once it is applied here. `None` unless this node leads until
-    /// then.
+    /// Proposes the empty batch, and returns its index once it is applied here. Returns `None` if this node is not
+    /// the leader, or loses its leadership before then.
     pub(crate) async fn propose_consistency_check(&self) -> Option<LogIndex> {
         if !self.is_leader() {
             return None;
         }
-        let (done, applied) = oneshot::channel();
+        let (index_sender, applied_index) = oneshot::channel();
         let completed = Box::new(move |result: WriteResult| {
             // The caller may be gone.
-            let _ = done.send(result.ok().map(|response| LogIndex(response.log_id.index())));
+            let _ = index_sender.send(result.ok().map(|response| LogIndex(response.log_id.index())));
         });
         let write = self.inner.raft.write(CommandBatch::encode(StoreTime::default(), std::iter::empty()));
+        // `committed` lists the channels to notify at the commit. It is empty, as the check waits only for the apply.
         write.responder(ProposalCallback { committed: Vec::new(), completed }).await.ok()?;
-        applied.await.ok()?
+        applied_index.await.ok()?
     }
 
-    /// Publishes the digest of this node's state after each consistency check, so that the leader can fetch it. Never
+    /// Publishes the hash of this node's state after each consistency check, so that the leader can fetch it. Never
     /// returns.
+    ///
+    /// The state machine computes a `StateDigest`: a hash and the `version` of the hash function. Members exchange a
+    /// `StateHash`, which adds the log index and calls that version `kind`.
     pub(crate) async fn publish_state_digests(self) {
         let mut digests = self.inner.state_hashes.digests.subscribe();
+        // A digest that was computed before this subscription is published too.
         digests.mark_changed();
         while digests.changed().await.is_ok() {
             if let Some((index, StateDigest { version, hash })) = *digests.borrow_and_update() {

@@ -12,9 +12,10 @@ pub(super) const CHANGES_AT_ONCE_MAX: usize = if cfg!(test) { 8 } else { 10_000 
 /// leadership.
 ///
 /// Call this only from the server's own tasks: an application's tasks may run in a `LocalSet`, where this would panic.
-pub(crate) fn block_in_place_if_many<T>(changes: usize, work: impl FnOnce() -> T) -> T {
-    let has_workers = || Handle::try_current().is_ok_and(|on| on.runtime_flavor() == RuntimeFlavor::MultiThread);
-    if changes > CHANGES_AT_ONCE_MAX && has_workers() { tokio::task::block_in_place(work) } else { work() }
+pub(crate) fn block_in_place_if_many<T>(change_count: usize, work: impl FnOnce() -> T) -> T {
+    let has_workers =
+        || Handle::try_current().is_ok_and(|runtime| runtime.runtime_flavor() == RuntimeFlavor::MultiThread);
+    if change_count > CHANGES_AT_ONCE_MAX && has_workers() { tokio::task::block_in_place(work) } else { work() }
 }
 
 #[cfg(test)]

@@ -11,18 +11,21 @@
 //!                           grants              ──────────► leads, acknowledges a write
 //! reads under its lease: stale
 //! ```
-//! So a starting node honors the longest promise that it can have given. openraft does so only if the stored vote is
-//! for an elected leader, and makes an exception for a candidate with that leader's ID. The node uses its current
-//! election timeout, so a node that restarts with a shorter timeout ends an older promise too early. That is why
-//! timeouts are shortened on one member at a time: the other members keep their promises until the leader knows the new
-//! timeouts.
+//! So a starting node honors the longest promise that it can have given. openraft's own rule is not enough: it applies
+//! only if the stored vote is for an elected leader, and exempts a candidate with that leader's ID.
+//!
+//! The length of that promise is computed from the current election timeout, so a node that restarts with a shorter
+//! timeout ends an older promise too early. That is why timeouts are shortened on one member at a time: the other
+//! members keep their promises until the leader knows the new timeouts.
 //!
 //! On a slow link, the lease would expire before the acknowledgement arrives. So a heartbeat may request an
 //! *extension*: extra time on top of the usual promise. The leader may rely only on the extension that the follower
-//! confirms in its response. The extension is made before openraft sees the heartbeat, and checked after openraft has
-//! cast a vote. So if a vote and a heartbeat race, either the vote comes first and openraft rejects the heartbeat, or
-//! the extension comes first and the vote is withheld. The extension has to survive a restart. So the follower records
-//! its length in a file in the data directory, and confirms to the leader no more than the file records.
+//! confirms in its response. The follower extends its promise before openraft sees the heartbeat, and checks the
+//! promise again after openraft has cast a vote. So if a vote and a heartbeat race, either the vote comes first and
+//! openraft rejects the heartbeat, or the extension comes first and the vote is withheld.
+//!
+//! The extension has to survive a restart. So the follower records its length in a file in the data directory, and
+//! confirms to the leader no more than the file records.
 
 use std::fs;
 use std::io::{self, ErrorKind};
@@ -79,14 +82,14 @@ impl VotePromise {
         state: &StorageState,
         membership: &StoredMembership,
     ) -> bool {
-        let is_unused = state.vote.is_none() && state.last.is_none() && state.purged.is_none();
+        let log_is_unused = state.vote.is_none() && state.last.is_none() && state.purged.is_none();
         // The recorded voter may have this node's ID but another incarnation. Then its directory was lost, and it is a
         // different node.
         let is_me = |id| membership.get_node(&id).is_some_and(|member| member.incarnation == identity.incarnation);
         let is_sole_voter = matches!(membership.voter_ids().collect::<Vec<_>>()[..], [only] if is_me(only));
         // A sole voter has promised nothing, unless its last vote was for a leader that has removed itself since.
         let has_voted_for_itself = state.vote.is_none_or(|vote| vote.node_id == identity.node_id);
-        !(is_unused || (is_sole_voter && has_voted_for_itself) || without!("vote-withholding"))
+        !(log_is_unused || (is_sole_voter && has_voted_for_itself) || without!("vote-withholding"))
     }
 
     /// Resumes the promise from before the restart. Call it before this node can vote.
@@ -163,19 +166,19 @@ impl VotePromise {
     }
 
     /// Keeps the file that records the extension up to date, until nothing else uses the promise or the node stops.
-    /// `access` rejects file operations once the node has stopped.
-    pub(crate) async fn keep_extension_persisted(self: Arc<Self>, path: PathBuf, access: FileIoGate) {
-        let mut is_logged = false;
+    /// `io_gate` rejects file operations once the node has stopped.
+    pub(crate) async fn keep_extension_persisted(self: Arc<Self>, path: PathBuf, io_gate: FileIoGate) {
+        let mut has_logged_failure = false;
         while Arc::strong_count(&self) > 1 {
-            let due = self.state.lock().due_record(Moment::now());
-            if let Some(extension) = due {
+            let update = self.state.lock().next_file_update(Moment::now());
+            if let Some(extension) = update {
                 let file = path.clone();
                 // The three results, from the outside in: the blocking task ran, the node had not stopped, and the
                 // write succeeded.
-                match spawn_blocking(access.unless_closed(move || write(&file, extension))).await {
+                match spawn_blocking(io_gate.unless_closed(move || write(&file, extension))).await {
                     Ok(Ok(Ok(()))) => self.state.lock().recorded = extension,
-                    Ok(Ok(Err(error))) if !is_logged => {
-                        is_logged = true;
+                    Ok(Ok(Err(error))) if !has_logged_failure => {
+                        has_logged_failure = true;
                         let path = path.display();
                         tracing::warn!(%error, "cannot write {path}, which the leader lease needs on a slow network");
                     }
@@ -194,7 +197,7 @@ impl State {
     }
 
     /// The extension that the file has to record from now on, if that has changed; zero: the file is to be removed.
-    fn due_record(&mut self, now: Moment) -> Option<Duration> {
+    fn next_file_update(&mut self, now: Moment) -> Option<Duration> {
         if now >= self.until.max(self.inherited_until) {
             self.recorded = Duration::ZERO;
             return std::mem::take(&mut self.has_file).then_some(Duration::ZERO);
@@ -219,6 +222,8 @@ fn read(path: &Path) -> Duration {
     }
 }
 
+/// Records the extension, or removes the file if it is zero.
+///
 /// Writes in place: a torn file lacks its line break, and so counts as the longest extension.
 fn write(path: &Path, extension: Duration) -> io::Result<()> {
     if extension.is_zero() {
@@ -274,12 +279,12 @@ mod tests {
     #[test]
     fn only_persisted_extension_is_confirmed() {
         let promise = VotePromise::default();
-        assert_eq!(promise.state.lock().due_record(at(0)), None, "fast links need no file");
+        assert_eq!(promise.state.lock().next_file_update(at(0)), None, "fast links need no file");
         assert_eq!(promise.extend(at(0), 5, 4 * SECOND, Duration::MAX, SECOND), Duration::ZERO);
-        assert_eq!(promise.state.lock().due_record(at(0)), Some(5 * SECOND));
+        assert_eq!(promise.state.lock().next_file_update(at(0)), Some(5 * SECOND));
         promise.state.lock().recorded = 5 * SECOND;
         assert_eq!(promise.extend(at(0), 5, 7 * SECOND, Duration::MAX, SECOND), 5 * SECOND);
-        assert_eq!(promise.state.lock().due_record(at(8)), Some(Duration::ZERO));
+        assert_eq!(promise.state.lock().next_file_update(at(8)), Some(Duration::ZERO));
         assert_eq!(
             promise.extend(at(8), 5, SECOND, Duration::MAX, SECOND),
             Duration::ZERO,

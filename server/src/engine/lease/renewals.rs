@@ -1,7 +1,7 @@
-//! Renewals of client leases. The leader's `lessor` tracks lease deadlines in memory, as in etcd, and
-//! confirms most renewals without a log entry. The others go through the log. Above all, the first renewal of a lease
-//! does, and sets the lease's flag `kept`, which allows renewals in memory from then on. All renewals that wait for the
-//! log, from any stream or request, share one command.
+//! Renewals of client leases. As in etcd, the leader tracks lease deadlines in memory, in its `lessor`, and confirms
+//! most renewals without a log entry. The others go through the log, in particular the first renewal of each lease. It
+//! sets the lease's flag `kept`, which allows renewals in memory from then on. All renewals that wait for the log, from
+//! any stream or request, share one command.
 //!
 //! Batching never waits for more renewals to arrive: an idle node proposes a renewal at once, and a busy node batches
 //! the renewals that arrive while earlier commands are in flight.
@@ -22,7 +22,7 @@ use crate::limits::{CALL_TIMEOUT_MAX, RENEWALS_IN_FLIGHT_MAX, RENEWALS_PER_COMMA
 use crate::metrics::Metrics;
 
 /// The name under which a panic of the batching task is reported.
-const NAME: &str = "lease renewal";
+const TASK_NAME: &str = "lease renewal";
 
 /// How long a committed renewal waits to be applied, before it is confirmed from the leader's memory.
 const APPLY_TIMEOUT: Duration = Duration::from_millis(50);
@@ -30,7 +30,7 @@ const APPLY_TIMEOUT: Duration = Duration::from_millis(50);
 /// The TTLs of the renewed leases, in milliseconds.
 type RenewalOutcome = Result<Vec<u64>, EngineError>;
 
-/// The queue of renewals.
+/// The queue of renewals that have to go through the log.
 pub(in crate::engine) struct RenewalQueue {
     queue: mpsc::Sender<Renewal>,
     metrics: Arc<Metrics>,
@@ -51,7 +51,7 @@ impl RenewalQueue {
     ) -> Self {
         let (queue, waiting) = mpsc::channel(RENEWALS_WAITING_MAX);
         // `guard` turns a panic of the task into a fatal error of the node.
-        tasks.spawn(poison.guard(NAME, batch_renewals(engine, waiting)));
+        tasks.spawn(poison.guard(TASK_NAME, batch_renewals(engine, waiting)));
         Self { queue, metrics }
     }
 }
@@ -66,7 +66,7 @@ impl Engine {
             self.authorize_as_confirmed_leader(deadline, || self.authorize_lease_renewal(leases).map(drop)).await,
         )?;
         #[cfg(simulation)]
-        crate::work::SIMULATION_HOOKS.get().inspect(|host| (host.on_renewal)(leases));
+        crate::work::SIMULATION_HOOKS.get().inspect(|hooks| (hooks.on_renewal)(leases));
         self.inner.renewal_queue.metrics.leases_renewed(leases.len());
         // Here 0 means that the lease could not be renewed in memory, and has to go through the log.
         let mut ttls_ms = self.inner.lessor.renew(leases);
@@ -92,26 +92,26 @@ impl Engine {
         }
         let leases = lease_ttls.iter().map(|(lease, _)| **lease).collect();
         let (sender, response) = oneshot::channel();
-        let renewed = async {
+        let renewing = async {
             // While the queue is full this waits, and with it the stream that the renewal came from.
             let queued = self.inner.renewal_queue.queue.send(Renewal { leases, sender }).await;
             queued.map_err(|_| self.unavailable("it is shutting down"))?;
             response.await.unwrap_or(Err(EngineError::Stopped))
         };
-        let renewed = tokio::time::timeout_at(deadline, renewed).await.map_err(|_| renewal_timeout_error())??;
-        lease_ttls.into_iter().zip(renewed).for_each(|((_, ttl_ms), renewed)| *ttl_ms = renewed);
+        let new_ttls_ms = tokio::time::timeout_at(deadline, renewing).await.map_err(|_| renewal_timeout_error())??;
+        lease_ttls.into_iter().zip(new_ttls_ms).for_each(|((_, ttl_ms), new_ttl_ms)| *ttl_ms = new_ttl_ms);
         Ok(())
     }
 
-    /// Proposes the renewal of `leases`, which are those of `renewals` in their order, and sends the responses. `slot`
-    /// is one of the `RENEWALS_IN_FLIGHT_MAX` permits for a command in flight.
+    /// Proposes one command for all `renewals`, and responds to their callers. `leases` is the concatenation of their
+    /// leases. `slot` is one of the `RENEWALS_IN_FLIGHT_MAX` permits for a command in flight.
     async fn renew_all(&self, renewals: Vec<Renewal>, leases: Vec<u64>, slot: OwnedSemaphorePermit) {
         let lessor = &self.inner.lessor;
         // The leases among these that have never been renewed, and so are not `kept` yet.
         let first_renewals = lessor.begin_first_renewals(&leases);
         let command = Command::LeaseRenewals(v1::LeaseRenewals { leases, kept: true });
-        let mut waiting: Vec<_> = renewals.into_iter().map(|renewal| (renewal.leases, Some(renewal.sender))).collect();
-        let renewed = async {
+        let mut callers: Vec<_> = renewals.into_iter().map(|renewal| (renewal.leases, Some(renewal.sender))).collect();
+        let renewing = async {
             let source = WriteSource::Caller {
                 forwards: false,
                 trace: None,
@@ -133,7 +133,7 @@ impl Engine {
                 Ok(applied) => applied,
                 Err(_) => {
                     // The state machine is busy. Respond now to each caller whose leases can all be renewed in memory.
-                    for (leases, caller) in &mut waiting {
+                    for (leases, caller) in &mut callers {
                         let ttls_ms = lessor.renew(leases);
                         // A TTL of 0 means that the lease could not be renewed in memory.
                         if let Some(caller) = caller.take_if(|_| !ttls_ms.contains(&0)) {
@@ -152,9 +152,9 @@ impl Engine {
         };
         // This timeout is longer than that of the callers. Once the commit completes, the leader renews these leases in
         // memory; giving up earlier would make their next renewals wait for a slow commit again.
-        let renewed = tokio::time::timeout(CALL_TIMEOUT_MAX, renewed).await;
-        let mut ttls_ms = renewed.unwrap_or_else(|_| Err(renewal_timeout_error())).map(Vec::into_iter);
-        for (leases, caller) in waiting {
+        let outcome = tokio::time::timeout(CALL_TIMEOUT_MAX, renewing).await;
+        let mut ttls_ms = outcome.unwrap_or_else(|_| Err(renewal_timeout_error())).map(Vec::into_iter);
+        for (leases, caller) in callers {
             // The state machine's contract is one TTL per lease.
             let caller_ttls_ms =
                 ttls_ms.as_mut().map(|all| all.take(leases.len()).collect()).map_err(|error| error.clone());
@@ -202,7 +202,7 @@ async fn batch_renewals(engine: Weak<Inner>, mut waiting: mpsc::Receiver<Renewal
         }
         // The slots bound how many of these tasks wait for a commit, and the timeout how long they wait afterwards.
         let poison = inner.consensus.poison().clone();
-        tokio::spawn(poison.guard(NAME, async move {
+        tokio::spawn(poison.guard(TASK_NAME, async move {
             // `caller: None` acts with all permissions. Each renewal was authorized before it was queued.
             Engine { inner, caller: None }.renew_all(renewals, leases, slot).await;
         }));

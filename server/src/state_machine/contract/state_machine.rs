@@ -10,11 +10,12 @@ use super::{STEP_MS, Violation, expect_equal, expect_ok};
 use crate::state_machine::{AppliedState, CommittedEntry, EntryContent, StateDigest, StateMachine, StoreTime};
 use crate::storage::{LogPosition, StorageError};
 
-/// Applies a log with these commands, memberships and empty entries to several state machines, and checks that:
+/// Builds a log from `commands`, adds membership entries and blank entries, and applies it to several state machines.
+/// Checks that:
 ///
 /// - `apply` returns one response for each command, and `applied` and `save` report the position, store time and
 ///   membership of the log;
-/// - all state machines give the same responses, results of `queries`, and digests;
+/// - all state machines give the same responses, results of `queries`, and state hashes (`state_digest`);
 /// - a snapshot restores the state, both into an empty state machine and over an older state, and can then be deleted;
 /// - after reopening, with or without `flush`, the state is exactly the state after some entry of the log, and is no
 ///   older than `durable` reported.
@@ -40,25 +41,27 @@ pub fn check_state_machine<S: StateMachine>(
     let (copy, mut lagging, mut reopened) = (check.open("copy")?, check.open("lagging")?, check.open("reopened")?);
     let mut restored = None;
     for index in 0..check.log.len() {
-        let at = |violation: Violation| violation.with_location(&format!("log entry {index}"));
-        check.record(&reference).map_err(at)?;
-        check.replay_log("apply must be deterministic", &copy).map_err(at)?;
+        let add_location = |violation: Violation| violation.with_location(&format!("log entry {index}"));
+        check.apply_next_entry(&reference).map_err(add_location)?;
+        check.replay_log("apply must be deterministic", &copy).map_err(add_location)?;
         if let Some(restored) = restored.take() {
-            check.replay_log("a restored state machine must behave like the original", &restored).map_err(at)?;
+            check
+                .replay_log("a restored state machine must behave like the original", &restored)
+                .map_err(add_location)?;
         }
         let empty = check.open(&format!("restored-{index}"))?;
-        check.restore(&reference, &empty, &lagging).map_err(at)?;
+        check.restore(&reference, &empty, &lagging).map_err(add_location)?;
         restored = Some(empty);
-        lagging = check.reopen(lagging, "lagging").map_err(at)?;
+        lagging = check.reopen(lagging, "lagging").map_err(add_location)?;
 
-        check.replay_log("a reopened state machine must behave like the original", &reopened).map_err(at)?;
+        check.replay_log("a reopened state machine must behave like the original", &reopened).map_err(add_location)?;
         if index.is_multiple_of(2) {
-            expect_ok("flush", reopened.flush()).map_err(at)?;
+            expect_ok("flush", reopened.flush()).map_err(add_location)?;
         }
-        reopened = check.reopen(reopened, "reopened").map_err(at)?;
+        reopened = check.reopen(reopened, "reopened").map_err(add_location)?;
         // An in-memory state machine is empty after reopening. `lagging` replays the log, so that the next snapshot has
         // an older state to replace.
-        check.replay_log("a reopened state machine must behave like the original", &lagging).map_err(at)?;
+        check.replay_log("a reopened state machine must behave like the original", &lagging).map_err(add_location)?;
     }
     Ok(())
 }
@@ -67,6 +70,7 @@ pub fn check_state_machine<S: StateMachine>(
 fn log_of(commands: &[Bytes]) -> Vec<CommittedEntry> {
     let mut contents = vec![EntryContent::Membership(Bytes::from_static(b"\xff\0first")), EntryContent::Blank];
     let mut store_time = StoreTime::from_nanos(1);
+    // Every three commands become a batch of one and a batch of two. An empty batch comes last.
     let batches = commands.chunks(3).flat_map(|three| [&three[..1], &three[1..]]);
     for batch in batches.chain([&commands[..0]]) {
         store_time = store_time.after_ms(STEP_MS);
@@ -120,19 +124,20 @@ impl<S: StateMachine> Check<'_, S> {
         Ok(State { applied, results, digest: machine.state_digest() })
     }
 
-    /// Applies the next entry to the reference state machine.
-    fn record(&mut self, reference: &S) -> Result<(), Violation> {
+    /// Applies the next entry to the reference state machine, and records its responses and state.
+    fn apply_next_entry(&mut self, reference: &S) -> Result<(), Violation> {
         let entry = &self.log[self.responses.len()];
-        let (mut expected, mut count) = (AppliedState { position: Some(entry.position), ..reference.applied() }, 0);
+        let (mut expected, mut command_count) =
+            (AppliedState { position: Some(entry.position), ..reference.applied() }, 0);
         match &entry.content {
             EntryContent::Blank => {}
             EntryContent::Commands { store_time, commands } => {
-                (expected.store_time, count) = (*store_time, commands.len());
+                (expected.store_time, command_count) = (*store_time, commands.len());
             }
             EntryContent::Membership(membership) => expected.membership = Some((entry.position, membership.clone())),
         }
         let responses = expect_ok("apply", reference.apply(entry))?;
-        expect_equal("apply must return one response for each command", &count, &responses.len())?;
+        expect_equal("apply must return one response for each command", &command_count, &responses.len())?;
         expect_equal(
             "applied must report the last position, store time and membership",
             &expected,
@@ -174,6 +179,7 @@ impl<S: StateMachine> Check<'_, S> {
         expect_equal("restore must replace the previous state", state, &self.observe(lagging)?)
     }
 
+    /// Closes `machine`, opens its directory `name` again, and checks the state that has survived.
     fn reopen(&self, machine: S, name: &str) -> Result<S, Violation> {
         let durable = machine.durable();
         drop(machine);

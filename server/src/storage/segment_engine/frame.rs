@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! header   4096 bytes, the rest zero:
-//!          "d-engine segment" · number u64 · salt u64 · end of the segment before u64 ·
+//!          "d-engine segment" · number u64 · salt u64 · end offset of the previous segment u64 ·
 //!          sequence of the first frame u64 · length of the state u32 · state as in `record` · crc32c of all this u32
 //! salt     drawn at random, so that no client data can be mistaken for a frame
 //!
@@ -16,9 +16,9 @@
 //!          3 purge     position                            6 identity   node u32 · incarnation u64 · cluster u64?
 //! ```
 //! Numbers are little-endian, and `·` separates fields. As in [`record`](super::super::record), `x?` is the byte 0, or
-//! the byte 1 followed by `x`; a `position` is a term and an index, both `u64`; and the state is the identity, the
-//! vote, and the log's first, last, committed and purged positions. A *write* is a group of frames that take effect
-//! together. The last byte of a frame is not zero, so that a missing end of a frame is noticed.
+//! the byte 1 followed by `x`; a `position` is a term and an index, both `u64`; and the state is the node's identity
+//! and vote (bodies 6 and 4), and the log's first, last, committed and purged positions. A *write* is a group of frames
+//! that take effect together. The last byte of a frame is not zero, so that a missing end of a frame is noticed.
 
 use bytes::{Buf, BufMut};
 use d_engine_proto::{LogIndex, Term};
@@ -85,8 +85,8 @@ impl SegmentHeader {
         let (number, salt, previous_end) = (rest.try_get_u64_le()?, rest.try_get_u64_le()?, rest.try_get_u64_le()?);
         let (first_sequence, length) = (rest.try_get_u64_le()?, rest.try_get_u32_le()? as usize);
         let (state, mut checksum) = rest.split_at_checked(length).ok_or(RecordError::Checksum)?;
-        let covered = bytes.len() - rest.len() + length;
-        if crc32c::crc32c(&bytes[..covered]) != checksum.try_get_u32_le()? {
+        let checksummed_bytes = bytes.len() - rest.len() + length;
+        if crc32c::crc32c(&bytes[..checksummed_bytes]) != checksum.try_get_u32_le()? {
             return Err(RecordError::Checksum);
         }
         Ok(Self { number, salt, previous_end, first_sequence, log: record::decode_state(state)? })
@@ -144,14 +144,16 @@ pub(super) struct DecodedFrame {
 
 /// The most bytes that [`encode`] appends for an operation.
 pub(super) fn encoded_bytes_max(operation: &StorageOperation) -> u64 {
-    let body = match operation {
+    // An append's body is a position of 16 bytes and the payload. No other body exceeds 32 bytes.
+    let body_bytes = match operation {
         StorageOperation::Append(record) => 16 + record.payload.len(),
         _ => 32,
     };
-    (FRAME_HEADER_BYTES + body + 1) as u64
+    (FRAME_HEADER_BYTES + body_bytes + 1) as u64
 }
 
-/// Appends the frame of an operation. `last_entry` is the last log entry after the operation.
+/// Appends the frame of an operation to `buffer`. `last_entry` is the last log entry after the operation. `sequence`,
+/// `synced` and `is_last` are the fields of `FrameHeader`.
 pub(super) fn encode(
     operation: &StorageOperation,
     last_entry: Option<LogPosition>,
@@ -265,7 +267,7 @@ pub(super) fn log_entry<'a>(header: &FrameHeader, body: &'a [u8]) -> Option<(Log
 pub(super) enum TailState {
     /// Nothing was written there.
     Empty,
-    /// A torn write, which was truncated or lost some sectors in a power failure. It was never completely on disk.
+    /// A torn write, which lost its end or some sectors in a power failure. It was never completely on disk.
     Torn,
     /// A write that was completely on disk, and was corrupted later.
     Corrupt,
@@ -284,10 +286,10 @@ pub(super) fn classify_tail(bytes: &[u8], offset: usize, salt: u64, sequence: u6
     }
     // The length of the frame. If its header is corrupt, the length is unknown, so only the header and the first byte
     // of the body are checked. That byte is included because an intact header may end in zeros, which would look like a
-    // lost sector, while a body begins with a term, an ID or the like.
+    // lost sector, while a body begins with a term, an ID or the like, whose first byte is rarely zero.
     let length = FrameHeader::decode(tail, salt).map_or(FRAME_HEADER_BYTES + 1, |header| header.frame_bytes());
-    let is_truncated = last_nonzero + 1 < length;
-    if is_truncated || lacks_a_sector(tail, offset, length) { TailState::Torn } else { TailState::Corrupt }
+    let lacks_its_end = last_nonzero + 1 < length;
+    if lacks_its_end || lacks_a_sector(tail, offset, length) { TailState::Torn } else { TailState::Corrupt }
 }
 
 /// Whether the first `length` bytes of `tail` are all zeros within one of the sectors that they span, which means that
@@ -312,7 +314,7 @@ mod tests {
     use super::*;
     use crate::storage::Vote;
 
-    /// The frame is the only one of its write, and no later frame says that it was synced.
+    /// The frame is the only one of its write (`is_last` is true), and no later frame says that it was synced.
     #[test]
     fn damaged_and_torn_last_frames_are_distinguished_at_any_offset() {
         let (salt, sequence) = (7, 9);
