@@ -14,8 +14,7 @@ use crate::limits;
 pub(super) const ADDRESS_REMEDY: &str =
     "write host:port, such as \"127.0.0.1:9081\", \"node1.example.org:9081\" or \"[::1]:9081\"";
 
-const PORT_ZERO_PROBLEM: &str =
-    "port 0 leaves the port to the system, but the members of a cluster must know each other's \
+const PORT_ZERO_PROBLEM: &str = "port 0 leaves the port to the system, but the members of a cluster must know each other's \
      ports before they start";
 const PORT_ZERO_REMEDY: &str = "choose a port; port 0 works only in a single-node cluster";
 

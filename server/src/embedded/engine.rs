@@ -646,7 +646,7 @@ fn unused_key_warnings(config: &RaftNodeConfig, opens_grpc_port: bool, has_custo
         (
             config.cluster.log_dir.is_some(),
             "cluster.log_dir",
-            "the application's storage engine decides where the log is stored",
+            "the application's tracing subscriber decides where logs go",
         ),
         (config.cluster.advertise_address.is_some() && !opens_grpc_port, "cluster.advertise_address", no_port),
         (config.tls.is_on() && !opens_grpc_port, "[tls]", no_port),

@@ -13,7 +13,7 @@
 //! `lease::expiry`.
 
 // admin          members, status, alarms, backups, compaction and consistency checks
-// auth           authentication (a request's `Caller`, a `JwtIssuer`), authorization and the audit log
+// auth           authentication (a request's `Caller`, a `JwtVerifier`), authorization and the audit log
 // availability   readiness, and the errors of a node that cannot serve a request
 // custom         the engine for an application's state machine whose commands are opaque bytes
 // etcd           the operations behind etcd's API
@@ -55,7 +55,7 @@ pub(crate) use admin::alarms::QUOTA_ALARM;
 pub(crate) use admin::custom::CustomAdmin;
 pub use admin::status::VERSION;
 pub(crate) use auth::caller::Caller;
-pub(crate) use auth::jwt::JwtIssuer;
+pub(crate) use auth::jwt::JwtVerifier;
 #[doc(hidden)]
 pub use custom::CustomEngine;
 pub use error::EngineError;
@@ -192,8 +192,8 @@ struct Inner {
     dry_run_logged_at: AtomicU64,
     /// Unset: there is no audit log.
     audit_log: OnceLock<AuditLog>,
-    /// The issuer whose JWTs are accepted; unset: JWT authentication is disabled.
-    issuer: OnceLock<JwtIssuer>,
+    /// Unset if JWT authentication is disabled.
+    jwt_verifier: OnceLock<JwtVerifier>,
     /// This node's TLS certificates, for the alarms about them.
     certificates: OnceLock<OwnCertificates>,
     /// Whether an operator has disarmed the quota alarm, and no write has been rejected since.
@@ -285,7 +285,7 @@ impl Engine {
                 password_auth: PasswordAuth::new(&extra_config),
                 dry_run_logged_at: AtomicU64::new(0),
                 audit_log: OnceLock::new(),
-                issuer: OnceLock::new(),
+                jwt_verifier: OnceLock::new(),
                 certificates: OnceLock::new(),
                 alarm_disarmed: AtomicBool::new(false),
                 metrics,
@@ -329,19 +329,19 @@ impl Engine {
         }
     }
 
-    /// Accepts the JWTs of this issuer. Only the first call has an effect.
-    pub(crate) fn trust_jwt_issuer(&self, mut issuer: JwtIssuer) {
-        // The issuer reloads its key file. With the node's `FileIoGate`, that file I/O ends when the node stops.
-        issuer.file_access = self.inner.consensus.file_access().clone();
-        let _ = self.inner.issuer.set(issuer);
+    /// Enables JWT authentication. Only the first call has an effect.
+    pub(crate) fn set_jwt_verifier(&self, mut verifier: JwtVerifier) {
+        // The verifier reloads its key file. With the node's `FileIoGate`, that file I/O ends when the node stops.
+        verifier.file_io_gate = self.inner.consensus.file_io_gate().clone();
+        let _ = self.inner.jwt_verifier.set(verifier);
     }
 
     pub(crate) fn metrics(&self) -> &Arc<Metrics> {
         &self.inner.metrics
     }
 
-    pub(crate) fn issuer(&self) -> Option<&JwtIssuer> {
-        self.inner.issuer.get()
+    pub(crate) fn jwt_verifier(&self) -> Option<&JwtVerifier> {
+        self.inner.jwt_verifier.get()
     }
 
     /// The watches of this node, unless they are disabled.

@@ -87,15 +87,16 @@ impl EtcdutlRestore {
         let with_node_ids = || (1..).map(NodeId).zip(members.values());
         let this_member = with_node_ids().find(|(_, (id, _))| *id == metadata.member_id);
         // etcd has not run if the snapshot record has the index of the last entry, and every entry adds a member.
-        Ok(this_member.filter(|_| entry_count == snapshot_index && entry_count == members.len() as u64)
-            .map(|(node_id, _)| Self {
-            database: member_directory.join("snap/db"),
-            node_id,
-            peer_addresses: with_node_ids().map(|(id, (_, address))| (id, address.clone())).collect(),
-            names: (1..).map(NodeId).zip(members.keys().cloned()).collect(),
-            restored_at: Term(ctime_seconds.unsigned_abs()),
-            cluster_id: metadata.cluster_id,
-        }))
+        Ok(this_member.filter(|_| entry_count == snapshot_index && entry_count == members.len() as u64).map(
+            |(node_id, _)| Self {
+                database: member_directory.join("snap/db"),
+                node_id,
+                peer_addresses: with_node_ids().map(|(id, (_, address))| (id, address.clone())).collect(),
+                names: (1..).map(NodeId).zip(members.keys().cloned()).collect(),
+                restored_at: Term(ctime_seconds.unsigned_abs()),
+                cluster_id: metadata.cluster_id,
+            },
+        ))
     }
 
     /// Creates this member's node in the new directory `into`, as [`EtcdData::restore`] does. The revision continues

@@ -18,7 +18,7 @@ use super::{NodeError, etcd_mode};
 use crate::backup::reject_unfinished_restore;
 use crate::config::RaftNodeConfig;
 use crate::consensus::StopRecord;
-use crate::engine::JwtIssuer;
+use crate::engine::JwtVerifier;
 use crate::refusal;
 use crate::storage::layout::{
     QUARANTINE_DIRECTORY, effective_data_directory, etcd_marker, has_node_data, nesting, replacement,
@@ -43,7 +43,7 @@ pub fn check(config: &RaftNodeConfig) -> Result<Vec<String>, NodeError> {
         let remedy = "name a directory that this user can write, or remove the setting";
         may_use_directory(directory).map_err(|error| unwritable("cluster.log_dir", directory, &error, remedy))?;
     }
-    load_jwt_issuer(config)?;
+    load_jwt_verifier(config)?;
     audit_file_is_writable(config)?;
     let root = &config.cluster.db_root_dir;
     // A directory with etcd's data is not checked if the node, running in place of etcd, will convert it at its start.
@@ -79,10 +79,10 @@ pub fn check(config: &RaftNodeConfig) -> Result<Vec<String>, NodeError> {
 }
 
 /// Reads the JWT keys, if JWT authentication is configured.
-pub(super) fn load_jwt_issuer(config: &RaftNodeConfig) -> Result<Option<JwtIssuer>, NodeError> {
+pub(super) fn load_jwt_verifier(config: &RaftNodeConfig) -> Result<Option<JwtVerifier>, NodeError> {
     let Some(path) = &config.access.jwt_key_file else { return Ok(None) };
-    let issuer = JwtIssuer::load(path, &config.access.jwt_user_claim, &config.jwt);
-    issuer.map(Some).map_err(|problem| NodeError::Access {
+    let verifier = JwtVerifier::load(path, &config.access.jwt_user_claim, &config.jwt);
+    verifier.map(Some).map_err(|problem| NodeError::Access {
         key: "access.jwt_key_file",
         path: path.clone(),
         problem: problem.to_string(),

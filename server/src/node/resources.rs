@@ -32,7 +32,7 @@ pub(super) struct Resources {
     /// `None` if the application continues to use the store, or has a custom state machine.
     pub(super) owned_kv_store: Option<Arc<KvStateMachine>>,
     /// Admits the file I/O of background work. Closing it waits for the I/O in progress, and rejects later I/O.
-    pub(super) file_access: FileIoGate,
+    pub(super) file_io_gate: FileIoGate,
     pub(super) _lock: DirectoryLock,
     /// Dropped last.
     pub(super) _shutdown_guard: ShutdownGuard,
@@ -49,11 +49,11 @@ impl Resources {
     /// Waits for all file operations and for every call into the components, and closes the components that the
     /// application does not use itself. Blocks.
     fn close(self, request_engine: Option<RequestEngine>, reason: CloseReason) -> Result<(), NodeError> {
-        // Lets the log writer thread finish its writes, and then closes `file_access`.
+        // Lets the log writer thread finish its writes, and then closes `file_io_gate`.
         let written =
             request_engine.as_ref().map_or(Ok(()), |request_engine| request_engine.consensus().stop_writing());
-        // After a cancelled or failed start, there is no consensus layer that would have closed `file_access`.
-        self.file_access.close();
+        // After a cancelled or failed start, there is no consensus layer that would have closed `file_io_gate`.
+        self.file_io_gate.close();
         let flushed = match (&request_engine, reason) {
             (Some(_), CloseReason::Stopped) => self.state_machine.flush_and_revoke(),
             _ => self.state_machine.revoke(),

@@ -108,7 +108,7 @@ impl Authenticator {
         // An expired token is replaced with an empty one, which the engine rejects as invalid, so that the client
         // authenticates again.
         let token = token_header.map(token).map(|token| if self.engine.has_token_expired(token) { "" } else { token });
-        Caller::new(permissions, connection, token, self.engine.issuer())
+        Caller::new(permissions, connection, token, self.engine.jwt_verifier())
     }
 
     /// Counts a request in the per-client statistics of `d-engine top`.

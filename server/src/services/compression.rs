@@ -17,8 +17,7 @@ use super::pipeline::fill_grpc_envelope;
 use crate::engine::GRPC_ENVELOPE_BYTES;
 
 const ENCODING_HEADER_NAME: &str = "grpc-encoding";
-const ACCEPT_ENCODING_HEADER: (&str, HeaderValue) =
-    ("grpc-accept-encoding", HeaderValue::from_static("gzip,identity"));
+const ACCEPT_ENCODING_HEADER: (&str, HeaderValue) = ("grpc-accept-encoding", HeaderValue::from_static("gzip,identity"));
 
 /// Returns an error response if the request uses an unsupported compression.
 pub(super) fn reject_unsupported_encoding(request: &Request) -> Option<Response> {

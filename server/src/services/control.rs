@@ -43,7 +43,8 @@ pub(super) fn serve(
     members.mark_unchanged();
     // Renews each lease, whether or not it holds a lock, and batches the results that are ready. A lease that the
     // caller may not renew yields a result marked as denied, and does not end the stream.
-    let results = engine.clone().serve_lock_keep_alives(renewals).ready_chunks(KEEP_ALIVES_TOGETHER_MAX).fuse().boxed();
+    let results =
+        engine.clone().serve_lease_keep_alives(renewals).ready_chunks(KEEP_ALIVES_TOGETHER_MAX).fuse().boxed();
     let (draining, limiter) = (dispatcher.draining.clone(), dispatcher.authenticator.cluster_change_limiter().clone());
     let control = ControlStream { engine, results, pinged, leader, members, draining, limiter };
     Response::new(stream::try_unfold(control, |mut control| async move {

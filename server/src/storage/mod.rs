@@ -23,8 +23,8 @@ pub(crate) mod crash_points;
 pub(crate) mod descriptors;
 mod directory;
 pub(crate) mod durable_file;
-mod file_access;
 pub(crate) mod file_checksum;
+mod file_io_gate;
 pub(crate) mod layout;
 pub(crate) mod log_engine;
 mod log_state;
@@ -54,7 +54,7 @@ pub use directory::disk_bytes;
 pub(crate) use directory::{
     DirectoryLock, DiskSpace, create_dir_durably, disk_space, io_error, is_log_directory, lock_directory,
 };
-pub(crate) use file_access::FileIoGate;
+pub(crate) use file_io_gate::FileIoGate;
 #[doc(hidden)]
 pub use layout::{allow_new_cluster, has_log, has_member_data};
 #[doc(hidden)]

@@ -536,8 +536,9 @@ impl Segment {
                         break;
                     }
                     // Not even the whole header was read, but there is more in the file.
-                    ParsedFrame::Invalid if bytes_read == chunk.len() && rest.len() < frame::FRAME_HEADER_BYTES =>
-                        break,
+                    ParsedFrame::Invalid if bytes_read == chunk.len() && rest.len() < frame::FRAME_HEADER_BYTES => {
+                        break;
+                    }
                     _ => {
                         let message = format!("the frame at byte {offset} is corrupt");
                         return Err(corrupt_entry(next_index, self.file.path(), message));

@@ -33,7 +33,7 @@ pub(crate) struct StopRecord {
     pub(crate) node_id: u32,
     pub(crate) incarnation: u64,
     /// The gate through which the record is written. It rejects file operations once the node has stopped.
-    pub(crate) access: FileIoGate,
+    pub(crate) file_io_gate: FileIoGate,
 }
 
 impl StopRecord {
@@ -62,7 +62,7 @@ impl StopRecord {
     pub(crate) async fn save(&self, reason: StopReason) {
         let record = self.clone();
         if let Ok(Err(error)) =
-            spawn_blocking(self.access.unless_closed(move || record.write(reason))).await.map(Result::flatten)
+            spawn_blocking(self.file_io_gate.unless_closed(move || record.write(reason))).await.map(Result::flatten)
         {
             tracing::error!(%error, "cannot record why this node stops: keep it from restarting, and keep its data");
         }
@@ -119,7 +119,7 @@ mod tests {
                 directory: root.path().into(),
                 node_id: 1,
                 incarnation: 0xab,
-                access: FileIoGate::default(),
+                file_io_gate: FileIoGate::default(),
             };
             record.check(None).unwrap();
             record.write(reason).unwrap();

@@ -81,9 +81,9 @@ impl Applier {
     }
 
     /// Runs a step of the installation of a snapshot on a blocking thread. The step fails if the node has stopped and
-    /// closed `file_access`, the gate that admits file I/O.
+    /// closed `file_io_gate`, the gate that admits file I/O.
     async fn install_step(&self, step: impl FnOnce() -> Result<(), StorageError> + Send + 'static) -> io::Result<()> {
-        let gate = self.snapshots.file_access.clone();
+        let gate = self.snapshots.file_io_gate.clone();
         let done = crate::work::spawn_blocking(move || gate.try_acquire().and_then(|_permit| step())).await;
         done.map_err(io::Error::other)?.map_err(|error| self.fail(error))
     }
@@ -97,7 +97,8 @@ impl Applier {
             self.snapshots.count_applied_bytes(batch.bytes());
         }
         let previous_time = self.applied.borrow().store_time;
-        let (store_time, content) = entry::decode_for_state_machine(payload, previous_time).map_err(io::Error::other)?;
+        let (store_time, content) =
+            entry::decode_for_state_machine(payload, previous_time).map_err(io::Error::other)?;
         let commands = if let EntryContent::Commands { commands, .. } = &content { commands.len() } else { 0 };
         let entry = CommittedEntry { position, content };
         let answers = if self.state_machine.may_block(&entry) {

@@ -391,7 +391,7 @@ impl CompactionTask {
         }
         let snapshots = self.snapshots.clone();
         // Does nothing once the node has stopped and closed access to its files.
-        let remove_unused = self.snapshots.file_access.unless_closed(move || snapshots.remove_unused());
+        let remove_unused = self.snapshots.file_io_gate.unless_closed(move || snapshots.remove_unused());
         if let Ok(Ok(Err(error))) = crate::work::spawn_blocking(remove_unused).await {
             tracing::warn!(%error, "cannot remove an obsolete snapshot; the next start tries again");
         }

@@ -80,7 +80,7 @@ pub(crate) struct Bootstrap {
     pub(crate) initial_cluster: Vec<v1::InitialMember>,
     /// If set, the cluster is expected to exist, and a new cluster is formed only once this file exists.
     pub(crate) new_cluster_file: Option<PathBuf>,
-    pub(crate) file_access: FileIoGate,
+    pub(crate) file_io_gate: FileIoGate,
     pub(crate) client_address: String,
     pub(crate) application_address: String,
     pub(crate) timings: Timings,
@@ -705,7 +705,7 @@ impl Bootstrap {
         if let Some(file) = self.new_cluster_file.clone() {
             // If the removal fails, the file has no effect, because the node has data from now on.
             let _ =
-                crate::work::spawn_blocking(self.file_access.unless_closed(move || std::fs::remove_file(file))).await;
+                crate::work::spawn_blocking(self.file_io_gate.unless_closed(move || std::fs::remove_file(file))).await;
         }
     }
 

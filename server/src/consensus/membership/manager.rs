@@ -74,9 +74,7 @@ impl MembershipManager {
             mpsc::error::TrySendError::Full(_) => ChangeError::Overloaded,
             mpsc::error::TrySendError::Closed(_) => ChangeError::NotLeader,
         })?;
-        result_rx
-            .await
-            .unwrap_or_else(|_| Err(ChangeError::Interrupted { reason: "the node is shutting down".into() }))
+        result_rx.await.unwrap_or_else(|_| Err(ChangeError::Interrupted { reason: "the node is shutting down".into() }))
     }
 
     /// Queues a node's announcement. If the queue is full, the node will repeat it.

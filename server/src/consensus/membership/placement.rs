@@ -83,8 +83,7 @@ impl MembershipTask {
         {
             return true;
         }
-        let is_here =
-            self.peers.probe_address(id, address).await.is_ok_and(|hello| hello.process == local.process_id);
+        let is_here = self.peers.probe_address(id, address).await.is_ok_and(|hello| hello.process == local.process_id);
         if !is_here && self.bootstrap.address_warning.should_log() {
             tracing::warn!(
                 "the leader does not record its new peer address, {address}, because it cannot reach itself there: \

@@ -91,7 +91,7 @@ impl PeerService {
                 snapshots.mark_for_removal(snapshot);
             }
             // Fails once the node has stopped and must no longer touch its data directory.
-            let _io_guard = snapshots.file_access.try_acquire()?;
+            let _io_guard = snapshots.file_io_gate.try_acquire()?;
             Ok(snapshots.remove_unused()?)
         })
         .await?;

@@ -62,7 +62,7 @@ impl Addresses {
     pub(crate) fn current(&self) -> MutexGuard<'_, KnownAddresses> {
         let mut known = self.known.lock();
         if let Some(server_metrics) = self.server_metrics.get() {
-            let state = source.borrow_watched();
+            let state = server_metrics.borrow_watched();
             known.update(&state.membership_config, &state.committed_membership_config);
         }
         known

@@ -139,8 +139,14 @@ impl HeartbeatStream {
             peers.prepare_append_stream(id, member, ConnectionClass::Control, ReceiverStream::new(outgoing))?;
         let opened = async move { client.heartbeat(outgoing).await.map(Response::into_inner) };
         let (responses, now) = (opened.try_flatten_stream().boxed(), Moment::now());
-        Ok(Self { requests, responses, unanswered: VecDeque::new(), waited: Duration::ZERO,
-            last_polled: now, last_resumed: now })
+        Ok(Self {
+            requests,
+            responses,
+            unanswered: VecDeque::new(),
+            waited: Duration::ZERO,
+            last_polled: now,
+            last_resumed: now,
+        })
     }
 
     /// Returns the stream unless it has ended. While no heartbeat awaits a response, only the end of the stream can

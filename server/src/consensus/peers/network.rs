@@ -123,7 +123,7 @@ pub(crate) struct Peers {
     pub(crate) replication: Arc<ReplicationHealth>,
     pub(super) metrics: Arc<Metrics>,
     /// The permission to use the data directory, which ends when the node stops.
-    pub(super) file_access: FileIoGate,
+    pub(super) file_io_gate: FileIoGate,
 }
 
 impl Peers {
@@ -134,7 +134,7 @@ impl Peers {
         latency: Arc<LatencyTracker>,
         leadership: Arc<Leadership>,
         metrics: Arc<Metrics>,
-        file_access: FileIoGate,
+        file_io_gate: FileIoGate,
     ) -> Self {
         let (addresses, priorities) = (Arc::new(addresses), Arc::<LeaderPriorities>::default());
         Self {
@@ -158,7 +158,7 @@ impl Peers {
             force_snapshot_below: Arc::default(),
             replication: Arc::default(),
             metrics,
-            file_access,
+            file_io_gate,
         }
     }
 

@@ -54,8 +54,8 @@ async fn save_peer_data(peers: &Peers, membership: &Membership) {
     let members = &membership.members;
     if !members.is_empty() {
         let addresses: Vec<_> = members.iter().map(|(id, (member, _))| peers.address_of(id.get(), member)).collect();
-        peers.links.address_book.save(&peers.file_access, |saved| addresses.iter().any(|it| it == saved)).await;
-        peers.feature_levels.save(&peers.file_access, |saved| members.contains_key(&NodeId(saved))).await;
+        peers.links.address_book.save(&peers.file_io_gate, |saved| addresses.iter().any(|it| it == saved)).await;
+        peers.feature_levels.save(&peers.file_io_gate, |saved| members.contains_key(&NodeId(saved))).await;
     }
 }
 
@@ -82,8 +82,7 @@ async fn run_rounds(peers: &Peers, mut membership: watch::Receiver<Membership>, 
             }
             // A node listens on its own host name by default, so a restart needs that IP address too. One successful
             // hello to itself records the address in the address book.
-            if let Some((id, address, member)) =
-                this_node.first().filter(|_| !has_reached_itself && !others.is_empty())
+            if let Some((id, address, member)) = this_node.first().filter(|_| !has_reached_itself && !others.is_empty())
             {
                 has_reached_itself =
                     check_connection(peers, *id, address, member.incarnation, ConnectionClass::Data).await.is_some();

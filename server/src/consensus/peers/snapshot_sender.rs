@@ -78,8 +78,9 @@ pub(super) async fn send_snapshot(
             && let Some(mut outgoing) = unsent.take()
         {
             // `unless_closed` skips the read once the node has stopped and released its data directory.
-            let read_task =
-                crate::work::spawn_blocking(peers.file_access.unless_closed(move || (outgoing.next_chunk(), outgoing)));
+            let read_task = crate::work::spawn_blocking(
+                peers.file_io_gate.unless_closed(move || (outgoing.next_chunk(), outgoing)),
+            );
             let read_result = read_task.await.map_err(|error| Status::internal(error.to_string()))?;
             let (chunk, outgoing) = read_result.map_err(|stopped| Status::unavailable(stopped.to_string()))?;
             let unreadable =

@@ -74,7 +74,7 @@ impl SnapshotStore {
         manifest: Manifest,
     ) -> Result<(u64, v1::snapshot_response::Resume), ReceiveError> {
         // Keeps the node from completing its shutdown while files are in use. Fails once the node has closed its files.
-        let _io_guard = self.file_access.try_acquire()?;
+        let _io_guard = self.file_io_gate.try_acquire()?;
         let mut slot = self.incoming.lock();
         // An earlier transfer of this snapshot has shown that it is corrupt at the leader.
         if *self.id_corrupt_at_leader.lock() == Some(manifest.id()) {
@@ -133,7 +133,7 @@ impl SnapshotStore {
     /// Turns the received files into a complete snapshot, which is not yet the current snapshot. It survives a crash:
     /// the next start [installs](super::recover_at_startup) it if it is newer than the state.
     pub(crate) fn complete_transfer(&self, transfer: u64) -> Result<Arc<Snapshot>, ReceiveError> {
-        let _io_guard = self.file_access.try_acquire()?;
+        let _io_guard = self.file_io_gate.try_acquire()?;
         let mut slot = self.incoming.lock();
         let complete = |incoming: &mut IncomingSnapshot| incoming.transfer == transfer && incoming.is_complete();
         let incoming = slot.take_if(complete).ok_or(ReceiveError::Superseded)?;

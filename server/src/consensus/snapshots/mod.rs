@@ -162,7 +162,7 @@ impl Snapshot {
 pub(crate) struct SnapshotStore {
     root: PathBuf,
     /// File I/O holds a guard from this gate. The node's shutdown waits for all guards, and then the gate grants none.
-    pub(crate) file_access: FileIoGate,
+    pub(crate) file_io_gate: FileIoGate,
     current: Mutex<Option<Arc<Snapshot>>>,
     /// Replaced snapshots, which may still be being sent.
     replaced: Mutex<Vec<Arc<Snapshot>>>,
@@ -190,7 +190,7 @@ impl SnapshotStore {
     ///
     /// # Errors
     /// [`StorageError::Io`].
-    pub(crate) fn open(root: &Path, file_access: FileIoGate) -> Result<Self, StorageError> {
+    pub(crate) fn open(root: &Path, file_io_gate: FileIoGate) -> Result<Self, StorageError> {
         create_dir_durably(root).map_err(|error| io_error("create", root, &error))?;
         let mut newest: Option<Arc<Snapshot>> = None;
         let mut unreadable = Vec::new();
@@ -222,7 +222,7 @@ impl SnapshotStore {
         }
         Ok(Self {
             root: root.into(),
-            file_access,
+            file_io_gate,
             current: Mutex::new(newest),
             replaced: Mutex::default(),
             unreadable,
@@ -280,7 +280,7 @@ impl SnapshotStore {
     }
 
     fn try_build(&self, state_machine: &dyn StateMachine) -> Result<Option<Arc<Snapshot>>, StorageError> {
-        let _io_guard = self.file_access.try_acquire()?;
+        let _io_guard = self.file_io_gate.try_acquire()?;
         let _building = self.building.lock();
         let Some(applied) = state_machine.applied().position else { return Ok(None) };
         let current = self.current().filter(|current| current.position() >= applied && current.is_reusable());
@@ -344,7 +344,7 @@ impl SnapshotStore {
         self.replaced.lock().iter().any(|snapshot| Arc::strong_count(snapshot) == 1)
     }
 
-    /// Removes the replaced snapshots that are no longer being sent. The caller holds a guard of `file_access`, which
+    /// Removes the replaced snapshots that are no longer being sent. The caller holds a guard of `file_io_gate`, which
     /// keeps the node from closing its files meanwhile.
     pub(crate) fn remove_unused(&self) -> Result<(), StorageError> {
         let unused = {

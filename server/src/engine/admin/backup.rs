@@ -132,7 +132,7 @@ impl Backups {
         let unix_ms = milliseconds(start_unix_time);
         let origin = Origin { cluster_id, node_id: consensus.node_id(), unix_ms };
         let metrics = self.metrics.clone();
-        let io_gate = consensus.file_access().clone();
+        let io_gate = consensus.file_io_gate().clone();
         let (stopped, slot_wanted, runtime) = (self.stopped.clone(), self.slot_wanted.clone(), Handle::current());
         let (copy_result_sender, copy_result) = oneshot::channel();
         // The backup runs on a dedicated thread. On Tokio's blocking pool, it would keep the runtime from shutting down

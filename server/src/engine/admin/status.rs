@@ -165,7 +165,7 @@ pub(super) fn common_status(
         committed_index: progress.committed.get(),
         applied_index: progress.applied.get(),
         // `sizes` is lazy, so the disk is read under the guard. 0 once the node has closed its files for the shutdown.
-        disk_bytes: consensus.file_access().try_acquire().map_or(0, |_file_io_guard| sizes.sum()),
+        disk_bytes: consensus.file_io_gate().try_acquire().map_or(0, |_file_io_guard| sizes.sum()),
         version: VERSION.to_owned(),
         ready: problem.is_none(),
         problem: problem.unwrap_or_default(),

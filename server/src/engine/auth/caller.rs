@@ -11,7 +11,7 @@ use std::sync::Arc;
 use d_engine_proto::{MUST_LOG_IN, WILL_LOG_IN};
 use ring::digest::{SHA256, digest};
 
-use super::jwt::{JwtIssuer, JwtRejection, VerifiedJwt, is_jwt};
+use super::jwt::{JwtRejection, JwtVerifier, VerifiedJwt, is_jwt};
 use super::login::Token;
 use crate::consensus::ProposalFlow;
 use crate::engine::Engine;
@@ -48,7 +48,7 @@ enum Credentials {
 
 impl Caller {
     /// Returns `None` for a caller with all permissions, such as another member. A token takes precedence over a
-    /// certificate, even if the token is invalid. `issuer` verifies JWTs.
+    /// certificate, even if the token is invalid.
     ///
     /// A client that has a password but no token yet sends a placeholder as its token: `WILL_LOG_IN` if its user is
     /// `root`, and `MUST_LOG_IN` otherwise.
@@ -59,16 +59,16 @@ impl Caller {
         granted_by_file: Option<AccessFilePermissions>,
         connection: Option<&Connection>,
         token: Option<&str>,
-        issuer: Option<&JwtIssuer>,
+        jwt_verifier: Option<&JwtVerifier>,
     ) -> Option<Arc<Self>> {
         let identity = connection.and_then(|connection| connection.identity.as_ref());
         let is_member = identity.is_some_and(|identity| identity.is_peer);
         let credentials = match (token, identity) {
             (None | Some(WILL_LOG_IN), _) if is_member => return None,
             (Some(WILL_LOG_IN | MUST_LOG_IN), _) => Credentials::WillLogIn,
-            (Some(token), _) if is_jwt(token) => {
-                Credentials::Jwt(issuer.map_or(Err(JwtRejection::NotConfigured), |issuer| issuer.verify(token)))
-            }
+            (Some(token), _) if is_jwt(token) => Credentials::Jwt(
+                jwt_verifier.map_or(Err(JwtRejection::NotConfigured), |verifier| verifier.verify(token)),
+            ),
             (Some(token), _) => Credentials::Token(Token::parse(token)),
             (None, Some(identity)) => Credentials::Certificate(Arc::clone(identity)),
             (None, None) => Credentials::Anonymous,

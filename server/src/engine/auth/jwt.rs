@@ -31,18 +31,17 @@ const LEEWAY_SECONDS: u64 = 60;
 
 type Claims = Map<String, Value>;
 
-/// The issuer that this node trusts. Verifies its JWTs against the public keys in `access.jwt_key_file` and the
-/// configured claims. Clones share the keys.
+/// Verifies JWTs against the public keys in `access.jwt_key_file` and the configured claims. Clones share the keys.
 #[derive(Clone)]
-pub(crate) struct JwtIssuer {
+pub(crate) struct JwtVerifier {
     keys: Arc<KeyFile>,
     /// The claim that names the user.
     user_claim: String,
     /// The issuer (`iss`) and the audience (`aud`) that a token must have, if they are configured.
     expected: JwtConfig,
     /// Makes the node's shutdown wait while the key file is being read. `load` sets a placeholder, which the node
-    /// replaces with its own `FileIoGate` when it begins to use this issuer.
-    pub(in crate::engine) file_access: FileIoGate,
+    /// replaces with its own `FileIoGate` when it begins to use this verifier.
+    pub(in crate::engine) file_io_gate: FileIoGate,
 }
 
 /// A token with a valid signature, audience and issuer. Times are in seconds since 1970.
@@ -63,19 +62,19 @@ pub(super) fn is_jwt(token: &str) -> bool {
     token.split('.').count() == 3
 }
 
-impl JwtIssuer {
+impl JwtVerifier {
     /// Reads the key file. Blocks.
     ///
     /// # Errors
     /// If the file cannot be read or has no usable key.
     pub(crate) fn load(file: &Path, user_claim: &str, expected: &JwtConfig) -> Result<Self, KeyFileError> {
-        let (keys, file_access) = (Arc::new(KeyFile::load(file)?), FileIoGate::default());
-        Ok(Self { keys, user_claim: user_claim.to_owned(), expected: expected.clone(), file_access })
+        let (keys, file_io_gate) = (Arc::new(KeyFile::load(file)?), FileIoGate::default());
+        Ok(Self { keys, user_claim: user_claim.to_owned(), expected: expected.clone(), file_io_gate })
     }
 
     /// Reloads the key file whenever it changes. Never returns.
     pub(crate) async fn keep_reloading_key_file(self) {
-        self.keys.keep_reloading(&self.file_access).await;
+        self.keys.keep_reloading(&self.file_io_gate).await;
     }
 
     /// Checks everything about a token that cannot change later.
@@ -85,7 +84,7 @@ impl JwtIssuer {
         let mut verified = token.verify(&keys);
         if matches!(verified, Err(JwtRejection::Signature)) {
             // The key may have been added to the file a moment ago. `try_acquire` fails if the node is shutting down.
-            if let Ok(_io_permit) = self.file_access.try_acquire() {
+            if let Ok(_io_permit) = self.file_io_gate.try_acquire() {
                 self.keys.add_new_keys();
             }
             let newer = self.keys.trusted();
@@ -167,7 +166,7 @@ impl Engine {
     /// Makes the node reload `access.jwt_key_file` now, and not only at its next periodic check. Does not wait for the
     /// result, which is logged. Returns `false` if JWT authentication is not configured.
     pub fn reload_jwt_keys(&self) -> bool {
-        self.issuer().inspect(|issuer| issuer.keys.request_reload()).is_some()
+        self.jwt_verifier().inspect(|verifier| verifier.keys.request_reload()).is_some()
     }
 }
 

@@ -244,7 +244,7 @@ impl Headroom {
             let _ = sender.send(Measurement::of(disks, history, was_full));
         };
         // The closure does not run if the node has closed its files by the time the thread starts.
-        let measure = self.consensus.file_access().unless_closed(measure);
+        let measure = self.consensus.file_io_gate().unless_closed(measure);
         // A dedicated thread instead of `spawn_blocking`, which would keep the runtime from shutting down while the
         // disk hangs.
         std::thread::Builder::new().name("d-engine-disk".into()).spawn(measure).ok()?;
@@ -256,8 +256,7 @@ impl Headroom {
         // would lose their history for nothing.
         let store_bytes = self.kv.upgrade().map_or(u64::MAX, |kv| kv.bytes());
         let has_history = history.bytes().saturating_sub(store_bytes) >= space.reclaim_bytes_min;
-        let reclaimed =
-            self.reclaimed_revision.borrow().filter(|_| self.may_compact && is_history_low && has_history);
+        let reclaimed = self.reclaimed_revision.borrow().filter(|_| self.may_compact && is_history_low && has_history);
         DiskReport {
             node: self.consensus.node_id().get(),
             free_bytes: space.free_bytes,

@@ -82,7 +82,7 @@ impl Engine {
 
     /// Serves the control stream, on which the denial of one lease is reported in that lease's result, and does not end
     /// the stream.
-    pub(crate) fn serve_lock_keep_alives(
+    pub(crate) fn serve_lease_keep_alives(
         self,
         renewals: impl Stream<Item = v1::Renewal> + Send + 'static,
     ) -> impl Stream<Item = Result<v1::RenewalResult, EngineError>> + Send {

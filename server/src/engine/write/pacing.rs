@@ -120,8 +120,15 @@ impl Pacing {
 
 impl FlowWindow {
     fn new() -> Self {
-        Self { writes: 0, in_flight: 0, limit: LIMIT_INITIAL, generation: 0, peak_in_flight: 0,
-            late_cost: 0, queue: Arc::default() }
+        Self {
+            writes: 0,
+            in_flight: 0,
+            limit: LIMIT_INITIAL,
+            generation: 0,
+            peak_in_flight: 0,
+            late_cost: 0,
+            queue: Arc::default(),
+        }
     }
 
     fn has_room(&self, cost: usize) -> bool {

@@ -104,7 +104,8 @@ impl<M: Machine> MachineAdapter<M> {
         let (term, index, version) = (position.term.get(), position.index.get(), *self.agreed_version.lock());
         let mut context = Context { time, version, term, index };
         let requests = commands.iter().map(format::decode_request::<M>).collect::<io::Result<Vec<_>>>();
-        let requests = requests.map_err(|error| undecodable::<M>(&format!("a command in log entry {index}"), &error))?;
+        let requests =
+            requests.map_err(|error| undecodable::<M>(&format!("a command in log entry {index}"), &error))?;
         let replies: Vec<_> = self.modify_state(|machine| {
             let apply = |request| match request {
                 DecodedRequest::OpenSession => sessions.open(time),

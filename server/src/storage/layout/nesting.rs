@@ -30,8 +30,7 @@ const NESTED_NAME: &str = "d-engine";
 /// The directory that holds the node's log and state: the nested `member/d-engine` if it exists, otherwise `path`.
 /// `path` is a data directory, or a copy of its subdirectory `member`.
 pub(crate) fn effective_data_directory(path: &Path) -> PathBuf {
-    let nested =
-        if etcd_marker::is_marker_directory(path) { path.join(NESTED_NAME) } else { nested_data_path(path) };
+    let nested = if etcd_marker::is_marker_directory(path) { path.join(NESTED_NAME) } else { nested_data_path(path) };
     if nested.is_dir() { nested } else { path.to_owned() }
 }
 

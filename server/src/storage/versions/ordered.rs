@@ -182,7 +182,8 @@ impl CheckpointReader {
     }
 
     fn decode(&self, version_key: &[u8], encoded: &[u8]) -> Result<KeyVersion, StorageError> {
-        let change = encoding::decode_change(version_key, encoded).map_err(|error| self.corrupt(version_key, &error))?;
+        let change =
+            encoding::decode_change(version_key, encoded).map_err(|error| self.corrupt(version_key, &error))?;
         let version_or_tombstone = change.left();
         Ok(version_or_tombstone.clone())
     }

@@ -47,7 +47,7 @@ impl<'a> SstWriter<'a> {
             added_bytes: 0,
             next_sync: STEP_BYTES,
             throttle,
-            length_and_checksum: (0, 0)
+            length_and_checksum: (0, 0),
         })
     }
 

@@ -121,8 +121,7 @@ impl Writer {
                 Err(error) => error,
             };
             // Remove the written part of the last line, so that the file ends with a whole line.
-            let torn_bytes =
-                all[..all.len() - lines.len()].iter().rev().take_while(|byte| **byte != b'\n').count();
+            let torn_bytes = all[..all.len() - lines.len()].iter().rev().take_while(|byte| **byte != b'\n').count();
             self.is_torn = torn_bytes > 0 && self.truncate_tail(torn_bytes as u64).is_err();
             return Err(error);
         }

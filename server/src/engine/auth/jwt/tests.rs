@@ -46,8 +46,8 @@ impl Signer {
         String::from_utf8(self.openssl("pkey -in key -pubout")).unwrap()
     }
 
-    fn issuer(&self) -> JwtIssuer {
-        JwtIssuer::load(&self.file(), "username", &JwtConfig::default()).unwrap()
+    fn jwt_verifier(&self) -> JwtVerifier {
+        JwtVerifier::load(&self.file(), "username", &JwtConfig::default()).unwrap()
     }
 
     fn sign(&self, algorithm: &str, claims: &Value) -> String {
@@ -83,8 +83,8 @@ fn with(mut claims: Value, name: &str, value: Value) -> Value {
     claims
 }
 
-fn check(issuer: &JwtIssuer, token: &str) -> Result<(), JwtRejection> {
-    issuer.verify(token)?.check_at(NOW)
+fn check(verifier: &JwtVerifier, token: &str) -> Result<(), JwtRejection> {
+    verifier.verify(token)?.check_at(NOW)
 }
 
 #[test]
@@ -92,19 +92,19 @@ fn every_algorithm_accepts_only_the_signed_claims_and_the_right_key() {
     let rsa = ["RS256", "RS384", "RS512", "PS256", "PS384", "PS512"];
     for algorithms in [&rsa[..], &["ES256"], &["ES384"], &["ES512"], &["EdDSA"]] {
         let (signer, stranger) = (Signer::new(algorithms[0]), Signer::new(algorithms[0]));
-        let issuer = signer.issuer();
+        let verifier = signer.jwt_verifier();
         for algorithm in algorithms {
             let token = signer.sign(algorithm, &claims());
-            assert_eq!(check(&issuer, &token), Ok(()), "{algorithm}");
+            assert_eq!(check(&verifier, &token), Ok(()), "{algorithm}");
             assert_eq!(
-                check(&issuer, &stranger.sign(algorithm, &claims())),
+                check(&verifier, &stranger.sign(algorithm, &claims())),
                 Err(JwtRejection::Signature),
                 "{algorithm}"
             );
             let as_root = message(&json!({ "alg": algorithm }), &with(claims(), "username", json!("root")));
             for signature in [token.rsplit('.').next().unwrap(), ""] {
                 assert_eq!(
-                    check(&issuer, &format!("{as_root}.{signature}")),
+                    check(&verifier, &format!("{as_root}.{signature}")),
                     Err(JwtRejection::Signature),
                     "{algorithm}"
                 );
@@ -120,9 +120,9 @@ fn a_certificate_verifies_tokens_whatever_algorithm_its_ca_uses() {
         for (algorithm, signer) in signers.iter().filter(|(algorithm, _)| algorithm != ca_algorithm) {
             std::fs::write(ca.0.path().join("subject"), signer.public()).unwrap();
             ca.openssl("x509 -new -subj /CN=idp -key key -force_pubkey subject -out public");
-            let issuer = ca.issuer();
-            assert_eq!(check(&issuer, &signer.sign(algorithm, &claims())), Ok(()), "{algorithm} by {ca_algorithm}");
-            assert_eq!(check(&issuer, &ca.sign(ca_algorithm, &claims())), Err(JwtRejection::Signature));
+            let verifier = ca.jwt_verifier();
+            assert_eq!(check(&verifier, &signer.sign(algorithm, &claims())), Ok(()), "{algorithm} by {ca_algorithm}");
+            assert_eq!(check(&verifier, &ca.sign(ca_algorithm, &claims())), Err(JwtRejection::Signature));
         }
     }
 }
@@ -130,22 +130,22 @@ fn a_certificate_verifies_tokens_whatever_algorithm_its_ca_uses() {
 #[test]
 fn tokens_without_a_public_key_signature_are_rejected() {
     let signer = Signer::new("ES256");
-    let issuer = signer.issuer();
+    let verifier = signer.jwt_verifier();
     let hmac = ring::hmac::Key::new(ring::hmac::HMAC_SHA256, signer.public().as_bytes());
     for algorithm in ["none", "HS256"] {
         let message = message(&json!({ "alg": algorithm }), &claims());
         let token = format!("{message}.{}", BASE64.encode(ring::hmac::sign(&hmac, message.as_bytes())));
-        assert_eq!(check(&issuer, &token), Err(JwtRejection::Algorithm { found: format!("{algorithm:?}") }));
+        assert_eq!(check(&verifier, &token), Err(JwtRejection::Algorithm { found: format!("{algorithm:?}") }));
     }
-    assert_eq!(check(&issuer, "a.b.c"), Err(JwtRejection::Malformed));
+    assert_eq!(check(&verifier, "a.b.c"), Err(JwtRejection::Malformed));
     let critical = message(&json!({ "alg": "ES512", "crit": ["x"], "x": 1 }), &claims());
-    assert_eq!(check(&issuer, &format!("{critical}.")), Err(JwtRejection::Extension));
+    assert_eq!(check(&verifier, &format!("{critical}.")), Err(JwtRejection::Extension));
 }
 
 #[test]
 fn a_token_is_valid_from_nbf_to_exp_with_a_minute_of_leeway() {
     let signer = Signer::new("ES256");
-    let issuer = signer.issuer();
+    let verifier = signer.jwt_verifier();
     for (claim, value, expected) in [
         ("exp", json!(NOW - 60), Ok(())),
         ("exp", json!(NOW - 61), Err(JwtRejection::Expired { seconds: 61 })),
@@ -161,7 +161,7 @@ fn a_token_is_valid_from_nbf_to_exp_with_a_minute_of_leeway() {
         ("username", json!(7), Err(JwtRejection::NoUser { claim: "username".to_owned() })),
     ] {
         let claims = with(claims(), claim, value);
-        assert_eq!(check(&issuer, &signer.sign("ES256", &claims)), expected, "{claims}");
+        assert_eq!(check(&verifier, &signer.sign("ES256", &claims)), expected, "{claims}");
     }
 }
 
@@ -170,7 +170,7 @@ fn a_revision_may_be_written_as_a_float() {
     let signer = Signer::new("ES256");
     for revision in [json!(1), json!(1.0)] {
         let token = signer.sign("ES256", &with(claims(), "revision", revision));
-        assert_eq!(signer.issuer().verify(&token).unwrap().revision, Some(1));
+        assert_eq!(signer.jwt_verifier().verify(&token).unwrap().revision, Some(1));
     }
 }
 
@@ -178,9 +178,9 @@ fn a_revision_may_be_written_as_a_float() {
 fn audience_and_issuer_must_match_if_they_are_configured() {
     let signer = Signer::new("ES256");
     let expected = JwtConfig { audience: Some("d-engine".to_owned()), issuer: Some("idp".to_owned()) };
-    let (strict, lenient) = (JwtIssuer::load(&signer.file(), "username", &expected).unwrap(), signer.issuer());
+    let (strict, lenient) = (JwtVerifier::load(&signer.file(), "username", &expected).unwrap(), signer.jwt_verifier());
     let audience = |found: &str| Err(JwtRejection::Audience { found: found.to_owned() });
-    let issuer = |found: &str| Err(JwtRejection::Issuer { found: found.to_owned() });
+    let verifier = |found: &str| Err(JwtRejection::Issuer { found: found.to_owned() });
     for (mut claims, expected) in [
         (json!({ "aud": "d-engine", "iss": "idp" }), Ok(())),
         (json!({ "aud": ["wiki", "d-engine"], "iss": "idp" }), Ok(())),
@@ -210,9 +210,9 @@ fn keys_are_read_in_every_usual_form_but_a_private_key_is_not() {
         windows.into_bytes(),
     ] {
         std::fs::write(signer.file(), contents).unwrap();
-        assert_eq!(check(&signer.issuer(), &token), Ok(()));
+        assert_eq!(check(&signer.jwt_verifier(), &token), Ok(()));
     }
-    let load = |path: &Path| JwtIssuer::load(path, "username", &JwtConfig::default()).err().unwrap();
+    let load = |path: &Path| JwtVerifier::load(path, "username", &JwtConfig::default()).err().unwrap();
     assert!(matches!(load(&signer.0.path().join("key")), KeyFileError::NoKey));
     assert!(matches!(load(Path::new("/dev/zero")), KeyFileError::TooLarge));
 }
@@ -220,30 +220,30 @@ fn keys_are_read_in_every_usual_form_but_a_private_key_is_not() {
 #[test]
 fn an_added_key_is_trusted_at_once() {
     let (old, new) = (Signer::new("ES256"), Signer::new("ES256"));
-    let issuer = old.issuer();
+    let verifier = old.jwt_verifier();
     std::fs::write(old.file(), old.public() + &new.public()).unwrap();
-    assert_eq!(check(&issuer, &new.sign("ES256", &claims())), Ok(()));
+    assert_eq!(check(&verifier, &new.sign("ES256", &claims())), Ok(()));
 }
 
 #[test]
 fn a_removed_key_invalidates_tokens_that_were_verified_before() {
     let (old, new) = (Signer::new("ES256"), Signer::new("ES256"));
     let token = old.sign("ES256", &claims());
-    let issuer = old.issuer();
-    let verified = issuer.verify(&token).unwrap();
+    let verifier = old.jwt_verifier();
+    let verified = verifier.verify(&token).unwrap();
     for contents in [Some(new.public()), Some(String::new()), Some(format!("# {}", old.public())), None] {
         match &contents {
             Some(contents) => std::fs::write(old.file(), contents).unwrap(),
             None => std::fs::remove_file(old.file()).unwrap(),
         }
-        let _ = issuer.keys.reload();
+        let _ = verifier.keys.reload();
         assert_eq!(verified.check_at(NOW), Err(JwtRejection::KeyRemoved), "{contents:?}");
-        assert_eq!(check(&issuer, &token), Err(JwtRejection::Signature), "{contents:?}");
+        assert_eq!(check(&verifier, &token), Err(JwtRejection::Signature), "{contents:?}");
         assert!(verified.key_removed().now_or_never().is_some());
         assert!(verified.key_removed().now_or_never().is_none(), "a removal is reported once");
 
         std::fs::write(old.file(), old.public()).unwrap();
-        issuer.keys.reload().unwrap();
+        verifier.keys.reload().unwrap();
         assert_eq!(verified.check_at(NOW), Ok(()));
         assert!(verified.key_removed().now_or_never().is_none());
     }

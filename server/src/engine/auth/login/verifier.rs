@@ -120,7 +120,8 @@ impl PasswordVerifier {
             let reason = "too many clients are authenticating at the same time: retry later".to_owned();
             return Err(EngineError::Overloaded { reason });
         };
-        let Ok(Ok(permit)) = tokio::time::timeout_at(deadline, Arc::clone(&self.cpu_slots).acquire_owned()).await else {
+        let Ok(Ok(permit)) = tokio::time::timeout_at(deadline, Arc::clone(&self.cpu_slots).acquire_owned()).await
+        else {
             return Err(deadline_exceeded(WAITING_IN_QUEUE));
         };
         let done = crate::work::spawn_blocking(move || {

@@ -15,14 +15,14 @@ use bytes::Bytes;
 use d_engine_proto::v1::access_change::Change;
 use d_engine_proto::v1::{self, AccessMode};
 use d_engine_proto::{EncodedCodec, LogIndex};
-use futures_util::{StreamExt, stream};
+use futures_util::{Stream, StreamExt, stream};
 use prost::Message;
 use ring::signature::{Ed25519KeyPair, KeyPair};
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
 use tokio::sync::{oneshot, watch};
 use tonic::service::Routes;
-use tonic::{Request, Status};
+use tonic::{Request, Status, Streaming};
 
 use super::samples::CONTROL;
 use crate::cluster::{
@@ -31,7 +31,7 @@ use crate::cluster::{
 };
 use crate::config::{AuditScope, TlsConfig};
 use crate::consensus::Consensus;
-use crate::engine::{Deadline, Engine, EngineConfig, JwtIssuer};
+use crate::engine::{Deadline, Engine, EngineConfig, JwtVerifier};
 use crate::metrics::Metrics;
 use crate::services::authenticator::Authenticator;
 use crate::services::deadline::DeadlinePolicy;
@@ -200,7 +200,7 @@ impl Member {
             [&b"\x30\x2a\x30\x05\x06\x03\x2b\x65\x70\x03\x21\x00"[..], signing_key().public_key().as_ref()].concat();
         let pem = format!("-----BEGIN PUBLIC KEY-----\n{}\n-----END PUBLIC KEY-----\n", BASE64_STANDARD.encode(key));
         std::fs::write(path("jwt.pem"), pem).unwrap();
-        engine.trust_jwt_issuer(JwtIssuer::load(&path("jwt.pem"), "username", &config.jwt).unwrap());
+        engine.set_jwt_verifier(JwtVerifier::load(&path("jwt.pem"), "username", &config.jwt).unwrap());
         std::fs::write(path("access.toml"), ACCESS_FILE).unwrap();
         let file = AccessFile::load(&TlsConfig { access_file: Some(path("access.toml")), ..TlsConfig::default() });
 
@@ -301,17 +301,15 @@ impl Member {
         ]
     }
 
-    /// Sends one message, and returns its first response. A stream of requests stays open.
-    pub(super) async fn send(
+    /// Sends a stream of messages, and returns the stream of responses.
+    pub(super) async fn open_stream(
         &self,
         client: &Client,
         address: Ipv4Addr,
-        (path, message, is_stream): (&str, Vec<u8>, bool),
+        (path, messages): (&str, impl Stream<Item = Vec<u8>> + Send + 'static),
         timeout: Duration,
-    ) -> Result<Bytes, Status> {
-        let is_renewal = path == CONTROL && !message.is_empty();
-        let open = stream::pending().take(usize::from(is_stream));
-        let mut request = Request::new(stream::iter([message]).chain(open));
+    ) -> Result<Streaming<Bytes>, Status> {
+        let mut request = Request::new(messages);
         request.set_timeout(timeout);
         if let Some(token) = &client.token {
             request.metadata_mut().insert("token", token.parse().unwrap());
@@ -326,7 +324,21 @@ impl Member {
             ConnectionInfo { address, uses_tls, identity, has_peer_request: None, traffic: Arc::default() };
         request.extensions_mut().insert(connection);
         let mut grpc = tonic::client::Grpc::new(if client.is_embedded { &self.in_process } else { &self.port }.clone());
-        let mut responses = grpc.streaming(request, path.parse().unwrap(), EncodedCodec).await?.into_inner();
+        Ok(grpc.streaming(request, path.parse().unwrap(), EncodedCodec).await?.into_inner())
+    }
+
+    /// Sends one message, and returns its first response. A stream of requests stays open.
+    pub(super) async fn send(
+        &self,
+        client: &Client,
+        address: Ipv4Addr,
+        (path, message, is_stream): (&str, Vec<u8>, bool),
+        timeout: Duration,
+    ) -> Result<Bytes, Status> {
+        let is_renewal = path == CONTROL && !message.is_empty();
+        let open = stream::pending().take(usize::from(is_stream));
+        let messages = stream::iter([message]).chain(open);
+        let mut responses = self.open_stream(client, address, (path, messages), timeout).await?;
         loop {
             let response = responses.message().await?.unwrap_or_default();
             // A member announces a change of the members or the leader at any time.
