@@ -30,7 +30,8 @@ impl KeepAliveDenials {
         let (mut first_lease, has_several) = (None, watch::Sender::new(false));
         let denials = Self { has_several_leases: has_several.subscribe() };
         let leases = leases.inspect(move |lease| {
-            if *first_lease.get_or_insert(*lease) != *lease && !*has_several.borrow() {
+            let differs_from_first = *first_lease.get_or_insert(*lease) != *lease;
+            if differs_from_first && !*has_several.borrow() {
                 has_several.send_replace(true);
             }
         });
@@ -39,9 +40,12 @@ impl KeepAliveDenials {
 
     /// Whether the error of one lease's renewal ends the stream. If not, that lease gets the TTL 0.
     pub(super) async fn ends_stream(&self, engine: &Engine, error: &EngineError) -> bool {
+        if !is_per_lease_denial(engine, error) {
+            return true;
+        }
         let second_lease = async { self.has_several_leases.clone().wait_for(|has_several| *has_several).await.is_ok() };
-        !is_per_lease_denial(engine, error)
-            || tokio::time::timeout(OTHER_LEASES_TIMEOUT, second_lease).await != Ok(true)
+        let has_other_leases = tokio::time::timeout(OTHER_LEASES_TIMEOUT, second_lease).await == Ok(true);
+        !has_other_leases
     }
 }
 

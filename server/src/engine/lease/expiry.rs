@@ -46,8 +46,8 @@ impl Engine {
     /// The current store time, if a lease or session is due. `None` on a node that does not lead or is transferring
     /// leadership, because such a node expires nothing.
     pub(in crate::engine) fn store_time_if_expiry_due(&self) -> Option<StoreTime> {
-        let earliest = self.inner.kv.due()?;
-        let now = self.inner.consensus.store_time().filter(|now| earliest <= *now)?;
+        let earliest_deadline = self.inner.kv.due()?;
+        let now = self.inner.consensus.store_time().filter(|now| earliest_deadline <= *now)?;
         (!self.inner.consensus.is_transferring_leadership()).then_some(now)
     }
 
@@ -119,6 +119,7 @@ struct ExpiryTask {
     /// The earliest deadline of any lease or session in the store.
     earliest_deadline: watch::Receiver<Option<StoreTime>>,
     wakeup: Arc<Notify>,
+    /// The node's fatal error, if any, which ends the task.
     failure: watch::Receiver<Option<StartError>>,
 }
 
@@ -147,16 +148,18 @@ impl ExpiryTask {
                 // Only a leader has a store time, so leadership is ending: sleep until `is_leading` changes.
                 None => None,
             };
-            if wait != Some(Duration::ZERO) {
+            let is_tick_due = wait == Some(Duration::ZERO);
+            if !is_tick_due {
                 // Without a quorum, store time may have stopped. The remaining wait then never shrinks, so a minimum
                 // pause prevents a busy loop. `is_leader` is false once the leader lease has lapsed.
-                let at_least = if self.consensus.is_leader() { Duration::ZERO } else { TICK_PAUSE_MIN };
-                self.sleep(wait.map(|wait| until_next_check(wait).max(at_least))).await;
+                let pause_min = if self.consensus.is_leader() { Duration::ZERO } else { TICK_PAUSE_MIN };
+                self.sleep(wait.map(|wait| until_next_check(wait).max(pause_min))).await;
                 continue;
             }
             // A review advances store time too, so it replaces the tick.
             let review = self.lessor.build_review().map(|review| v1::Command::from(Command::LeaseReview(review)));
             let command = review.map_or_else(|| tick.clone(), |review| review.encode_to_vec().into());
+            // The `Leases` flow goes ahead of all other proposals, so that a backlog of writes does not delay expiry.
             match self.consensus.propose_in_flow(ProposalFlow::Leases, command, EntryRequirements::NONE).await {
                 Ok(_) => backoff = TICK_PAUSE_MIN,
                 Err(error) => {
@@ -171,7 +174,7 @@ impl ExpiryTask {
         }
     }
 
-    /// Sleeps for `wait`, or until something changes that it depends on.
+    /// Sleeps for `wait` (`None`: indefinitely). A wakeup, a new earliest deadline or a leadership change ends it.
     async fn sleep(&mut self, wait: Option<Duration>) {
         let timer = async {
             match wait {
@@ -189,8 +192,8 @@ impl ExpiryTask {
 }
 
 /// The time until the next tick: until something is due, or until `STORE_TIME_LOST_MAX` has passed since the last
-/// applied entry. A new leader resumes store time from the last entry, so a failover loses the time since then. `None`:
-/// nothing ever expires.
+/// applied entry. A new leader resumes store time from the last entry, so a failover loses the time since then.
+/// Returns `None` if no lease or session has a deadline.
 fn next_tick(earliest: Option<StoreTime>, applied_time: StoreTime, now: StoreTime) -> Option<Duration> {
     let until = |time: Duration| time.saturating_sub(now.0);
     earliest.map(|earliest| until(earliest.0).min(until(applied_time.0 + STORE_TIME_LOST_MAX)))

@@ -7,12 +7,15 @@
 //! began. The period also covers holders that have returned, which may lose their connections again in the reconnect
 //! storm.
 //!
-//! Clients renew after a third of the TTL, so an ordinary failover extends nothing. If punctual returns extended the
+//! Clients renew after a third of the TTL, so an ordinary failover extends nothing. If on-time returns extended the
 //! period too, frequent leader changes would keep the lease of a dead holder alive indefinitely.
 //!
-//! Each TTL has its own period. A late return extends the period only for leases with the same or a longer TTL. So the
-//! period of a longer TTL never ends before that of a shorter one, a return restarts no period that has ended, and a
-//! lease that the leader has found expired stays expired.
+//! Each TTL has its own period. A late return extends the period only for leases with the same or a longer TTL, so the
+//! period of a longer TTL never ends before that of a shorter one.
+//!
+//! A lease that the leader has found expired must stay expired, so a period that has ended never restarts. This holds
+//! because a return counts only while the period of its own TTL is running. The periods of all longer TTLs, which the
+//! return also extends, are then still running too.
 
 use std::time::Duration;
 
@@ -41,15 +44,19 @@ impl GracePeriod {
 
     /// When the period ends for leases with this TTL.
     pub(super) fn end(&self, ttl: Duration) -> StoreTime {
+        // Only the late returns of leases with at most this TTL apply. The last of them restarted the period.
         let applicable_count = self.late_returns.partition_point(|(other_ttl, _)| *other_ttl <= ttl);
         let start = self.late_returns[..applicable_count].last().map_or(self.began, |(_, returned)| *returned);
-        start.min(self.began.after(ttl.saturating_mul(EXTENSION_TTLS_MAX))).after(ttl)
+        let latest_start = self.began.after(ttl.saturating_mul(EXTENSION_TTLS_MAX));
+        start.min(latest_start).after(ttl)
     }
 
     /// Records the return of a holder whose lease has this TTL. `now` never decreases.
     pub(super) fn record_first_renewal(&mut self, ttl: Duration, now: StoreTime) {
         let is_late = now > self.began.after(ttl / 2) || without!("punctual-return");
-        if is_late && now < self.end(ttl) && !without!("late-return") {
+        let is_period_running = now < self.end(ttl);
+        if is_late && is_period_running && !without!("late-return") {
+            // This return is the latest, so it replaces the pairs with the same or a longer TTL.
             self.late_returns.truncate(self.late_returns.partition_point(|(other_ttl, _)| *other_ttl < ttl));
             self.late_returns.push((ttl, now));
         }
@@ -68,7 +75,8 @@ mod tests {
         for (ttl, time) in returns {
             grace.record_first_renewal(Duration::from_secs(ttl), began.after(Duration::from_secs(time)));
         }
-        [5, 10, 60].map(|ttl| grace.end(Duration::from_secs(ttl)).before(began.0).0.as_secs())
+        let seconds_into_term = |time: StoreTime| time.0.saturating_sub(began.0).as_secs();
+        [5, 10, 60].map(|ttl| seconds_into_term(grace.end(Duration::from_secs(ttl))))
     }
 
     #[test]

@@ -48,6 +48,7 @@ pub(in crate::engine) struct LockHolders {
 }
 
 struct Holder {
+    /// The revision at which the lock's key was created.
     create_revision: u64,
     nonce: u64,
     /// The time from the holder's request for the lock until `checked_at`.
@@ -65,7 +66,8 @@ impl LockHolders {
         let stored = stored.filter(|stored| stored.lease == lease && stored.create_revision.get() == create_revision);
         // The value is compared only in the key's first version: a client that uses the lock for leader election may
         // have replaced the value since (etcd's `Proclaim`).
-        if !stored.is_some_and(|stored| stored.version > 1 || holder.value == stored.value()) {
+        let is_holders_key = stored.is_some_and(|stored| stored.version > 1 || holder.value == stored.value());
+        if !is_holders_key {
             return HolderState::Unspecified;
         }
         let lock_age = Duration::from_millis(age_ms);
@@ -112,15 +114,18 @@ impl Engine {
         let wait_result = tokio::time::timeout(APPLY_TIMEOUT, self.inner.consensus.confirm_read_by_lease()).await;
         // If the wait failed or the leader lease has expired (`None`), search the unapplied commands for deletions
         // instead. The store is read only afterwards, so that a deletion is found either in the log or in the store.
-        if !matches!(wait_result, Ok(Ok(Some(_)))) {
+        let is_store_current = matches!(wait_result, Ok(Ok(Some(_))));
+        if !is_store_current {
             self.inner
                 .consensus
                 .for_each_unapplied_command(|command| drop_holder_checks_affected_by(command, &mut renewals));
         }
         let (store, mut holders, now) = (self.inner.kv.current(), self.inner.lock_holders.lock(), Moment::now());
         let results = renewals.into_iter().zip(ttls_ms).map(|(v1::Renewal { id, lease, holder }, ttl_ms)| {
-            let holder = holder.map(|holder| holders.check(&store, LeaseId(lease), &holder, now));
-            v1::RenewalResult { id, ttl_ms, denied: false, holder: holder.unwrap_or_default().into() }
+            let checked = holder.map(|holder| holders.check(&store, LeaseId(lease), &holder, now));
+            let holder_state = checked.unwrap_or(HolderState::Unspecified);
+            // A caller that may not renew these leases has already got an error from `renew_as_leader`.
+            v1::RenewalResult { id, ttl_ms, denied: false, holder: holder_state.into() }
         });
         Ok(results.collect())
     }

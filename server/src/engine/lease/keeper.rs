@@ -10,17 +10,17 @@
 //! of the leader's term, since the memory of an earlier leader is lost. That [grace period](super::grace) is extended
 //! while clients are still reconnecting. In this example, `0` and `b` are store times:
 //! ```text
-//! leader A    renewal 0: logged ── renewal 1: in memory, confirmed ─── killed
+//! leader A    renewal 0: logged ── renewal 1: in memory, acknowledged ─── killed
 //! log         due at 0 + TTL                                           that time passes, but only a review expires it
 //! leader B                                             term begins at b: the lease lasts until b + TTL, or longer
 //! ```
-//! If a leader has *confirmed* a renewal (responded with success), the lease does not expire until a full TTL after the
-//! client sent that renewal:
+//! If a leader has *acknowledged* a renewal (responded with success), the lease does not expire until a full TTL after
+//! the client sent that renewal:
 //!
-//! - *Not by the confirming leader.* Renewals and reviews read the clock under one lock. A review expires a lease only
-//!   after its last deadline; a renewal after that also finds the lease expired, and goes through the log.
-//! - *Not by a later leader.* A renewal is confirmed from memory only if this node's leader lease was valid after the
-//!   renewal had arrived. No other node led by then, so any later term begins after the renewal.
+//! - *Not by that leader.* Renewals and reviews read the clock under one lock. A review expires a lease only after its
+//!   last deadline; a renewal after that also finds the lease expired, and goes through the log.
+//! - *Not by a later leader.* A renewal is acknowledged from memory only if this node's leader lease was valid after
+//!   the renewal had arrived. No other node led by then, so any later term begins after the renewal.
 //! - *Not by an earlier leader.* A review names its leader's term, and has no effect in an entry of another term. In
 //!   its own term it precedes the later leader's first entry, and a lease that it expired cannot be renewed.
 //! - *Not by a review that was in flight while the log renewed the lease.* The review names the deadline that it found.
@@ -54,11 +54,12 @@ pub(in crate::engine) struct Lessor {
     state: Mutex<TermState>,
 }
 
-/// The leases whose first renewal is in flight, as they were before that renewal was proposed.
+/// The leases whose first renewal is in flight, as they were before that renewal was proposed. This is only a
+/// snapshot: if it is dropped unused, the leases become kept when the renewal is applied.
 pub(in crate::engine) struct FirstRenewals {
     term: u64,
-    /// No later than the store time of the renewal's entry.
-    began: StoreTime,
+    /// When the snapshot was taken: no later than the store time of the renewal's entry.
+    found_at: StoreTime,
     leases: Vec<(LeaseId, DeadlineAndTtl)>,
 }
 
@@ -79,10 +80,11 @@ impl Lessor {
         Some((state, stamp?.store_time))
     }
 
-    /// Renews leases in memory, and returns their TTLs in the same order; 0: the renewal has to go through the log.
+    /// Renews leases in memory, and returns their TTLs in milliseconds, in the same order. A TTL of 0 means that the
+    /// renewal has to go through the log.
     pub(in crate::engine) fn renew(&self, leases: &[u64]) -> Vec<u64> {
         let mut ttls_ms = vec![0; leases.len()];
-        let mut revoked = BTreeSet::new();
+        let mut being_revoked = BTreeSet::new();
         // `read_by_lease` is `None` in two cases. If the leader lease is not valid, `is_leader` is false too, and
         // nothing is renewed. Otherwise some committed entries are not applied yet, and are searched for revocations.
         if self.consensus.read_by_lease().is_none() {
@@ -91,7 +93,7 @@ impl Lessor {
             }
             // A follower may already have applied a revocation that this node has not. The search comes before the
             // store is read, so that a revocation is found either in the log or in the store.
-            self.consensus.for_each_unapplied_command(|command| revoked.extend(lease_revoked_by(command)));
+            self.consensus.for_each_unapplied_command(|command| being_revoked.extend(lease_revoked_by(command)));
         }
         if let Some((mut state, now)) = self.state_and_time() {
             self.kv.with_store(|store| {
@@ -99,7 +101,7 @@ impl Lessor {
                     // The renewal is recorded in any case, because the revocation may yet fail its permission check
                     // when it is applied.
                     let renewed = state.renew(store, lease, now);
-                    *ttl_ms = renewed.filter(|_| !revoked.contains(&lease)).unwrap_or(0);
+                    *ttl_ms = renewed.filter(|_| !being_revoked.contains(&lease)).unwrap_or(0);
                 }
             });
         }
@@ -112,31 +114,35 @@ impl Lessor {
         self.kv.with_store(|store| store.lease(LeaseId(lease)).is_some_and(|lease| state.deadline(&lease) <= now))
     }
 
-    /// Finds the leases for which this is the first renewal. Must be called before the renewal is proposed.
-    pub(super) fn begin_first_renewals(&self, leases: &[u64]) -> Option<FirstRenewals> {
-        let Stamp { term, store_time: began } = self.consensus.stamp()?;
+    /// Finds the leases for which this is the first renewal. Must be called before the renewal is proposed. Changes
+    /// nothing, and returns `None` on a node that does not lead.
+    pub(super) fn find_first_renewals(&self, leases: &[u64]) -> Option<FirstRenewals> {
+        let Stamp { term, store_time: found_at } = self.consensus.stamp()?;
         let leases = self.kv.with_store(|store| {
             let found = leases.iter().filter_map(|id| store.lease(LeaseId(*id)));
             // An implicit lease, which a put with a TTL creates for its key, is never kept.
             let granted = found.filter(|lease| !lease.kept && !store.is_implicit_lease(lease.id));
             granted.map(|lease| (lease.id, (lease.deadline, lease.ttl))).collect()
         });
-        Some(FirstRenewals { term, began, leases })
+        Some(FirstRenewals { term, found_at, leases })
     }
 
-    /// Starts to renew the leases of `first_renewals` in memory. Must be called once their renewal is committed. A
-    /// lease whose deadline is still ahead had not expired at the store time of the renewal's entry, so every future
-    /// leader keeps it.
-    pub(super) fn commit_first_renewals(&self, first_renewals: FirstRenewals) {
+    /// Treats the leases of `first_renewals` as kept, without waiting for their renewal to be applied. That renewal
+    /// must be committed. Does nothing if the term has changed since.
+    ///
+    /// Only leases whose deadline is still ahead qualify. Such a lease had not expired at the store time of the
+    /// renewal's entry, so every future leader keeps it.
+    pub(super) fn keep_before_apply(&self, first_renewals: FirstRenewals) {
         if let Some((mut state, now)) = self.state_and_time().filter(|(state, _)| state.term == first_renewals.term) {
             self.kv.with_store(|store| {
+                // Drop the entries of earlier calls whose lease has since been marked as kept, or has ended.
                 let is_unapplied =
                     |id: &LeaseId, _: &mut DeadlineAndTtl| store.lease(*id).is_some_and(|lease| !lease.kept);
                 state.unapplied_first_renewals.retain(is_unapplied);
                 let is_in_time = |(_, (deadline, _)): &(LeaseId, DeadlineAndTtl)| guard!("hand-over", *deadline > now);
                 for (id, deadline_and_ttl) in first_renewals.leases.into_iter().filter(is_in_time) {
                     state.unapplied_first_renewals.insert(id, deadline_and_ttl);
-                    state.record_renewal(store, id, first_renewals.began);
+                    state.record_renewal(store, id, first_renewals.found_at);
                 }
             });
         }
@@ -167,8 +173,10 @@ impl Lessor {
     pub(super) fn next_expiry_or_review(&self) -> Option<StoreTime> {
         let leading = self.state_and_time();
         self.kv.with_store(|store| {
+            // The iterator is ordered by the deadline in the log, so its first lease is the next one to review.
             let review = store.leases_renewed_in_memory().next().map(|lease| match &leading {
-                // Reviewed early, so that no request waits for a lease that was renewed.
+                // A lease that was extended in memory is reviewed `LEASE_REVIEW_LEAD` ahead of its deadline in the log,
+                // so that no request has to wait for the review.
                 Some((state, _)) if state.deadline(&lease) > lease.deadline => lease.deadline.before(LEASE_REVIEW_LEAD),
                 _ => lease.deadline,
             });
@@ -205,6 +213,7 @@ impl TermState {
     fn reset_for_term(&mut self, stamp: Option<Stamp>) {
         match stamp {
             Some(Stamp { term, .. }) if term == self.term => {}
+            // Only in the simulation: a new term without a grace period.
             Some(Stamp { term, .. }) if without!("renewals") => *self = Self { term, ..Self::default() },
             Some(Stamp { term, store_time }) => {
                 *self = Self { term, grace: GracePeriod::new(store_time), ..Self::default() }
@@ -215,7 +224,7 @@ impl TermState {
         }
     }
 
-    /// Whether the leader renews a lease in its memory.
+    /// Whether the leader renews a lease in its memory: its first renewal is applied, or at least committed.
     fn keeps(&self, lease: &LeaseView<'_>) -> bool {
         lease.kept || self.unapplied_first_renewals.get(&lease.id) == Some(&(lease.deadline, lease.ttl))
     }

@@ -1,7 +1,13 @@
 //! Renewals of client leases. As in etcd, the leader tracks lease deadlines in memory, in its `lessor`, and confirms
-//! most renewals without a log entry. The others go through the log, in particular the first renewal of each lease. It
-//! sets the lease's flag `kept`, which allows renewals in memory from then on. All renewals that wait for the log, from
-//! any stream or request, share one command.
+//! most renewals without a log entry. A renewal goes through the log in these cases:
+//!
+//! - It is the lease's first renewal. Applying it marks the lease as *kept* by the leader: from then on, leaders may
+//!   renew the lease in memory.
+//! - The lease is implicit (a put with a TTL created it). Such a lease is never kept.
+//! - The lease is unknown or past its deadline, or a revocation of it is in the log but not applied yet.
+//! - This node's leader lease is not valid.
+//!
+//! Renewals that wait for the log, from any stream or request, are batched into one command.
 //!
 //! Batching never waits for more renewals to arrive: an idle node proposes a renewal at once, and a busy node batches
 //! the renewals that arrive while earlier commands are in flight.
@@ -24,7 +30,7 @@ use crate::metrics::Metrics;
 /// The name under which a panic of the batching task is reported.
 const TASK_NAME: &str = "lease renewal";
 
-/// How long a committed renewal waits to be applied, before it is confirmed from the leader's memory.
+/// How long a committed renewal waits to be applied, before the leader responds from its memory instead.
 const APPLY_TIMEOUT: Duration = Duration::from_millis(50);
 
 /// The TTLs of the renewed leases, in milliseconds.
@@ -62,30 +68,29 @@ impl Engine {
     pub(in crate::engine) async fn renew_as_leader(&self, leases: &[u64], deadline: Deadline) -> RenewalOutcome {
         // Only a leader with a valid leader lease, or whose leadership a quorum has just confirmed, is sure to have
         // current permissions, so a denial on any other member becomes a redirect.
-        self.redirect_to_leader_if_denied(
-            self.authorize_as_confirmed_leader(deadline, || self.authorize_lease_renewal(leases).map(drop)).await,
-        )?;
+        let check_permissions = || self.authorize_lease_renewal(leases).map(drop);
+        self.redirect_to_leader_if_denied(self.authorize_as_confirmed_leader(deadline, check_permissions).await)?;
         #[cfg(simulation)]
         crate::work::SIMULATION_HOOKS.get().inspect(|hooks| (hooks.on_renewal)(leases));
         self.inner.renewal_queue.metrics.leases_renewed(leases.len());
         // Here 0 means that the lease could not be renewed in memory, and has to go through the log.
         let mut ttls_ms = self.inner.lessor.renew(leases);
-        let unconfirmed = leases.iter().zip(&mut ttls_ms).filter(|(_, ttl_ms)| **ttl_ms == 0);
+        let needing_log = leases.iter().zip(&mut ttls_ms).filter(|(_, ttl_ms)| **ttl_ms == 0);
         let (late, on_time): (Vec<_>, Vec<_>) =
-            unconfirmed.partition(|(lease, _)| self.inner.lessor.is_expired(**lease));
+            needing_log.partition(|(lease, _)| self.inner.lessor.is_expired(**lease));
         // A late renewal, whose lease is past its deadline, must not revive the lease, so it waits until the expiry is
         // applied. A renewal that is on time does not wait for the expiry of other leases.
-        let after_expiry = async {
+        let renew_late = async {
             if !late.is_empty() {
                 self.wait_for_due_expiries(deadline).await?;
             }
             self.renew_by_log(late, deadline).await
         };
-        try_join(self.renew_by_log(on_time, deadline), after_expiry).await?;
+        try_join(self.renew_by_log(on_time, deadline), renew_late).await?;
         Ok(ttls_ms)
     }
 
-    /// Renews each lease through the log, and stores its TTL in milliseconds beside it.
+    /// Renews each lease through the log, and writes its TTL in milliseconds to the second element of its pair.
     async fn renew_by_log(&self, lease_ttls: Vec<(&u64, &mut u64)>, deadline: Deadline) -> Result<(), EngineError> {
         if lease_ttls.is_empty() {
             return Ok(());
@@ -105,13 +110,18 @@ impl Engine {
 
     /// Proposes one command for all `renewals`, and responds to their callers. `leases` is the concatenation of their
     /// leases. `slot` is one of the `RENEWALS_IN_FLIGHT_MAX` permits for a command in flight.
-    async fn renew_all(&self, renewals: Vec<Renewal>, leases: Vec<u64>, slot: OwnedSemaphorePermit) {
+    async fn renew_batch(&self, renewals: Vec<Renewal>, leases: Vec<u64>, slot: OwnedSemaphorePermit) {
         let lessor = &self.inner.lessor;
-        // The leases among these that have never been renewed, and so are not `kept` yet.
-        let first_renewals = lessor.begin_first_renewals(&leases);
+        // Note which leases are not kept yet, before the command changes that. This only reads; `None` if this node
+        // does not lead.
+        let first_renewals = lessor.find_first_renewals(&leases);
+        // `kept: true` makes the state machine mark the leases as kept, which allows later renewals in memory.
         let command = Command::LeaseRenewals(v1::LeaseRenewals { leases, kept: true });
+        // Each caller's leases and its response channel, which becomes `None` if the caller gets an early response.
         let mut callers: Vec<_> = renewals.into_iter().map(|renewal| (renewal.leases, Some(renewal.sender))).collect();
         let renewing = async {
+            // The command originates on this node, and is not forwarded if the node has lost leadership. It combines
+            // many requests, so it has no trace context, and the cell that would receive its audit event is discarded.
             let source = WriteSource::Caller {
                 forwards: false,
                 trace: None,
@@ -123,8 +133,8 @@ impl Engine {
             let PendingProposal { committed, mut answer } = self.propose_renewals(self.admit(command.into(), source)?);
             let is_committed = committed.await.is_ok();
             if let Some(first_renewals) = first_renewals.filter(|_| is_committed) {
-                // From now on these leases are renewed in memory, even before the command is applied.
-                lessor.commit_first_renewals(first_renewals);
+                // This is only a shortcut: without it, these leases are renewed in memory once the command is applied.
+                lessor.keep_before_apply(first_renewals);
             }
             let applied = tokio::time::timeout(APPLY_TIMEOUT, &mut answer).await;
             // The slot is released only after this wait, so that few entries pile up while the state machine is busy.
@@ -136,7 +146,8 @@ impl Engine {
                     for (leases, caller) in &mut callers {
                         let ttls_ms = lessor.renew(leases);
                         // A TTL of 0 means that the lease could not be renewed in memory.
-                        if let Some(caller) = caller.take_if(|_| !ttls_ms.contains(&0)) {
+                        let all_renewed = !ttls_ms.contains(&0);
+                        if let Some(caller) = caller.take_if(|_| all_renewed) {
                             // The caller may have stopped waiting, here and below.
                             let _ = caller.send(Ok(ttls_ms));
                         }
@@ -155,7 +166,7 @@ impl Engine {
         let outcome = tokio::time::timeout(CALL_TIMEOUT_MAX, renewing).await;
         let mut ttls_ms = outcome.unwrap_or_else(|_| Err(renewal_timeout_error())).map(Vec::into_iter);
         for (leases, caller) in callers {
-            // The state machine's contract is one TTL per lease.
+            // The reply has one TTL per lease, in order, so each caller takes the next `leases.len()` of them.
             let caller_ttls_ms =
                 ttls_ms.as_mut().map(|all| all.take(leases.len()).collect()).map_err(|error| error.clone());
             let _ = caller.map(|caller| caller.send(caller_ttls_ms));
@@ -190,7 +201,8 @@ async fn batch_renewals(engine: Weak<Inner>, mut waiting: mpsc::Receiver<Renewal
                 held_back = Some(renewal);
                 break;
             }
-            if !renewal.sender.is_closed() {
+            let is_caller_waiting = !renewal.sender.is_closed();
+            if is_caller_waiting {
                 leases.extend_from_slice(&renewal.leases);
                 renewals.push(renewal);
             }
@@ -204,7 +216,7 @@ async fn batch_renewals(engine: Weak<Inner>, mut waiting: mpsc::Receiver<Renewal
         let poison = inner.consensus.poison().clone();
         tokio::spawn(poison.guard(TASK_NAME, async move {
             // `caller: None` acts with all permissions. Each renewal was authorized before it was queued.
-            Engine { inner, caller: None }.renew_all(renewals, leases, slot).await;
+            Engine { inner, caller: None }.renew_batch(renewals, leases, slot).await;
         }));
     }
 }

@@ -44,9 +44,9 @@ impl Engine {
         cooperative_yield().await;
         // A caller that may not read and write a lock's key gets only the renewal.
         self.drop_unauthorized_holder_checks(&mut renewals);
-        let ask = |call| self.serve_or_forward(call, on_follower, deadline);
+        let send_to_leader = |call| self.serve_or_forward(call, on_follower, deadline);
         if renewals.iter().any(|renewal| renewal.holder.is_some()) {
-            match ask(Call::HolderRenewals(v1::ControlRequest { renewals: renewals.clone() })).await {
+            match send_to_leader(Call::HolderRenewals(v1::ControlRequest { renewals: renewals.clone() })).await {
                 Ok(Answer::HoldersRenewed(response)) => return Ok(response.results),
                 Ok(_) => return Err(EngineError::unexpected_reply()),
                 // A leader of an older release cannot check holders. Fall back to plain renewals: each client then
@@ -57,7 +57,7 @@ impl Engine {
         }
         // `kept` marks the leases as kept by the leader: from now on it renews them in memory, without log entries.
         let call = Call::Renewals(v1::LeaseRenewals { leases: leases_of(&renewals), kept: true });
-        let Answer::Renewed(renewed) = ask(call).await? else { return Err(EngineError::unexpected_reply()) };
+        let Answer::Renewed(renewed) = send_to_leader(call).await? else { return Err(EngineError::unexpected_reply()) };
         let results = renewals.iter().zip(renewed.ttl_ms);
         Ok(results.map(|(it, ttl_ms)| v1::RenewalResult { id: it.id, ttl_ms, ..Default::default() }).collect())
     }
@@ -88,6 +88,7 @@ impl Engine {
         request: v1::LeaseTimeToLiveRequest,
         deadline: Deadline,
     ) -> Result<v1::LeaseTimeToLiveResponse, EngineError> {
+        // The yield keeps a caller that loops over reads from starving other tasks.
         return_after_yield(self.time_to_live(request, limits::ANSWER_BYTES_MAX, deadline).await).await
     }
 
@@ -104,9 +105,11 @@ impl Engine {
         let id = LeaseId(request.lease);
         let lease = store.lease(id).ok_or(KvError::LeaseNotFound { lease: id })?;
         let mut keys = Vec::new();
-        if request.keys {
+        let wants_keys = request.keys;
+        if wants_keys {
             let mut bytes = 0;
             for key in lease.keys() {
+                // `bytes_len` is the key's size as an encoded protobuf field.
                 bytes += bytes_len(key.len());
                 if bytes as u64 > bytes_max {
                     return Err(KvError::AnswerTooLarge.into());
@@ -127,7 +130,7 @@ impl Engine {
         self.authorize_lease_keys(&response).map(|()| response)
     }
 
-    /// The leases that were granted, up to a page of them.
+    /// One page of the granted leases. The implicit leases of puts with a TTL are not listed.
     ///
     /// # Errors
     /// As [`get`](Self::get).
@@ -150,9 +153,10 @@ impl Engine {
         Ok(v1::LeaseListResponse { header: self.header(store.revision()), leases, more: found.next().is_some() })
     }
 
-    /// The current store, after the read barrier, and the store time from which to compute remaining TTLs. That is the
-    /// barrier's time. An eventual read has none, and uses this node's time if it leads. The result is never earlier
-    /// than the time of the last applied entry.
+    /// Passes the read barrier, and returns the current store and the store time from which to compute remaining TTLs.
+    ///
+    /// That time is the barrier's. An eventually consistent read has no barrier, and uses this node's store time if the
+    /// node leads. In any case, the time is never earlier than that of the last applied entry.
     async fn current_store(
         &self,
         options: Option<v1::ReadOptions>,

@@ -71,6 +71,7 @@ impl Engine {
                 async move {
                     match result {
                         Err(error) if denials.ends_stream(&engine, &error).await => Err(error),
+                        // An error that gets here is a denial of this lease alone, and becomes the TTL 0.
                         result => Ok(engine.renew_response(lease, result.map_or(0, |result| result.ttl_ms))),
                     }
                 }
@@ -97,8 +98,8 @@ impl Engine {
     /// Combines the renewals that have arrived into one batch, and yields the ID of each renewal with its result.
     ///
     /// If a batch takes longer than [`BATCH_TIMEOUT`], its leases are renewed one by one, and their results may
-    /// overtake each other, because clients give up a lease whose response is late. The same goes for a batch that is
-    /// denied, which may be due to only one of its leases.
+    /// overtake each other. Clients give up a lease whose response is late, so one slow lease must not delay the rest.
+    /// A batch that is denied is split up too, because the denial may be due to only one of its leases.
     fn renew_stream(
         self,
         api: KeepAliveApi,
@@ -132,17 +133,21 @@ impl Engine {
                     }
                     // Keep waiting for a single renewal: sending it again would only add to the load of a slow leader.
                     Err(_) if batch.len() == 1 => vec![pending(batch.remove(0).id, renewing)],
+                    // The batch was denied or timed out: renew each of its leases alone.
                     Ok(Err(_)) | Err(_) => batch.into_iter().map(|item| pending(item.id, start(vec![item]))).collect(),
                 };
                 stream::iter(results)
             }
         });
-        let results = batches.buffered(KEEP_ALIVES_PER_STREAM_MAX / KEEP_ALIVES_TOGETHER_MAX).flatten();
+        let batches_in_flight_max = KEEP_ALIVES_PER_STREAM_MAX / KEEP_ALIVES_TOGETHER_MAX;
+        let results = batches.buffered(batches_in_flight_max).flatten();
+        // Only the native API promises responses in the order of the requests.
         let results = if api == KeepAliveApi::Native {
             results.buffered(KEEP_ALIVES_PER_STREAM_MAX).boxed()
         } else {
             results.buffer_unordered(KEEP_ALIVES_PER_STREAM_MAX).boxed()
         };
+        // `audit_result` reports the result to the audit log, and returns it unchanged.
         results.map(move |(id, result)| (id, self.audit_result("Lease/KeepAlive", result)))
     }
 }
