@@ -18,9 +18,11 @@ use crate::storage::owner_file::SnapshotOwner;
 use crate::storage::versions::{VersionStore, is_history_directory};
 use crate::storage::{StorageEngine, StorageError, StorageState, is_log_directory};
 
-/// Fails if `root` has data that the given log and state machine would ignore. `log` is `None` if the application
-/// supplied none and the built-in log does not exist yet. `machine` is `None` if the built-in key-value store will be
-/// opened. Blocks.
+/// Fails if the data directory `root` has data that the given log and state machine would ignore. Also fails if a
+/// custom state machine has run in `root` but there is no log. Blocks.
+///
+/// `log` is `None` only if both hold: the application supplied no log, and the built-in log does not exist yet.
+/// `machine` is the state machine that the application supplied; with `None`, the built-in key-value store is opened.
 pub(super) fn reject_overlooked_data(
     root: &Path,
     log: Option<&dyn StorageEngine>,
@@ -36,12 +38,14 @@ pub(super) fn reject_overlooked_data(
     let found = if log_is_empty {
         // The built-in store will open `state`, or a numbered directory such as `state.2` after a snapshot was
         // installed. Neither is overlooked, so both are skipped.
-        find_unopened_data(root, |path| machine.is_none() && path.with_extension("") == root.join(STATE_DIRECTORY))
+        let will_be_opened = |path: &Path| machine.is_none() && path.with_extension("") == root.join(STATE_DIRECTORY);
+        find_unopened_data(root, will_be_opened)
     } else {
         Some(root.join(STATE_DIRECTORY)).filter(|state| may_ignore_restored_store && has_unopened_data(state))
     };
     let problem = match (found, owner) {
         (Some(found), _) => format!("has a node's data in {}, which this start does not use", text::path(&found)),
+        // A custom state machine has run here, but this start has no log and would create an empty one.
         (None, Some(SnapshotOwner { state_machine, .. }))
             if log.is_none() && is_custom_state_machine(&state_machine) =>
         {
@@ -58,7 +62,8 @@ pub(super) fn reject_overlooked_data(
     })
 }
 
-/// A log or a store with data, at or directly below `root`, that is neither open nor `skipped`. Blocks.
+/// Finds a log or a key-value store that has data and is not open. Searches `root` and its direct children, except the
+/// temporary files of a backup and the paths for which `skipped` returns `true`. Blocks.
 pub(super) fn find_unopened_data(root: &Path, skipped: impl Fn(&Path) -> bool) -> Option<PathBuf> {
     let children = root.read_dir().into_iter().flatten().flatten().map(|entry| entry.path());
     let mut paths: Vec<_> =
@@ -75,6 +80,7 @@ fn has_unopened_data(path: &Path) -> bool {
         // `None`: no log engine is preferred, so the log is opened with the one that created it.
         open_log(None, path).and_then(|log| log.state()).map(|state| has_cluster_id(&state))
     } else if is_history_directory(path) {
+        // A `VersionStore` is the on-disk key history of the key-value store. It has data if it has applied an entry.
         VersionStore::open(path).map(|store| store.recovered().position.is_some())
     } else {
         Ok(false)

@@ -1,4 +1,8 @@
 //! The ports of a node: binds all of its addresses, and serves the right services on each.
+//!
+//! The parent module provides two helpers. `RequestEngine` executes requests, for the key-value store (`Kv`) or for an
+//! application's state machine (`Custom`). `stop_signal` returns a future that resolves once `stop_flag` is `true`,
+//! which asks the ports to close.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -15,7 +19,7 @@ use crate::monitoring::{self, MonitoredNode};
 use crate::services::{self, BoundPort, ServeError};
 use crate::tls::{NodeTls, Tls};
 
-/// Serves some ports until the node is asked to stop, or one of the ports fails.
+/// Serves some ports. Resolves with `Ok` after the node is asked to stop, and with an error as soon as one port fails.
 pub(super) type ServeFuture = BoxFuture<'static, Result<(), ServeError>>;
 
 /// The listeners of a node. In `client` and `monitoring`, the main `listen_address` comes before any extra addresses.
@@ -62,45 +66,49 @@ impl Ports {
         &mut self,
         monitored: &MonitoredNode,
         metrics: &Arc<Metrics>,
-        stopped: &watch::Receiver<bool>,
+        stop_flag: &watch::Receiver<bool>,
     ) -> Option<ServeFuture> {
         let serve = |listener| {
-            monitoring::serve_node(listener, monitored.clone(), metrics.clone(), stop_signal(stopped.clone())).boxed()
+            monitoring::serve_node(listener, monitored.clone(), metrics.clone(), stop_signal(stop_flag.clone())).boxed()
         };
         serve_all(self.monitoring.drain(..).map(serve).collect(), self.shutdown_guard.clone())
     }
 
-    /// Serves peers, operators, and clients if the node has the key-value store; `None` if it has no port.
+    /// Serves the gRPC ports; `None` if the node has none. Every node serves `peer_service` (Raft messages from other
+    /// members) and the admin API. Only a node with the key-value store also serves the client API.
     pub(super) fn serve(
         self,
         request_engine: &RequestEngine,
-        peers: PeerServer,
+        peer_service: PeerServer,
         config: &RaftNodeConfig,
         tls: &NodeTls,
         metrics: &Arc<Metrics>,
-        stopped: &watch::Receiver<bool>,
+        stop_flag: &watch::Receiver<bool>,
     ) -> Option<ServeFuture> {
         // Returns `None` if no gRPC port was bound.
         self.address?;
         let mut for_clients = with_tls(self.client, tls.clients.as_ref());
         for_clients.extend(with_tls(self.plain, None));
         let mut serving = Vec::new();
+        let peers_have_own_ports = config.peer.is_separate();
         // `shared_peers` is the peer service, if it shares the client ports.
-        let shared_peers = match config.peer.is_separate() {
+        let shared_peers = match peers_have_own_ports {
             true => {
-                let (ports, stop_requested) = (with_tls(self.peer, tls.peers.as_ref()), stop_signal(stopped.clone()));
-                serving.push(services::serve_only_peers(ports, peers, config, metrics.clone(), stop_requested).boxed());
+                let (ports, stop_requested) = (with_tls(self.peer, tls.peers.as_ref()), stop_signal(stop_flag.clone()));
+                serving.push(
+                    services::serve_only_peers(ports, peer_service, config, metrics.clone(), stop_requested).boxed(),
+                );
                 None
             }
-            false => Some(peers),
+            false => Some(peer_service),
         };
-        let (metrics, stop_requested) = (metrics.clone(), stop_signal(stopped.clone()));
+        let (metrics, stop_requested) = (metrics.clone(), stop_signal(stop_flag.clone()));
         serving.push(match request_engine.clone() {
             RequestEngine::Kv(engine) => {
                 services::serve_clients(for_clients, engine, shared_peers, config, metrics, stop_requested).boxed()
             }
             RequestEngine::Custom(engine) => {
-                // `admin` is always set in an engine that a node has created.
+                // `engine.admin` implements the admin API. It is always set in an engine that a node has created.
                 services::serve_admin_api(for_clients, engine.admin?, shared_peers, config, metrics, stop_requested)
                     .boxed()
             }
@@ -129,6 +137,7 @@ fn with_tls(listeners: Vec<TcpListener>, tls: Option<&Arc<Tls>>) -> Vec<BoundPor
     listeners.into_iter().map(|listener| BoundPort { listener, tls: tls.cloned() }).collect()
 }
 
+/// Joins the futures into one, which holds `shutdown_guard` until it ends; `None` if there are no futures.
 fn serve_all(serving: Vec<ServeFuture>, shutdown_guard: ShutdownGuard) -> Option<ServeFuture> {
     // The closure owns `shutdown_guard`, and is dropped after the futures, also if they fail or are cancelled. So the
     // guard outlives the listeners.

@@ -2,6 +2,8 @@
 //! The recovered node must not take the survivor's peer address while the old cluster has a quorum. An old member stops
 //! for good once it finds the recovered node at that address, but it may only notice at its next restart. Until then,
 //! the old cluster would keep acknowledging writes that the new cluster lacks.
+//!
+//! Recovery records the old cluster in the data directory as a `FormerCluster`: its ID and its members' peer addresses.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -39,8 +41,9 @@ impl RecoveryAction {
     }
 }
 
-/// Fails if this node is about to use the peer address of a member of a former cluster that still has a quorum. The
-/// former clusters are those from which the data in `directory` was recovered.
+/// Fails if both hold for some former cluster: this node is about to use the peer address of one of its members, and
+/// its other members still have a quorum. The former clusters are those from which the data in `directory` was
+/// recovered.
 pub(super) async fn reject_if_former_cluster_runs(
     config: &RaftNodeConfig,
     directory: &Path,
@@ -51,22 +54,24 @@ pub(super) async fn reject_if_former_cluster_runs(
     let this_member = cluster.initial_cluster.iter().find(|member| member.id == cluster.node_id);
     let Some(this_member) = this_member.filter(|_| !without!("former-quorum")) else { return Ok(()) };
     for former in FormerCluster::read_all(directory) {
+        let has_survivor_address = this_member.address == former.survivor_address;
         // With `--force-new-cluster`, the configured address is checked even if it is not the survivor's recorded one,
         // which may be outdated. For example, `etcdctl member update` gives a member a new address, and the member
         // restarts with a leftover flag before that change has reached its log.
-        if action == RecoveryAction::ForceNewCluster || this_member.address == former.survivor_address {
-            check_address(config, &former, &this_member.address, tls.clone(), action).await?;
+        if action == RecoveryAction::ForceNewCluster || has_survivor_address {
+            reject_address_in_use(config, &former, &this_member.address, tls.clone(), action).await?;
         }
         // The configured address may be wrong too, because etcd's flags may have no peer URL or an outdated one. The
         // old members still reach this node at the survivor's address if it listens there.
-        if this_member.address != former.survivor_address && listens_at(config, &former.survivor_address).await {
-            check_address(config, &former, &former.survivor_address, tls.clone(), action).await?;
+        if !has_survivor_address && listens_at(config, &former.survivor_address).await {
+            reject_address_in_use(config, &former, &former.survivor_address, tls.clone(), action).await?;
         }
     }
     Ok(())
 }
 
-/// Whether a port that serves peers receives the connections to `address`.
+/// Whether a connection to `address` would reach a port on which this node serves peers. Those are its peer ports if it
+/// has any, and otherwise its client ports.
 async fn listens_at(config: &RaftNodeConfig, address: &str) -> bool {
     let listeners: Vec<String> = match config.peer.is_separate() {
         true => config.peer.listen_addresses.clone(),
@@ -75,8 +80,9 @@ async fn listens_at(config: &RaftNodeConfig, address: &str) -> bool {
     AddressBook::resolves_to_listener(address, &listeners).await
 }
 
-/// Fails if `former` has a member at `address`, and a quorum without that member.
-async fn check_address(
+/// Asks the members of `former` over the network. Fails only if both hold: they list a member at `address`, and the
+/// other voters that are running form a quorum.
+async fn reject_address_in_use(
     config: &RaftNodeConfig,
     former: &FormerCluster,
     address: &str,
@@ -84,6 +90,8 @@ async fn check_address(
     action: RecoveryAction,
 ) -> Result<(), NodeError> {
     let cluster = &config.cluster;
+    // `DiscoveryClient` sends hellos as a non-member. The `AddressBook` has the members' last known IP addresses,
+    // and is stored with the node's log and state, in `effective_data_directory`.
     let discovery = DiscoveryClient::new(AddressBook::load(&effective_data_directory(&cluster.db_root_dir)).await, tls);
     let Some(running) = discovery.running_quorum_addresses(former.id, address, &former.peer_addresses).await else {
         return Ok(());

@@ -1,7 +1,7 @@
 //! The resources that a node keeps open. They are closed when the node has stopped, or when its runtime ends first.
 //!
 //! The `RequestEngine` of a running node owns the node's background tasks and its consensus layer, which use these
-//! resources.
+//! resources. `run_blocking` runs a closure on a thread that may block, and turns a panic into an error.
 
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
@@ -16,7 +16,7 @@ use crate::state_machine::StateMachine;
 use crate::state_machine::kv::KvStateMachine;
 use crate::storage::{DirectoryLock, FileIoGate, StorageEngine};
 
-/// How long a drop blocks for disk operations in progress. The resources are then closed in the background.
+/// How long a drop blocks for disk operations in progress. After that, closing continues in the background.
 const DROP_WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// A clone of this guard exists while a node has any file or port open. Nothing is sent: receivers wait for the channel
@@ -29,10 +29,11 @@ pub(super) struct Resources {
     pub(super) storage: Arc<RevocableProxy<dyn StorageEngine>>,
     pub(super) state_machine: Arc<RevocableProxy<dyn StateMachine>>,
     /// The key-value store, which must be closed explicitly, because readers hold references that bypass the proxy.
-    /// `None` if the application continues to use the store, or has a custom state machine.
+    /// `None` in two cases: the application continues to use the store, or the node has a custom state machine.
     pub(super) owned_kv_store: Option<Arc<KvStateMachine>>,
     /// Admits the file I/O of background work. Closing it waits for the I/O in progress, and rejects later I/O.
     pub(super) file_io_gate: FileIoGate,
+    /// Keeps a second node from using the data directory.
     pub(super) _lock: DirectoryLock,
     /// Dropped last.
     pub(super) _shutdown_guard: ShutdownGuard,
@@ -54,8 +55,9 @@ impl Resources {
             request_engine.as_ref().map_or(Ok(()), |request_engine| request_engine.consensus().stop_writing());
         // After a cancelled or failed start, there is no consensus layer that would have closed `file_io_gate`.
         self.file_io_gate.close();
-        let flushed = match (&request_engine, reason) {
-            (Some(_), CloseReason::Stopped) => self.state_machine.flush_and_revoke(),
+        let has_started = request_engine.is_some();
+        let flushed = match reason {
+            CloseReason::Stopped if has_started => self.state_machine.flush_and_revoke(),
             _ => self.state_machine.revoke(),
         };
         if let Some(RequestEngine::Kv(engine)) = &request_engine {
@@ -71,7 +73,8 @@ impl Resources {
     }
 }
 
-/// Closes the resources, at the latest when it is dropped: with a cancelled start, or with the runtime.
+/// Closes the resources in `close`, or else when it is dropped. It is dropped unclosed if the start is cancelled, and
+/// if the runtime ends while the node is running.
 pub(super) struct ResourceCloser {
     /// `None` once closing has begun.
     open: Option<Resources>,
@@ -144,6 +147,7 @@ impl CloseHandle {
     pub(super) async fn close(self) -> Result<(), NodeError> {
         // The close task waits for nothing but this message.
         let _ = self.close_request.send(());
+        // A task that was cancelled or has panicked has no result, and is reported as a stopped node.
         self.task.await.unwrap_or(Err(StartError::Stopped.into()))
     }
 }

@@ -1,4 +1,8 @@
 //! Disaster recovery for a node with a custom state machine, which the CLI cannot do without the application's code.
+//!
+//! This file locks the new node's data directory and checks that the node is empty. `RestoreTarget` then writes the
+//! data, with `restore` from a backup or with `recover` from a survivor. `mismatch_error` builds the error that names
+//! the source and says why it cannot be restored.
 
 use std::path::{Path, PathBuf};
 
@@ -19,10 +23,12 @@ use crate::storage::{StorageState, io_error};
 #[derive(Debug)]
 #[must_use = "nothing is restored until `run` is called"]
 pub struct Restore {
+    /// The backup file, or the survivor's data directory if `is_survivor` is set.
     source: PathBuf,
     is_survivor: bool,
     force: bool,
     survivor_log: Option<StorageHandle>,
+    /// The new node's log; `None` for the built-in one.
     storage: Option<StorageHandle>,
 }
 
@@ -57,44 +63,49 @@ impl Restore {
     /// the old members. Blocks.
     ///
     /// # Errors
-    /// If the node runs or has data, or the source is corrupt or belongs to another state machine. If the error comes
-    /// after the state machine has changed, no node starts on the data directory: empty the directory and the state
-    /// machine, and restore again.
+    /// In each of these cases: the node is running, the node has data, the source is corrupt, or the source belongs to
+    /// another state machine. If the error comes after the state machine has changed, no node starts on the data
+    /// directory: empty the directory and the state machine, and restore again.
     pub fn run(self, config: RaftNodeConfig, state_machine: impl Into<StateMachineHandle>) -> Result<(), NodeError> {
         match state_machine.into().0 {
             // `ContractChecked` turns a violation of the `StateMachine` contract into an error.
-            StateMachineKind::Custom(machine) => self.run_checked(new_node(config)?, &ContractChecked::new(machine)),
+            StateMachineKind::Custom(machine) => {
+                self.lock_and_restore(new_node(config)?, &ContractChecked::new(machine))
+            }
             StateMachineKind::Kv(_) => Err(kv_store_needs_cli_error(&self.source).into()),
         }
     }
 
-    fn run_checked(self, node: NewNode, machine: &dyn StateMachine) -> Result<(), NodeError> {
+    fn lock_and_restore(self, node: NewNode, machine: &dyn StateMachine) -> Result<(), NodeError> {
         let _lock = lock_data_directory(&node.data_directory)?;
         let snapshots = node.data_directory.join(SNAPSHOT_DIRECTORY);
-        self.run_locked(node, machine).inspect_err(|_| {
+        self.restore_with_lock_held(node, machine).inspect_err(|_| {
             // Taking the lock has created the snapshot directory. It is removed again if it is empty, because the error
             // may recommend the CLI, which needs an empty data directory.
             let _ = std::fs::remove_dir(&snapshots);
         })
     }
 
-    fn run_locked(self, node: NewNode, machine: &dyn StateMachine) -> Result<(), NodeError> {
-        self.check_empty(&node.data_directory, machine)?;
+    fn restore_with_lock_held(self, node: NewNode, machine: &dyn StateMachine) -> Result<(), NodeError> {
+        self.reject_existing_data(&node.data_directory, machine)?;
         let target = RestoreTarget { node, state_machine: machine, log: self.storage.as_ref().map(|log| &*log.0) };
         if !self.is_survivor {
             return Ok(target.restore(&self.source)?);
         }
-        if !self.force && read_divergence_marker(&self.source).is_some() {
-            let problem = "it is marked as diverged: use another member or a backup, or `Restore::force` if this is the \
-                           best copy";
+        let is_marked_diverged = || read_divergence_marker(&self.source).is_some();
+        if !self.force && is_marked_diverged() {
+            let problem = "it is marked as diverged: use another member or a backup, or `Restore::force` if this is \
+                           the best copy";
             return Err(mismatch_error(&self.source, problem).into());
         }
         Ok(target.recover(&self.source, self.survivor_log.as_ref().map(|log| &*log.0))?)
     }
 
-    /// Checks that the new node has no snapshots, log or state. The directory `root` itself need not be empty: the
+    /// Fails if the new node has any snapshot, log or state. Its data directory `root` itself need not be empty: the
     /// application has opened its components, perhaps inside that directory.
-    fn check_empty(&self, root: &Path, machine: &dyn StateMachine) -> Result<(), NodeError> {
+    fn reject_existing_data(&self, root: &Path, machine: &dyn StateMachine) -> Result<(), NodeError> {
+        // As at a node's start, this rejects a directory that is, for example, marked as diverged, half restored or
+        // etcd's. The warning that it may return is ignored.
         check::data_directory_is_usable(root)?;
         let snapshots = root.join(SNAPSHOT_DIRECTORY);
         let mut entries = snapshots.read_dir().map_err(|error| io_error("list", &snapshots, &error))?.flatten();
@@ -106,7 +117,9 @@ impl Restore {
             return Err(BackupError::NotEmpty { path: root.to_owned(), found }.into());
         }
         let log = self.storage.as_ref().map(|log| log.0.state()).transpose()?.unwrap_or_default();
-        if log != StorageState::default() || machine.applied().position.is_some() {
+        let log_has_data = log != StorageState::default();
+        let has_applied_entries = || machine.applied().position.is_some();
+        if log_has_data || has_applied_entries() {
             let problem = "the new node's log or state machine already has data: move their files away";
             return Err(mismatch_error(&self.source, problem).into());
         }
@@ -114,16 +127,18 @@ impl Restore {
     }
 }
 
+/// Validates `config`, and extracts the new node's directory, ID, addresses and log engine.
 fn new_node(config: RaftNodeConfig) -> Result<NewNode, NodeError> {
     let mut config = config.validate().map_err(Box::new)?;
     config.make_paths_absolute();
     let cluster = config.cluster;
     let client_address = cluster.advertise_address.unwrap_or_default();
-    let own = cluster.initial_cluster.into_iter().find(|member| member.id == cluster.node_id);
+    let this_member = cluster.initial_cluster.into_iter().find(|member| member.id == cluster.node_id);
     Ok(NewNode {
+        // The subdirectory `member/d-engine` (from `d-engine etcd`) if it exists, or else `db_root_dir` itself.
         data_directory: effective_data_directory(&cluster.db_root_dir),
         node_id: NodeId(cluster.node_id),
-        peer_address: own.map_or_else(|| client_address.clone(), |own| own.address),
+        peer_address: this_member.map_or_else(|| client_address.clone(), |member| member.address),
         client_address,
         log_engine: config.raft.persistence.engine.unwrap_or(LogEngine::Segments),
     })

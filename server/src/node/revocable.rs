@@ -40,14 +40,14 @@ impl RootCause {
     /// Returns the root cause in place of `failure`, if `failure` is only its consequence. That is either an openraft
     /// error, which keeps only the text of a storage error, or the panic of a task that the root cause has ended.
     pub(super) fn replace_secondary_error(&self, failure: NodeError) -> NodeError {
-        match (failure, self.0.get()) {
-            (NodeError::Consensus(StartError::Raft(_)), Some(cause))
-            | (
-                NodeError::Consensus(StartError::Panicked { .. }) | NodeError::Panicked { .. },
-                Some(cause @ StorageError::Panicked { .. }),
-            ) => StartError::Storage(cause.clone().into()).into(),
-            (failure, _) => failure,
-        }
+        let Some(cause) = self.0.get() else { return failure };
+        // Despite its name, `StartError` is also the error with which running consensus fails.
+        let is_openraft_error = matches!(failure, NodeError::Consensus(StartError::Raft(_)));
+        let is_task_panic =
+            matches!(failure, NodeError::Consensus(StartError::Panicked { .. }) | NodeError::Panicked { .. });
+        let cause_is_panic = matches!(cause, StorageError::Panicked { .. });
+        let is_consequence = is_openraft_error || (is_task_panic && cause_is_panic);
+        if is_consequence { StartError::Storage(cause.clone().into()).into() } else { failure }
     }
 }
 
@@ -63,7 +63,7 @@ impl<T: ?Sized> RevocableProxy<T> {
     /// Rejects all further calls, and drops the component once the calls in progress have returned. Blocks.
     pub(super) fn revoke(&self) -> Result<(), StorageError> {
         let component = self.component.write().take();
-        catch("Drop::drop", || drop(component))
+        catch_panic("Drop::drop", || drop(component))
     }
 
     /// Calls `method` of the component, unless it is revoked. Turns a panic into an error, and records corruption as
@@ -76,7 +76,7 @@ impl<T: ?Sized> RevocableProxy<T> {
         let component = self.component.try_read();
         let component =
             component.as_ref().and_then(|component| component.as_deref()).ok_or_else(StorageError::node_stopped)?;
-        catch(method, || call(component))?.inspect_err(|error| {
+        catch_panic(method, || call(component))?.inspect_err(|error| {
             if matches!(error, StorageError::Corrupt { .. }) {
                 self.root_cause.0.get_or_init(|| error.clone());
             }
@@ -92,7 +92,7 @@ impl<T: ?Sized> RevocableProxy<T> {
         // A failure is recorded in `mutation_error` while the read lock is still held, so that `flush_and_revoke` sees
         // it.
         self.with_component(method, |component| {
-            catch(method, || call(component)).flatten().inspect_err(|error| {
+            catch_panic(method, || call(component)).flatten().inspect_err(|error| {
                 self.mutation_error.get_or_init(|| error.clone());
                 self.root_cause.0.get_or_init(|| error.clone());
             })
@@ -107,7 +107,7 @@ impl<T: ?Sized> RevocableProxy<T> {
             return R::default();
         };
         catch_unwind(AssertUnwindSafe(|| call(component))).unwrap_or_else(|panic| {
-            self.root_cause.0.get_or_init(|| panicked(method, &*panic));
+            self.root_cause.0.get_or_init(|| panic_error(method, &*panic));
             resume_unwind(panic)
         })
     }
@@ -119,17 +119,18 @@ impl RevocableProxy<dyn StateMachine> {
         let Some(machine) = self.component.write().take() else { return Ok(()) };
         let flushed = match self.mutation_error.get() {
             Some(error) => Err(error.clone()),
-            None => catch("StateMachine::flush", || machine.flush()).flatten(),
+            None => catch_panic("StateMachine::flush", || machine.flush()).flatten(),
         };
-        flushed.and(catch("Drop::drop", || drop(machine)))
+        flushed.and(catch_panic("Drop::drop", || drop(machine)))
     }
 }
 
-fn catch<R>(method: &'static str, call: impl FnOnce() -> R) -> Result<R, StorageError> {
-    catch_unwind(AssertUnwindSafe(call)).map_err(|panic| panicked(method, &*panic))
+/// Runs `call`, and turns its panic into an error that names `method`.
+fn catch_panic<R>(method: &'static str, call: impl FnOnce() -> R) -> Result<R, StorageError> {
+    catch_unwind(AssertUnwindSafe(call)).map_err(|panic| panic_error(method, &*panic))
 }
 
-fn panicked(method: &'static str, panic: &(dyn Any + Send)) -> StorageError {
+fn panic_error(method: &'static str, panic: &(dyn Any + Send)) -> StorageError {
     let message = panic.downcast_ref::<String>().map(String::as_str).or(panic.downcast_ref::<&str>().copied());
     StorageError::Panicked { method, message: message.unwrap_or("no message").to_owned() }
 }

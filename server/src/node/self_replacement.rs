@@ -5,6 +5,13 @@
 //!
 //! A node that finds corruption while it runs marks its data directory and stops; its next start moves the data. If the
 //! cluster needs that node, the next start ignores the mark and uses the data as far as it can.
+//!
+//! Helpers from other files:
+//! - `Node::assemble` is the ordinary start of a node. `Components` holds its inputs besides the configuration.
+//! - `effective_data_directory` returns the directory with the log and the state, here called `root`: the subdirectory
+//!   `member/d-engine` (from `d-engine etcd`) if it exists, or else the configured directory itself.
+//! - `run_blocking` runs a closure on a thread that may block, and turns a panic into an error.
+//! - A clone of the `ShutdownGuard` is held while the node has a file or port open, so that a restart can wait for it.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -37,10 +44,11 @@ pub fn recovers_by_restart(config: &RaftNodeConfig) -> bool {
         && quarantine::read_corruption_marker(&effective_data_directory(&config.cluster.db_root_dir)).is_some()
 }
 
-/// Whether the configuration allows the node to move corrupt data aside (quarantine). `initial_cluster` must list
-/// another member that does not have the status `joining` (to be added later). A node that lists no other member may
-/// have the only copy of the data, and a node that lists only joining members could form a new cluster once it is
-/// empty.
+/// Whether the configuration allows the node to move corrupt data aside (quarantine). Both must hold:
+/// - `cluster.self_replacement` is enabled.
+/// - `initial_cluster` lists another member that does not have the status `joining` (to be added later). A node that
+///   lists no other member may have the only copy of the data, and a node that lists only joining members could form a
+///   new cluster once it is empty.
 pub(super) fn may_quarantine(config: &RaftNodeConfig) -> bool {
     let mut others = config.cluster.initial_cluster.iter().filter(|member| member.id != config.cluster.node_id);
     config.member.self_replacement && others.any(|member| member.status != MemberStatus::Joining)
@@ -110,10 +118,10 @@ pub(super) async fn mark_if_corrupt(failure: &NodeError, root: PathBuf, io_gate:
         return;
     }
     let reason = failure.to_string();
-    if let Ok(Ok(Err(error))) =
-        run_blocking(TASK_NAME, io_gate.unless_closed(move || quarantine::write_corruption_marker(&root, &reason)))
-            .await
-    {
+    // The write is skipped if the stopping node has closed `io_gate`, which forbids further file I/O.
+    let write_marker = io_gate.unless_closed(move || quarantine::write_corruption_marker(&root, &reason));
+    // From the outside in: the work did not panic, the gate was open, and the write failed.
+    if let Ok(Ok(Err(error))) = run_blocking(TASK_NAME, write_marker).await {
         tracing::error!(%error, "self-replacement: cannot mark the data directory as corrupt");
     }
 }
@@ -138,7 +146,8 @@ fn is_corruption(error: &NodeError, root: &Path) -> bool {
     matches!(storage, StorageError::Corrupt { path, .. } if path.starts_with(root))
 }
 
-/// Moves the data aside if the configuration allows it, and the cluster can do without it. Returns whether it did.
+/// Moves the data aside only if both hold: the configuration allows a quarantine, and the cluster can do without the
+/// data. Returns whether the data was moved.
 async fn quarantine_if_expendable(
     config: &RaftNodeConfig,
     shutdown_guard: &ShutdownGuard,
@@ -178,6 +187,7 @@ async fn wait_until_expendable(
         (tls.transpose(), read_log_state(&owned_config.cluster.db_root_dir).and_then(|log| log.identity))
     })
     .await?;
+    // `DiscoveryClient` sends hellos as a non-member. The `AddressBook` has the members' last known IP addresses.
     let discovery = DiscoveryClient::new(
         AddressBook::load(&effective_data_directory(&cluster.db_root_dir)).await,
         tls?.and_then(|tls| tls.peers),
@@ -194,9 +204,12 @@ async fn wait_until_expendable(
     }
 }
 
-/// Checks that the cluster can do without the data of node `id`, and would accept its replacement. `hellos` are the
-/// other members' handshake responses, and `identity` has the node and cluster IDs from the corrupt log, if it is
-/// readable. A quorum of the other voters that follows one leader proves that the cluster has all committed writes.
+/// Returns the reason to keep the data of node `id`, unless all of these hold:
+/// - The data is this member's own. `identity` has the node and cluster IDs from the corrupt log, if it is readable.
+/// - The other voters that follow one leader are a quorum, which proves that the cluster has all committed writes.
+/// - The cluster would accept a replacement of the member at `address`.
+///
+/// `hellos` are the other members' handshake responses.
 fn check_expendable(
     id: u32,
     address: &str,
@@ -213,7 +226,8 @@ fn check_expendable(
             "it belongs to another node or cluster: check cluster.db_root_dir and cluster.initial_cluster".into()
         );
     }
-    if !leader.members.iter().any(|member| member.id == id && member.address == address) {
+    let is_member = leader.members.iter().any(|member| member.id == id && member.address == address);
+    if !is_member {
         return Err(format!("the cluster has no member {id} at {address}"));
     }
     let voters = || leader.members.iter().filter(|member| !member.learner);
