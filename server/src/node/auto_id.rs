@@ -50,17 +50,19 @@ pub(super) async fn assign_node_ids(
         cluster.initial_cluster.iter().cloned().partition(|member| member.id == cluster.node_id);
     let Some(own) = own.into_iter().next() else { return };
     let stored_id = log.identity.map(|identity| identity.node_id.get());
-    let marker = cluster.db_root_dir.join(FORMER_MEMBER_FILE);
+    let has_had_entries = log.last.or(log.purged).is_some();
+    let former_member_mark = cluster.db_root_dir.join(FORMER_MEMBER_FILE);
     let is_new = cluster.initial_cluster_state == InitialClusterState::New;
     // Whether this node keeps its own entry in `initial_cluster`, from which it reports its peer address to the
     // cluster.
     let mut announces_address = true;
     let (id, others) = match stored_id {
-        Some(id) if log.last.or(log.purged).is_some() => {
+        Some(id) if has_had_entries => {
             // etcd needs its peer URL flag only at the first start, so operators may drop it later. `own.address` is
             // then etcd's default, which must not overwrite the real address in the membership.
-            announces_address = own.address != ETCD_PEER_ADDRESS_DEFAULT
-                || recorded.get(NodeId(id)).is_some_and(|member| member.peer_address == own.address);
+            let is_default_address = own.address == ETCD_PEER_ADDRESS_DEFAULT;
+            let is_recorded_address = recorded.get(NodeId(id)).is_some_and(|member| member.peer_address == own.address);
+            announces_address = !is_default_address || is_recorded_address;
             // Each listed node gets the ID of the recorded member with the same name. If there is no such member, the
             // node gets an unused ID, counted down from `u32::MAX`, and is only asked which cluster it belongs to.
             let identify = |(other, unused_id): (InitialMember, u32)| {
@@ -71,15 +73,17 @@ pub(super) async fn assign_node_ids(
             (id, others.into_iter().zip((0..=u32::MAX).rev()).map(identify).collect())
         }
         // A node of a new cluster keeps the IDs from its configuration.
-        _ if is_new && !marker.exists() => return,
+        _ if is_new && !former_member_mark.exists() => return,
+        // A node without data that joins an existing cluster, or is marked, asks the listed members for its ID.
         _ => {
+            // The address book caches the members' last known IP addresses, for use while DNS fails.
             let discovery = DiscoveryClient::new(AddressBook::load(&cluster.db_root_dir).await, tls);
             let addresses: Vec<_> = others.into_iter().map(|other| other.address).collect();
             // `remedy` tells the operator how to form a new cluster instead of waiting for the existing one. A marked
             // node that lists other members needs none: it starts as `new` if those members have no cluster.
             let remedy = match is_new {
                 true if !addresses.is_empty() => None,
-                true => Some(format!("delete {} and restart this node", text::path(&marker))),
+                true => Some(format!("delete {} and restart this node", text::path(&former_member_mark))),
                 false => {
                     Some("restart this node with the initial cluster state `new` and all members listed".to_owned())
                 }
@@ -109,6 +113,7 @@ fn id_by_name(recorded: &Membership, name: &str) -> Option<u32> {
 }
 
 /// Marks the data directory if the node has stopped because its cluster knows it with another data directory.
+/// `file_io_gate` admits the node's file I/O until the node closes it at shutdown.
 pub(super) async fn mark_if_former_member(failure: &NodeError, data_directory: PathBuf, file_io_gate: &FileIoGate) {
     let NodeError::Consensus(StartError::Refused(MembershipRefused::LostDirectory { cluster_id, .. })) = failure else {
         return;
@@ -117,7 +122,7 @@ pub(super) async fn mark_if_former_member(failure: &NodeError, data_directory: P
     let path = data_directory.join(FORMER_MEMBER_FILE);
     let mark = move || durable_file::overwrite(&path, content);
     let directory = text::path(&data_directory);
-    // `unless_closed` skips the write if the node has already given up its files.
+    // Only a failed write is logged. The outer two results say whether the task ran and whether the gate was open.
     if let Ok(Ok(Err(error))) = crate::work::spawn_blocking(file_io_gate.unless_closed(mark)).await {
         tracing::error!(
             %error,
@@ -126,8 +131,9 @@ pub(super) async fn mark_if_former_member(failure: &NodeError, data_directory: P
     }
 }
 
-/// Returns the member at `own_address`, and all members. `remedy` says how the operator can form a new cluster instead.
-/// Without a remedy, this returns `None` as soon as no cluster responds.
+/// Polls the nodes at `addresses` until their cluster has a member at `own_address`. Returns that member, and all
+/// members. `remedy` is logged while no cluster responds, and says how the operator can form a new cluster instead.
+/// Without a remedy, this does not wait in that case, but returns `None`.
 async fn wait_for_own_member(
     discovery: &DiscoveryClient,
     addresses: &[String],

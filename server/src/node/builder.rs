@@ -77,7 +77,9 @@ impl<T: StateMachine> From<Arc<T>> for StateMachineHandle {
 /// ```
 pub struct NodeBuilder {
     config: RaftNodeConfig,
+    /// The storage engine and state machine that replace the built-in ones, if any, and the shutdown guard.
     components: Components,
+    /// Completes when the application asks the node to stop. Only [`init`](Self::init) sets it.
     stop_requested: Option<futures_util::future::BoxFuture<'static, ()>>,
 }
 
@@ -139,6 +141,7 @@ impl NodeBuilder {
                 self_replacement::start_or_quarantine(self.config, self.components.shutdown_guard, opens_grpc_port)
                     .await?
             }
+            // `assemble` is the plain start: it opens the node's data and starts its tasks.
             false => Node::assemble(self.config, self.components, opens_grpc_port).await?,
         };
         if let Some(stop_requested) = self.stop_requested {

@@ -4,6 +4,8 @@
 //! `member` is the subdirectory in which etcd keeps its data. A node that runs in place of etcd keeps its own data in
 //! `member/d-engine`; other nodes keep theirs *beside* `member`, directly in the data directory. The *marker* is a text
 //! file that d-engine writes in place of etcd's database, `member/snap/db`, so that etcd cannot start on the directory.
+//! `root` is the configured data directory. `effective_data_directory(root)` is `root/member/d-engine` if that exists,
+//! otherwise `root`. `has_node_data(path)` says whether a node's log or state is directly in `path`.
 //!
 //! `NodeError::Access` is the error for a configured path that cannot be used.
 
@@ -41,19 +43,21 @@ pub fn check(config: &RaftNodeConfig) -> Result<Vec<String>, NodeError> {
     let mut warnings = crate::tls::check_files_of_all_ports(config)?;
     if let Some(directory) = &config.cluster.log_dir {
         let remedy = "name a directory that this user can write, or remove the setting";
-        may_use_directory(directory).map_err(|error| unwritable("cluster.log_dir", directory, &error, remedy))?;
+        check_dir_writable(directory).map_err(|error| unwritable("cluster.log_dir", directory, &error, remedy))?;
     }
     load_jwt_verifier(config)?;
     audit_file_is_writable(config)?;
     let root = &config.cluster.db_root_dir;
     // A directory with etcd's data is not checked if the node, running in place of etcd, will convert it at its start.
     warnings.extend(if etcd_mode::will_convert_etcd_data(config)? { None } else { data_directory_is_usable(root)? });
+    // Warns of this node's host names and addresses that its own certificates do not cover.
     warnings.extend(crate::tls::OwnCertificates::describe_missing_hosts_in_files(config));
     let remedy = "name a directory that this user can write";
-    match may_use_directory(root) {
+    match check_dir_writable(root) {
         Err(error) if error.kind() == io::ErrorKind::NotADirectory => {
             return Err(unwritable("cluster.db_root_dir", root, &error, remedy));
         }
+        // `origin` is the key with the place where it was set. `refusal::explain` adds a remedy to the OS error.
         Err(error) => warnings.push(format!(
             "{}: this user cannot write {}: {}",
             config.origin("cluster.db_root_dir"),
@@ -71,6 +75,7 @@ pub fn check(config: &RaftNodeConfig) -> Result<Vec<String>, NodeError> {
         // Names are not resolved: the check needs no network.
         let Ok(address) = address.parse::<SocketAddr>() else { continue };
         let host = address.ip();
+        // Port 0 tests the IP address without taking the port of a running node.
         if let Err(error) = TcpListener::bind((host, 0)) {
             warnings.push(format!("{}: this machine cannot listen on {host}: {error}", config.origin(key)));
         }
@@ -99,13 +104,15 @@ pub(super) fn audit_file_is_writable(config: &RaftNodeConfig) -> Result<(), Node
         let created_first = [Some(&config.cluster.db_root_dir), config.cluster.log_dir.as_ref()].into_iter().flatten();
         let created_first: Vec<_> = created_first.filter_map(|path| std::path::absolute(path).ok()).collect();
         let will_be_directory = |path: &Path| created_first.iter().any(|created| created.starts_with(path));
-        if file.is_dir() || will_be_directory(&file) || path.to_string_lossy().ends_with('/') {
+        let names_directory = file.is_dir() || will_be_directory(&file) || path.to_string_lossy().ends_with('/');
+        if names_directory {
             return Err(io::ErrorKind::IsADirectory.into());
         }
         let directory = file.parent().unwrap_or(&file);
         match check_access(&file, Access::WRITE_OK) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-            Err(_) if will_be_directory(directory) => may_use_directory(directory),
+            // The file does not exist, so the node must be able to create it.
+            Err(_) if will_be_directory(directory) => check_dir_writable(directory),
             Err(_) => check_access(directory, Access::WRITE_OK | Access::EXEC_OK),
             Ok(()) => Ok(()),
         }
@@ -119,9 +126,11 @@ pub(super) fn unwritable_audit_file(path: &Path, error: &io::Error) -> NodeError
 
 /// Checks that a node may start on this data directory, and returns a warning if there is one.
 pub(super) fn data_directory_is_usable(root: &Path) -> Result<Option<String>, NodeError> {
-    // Fails if the directory is marked because its state has diverged from that of the other members.
+    // `StopRecord` handles the files in a data directory that say why its member must not run again. One of them says
+    // that a consistency check found this state to differ from the other members'.
     StopRecord::check_not_diverged(root)?;
     reject_unfinished_restore(root)?;
+    // A replacement swaps new data into the directory in several steps. Only a node in etcd mode resumes one.
     if replacement::is_unfinished(root) {
         return Err(NodeError::Access {
             key: "cluster.db_root_dir",
@@ -131,12 +140,13 @@ pub(super) fn data_directory_is_usable(root: &Path) -> Result<Option<String>, No
         });
     }
     // If the marker says that the node's data is in `member/d-engine` (`is_marked_as_nested`), that data must exist.
-    data_location_is_valid(root, etcd_marker::is_marked_as_nested)?;
+    reject_lost_or_misplaced_data(root, etcd_marker::is_marked_as_nested)?;
     // The rest concerns real etcd data. A marker whose text is lost (`is_corrupt`) is not etcd's data.
-    if etcd_marker::find_etcd_member_directory(root).is_none() || etcd_marker::is_corrupt(root) {
+    let has_etcd_data = etcd_marker::find_etcd_member_directory(root).is_some() && !etcd_marker::is_corrupt(root);
+    if !has_etcd_data {
         return Ok(None);
     }
-    // Earlier releases started on such a directory, and their nodes must keep starting.
+    // Earlier releases started on a directory with etcd's data, and their nodes must keep starting.
     if has_node_data(&effective_data_directory(root)) {
         return Ok(Some(format!(
             "the data directory {} also contains etcd's data, which d-engine does not serve, and on which etcd could \
@@ -156,9 +166,12 @@ pub(super) fn data_directory_is_usable(root: &Path) -> Result<Option<String>, No
 /// Checks that the node's data is in one place: either in `member/d-engine` or beside `member`. Also detects lost data:
 /// `marker_implies_data` says whether the marker in `root` proves that a node has had data there, which must then
 /// still exist, unless the node has quarantined it (moved it aside as corrupt).
-pub(super) fn data_location_is_valid(root: &Path, marker_implies_data: fn(&Path) -> bool) -> Result<(), NodeError> {
-    // `node_dir` is `member/d-engine` if that exists, and otherwise `root`.
+pub(super) fn reject_lost_or_misplaced_data(
+    root: &Path,
+    marker_implies_data: fn(&Path) -> bool,
+) -> Result<(), NodeError> {
     let node_dir = effective_data_directory(root);
+    let is_inside_member = node_dir != root;
     let is_lost = || {
         let was_moved_aside = node_dir.join(QUARANTINE_DIRECTORY).exists() || quarantine::is_unfinished(&node_dir);
         // Data in an unreadable `member` only looks lost.
@@ -167,12 +180,12 @@ pub(super) fn data_location_is_valid(root: &Path, marker_implies_data: fn(&Path)
     // `is_marker_directory(root)`: `root` itself looks like a `member` directory that contains the marker.
     let (problem, remedy) = if etcd_marker::is_marker_directory(root) && !has_node_data(root) {
         ("is a copy of the directory `member`", "move it into an empty data directory, under the name `member`")
-    } else if node_dir != root && has_node_data(root) {
+    } else if is_inside_member && has_node_data(root) {
         (
             "has data both in member/d-engine and beside `member`",
             "to start with the data in `member`, move everything else away; otherwise move member/d-engine away",
         )
-    } else if node_dir != root && has_node_data(&node_dir) && etcd_marker::is_database_file_missing(root) {
+    } else if is_inside_member && has_node_data(&node_dir) && etcd_marker::is_database_file_missing(root) {
         (
             "still has the member's data, although member/snap/db was deleted",
             "to start without that data, move `member` aside; to keep it, run `mkdir -p member/snap member/wal && \
@@ -198,8 +211,10 @@ pub(super) fn data_location_is_valid(root: &Path, marker_implies_data: fn(&Path)
 /// data directory would otherwise look empty.
 pub(super) fn member_directory_is_readable(root: &Path) -> Result<(), NodeError> {
     let is_denied = |path: &Path| path.read_dir().is_err_and(|error| error.kind() == io::ErrorKind::PermissionDenied);
+    // Reading `member/d-engine`, even if it does not exist, is denied if this user cannot enter `member`.
+    let is_member_denied = is_denied(&nesting::nested_data_path(root));
     // `member` is not the problem if `root` itself is unreadable, or if the node's data is beside `member`.
-    if !is_denied(&nesting::nested_data_path(root)) || is_denied(root) || has_node_data(root) {
+    if !is_member_denied || is_denied(root) || has_node_data(root) {
         return Ok(());
     }
     Err(NodeError::Access {
@@ -215,7 +230,7 @@ fn unwritable(key: &'static str, path: &Path, error: &io::Error, remedy: &'stati
 }
 
 /// Checks that this process could write in a directory, or could create it if it is missing. Creates nothing.
-fn may_use_directory(path: &Path) -> io::Result<()> {
+fn check_dir_writable(path: &Path) -> io::Result<()> {
     let path = std::path::absolute(path)?;
     let nearest = path.ancestors().find(|path| path.exists()).unwrap_or(&path);
     if nearest.is_dir() {
@@ -225,6 +240,7 @@ fn may_use_directory(path: &Path) -> io::Result<()> {
     }
 }
 
+/// Checks a permission for the effective user of this process (`EACCESS`), without opening the file.
 fn check_access(path: &Path, access: Access) -> io::Result<()> {
     Ok(rustix::fs::accessat(CWD, path, access, AtFlags::EACCESS)?)
 }

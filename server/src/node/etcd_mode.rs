@@ -2,7 +2,9 @@
 //!
 //! `member` is the subdirectory in which etcd keeps its data. The *marker* is a file that d-engine writes in place of
 //! etcd's `member/snap/db`, so that etcd does not start on the directory. etcd's procedures copy, replace or delete
-//! only `member`, so the node keeps its own data inside `member` if it can.
+//! only `member`, so the node keeps its own data (log and state) *inside* `member`, in `member/d-engine`, if it can.
+//! Otherwise that data is *beside* `member`, directly in `root`, the configured data directory.
+//! `effective_data_directory(root)` returns the place in use: `root/member/d-engine` if that exists, otherwise `root`.
 //!
 //! | found | action |
 //! | --- | --- |
@@ -14,7 +16,8 @@
 //! etcd obeys `--force-new-cluster` at every start. If the flag is left in a systemd unit file, it splits a cluster
 //! that has grown since.
 //!
-//! `NodeError::Access` is the error for a configured path that cannot be used.
+//! `replacement::replace_data` builds new data in a staging directory, swaps it in crash-safely, and keeps the old data
+//! in `REPLACED_DATA_DIRECTORY`. `NodeError::Access` is the error for a configured path that cannot be used.
 
 use std::fs;
 use std::path::Path;
@@ -49,7 +52,7 @@ const FORCE_RECORD_PREFIX: &str = "--force-new-cluster is ignored for this data 
 /// now is no reason to reject the start.
 pub(super) fn will_convert_etcd_data(config: &RaftNodeConfig) -> Result<bool, NodeError> {
     let is_unfinished = config.etcd.mode.is_some() && replacement::is_unfinished(&config.cluster.db_root_dir);
-    Ok(is_unfinished || restored_by_etcdutl(config)?.is_some())
+    Ok(is_unfinished || find_etcdutl_restore(config)?.is_some())
 }
 
 /// Prepares the data directory of a node in etcd mode. Blocks, for as long as a restore takes.
@@ -59,15 +62,16 @@ pub(super) fn prepare_data_directory(config: &RaftNodeConfig, tls: Option<Arc<Tl
     // Finishes a replacement of the directory's data that a crash has interrupted.
     replacement::resume(root)?;
     reject_unfinished_restore(root)?;
-    if let Some(restored) = restored_by_etcdutl(config)? {
+    if let Some(restored) = find_etcdutl_restore(config)? {
         convert(root, restored, log_engine)?;
     }
     // The flag is obeyed only at the first of several consecutive starts that have it.
-    let is_repeated = has_force_flag(config) && was_forced(config);
+    let is_repeated = has_force_flag(config) && previous_start_was_forced(config);
     if has_force_flag(config) && !is_repeated {
         force_new_cluster(config, log_engine, tls)?;
     }
-    // Nothing is moved in a directory on which the node will not start.
+    // Runs the checks that every node runs at its start (no etcd data in place of its own, no diverged state, no lost
+    // data), so that nothing is moved in a directory on which the node will not start.
     check::data_directory_is_usable(root)?;
     try_move_data_into_member(root)?;
     if is_repeated {
@@ -80,23 +84,28 @@ pub(super) fn prepare_data_directory(config: &RaftNodeConfig, tls: Option<Arc<Tl
     Ok(())
 }
 
-/// Whether the previous start of this data, at this address or in this data directory, had `--force-new-cluster`.
-/// Releases up to 0.6.0 recorded that beside `member` and without an address, so their record counts for any data.
-fn was_forced(config: &RaftNodeConfig) -> bool {
+/// Whether there is a force record that applies to this node, so that `--force-new-cluster` must not be obeyed again.
+fn previous_start_was_forced(config: &RaftNodeConfig) -> bool {
     let root = &config.cluster.db_root_dir;
-    // The force records inside and beside `member`, if they exist.
-    let [inside, beside] = [effective_data_directory(root), root.clone()].map(|directory| {
+    let read_record = |directory: &Path| {
         let file = directory.join(FORCED_NEW_CLUSTER_FILE);
         file.exists().then(|| fs::read_to_string(file).unwrap_or_default())
-    });
-    // Two equal records mean the same data directory, even if the member's address has changed since. A copy of
-    // `member` has only the inner record, so it counts only at the same address.
-    let is_same_directory = inside.is_some() && inside == beside;
-    is_same_directory
-        || inside == Some(force_record(config))
-        || inside.or(beside).is_some_and(|record| !record.starts_with(FORCE_RECORD_PREFIX))
+    };
+    // A start with the flag writes the same record twice: with the node's data, and in `root`. If the data is beside
+    // `member`, these are one file.
+    let data_record = read_record(&effective_data_directory(root));
+    let root_record = read_record(root);
+    // Copying `member` to another data directory leaves the record in `root` behind. So if both records are equal, this
+    // is the directory that was forced, even if the node's peer address has changed since.
+    let was_forced_in_this_directory = data_record.is_some() && data_record == root_record;
+    // A copy of `member` counts as already forced only if it runs at the peer address in its record.
+    let was_forced_at_this_address = data_record == Some(force_record(config));
+    // Releases up to 0.6.0 wrote a record only in `root`, with other text and no address. It applies at any address.
+    let has_legacy_record = data_record.or(root_record).is_some_and(|record| !record.starts_with(FORCE_RECORD_PREFIX));
+    was_forced_in_this_directory || was_forced_at_this_address || has_legacy_record
 }
 
+/// The text of the force record for this node's configured peer address.
 fn force_record(config: &RaftNodeConfig) -> String {
     let own = config.cluster.initial_cluster.iter().find(|member| member.id == config.cluster.node_id);
     format!("{FORCE_RECORD_PREFIX}{}\n", own.map_or("", |own| &own.address))
@@ -127,8 +136,10 @@ fn record_force_flag(config: &RaftNodeConfig, root: &Path) -> Result<(), Storage
 /// Moves the node's data into `member`. An I/O error is only logged, because a node must start even on a full disk, or
 /// with its log on another disk.
 fn try_move_data_into_member(root: &Path) -> Result<(), StorageError> {
+    let is_data_beside_member = || effective_data_directory(root) == root;
     match nesting::move_data_into_member_directory(root) {
-        Err(error @ StorageError::Io { .. }) if effective_data_directory(root) == root => {
+        Err(error @ StorageError::Io { .. }) if is_data_beside_member() => {
+            // The move uses the staging directory of a replacement, so this puts the staged files back into `root`.
             replacement::resume(root)?;
             tracing::warn!(%error, "the node's data stays beside `member`: copy or delete only the whole data directory");
             Ok(())
@@ -137,34 +148,46 @@ fn try_move_data_into_member(root: &Path) -> Result<(), StorageError> {
     }
 }
 
-/// Records a start, once the node holds the lock of its data. A second process that fails to get that lock must not
-/// make the running node's `--force-new-cluster` count again.
+/// Records a start in the data directory. Call it only once the node holds the lock on its data. Otherwise a second
+/// process, started without `--force-new-cluster`, could delete the force record of the running node.
 pub(super) fn record_start(config: &RaftNodeConfig, root: &Path, log: &dyn StorageEngine) -> Result<(), StorageError> {
     record_force_flag(config, root)?;
     let node_dir = effective_data_directory(root);
-    // This branch runs at the first start of a member that was restored from a snapshot as one of several. A restore
-    // sets the member's term to the Unix time. The member then rejects candidates whose log ends in an earlier term,
-    // because their entries may be left over from a previous restore.
-    //
-    // The members are restored at different times. So each one saves its restore time in a file, and raises its term to
-    // the current time. The new cluster's entries then have terms above every member's restore time, and a member that
-    // starts late can still vote for a candidate that has those entries.
-    if let Some(vote) = restored_member_vote(&log.state()?).filter(|_| !node_dir.join(RESTORED_AT_FILE).exists()) {
-        write_restore_time(&node_dir, vote.term)?;
-        let now = restore_term_from_clock();
-        if now > vote.term && !vote.committed {
-            log.write(&[StorageOperation::SaveVote(Vote { term: now, ..vote })], Durability::Fsync)?;
-        }
-    }
-    // If the node's data is still beside `member`, `ETCD_MODE_FILE` records that d-engine has run here in place of
-    // etcd. From now on, a replaced or deleted marker means that the operator wants to replace or delete the node's
-    // data too.
-    if node_dir == root
-        && etcd_marker::has_intact_marker(root)
-        && !root.join(ETCD_MODE_FILE).exists()
+    raise_term_at_first_start_after_restore(&node_dir, log)?;
+    // The file `ETCD_MODE_FILE` records that d-engine has run here in place of etcd, with its data beside `member`.
+    // From then on, a replaced or deleted marker means that the operator wants to replace or delete that data too.
+    let is_data_beside_member = node_dir == root;
+    let needs_mode_file =
+        is_data_beside_member && etcd_marker::has_intact_marker(root) && !root.join(ETCD_MODE_FILE).exists();
+    if needs_mode_file
         && let Err(error) = write_durably(root, ETCD_MODE_FILE, "d-engine has run here in place of etcd.\n")
     {
         tracing::warn!(%error, "a restore that replaces only the directory `member` would be ignored");
+    }
+    Ok(())
+}
+
+/// Acts only at the first start of a member that was restored from a snapshot as one of several.
+///
+/// A restore sets the member's Raft term to the Unix time in seconds. The member then rejects candidates whose log ends
+/// in a term below that restore time, because their entries may be left over from a previous restore.
+///
+/// The members are restored at different times. So each one saves its restore time in `RESTORED_AT_FILE`, and raises
+/// its term to the current time. The new cluster's entries then have terms above every member's restore time, and a
+/// member that starts late can still vote for a candidate that has those entries.
+fn raise_term_at_first_start_after_restore(node_dir: &Path, log: &dyn StorageEngine) -> Result<(), StorageError> {
+    let Some(vote) = restored_member_vote(&log.state()?) else { return Ok(()) };
+    let has_saved_restore_time = node_dir.join(RESTORED_AT_FILE).exists();
+    if has_saved_restore_time {
+        return Ok(());
+    }
+    write_restore_time(node_dir, vote.term)?;
+    let now = restore_term_from_clock();
+    // A committed vote names the elected leader of its term. With a raised term, it would name a leader for a term in
+    // which no election took place.
+    let names_elected_leader = vote.committed;
+    if now > vote.term && !names_elected_leader {
+        log.write(&[StorageOperation::SaveVote(Vote { term: now, ..vote })], Durability::Fsync)?;
     }
     Ok(())
 }
@@ -177,7 +200,10 @@ fn has_force_flag(config: &RaftNodeConfig) -> bool {
 /// member, for example after `--force-new-cluster` on another member. If such members started with their data, they
 /// would form the old cluster again. The data is not deleted, because a downgrade deletes etcd's files too.
 fn reject_if_partly_deleted(root: &Path) -> Result<(), NodeError> {
-    if !has_node_data(root) || !etcd_marker::is_database_file_missing(root) || !root.join(ETCD_MODE_FILE).exists() {
+    // `ETCD_MODE_FILE` is written only while there is a marker, so it proves that the missing marker once existed.
+    let is_partly_deleted =
+        has_node_data(root) && etcd_marker::is_database_file_missing(root) && root.join(ETCD_MODE_FILE).exists();
+    if !is_partly_deleted {
         return Ok(());
     }
     Err(NodeError::Access {
@@ -190,18 +216,25 @@ fn reject_if_partly_deleted(root: &Path) -> Result<(), NodeError> {
 
 /// Returns the data that `etcdutl snapshot restore` has left in `member`; `None` if there is nothing to convert. Fails
 /// if `member` has other etcd data, or the marker and the node's data do not match.
-fn restored_by_etcdutl(config: &RaftNodeConfig) -> Result<Option<EtcdutlRestore>, NodeError> {
+fn find_etcdutl_restore(config: &RaftNodeConfig) -> Result<Option<EtcdutlRestore>, NodeError> {
     let root = &config.cluster.db_root_dir;
     let Some(mode) = &config.etcd.mode else { return Ok(None) };
-    check::data_location_is_valid(root, etcd_marker::has_intact_marker)?;
+    // In etcd mode, any intact marker proves that a node has had data here, so missing data counts as lost.
+    let marker_implies_data = etcd_marker::has_intact_marker;
+    check::reject_lost_or_misplaced_data(root, marker_implies_data)?;
     reject_if_partly_deleted(root)?;
+    let Some(member) = etcd_marker::find_etcd_member_directory(root) else { return Ok(None) };
+    // The search returns `root` itself if the operator has configured etcd's `member` as the data directory. Only a
+    // subdirectory `member` is converted.
+    let is_root_itself = member == *root;
     // A corrupt marker looks like etcd's data, but there is nothing to convert.
-    let member =
-        etcd_marker::find_etcd_member_directory(root).filter(|member| member != root && !etcd_marker::is_corrupt(root));
-    let Some(member) = member else { return Ok(None) };
+    if is_root_itself || etcd_marker::is_corrupt(root) {
+        return Ok(None);
+    }
     // Without `ETCD_MODE_FILE`, the node's data may come from an earlier release, which ran beside etcd's data and
     // ignored it. The node's data may then be newer than etcd's, and must not be replaced.
-    if has_node_data(root) && !root.join(ETCD_MODE_FILE).exists() {
+    let may_have_newer_data = has_node_data(root) && !root.join(ETCD_MODE_FILE).exists();
+    if may_have_newer_data {
         return Ok(None);
     }
     let cause = match EtcdutlRestore::find(&member, mode.wal_directory.as_deref()) {
@@ -222,11 +255,12 @@ fn restored_by_etcdutl(config: &RaftNodeConfig) -> Result<Option<EtcdutlRestore>
 /// Replaces the data in `root` with a node's data that is built from etcd's. The replacement survives a crash.
 fn convert(root: &Path, restored: EtcdutlRestore, log_engine: LogEngine) -> Result<(), NodeError> {
     tracing::info!("converting the data that etcdutl has restored");
-    let (had_data, replaced) = (has_node_data(&effective_data_directory(root)), root.join(REPLACED_DATA_DIRECTORY));
-    let migrated = replacement::replace_data(root, |new| {
+    let had_node_data = has_node_data(&effective_data_directory(root));
+    let replaced = root.join(REPLACED_DATA_DIRECTORY);
+    let migrated = replacement::replace_data(root, |staging| {
         let restored_at = restored.restored_at;
-        let migrated = restored.convert(new, log_engine)?;
-        write_restore_time(new, restored_at)?;
+        let migrated = restored.convert(staging, log_engine)?;
+        write_restore_time(staging, restored_at)?;
         Ok::<_, MigrationError>(migrated)
     });
     let migrated = migrated.map_err(|error| match error {
@@ -243,7 +277,7 @@ fn convert(root: &Path, restored: EtcdutlRestore, log_engine: LogEngine) -> Resu
     }
     let (cluster, revision) = (format!("{:016x}", migrated.cluster_id), migrated.revision.get());
     tracing::info!(cluster, revision, "converted the data that etcdutl has restored");
-    if had_data {
+    if had_node_data {
         tracing::warn!(
             "the node's previous data is in {}: delete it when you no longer need it",
             text::path(&replaced)
@@ -254,12 +288,16 @@ fn convert(root: &Path, restored: EtcdutlRestore, log_engine: LogEngine) -> Resu
     Ok(replacement::remove_directory_if_exists(&replaced)?)
 }
 
-/// Replaces the node's data with that of a new single-member cluster, recovered from its state and its whole log. Fails
-/// if the old cluster still has a quorum, and a member at this node's address.
+/// Replaces the node's data with that of a new single-member cluster, recovered from its state and its whole log.
+///
+/// Fails, with the data unchanged, if both hold: the old cluster still has a quorum without this node, and it lists a
+/// member at this node's peer address. The old members stop permanently once they find the new cluster at that address,
+/// but they may notice late, and until then would acknowledge writes that the new cluster lacks.
 fn force_new_cluster(config: &RaftNodeConfig, log_engine: LogEngine, tls: Option<Arc<Tls>>) -> Result<(), NodeError> {
     let (cluster, root) = (&config.cluster, &config.cluster.db_root_dir);
     let write_record = |directory: &Path| write_durably(directory, FORCED_NEW_CLUSTER_FILE, &force_record(config));
-    // Data that is marked as diverged from the other members must not become a new cluster.
+    // `StopRecord` handles the files in a data directory that say why its member must not run again. One of them says
+    // that a consistency check found this state to differ from the other members'. Such data must not become a cluster.
     StopRecord::check_not_diverged(root)?;
     let own = cluster.initial_cluster.iter().find(|member| member.id == cluster.node_id);
     let (Some(node_id), Some(own)) = (id_if_member(root)?, own) else {
@@ -268,15 +306,16 @@ fn force_new_cluster(config: &RaftNodeConfig, log_engine: LogEngine, tls: Option
         );
         return Ok(write_record(&effective_data_directory(root))?);
     };
-    let restored = replacement::replace_data(root, |new| {
+    let restored = replacement::replace_data(root, |staging| {
         // The peer address is a placeholder for the client address, which the node reports when it starts.
         let (peer_address, client_address) = (own.address.clone(), own.address.clone());
-        let node = NewNode { data_directory: new.to_owned(), node_id, peer_address, client_address, log_engine };
+        let node = NewNode { data_directory: staging.to_owned(), node_id, peer_address, client_address, log_engine };
+        // Reads the old data in `root`, and writes the data of the single-member cluster to `staging`.
         let restored = recover(root, &node)?;
-        let checking =
-            recovered::reject_if_former_cluster_runs(config, new, tls, recovered::RecoveryAction::ForceNewCluster);
-        tokio::runtime::Handle::current().block_on(checking)?;
-        write_record(new)?;
+        let quorum_check =
+            recovered::reject_if_former_cluster_runs(config, staging, tls, recovered::RecoveryAction::ForceNewCluster);
+        tokio::runtime::Handle::current().block_on(quorum_check)?;
+        write_record(staging)?;
         Ok::<_, NodeError>(restored)
     })?;
     tracing::warn!(
@@ -294,14 +333,18 @@ fn id_if_member(root: &Path) -> Result<Option<NodeId>, StorageError> {
     if !has_log(root) {
         return Ok(None);
     }
-    let log = open_log(None, &effective_data_directory(root).join(LOG_DIRECTORY))?.state()?;
-    let is_member = log.last.is_some() || log.purged > Some(RESTORED_POSITION) || restored_member_vote(&log).is_some();
+    // Without a configured engine, the log is opened with the engine that created it.
+    let configured_engine = None;
+    let log = open_log(configured_engine, &effective_data_directory(root).join(LOG_DIRECTORY))?.state()?;
+    // A restore leaves the log purged up to `RESTORED_POSITION`, so only a later position proves that it had entries.
+    let has_had_entries = log.last.is_some() || log.purged > Some(RESTORED_POSITION);
+    let is_member = has_had_entries || restored_member_vote(&log).is_some();
     Ok(log.identity.filter(|_| is_member).map(|identity| identity.node_id))
 }
 
 /// The vote of a member that was restored as one of several, and has received no entry since. The log of a restored
-/// member is empty and purged up to `RESTORED_POSITION`, and its vote has a later term only if the restored cluster has
-/// several members.
+/// member is empty and purged up to `RESTORED_POSITION` (term 1, index 1). Its vote has a later term only if the
+/// restored cluster has several members.
 fn restored_member_vote(log: &StorageState) -> Option<Vote> {
     let is_as_restored = log.last.is_none() && log.purged == Some(RESTORED_POSITION);
     log.vote.filter(|vote| is_as_restored && vote.term > RESTORED_POSITION.term)
