@@ -95,21 +95,22 @@ impl Role {
 }
 
 /// The leader lease, known leader and store clock of this node, kept up to date by [`LeadershipMonitor`].
+/// A [`Moment`] is a reading of this node's monotonic clock. The atomics hold it as nanoseconds since the clock's zero.
 pub(crate) struct Leadership {
     /// The leader that the rest of the server sees.
     published_leader: watch::Sender<Option<LeaderInfo>>,
-    /// A `Role` as `u8`; 0 is `Learner`.
+    /// A `Role` as `u8`.
     role: AtomicU8,
     term: AtomicU64,
     /// End of the leader lease as nanoseconds of [`Moment`]; 0: no lease. Read without a lock on every lease read.
     lease_end: AtomicU64,
     /// Notified when the lease is given up or shortened.
     lease_shortened: Notify,
-    /// Store time minus [`Moment`], in nanoseconds. Read without a lock on every read; changed under `leader_term`.
+    /// Store time minus [`Moment`], in nanoseconds. Read without a lock; written with `leader_term` locked.
     clock_offset: AtomicI64,
     /// The store time at which the clock stops without a further acknowledgement, in nanoseconds; [`NOT_LEADING`] while
     /// there is no store time. Like the end of the lease, this limit holds even if the whole process is paused. Written
-    /// after `clock_offset` and read before it, so that no reader counts a pause that has just ended.
+    /// after `clock_offset` and read before it: a new limit with the old offset would count the time spent stopped.
     store_time_max: AtomicU64,
     /// Whether this node leads and has applied the first entry of its term, and so has a store time.
     is_leading: watch::Sender<bool>,
@@ -152,6 +153,7 @@ struct SoleVoter {
     lease: Duration,
 }
 
+/// The value of `store_time_max` while this node has no store time.
 const NOT_LEADING: u64 = u64::MAX;
 
 /// A store time, and the term in which it was counted. It is valid only in that term.
@@ -167,7 +169,7 @@ impl Leadership {
     pub(crate) fn new() -> Self {
         Self {
             published_leader: watch::Sender::new(None),
-            role: AtomicU8::new(0),
+            role: AtomicU8::new(Role::Learner as u8),
             term: AtomicU64::new(0),
             lease_end: AtomicU64::new(0),
             lease_shortened: Notify::new(),
@@ -238,30 +240,31 @@ impl Leadership {
         LeaseSuspension(self.clone())
     }
 
-    /// Sets the end of the lease of this node, `me`, and returns the leader to publish. A node that has given up its
-    /// lease is not published as the leader.
+    /// Sets the end of the lease of this node, `me`, and returns the leader to publish: `leader`, unless that is
+    /// this node and a transfer has suspended its lease. `sole_voter` is set if this node leads as the only voter.
     fn update_lease(
         &self,
         me: u32,
-        info: Option<LeaderInfo>,
+        leader: Option<LeaderInfo>,
         lease_end: u64,
         sole_voter: Option<SoleVoter>,
     ) -> Option<LeaderInfo> {
         let mut leader_term = self.leader_term.lock();
-        let given_up = |info: &LeaderInfo| leader_term.transfers > 0 || leader_term.suspended_term == Some(info.term);
-        let info = info.filter(|info| info.leader_id != me || !given_up(info));
+        let is_suspended = |term| leader_term.transfers > 0 || leader_term.suspended_term == Some(term);
+        let leader = leader.filter(|leader| leader.leader_id != me || !is_suspended(leader.term));
+        // A membership that this node has proposed to change may be outdated, so it allows no unlimited lease.
         leader_term.sole_voter = sole_voter.filter(|it| it.membership_index > leader_term.changed_membership_index);
         let lease_end = if leader_term.sole_voter.is_some() { u64::MAX } else { lease_end };
-        self.set_lease_end(if info.is_some() { lease_end } else { 0 });
-        info
+        self.set_lease_end(if leader.is_some() { lease_end } else { 0 });
+        leader
     }
 
-    /// Gives a sole voter's lease an expiry, until a membership after the log index `current` shows that the node is
-    /// still the sole voter. This cannot be left to `LeadershipMonitor`, which may not run again before another voter
-    /// is elected.
-    pub(crate) fn limit_sole_voter_lease(&self, current: Option<u64>) {
+    /// Gives a sole voter's lease an expiry, until a later membership than the current one, at `membership_index`,
+    /// shows that the node is still the sole voter. Call it before proposing a membership change. This cannot be left
+    /// to `LeadershipMonitor`, which may not run again before another voter is elected.
+    pub(crate) fn limit_sole_voter_lease(&self, membership_index: Option<u64>) {
         let mut leader_term = self.leader_term.lock();
-        leader_term.changed_membership_index = leader_term.changed_membership_index.max(current);
+        leader_term.changed_membership_index = leader_term.changed_membership_index.max(membership_index);
         if let Some(SoleVoter { lease, .. }) = leader_term.sole_voter.take() {
             self.set_lease_end(nanoseconds(Moment::now() + lease).min(self.lease_end.load(Ordering::Acquire)));
         }
@@ -309,7 +312,8 @@ impl Leadership {
         self.freshness.lock().has_caught_up()
     }
 
-    /// Whether this node's data is [recent](super::freshness) enough for readiness and watches. Reads the clock.
+    /// Whether this node's data is recent enough for readiness and watches: the node holds the leader lease, or it has
+    /// applied a commit index that the leader reported [recently](super::freshness). Reads the clock.
     pub(crate) fn has_fresh_data(&self) -> bool {
         self.lease_is_valid() || self.freshness.lock().is_fresh(Moment::now())
     }
@@ -362,8 +366,8 @@ impl Leadership {
             // under the lock that `stamp` takes, so that no two stamps are further apart than the moments at which they
             // were taken.
             let (now, until) = (nanoseconds(Moment::now()), nanoseconds(until));
-            // `time` is the store time from which the clock continues, and `max` is its limit so far (0: a new term).
-            let (time, max) = if is_same_term {
+            // `max` is the limit of the store time so far (0: a new term).
+            let (store_now, max) = if is_same_term {
                 let max = self.store_time_max.load(Ordering::Acquire);
                 (now.saturating_add_signed(self.clock_offset.load(Ordering::Acquire)).min(max), max)
             } else if without!("store-clock") {
@@ -371,8 +375,9 @@ impl Leadership {
             } else {
                 (duration_nanoseconds(applied.0), 0)
             };
-            self.clock_offset.store(time.cast_signed().saturating_sub(now.cast_signed()), Ordering::Release);
-            self.store_time_max.store(max.max(time.saturating_add(until.saturating_sub(now))), Ordering::Release);
+            self.clock_offset.store(store_now.cast_signed().saturating_sub(now.cast_signed()), Ordering::Release);
+            let stops_at = store_now.saturating_add(until.saturating_sub(now));
+            self.store_time_max.store(max.max(stops_at), Ordering::Release);
         } else {
             self.store_time_max.store(NOT_LEADING, Ordering::Release);
         }
@@ -411,6 +416,7 @@ pub(crate) struct VotePromiseDurations(watch::Sender<HashMap<u32, u64>>);
 impl VotePromiseDurations {
     /// Call it before openraft sees the response: no acknowledgement may count for longer than its promise.
     pub(crate) fn note_response(&self, peer: u32, response: &v1::AppendResponse) {
+        // 0: the peer follows another leader, or its release is too old to report the duration.
         let promise_ms = response.promise_ms;
         if promise_ms > 0 && !without!("shorter-promise") {
             self.0.send_if_modified(|durations| durations.insert(peer, promise_ms) != Some(promise_ms));
@@ -418,7 +424,7 @@ impl VotePromiseDurations {
     }
 
     /// Returns `lease`, shortened to fit the shortest promise among `members`. A member that has not responded is
-    /// assumed to have this node's timeouts.
+    /// assumed to have this node's timeouts. `lease_ms_below` subtracts the margin for clock drift from a promise.
     fn limit_lease(&self, lease: Duration, members: impl Iterator<Item = u32>) -> Duration {
         let promise_durations = self.0.borrow();
         let shortest = members.filter_map(|member| promise_durations.get(&member).copied()).min();
@@ -450,8 +456,9 @@ struct MetricsSnapshot {
     role: Role,
     term: u64,
     leader: Option<u32>,
+    /// When this leader sent the last append that a quorum has acknowledged.
     quorum_acknowledged: Option<Moment>,
-    sole_voter: bool,
+    is_sole_voter: bool,
     membership_index: Option<u64>,
     /// The last entry that the leader reported as committed, whether or not the local log has it.
     committed: Option<u64>,
@@ -476,7 +483,7 @@ impl LeadershipMonitor {
                     == (announced.state, announced.vote, announced.membership_config.log_id())
             };
             let Some(lease) = self.observe() else { break };
-            // Watching the metrics also detects at once that this node has caught up.
+            // While this node's data is stale, watching the full metrics also detects at once that it has caught up.
             let awaits_metrics = !metrics_are_current || !self.leadership.has_fresh_data();
             let lease_left = self.leadership.lease_left();
             // The lease expires by the clock, whatever this task does. The period only bounds how soon the expiry is
@@ -529,7 +536,7 @@ impl LeadershipMonitor {
                 // Only a leader whose address is known is published.
                 leader: metrics.current_leader.filter(|leader| membership.get_node(leader).is_some()),
                 quorum_acknowledged: metrics.last_quorum_acked.map(|acknowledged| acknowledged.into_inner().0),
-                sole_voter: voters.next() == Some(metrics.id) && voters.next().is_none(),
+                is_sole_voter: voters.next() == Some(metrics.id) && voters.next().is_none(),
                 membership_index: metrics.membership_config.log_id().as_ref().map(|id| id.index()),
                 committed: metrics.cluster_committed.as_ref().map(|id| id.index()),
                 lease: match metrics.state {
@@ -547,20 +554,21 @@ impl LeadershipMonitor {
         self.leadership.role.store(observed.role as u8, Ordering::Relaxed);
         self.leadership.term.store(observed.term, Ordering::Relaxed);
         // A sole voter is its own quorum.
-        let acknowledged = if observed.sole_voter { Some(now) } else { observed.quorum_acknowledged };
+        let acknowledged = if observed.is_sole_voter { Some(now) } else { observed.quorum_acknowledged };
         let last_contact = self.leadership.last_contact.load(Ordering::Relaxed);
+        // How long a follower trusts a silent leader: longer, if the leader has had it extend its promise not to vote.
         let silence_max = self.timings.election_max + self.leadership.vote_promise.extension(now);
         // A leader publishes itself only while its lease is valid. Any other node publishes its leader only while it
         // hears from that leader. Both wait until the first entry of the term is applied.
-        let (info, lease_end) = if observed.role == Role::Leader {
+        let (leader_id, lease_end) = if observed.role == Role::Leader {
             let end = acknowledged.map(|at| if without!("lease-end") { now } else { at } + observed.lease);
-            let valid = end.filter(|end| guard!("first-entry", first_entry_is_applied) && *end > now);
-            (valid.map(|_| self.raft.node_id()), valid.map_or(0, nanoseconds))
+            let valid_end = end.filter(|end| guard!("first-entry", first_entry_is_applied) && *end > now);
+            (valid_end.map(|_| self.raft.node_id()), valid_end.map_or(0, nanoseconds))
         } else {
             let in_contact = nanoseconds(now).saturating_sub(last_contact) < duration_nanoseconds(silence_max);
             (observed.leader.as_ref().filter(|_| in_contact && first_entry_is_applied), 0)
         };
-        let info = info.map(|leader_id| LeaderInfo { leader_id: *leader_id, term: observed.term });
+        let leader = leader_id.map(|leader_id| LeaderInfo { leader_id: *leader_id, term: observed.term });
         let is_leading = observed.role == Role::Leader && guard!("first-entry", first_entry_is_applied);
         let acknowledged = if without!("quorum-clock") { Some(now) } else { acknowledged };
         // The clock is updated before the lease is published, because a lease read needs a store time.
@@ -569,7 +577,7 @@ impl LeadershipMonitor {
         // Freshness is updated before the leader is published: a caller that waits for a leader may ask next whether
         // this node is ready.
         let applied_index = applied.position.map_or(0, |position| position.index.get());
-        if info.is_some() {
+        if leader.is_some() {
             let mut freshness = self.leadership.freshness.lock();
             if is_leading {
                 freshness.note_leading(now, self.timings.election_max);
@@ -583,7 +591,7 @@ impl LeadershipMonitor {
             }
         }
         let sole_voter = SoleVoter { membership_index: observed.membership_index, lease: observed.lease };
-        self.publish(info, lease_end, (is_leading && observed.sole_voter).then_some(sole_voter));
+        self.publish(leader, lease_end, (is_leading && observed.is_sole_voter).then_some(sole_voter));
         Some(observed.lease)
     }
 
@@ -591,7 +599,7 @@ impl LeadershipMonitor {
     /// acknowledged. Before the first such append, the election counts instead, so that followers trust a new leader
     /// before it has a lease.
     fn quorum_lost_at(&mut self, now: Moment, observed: &MetricsSnapshot) -> Option<Moment> {
-        if observed.role != Role::Leader || observed.sole_voter {
+        if observed.role != Role::Leader || observed.is_sole_voter {
             return None;
         }
         let this_term = self.elected.filter(|(term, _)| *term == observed.term);
@@ -599,19 +607,19 @@ impl LeadershipMonitor {
         Some(observed.quorum_acknowledged.unwrap_or(elected_at) + self.timings.election_max).filter(|at| *at < now)
     }
 
-    fn publish(&self, info: Option<LeaderInfo>, lease_end: u64, sole_voter: Option<SoleVoter>) {
+    fn publish(&self, leader: Option<LeaderInfo>, lease_end: u64, sole_voter: Option<SoleVoter>) {
         let me = *self.raft.node_id();
-        let info = self.leadership.update_lease(me, info, lease_end, sole_voter);
-        self.metrics.raft_role(self.leadership.term().get(), info.is_some_and(|info| info.leader_id == me));
-        if publish_if_changed(&self.leadership.published_leader, info) {
-            self.leadership.last_leader_term.fetch_max(info.map_or(0, |info| info.term), Ordering::Relaxed);
-            match info {
-                Some(info) => tracing::info!(leader = info.leader_id, term = info.term, "leader known"),
+        let leader = self.leadership.update_lease(me, leader, lease_end, sole_voter);
+        self.metrics.raft_role(self.leadership.term().get(), leader.is_some_and(|leader| leader.leader_id == me));
+        if publish_if_changed(&self.leadership.published_leader, leader) {
+            self.leadership.last_leader_term.fetch_max(leader.map_or(0, |leader| leader.term), Ordering::Relaxed);
+            match leader {
+                Some(leader) => tracing::info!(leader = leader.leader_id, term = leader.term, "leader known"),
                 None => tracing::info!("no leader"),
             }
             self.metrics.leader_changed();
             if let Some(etcd) = self.metrics.etcd() {
-                etcd.set_known_leader_term(info.map(|info| info.term));
+                etcd.set_known_leader_term(leader.map(|leader| leader.term));
             }
         }
     }
@@ -620,7 +628,7 @@ impl LeadershipMonitor {
 /// Withdraws the published leader and lease, also if the runtime shuts down before openraft does.
 impl Drop for LeadershipMonitor {
     fn drop(&mut self) {
-        self.leadership.role.store(0, Ordering::Relaxed); // `Role::Learner`.
+        self.leadership.role.store(Role::Learner as u8, Ordering::Relaxed);
         self.leadership.update_store_clock(None, StoreTime::default(), Moment::default());
         self.publish(None, 0, None); // No leader and no lease.
     }

@@ -20,6 +20,7 @@ pub(crate) fn responsive_members(
     let replication = metrics.replication.as_ref()?;
     let (now, last_index) = (Moment::now(), metrics.last_log_index.unwrap_or(0));
     let members = last_heard(metrics, latency)?.filter_map(|(id, heard_at)| {
+        // The index of the last entry that the member is known to have.
         let matched = replication.get(&id).and_then(|matched| matched.as_ref().map(|matched| matched.index()));
         (now.since(heard_at?) < latency.timings.liveness_timeout())
             .then(|| (id, last_index.saturating_sub(matched.unwrap_or(0))))
@@ -38,7 +39,11 @@ fn last_heard(
     let is_recent = |arrived: &Moment| Moment::now().since(*arrived) < latency.timings.liveness_timeout();
     // `sent` is `None` if the member has acknowledged nothing in this term. `into_inner().0` unwraps it to a `Moment`.
     Some(others.map(move |(id, sent)| {
-        (*id, sent.and_then(|sent| latency.last_acknowledged_at(*id).filter(is_recent).max(Some(sent.into_inner().0))))
+        let heard_at = sent.and_then(|sent| {
+            let arrived_at = latency.last_acknowledged_at(*id).filter(is_recent);
+            arrived_at.max(Some(sent.into_inner().0))
+        });
+        (*id, heard_at)
     }))
 }
 
@@ -60,7 +65,7 @@ impl UnresponsiveMembers {
     }
 
     /// Updates the set, and returns the changes. `members` has the time of each member's last response, and `quorum_at`
-    /// is the last time at which a quorum acknowledged this leader.
+    /// is when this leader sent the last request that a quorum has acknowledged. `timeout` is the liveness timeout.
     fn update(
         &mut self,
         now: Moment,
@@ -73,7 +78,7 @@ impl UnresponsiveMembers {
         for (id, heard_at) in members {
             let (found_at, was_reported) = previous.remove(&id).unwrap_or((now, false));
             // A leader that has lost its quorum sends heartbeats only intermittently, so even a live member may be
-            // silent for longer than `timeout`. A member that has responded since the loss still counts as responsive.
+            // silent for longer than `timeout`. So a member that has responded after `quorum_at` counts as responsive.
             let responds = heard_at.is_some_and(|heard_at| now.since(heard_at) < timeout || Some(heard_at) > quorum_at);
             // A member is reported only after it has been unresponsive for `timeout`, because just after an election or
             // after the member was added, no response can have arrived yet.

@@ -1,9 +1,10 @@
-//! Elections, the leader lease and leadership transfer. This module sends no requests itself: openraft does. Within
-//! `consensus`, this module may use `log` and the modules that `log` uses. `docs/internals/leadership.md` describes the
-//! design.
+//! Elections, the leader lease and leadership transfer. This module sends no requests itself: openraft does. The
+//! modules of `consensus` are layered: this one may import only `log` and the modules that `log` imports.
+//! `docs/internals/leadership.md` describes the design.
 //!
 //! - `backoff`: gives an election enough time to finish before the node starts the next one.
-//! - `eligibility`: chooses the target of a leadership transfer. A `HealthProblem` makes a node a poor leader.
+//! - `eligibility`: chooses the target of a leadership transfer. It defines `HealthProblem`, such as a full disk, which
+//!   makes a node a poor leader.
 //! - `failover`: decides when followers campaign, and when a leader without a quorum stops sending.
 //! - `freshness`: decides whether a member's data is recent enough for the member to be ready and to serve watches.
 //! - `latency`: estimates the latency of each peer and of the disk. Timeouts grow with these estimates.

@@ -16,7 +16,8 @@ use parking_lot::Mutex;
 use super::eligibility::HealthProblem;
 use crate::clock::Moment;
 
-/// How long a leader that an operator has chosen ignores priorities.
+/// How long a leader that an operator has chosen ignores priorities. Otherwise it would transfer leadership back to a
+/// voter with a higher priority, and so undo the operator's choice.
 pub(crate) const MANUAL_TRANSFER_HOLD: Duration = Duration::from_secs(300);
 
 /// The members' leader priorities, and which members are healthy enough to lead.
@@ -26,11 +27,14 @@ pub(crate) struct LeaderPriorities {
     priorities: Mutex<BTreeMap<u32, u32>>,
     /// The other members that responded to their last hello, each with whether it reported no health problem.
     responding: Mutex<BTreeMap<u32, bool>>,
-    /// The term in which an operator last asked this node to transfer leadership, and the successor's node ID.
+    /// The term in which an operator last asked this node to transfer leadership, and the successor's node ID. The
+    /// transfer request tells the successor that an operator chose it, and the successor records that in `chosen`.
     manual_transfer: Mutex<Option<(u64, u32)>>,
     /// The term in which this node leads because an operator chose it, and since when.
     chosen: Mutex<Option<(u64, Moment)>>,
+    /// Whether this node's own disk is full.
     pub(crate) is_disk_full: AtomicBool,
+    /// Whether this node has begun to shut down.
     pub(crate) is_stopping: AtomicBool,
 }
 
@@ -51,6 +55,7 @@ impl LeaderPriorities {
         self.responding.lock().insert(id, candidacy.is_none_or(|candidacy| candidacy.obstacle.is_empty()));
     }
 
+    /// Records that a hello request got no response. The member keeps its priority, but no longer counts as healthy.
     pub(crate) fn note_no_response(&self, id: u32) {
         self.responding.lock().remove(&id);
     }

@@ -53,13 +53,13 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 #[derive(Debug, Default)]
 pub(crate) struct VotePromise {
     state: Mutex<State>,
-    /// Notified when the file has to record a longer extension.
+    /// Wakes `keep_extension_persisted` when the file has to record a longer extension.
     needs_longer_record: Notify,
 }
 
 #[derive(Debug, Default)]
 struct State {
-    /// The latest leader's term.
+    /// The highest term of any leader whose heartbeat has arrived. "This leader" below is the leader of that term.
     term: u64,
     /// The extension that this leader last requested, capped at `EXTENSION_MAX`.
     requested: Duration,
@@ -82,6 +82,7 @@ impl VotePromise {
         state: &StorageState,
         membership: &StoredMembership,
     ) -> bool {
+        // `last` is the log's last entry, and `purged` is the last entry that was removed from the start of the log.
         let log_is_unused = state.vote.is_none() && state.last.is_none() && state.purged.is_none();
         // The recorded voter may have this node's ID but another incarnation. Then its directory was lost, and it is a
         // different node.
@@ -89,10 +90,12 @@ impl VotePromise {
         let is_sole_voter = matches!(membership.voter_ids().collect::<Vec<_>>()[..], [only] if is_me(only));
         // A sole voter has promised nothing, unless its last vote was for a leader that has removed itself since.
         let has_voted_for_itself = state.vote.is_none_or(|vote| vote.node_id == identity.node_id);
-        !(log_is_unused || (is_sole_voter && has_voted_for_itself) || without!("vote-withholding"))
+        let has_promised_nothing = log_is_unused || (is_sole_voter && has_voted_for_itself);
+        !(has_promised_nothing || without!("vote-withholding"))
     }
 
-    /// Resumes the promise from before the restart. Call it before this node can vote.
+    /// Resumes the promise from before the restart. Call it before this node can vote. The promise lasts from now for
+    /// `election_max` plus the extension that the file at `path` records.
     pub(crate) async fn resume_after_restart(&self, path: PathBuf, election_max: Duration) {
         let recorded = spawn_blocking(move || read(&path)).await.unwrap_or(EXTENSION_MAX);
         let extension = if without!("extended-promise") { Duration::ZERO } else { recorded };
@@ -108,9 +111,10 @@ impl VotePromise {
         self.state.lock().inherited_until.since(Moment::now())
     }
 
-    /// Extends the promise by `requested`, up to `limit`, and returns the extension to confirm. The caller sets a
-    /// `limit` if the other voters could elect a leader over fast links, so that a slow leader does not delay a
-    /// failover. Call it for every heartbeat, before openraft sees the heartbeat.
+    /// Extends the promise to the leader of `term` by `requested`, up to `limit`. Returns the extension to confirm to
+    /// the leader, which is no more than the file records so far. The caller sets a `limit` if the other voters could
+    /// elect a leader over fast links, so that a slow leader does not delay a failover. Call it for every heartbeat,
+    /// before openraft sees the heartbeat.
     pub(crate) fn extend(
         &self,
         now: Moment,
@@ -121,7 +125,7 @@ impl VotePromise {
     ) -> Duration {
         let mut state = self.state.lock();
         if term > state.term {
-            // The earlier leader's lease ended before this one was elected.
+            // The earlier leader's lease ended before this one was elected, so the promise to it ends too.
             (state.term, state.until) = (term, Moment::default());
         }
         if term < state.term || requested.is_zero() {
@@ -144,7 +148,8 @@ impl VotePromise {
         }
     }
 
-    /// How much longer than usual the leader may be silent.
+    /// The granted extension, or zero once the promise has ended. The leader may be silent for that much longer than
+    /// `election_max` before this node stops trusting it.
     pub(super) fn extension(&self, now: Moment) -> Duration {
         let state = self.state.lock();
         if now < state.until { state.extension } else { Duration::ZERO }
@@ -165,7 +170,7 @@ impl VotePromise {
         forbids
     }
 
-    /// Keeps the file that records the extension up to date, until nothing else uses the promise or the node stops.
+    /// Keeps the file that records the extension up to date, until this task holds the last `Arc` or the node stops.
     /// `io_gate` rejects file operations once the node has stopped.
     pub(crate) async fn keep_extension_persisted(self: Arc<Self>, path: PathBuf, io_gate: FileIoGate) {
         let mut has_logged_failure = false;
@@ -198,7 +203,8 @@ impl State {
 
     /// The extension that the file has to record from now on, if that has changed; zero: the file is to be removed.
     fn next_file_update(&mut self, now: Moment) -> Option<Duration> {
-        if now >= self.until.max(self.inherited_until) {
+        let has_promise_ended = now >= self.until.max(self.inherited_until);
+        if has_promise_ended {
             self.recorded = Duration::ZERO;
             return std::mem::take(&mut self.has_file).then_some(Duration::ZERO);
         }
@@ -211,7 +217,7 @@ impl State {
     }
 }
 
-/// Reads the recorded extension. An unreadable file counts as the longest extension.
+/// Reads the recorded extension, which is zero without a file. An unreadable file counts as the longest extension.
 fn read(path: &Path) -> Duration {
     match fs::read_to_string(path) {
         Err(error) if error.kind() == ErrorKind::NotFound => Duration::ZERO,

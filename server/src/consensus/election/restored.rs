@@ -37,7 +37,8 @@ use crate::consensus::types::{RaftVote, TypeConfig, to_log_id, to_log_position};
 use crate::storage::LogPosition;
 use crate::storage::layout::RESTORED_AT_FILE;
 
-/// The log position of a restored state that does not come from a d-engine log.
+/// The log position of a restored state that does not come from a d-engine log, such as etcd's data. After the restore,
+/// the member's log is empty and counts as purged up to this position.
 pub(crate) const RESTORED_POSITION: LogPosition = LogPosition { term: Term(1), index: LogIndex(1) };
 
 /// The term of a member that is restored now: Unix time in seconds, which grows faster than the terms of a cluster.
@@ -45,13 +46,13 @@ pub(crate) fn restore_term_from_clock() -> Term {
     Term(unix_time().as_secs())
 }
 
-/// The recorded time of the restore, as a term. `None` if the file is missing or incomplete.
+/// The restore time that the member saved at its first start, as a term. `None` if the file is missing or incomplete.
 pub(crate) fn read_restore_time(data_directory: &Path) -> Option<Term> {
     std::fs::read_to_string(data_directory.join(RESTORED_AT_FILE)).ok()?.strip_suffix('\n')?.parse().ok().map(Term)
 }
 
 /// Whether a node with this `log` and `own_vote` must deny `request`, because the candidate may be from an earlier
-/// restore.
+/// restore. `restored_at` is this node's saved restore time, from [`read_restore_time`].
 pub(crate) fn candidate_may_predate_restore(
     request: &VoteRequest<TypeConfig>,
     log: &LogState<TypeConfig>,
@@ -63,8 +64,10 @@ pub(crate) fn candidate_may_predate_restore(
     let has_no_new_entry = log.last_purged_log_id == restored && log.last_log_id == restored;
     // Without a saved restore time, this node's current term stands in for it.
     let restore_term = own_vote.leader_id().term.min(restored_at.map_or(u64::MAX, Term::get));
-    let ends_before_restore = request.last_log_id.is_some_and(|last| to_log_position(&last).term.get() < restore_term);
-    has_no_new_entry && request.last_log_id > restored && ends_before_restore
+    let candidate_log_predates_restore =
+        request.last_log_id.is_some_and(|last| to_log_position(&last).term.get() < restore_term);
+    // A candidate whose log still ends at the restored position is allowed, or the first election could not succeed.
+    has_no_new_entry && request.last_log_id > restored && candidate_log_predates_restore
 }
 
 #[cfg(test)]

@@ -15,6 +15,9 @@
 //! itself the member that was rolled back, no member knows of the loss. A member that has committed a lost entry may
 //! still notice that the next leader's log conflicts with its own, and then stops.
 //!
+//! Until its log has the lost entries again, the voter votes only for a candidate whose log is at least as up to date
+//! as the last lost entry.
+//!
 //! No loss is recorded with the persistence strategy `MemFirst`. It acknowledges entries before the fsync, so any
 //! member may lose the end of its log in a power failure.
 
@@ -36,8 +39,9 @@ use crate::work::spawn_blocking;
 /// Tracks whether this node's log lacks entries that the node has acknowledged.
 #[derive(Debug)]
 pub(crate) struct DiskRollbackTracker {
+    /// A loss is recorded only with `DiskFirst`, which acknowledges entries after the fsync.
     persistence: Persistence,
-    /// The last lost entry, as far as the leader has reported.
+    /// The last lost entry, as far as the leader has reported. `None`: no entry is known to be missing.
     lost: watch::Sender<Option<LogId>>,
     /// The file that keeps `lost`, one log position, across restarts. It exists only while entries are missing.
     file: Mutex<PositionFile<1>>,
@@ -47,6 +51,7 @@ pub(crate) struct DiskRollbackTracker {
 
 impl DiskRollbackTracker {
     /// Loads the loss that an earlier run has recorded, unless the log, which ends at `log_end`, has caught up since.
+    /// A record from another `incarnation` is discarded, because it refers to a log that is gone.
     pub(crate) async fn load(
         persistence: Persistence,
         data_directory: &Path,
@@ -61,6 +66,7 @@ impl DiskRollbackTracker {
             let lost = file.positions().filter(|[lost]| Some(*lost) > log_end && !without!("rollback-record"));
             file.save(lost).map(|()| file)
         }));
+        // Three steps can fail: running the blocking task, passing `io_gate`, and the file operations.
         let file = opened.await.map_err(|error| StartError::Raft(error.to_string()))?.flatten().map_err(Arc::new)?;
         let lost = file.positions().map(|[lost]| to_log_id(lost)).inspect(warn_of_loss);
         Ok(Arc::new(Self {
@@ -77,16 +83,16 @@ impl DiskRollbackTracker {
         if self.persistence != Persistence::DiskFirst {
             return Ok(());
         }
-        let is_new = self.lost.send_if_modified(|lost| {
-            let is_new = lost.is_none();
+        let is_first_report = self.lost.send_if_modified(|lost| {
+            let is_first_report = lost.is_none();
             *lost = (*lost).max(Some(acknowledged));
-            is_new
+            is_first_report
         });
         let this = Arc::clone(self);
         let saved = spawn_blocking(move || {
             let saved = this.save();
             // Logged only after the save: an operator who reads the warning may restart the node.
-            if is_new {
+            if is_first_report {
                 reached!("rollback/detected");
                 warn_of_loss(&acknowledged);
             }
@@ -114,6 +120,7 @@ impl DiskRollbackTracker {
         last_log >= *self.lost.borrow()
     }
 
+    /// Whether no acknowledged entry is known to be missing. Also true if the disk was never rolled back.
     pub(crate) fn has_caught_up(&self) -> bool {
         self.lost.borrow().is_none()
     }
