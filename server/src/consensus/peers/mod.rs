@@ -1,5 +1,5 @@
 //! Connections and outgoing requests to the other members, and how members identify each other. `peer_service` handles
-//! their incoming requests. Within `consensus`, this module may use `election` and the modules that `election` uses.
+//! their incoming requests. Within `consensus`, this module may depend on `election` and on its dependencies.
 //!
 //! The *hello* is the peer protocol's handshake and status request. Its response has the node's identity, addresses,
 //! health and progress.
@@ -10,12 +10,12 @@
 //! - `persistent_connections`: keeps the connections to all members open, so that an election needs no DNS lookup.
 //! - `timeouts`: an adaptive request timeout for each peer address.
 //! - `wire`: converts between openraft's messages and protobuf.
-//! - `repeated_warning`: rate-limits a warning that every request from a peer would repeat.
+//! - `repeated_warning`: rate-limits a warning that every retry, or every request from a peer, would repeat.
 //!
 //! Replication and reads:
 //! - `appends`: the pipelined stream of `AppendEntries` requests to one peer.
-//! - `acknowledged`: the last entry that each member has acknowledged. Heartbeats name it, so a member that lacks it
-//!   detects that its disk was rolled back.
+//! - `acknowledged`: the last entry that each member has acknowledged. Heartbeats carry its log ID, so a member that
+//!   lacks the entry detects that its disk was rolled back.
 //! - `lease_heartbeats`: openraft's heartbeats, which renew the leader lease.
 //! - `extension`: lets a follower withhold its vote for longer, so that the leader lease works over a slow link.
 //! - `heartbeats`: the separate, pipelined heartbeats that confirm `ReadIndex` reads.
@@ -29,7 +29,7 @@
 //! - `address_book`: a saved cache of the members' IP addresses, for a restart while DNS is down.
 //! - `discovery`: finds the members of a running cluster before this node has an ID or can open its data.
 //! - `identity`: tells a member's process from its clone. `CandidateProcessIds` does so for the candidates of a term.
-//! - `confinement`: quarantines a node that starts at an unexpected address, because it may be a clone.
+//! - `confinement`: limits whom a node may contact if it starts at an unexpected address, because it may be a clone.
 //! - `predecessor`: fences a process that returns after another process has taken over its node ID.
 //! - `levels`: the feature level (the set of supported commands) that each member last reported.
 //!

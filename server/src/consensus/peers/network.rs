@@ -98,11 +98,11 @@ pub(crate) struct Peers {
     /// time, from which its current time is estimated even while the member is down.
     pub(crate) last_hellos: Arc<Mutex<HashMap<u32, (v1::HelloResponse, Moment)>>>,
     pub(crate) feature_levels: Arc<PeerFeatureLevels>,
-    /// The progress of the members that are catching up.
+    /// The progress of the members that are catching up from a snapshot.
     pub(crate) catch_ups: Arc<SnapshotCatchUpTracker>,
     /// Which members are connected to each other, for the readiness check.
     pub(crate) connectivity: Arc<Connectivity>,
-    /// The highest commit index that was sent to any peer. Lease reads wait for it.
+    /// The highest commit index that was sent to any peer. A lease read waits until that index is applied.
     pub(crate) announced_commit: Arc<AnnouncedCommit>,
     /// For how long each peer promises to vote for no other node after it has acknowledged this leader.
     pub(crate) promise_durations: Arc<VotePromiseDurations>,
@@ -114,7 +114,7 @@ pub(crate) struct Peers {
     pub(crate) lease_extensions: Arc<LeaseExtensions>,
     /// Decides when this node may campaign, grant a pre-vote, and send as a leader.
     pub(crate) failover: Arc<Failover>,
-    /// The last entry that each member has acknowledged. Heartbeats name it, so that a rolled-back member notices.
+    /// The last entry that each member has acknowledged. Heartbeats carry its log ID to detect a rolled-back member.
     pub(super) acknowledged: Arc<AcknowledgedEntries>,
     /// Up to this index, the log is purged even if a peer still needs it. A peer with a lower match index gets a
     /// snapshot instead.
@@ -162,7 +162,8 @@ impl Peers {
         }
     }
 
-    /// Accepts a member's new address, if [this node may](super::addresses::KnownAddresses::accept_new_address).
+    /// Uses `address` for a member from now on, and closes the connections to its former address. Returns false if
+    /// [the move is rejected](super::addresses::KnownAddresses::accept_new_address), because a clone may run there.
     pub(crate) fn accept_new_address(&self, id: u32, member: &Member, address: &str) -> bool {
         let before = self.address_of(id, member);
         let is_accepted = self.addresses.current().accept_new_address(id, member, address);
@@ -243,7 +244,7 @@ impl Peers {
         self.failures.lock().remove(&id);
     }
 
-    /// As the function [`unreachable_error`], but also keeps the reason for logging.
+    /// Converts `status` to openraft's `Unreachable` error, and keeps the reason for [`Self::last_failure`].
     pub(super) fn unreachable_error(&self, id: u32, status: Status) -> RPCError<TypeConfig> {
         self.failures.lock().insert(id, root_cause_text(&status));
         unreachable_error(status)
@@ -265,6 +266,7 @@ impl Peers {
         Ok(self.links.get(address, class)?.client())
     }
 
+    /// The header of a request from this process to the member `to`.
     pub(super) fn route(&self, to: u32, to_incarnation: u64) -> v1::Route {
         v1::Route {
             // 0: this node belongs to no cluster yet.
@@ -311,8 +313,8 @@ impl Peers {
         initial_cluster: Vec<v1::InitialMember>,
         addresses: Option<v1::Addresses>,
     ) -> Result<v1::HelloResponse, String> {
-        // A node that may be a clone is restricted to the addresses in its own configuration. Any other address gets
-        // only a hello that announces no addresses, and `get_for_any_address` provides the link even for those.
+        // A node that may be a clone is restricted to the addresses in its own configuration. To any other address, it
+        // may send only a hello that omits its own addresses. `get_for_any_address` skips the restriction for that.
         let addresses = addresses.filter(|_| self.addresses.current().may_contact(address));
         let request = v1::HelloRequest { initial_cluster, addresses, ..self.hello_request(to) };
         let link = self
@@ -322,13 +324,13 @@ impl Peers {
         let response = self.links.hello(address, &link, request).await;
         // Callers treat an unexpected node as a configuration error. But while DNS fails, the link uses the host's last
         // known IP address, which may simply have passed to another node.
-        let is_stale =
+        let is_ip_reassigned =
             link.uses_unconfirmed_address() && response.as_ref().is_ok_and(|hello| self.is_unexpected_node(to, hello));
         // A node sends a hello to its own ID only to check for a clone, and needs that connection for nothing else.
-        if is_stale || to == self.local.node_id {
+        if is_ip_reassigned || to == self.local.node_id {
             self.links.close(address, ConnectionClass::Control);
         }
-        if is_stale {
+        if is_ip_reassigned {
             return Err("another node responds at its last known IP address, and DNS gives no other".to_owned());
         }
         response
@@ -511,6 +513,7 @@ impl RaftClient {
         self.peers.route(self.target, self.member.incarnation)
     }
 
+    /// The key under which the peer's acknowledged entries are recorded. Another vote or incarnation starts afresh.
     fn follower(&self, leader_vote: RaftVote) -> FollowerSession {
         FollowerSession { id: self.target, incarnation: self.member.incarnation, leader_vote }
     }
@@ -519,6 +522,7 @@ impl RaftClient {
         self.peers.timeout(self.target, &self.member)
     }
 
+    /// The timeout for appends. It may exceed [`Self::timeout`], because an append also waits for the peer's disk.
     fn append_timeout(&self) -> Duration {
         self.peers.latency.append_timeout(self.target, self.timeout())
     }
@@ -533,7 +537,8 @@ impl RaftClient {
         }
     }
 
-    /// Fails while this node must not campaign. openraft tries again after its election timeout.
+    /// Fails while this node must not campaign: for example, it still waits for its leader, or backs off after a failed
+    /// election. openraft tries again after its election timeout.
     fn check_may_campaign(&self, request: &VoteRequest<TypeConfig>) -> Result<(), Unreachable<TypeConfig>> {
         if self.peers.failover.must_delay_campaign(request) {
             Err(Unreachable::from_string("it is too early to campaign"))
@@ -562,10 +567,10 @@ impl RaftClient {
         // First, probe the latest entry that the member may already have. From another leader, it can have received
         // only entries of earlier terms. If the request has none of those and is very large, probe its last entry.
         let mut latest_first = request.entries.iter().rev().map(|entry| entry.log_id);
-        let last = latest_first.clone().next().filter(|_| bytes >= PROBE_FIRST_BYTES);
+        let last_if_very_large = latest_first.clone().next().filter(|_| bytes >= PROBE_FIRST_BYTES);
         let last_of_earlier_term =
             latest_first.find(|id| to_log_position(id).term.get() < request.vote.leader_id().term);
-        if let Some(entry) = last_of_earlier_term.or(last) {
+        if let Some(entry) = last_of_earlier_term.or(last_if_very_large) {
             let response = self.probe_entry(request.vote, entry).await?;
             if !matches!(response, Err(AppendError::Conflict { .. })) {
                 return Ok(Some(response));
@@ -578,7 +583,8 @@ impl RaftClient {
         };
         let response = self.probe_entry(request.vote, previous).await?;
         // A match that openraft already knows would make it repeat this request forever.
-        Ok((response.is_err() || Some(previous) > acknowledged).then_some(response))
+        let is_new_to_openraft = response.is_err() || Some(previous) > acknowledged;
+        Ok(is_new_to_openraft.then_some(response))
     }
 
     /// Checks whether the member has an entry on its disk, with an empty append after that entry.
@@ -598,6 +604,7 @@ impl RaftClient {
             response.ok_or_else(|| Status::unavailable("the peer closed the append stream"))
         });
         let response = call.await.map_err(|status| self.peers.unreachable_error(self.target, status))?;
+        // Recorded before openraft sees the response, so that the leader lease never outlasts the peer's vote promise.
         self.peers.promise_durations.note_response(self.target, &response);
         self.peers.acknowledged.note_response(self.follower(vote), &response);
         append_result_from_wire(response, self.peers.local.node_id)
@@ -623,7 +630,7 @@ impl NetStreamAppend<TypeConfig> for RaftClient {
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
-        // This is openraft's heartbeat client.
+        // Only openraft's heartbeat client has the class `Control`. Its requests renew the leader lease.
         if self.class == ConnectionClass::Control {
             let responses = stream::unfold((self, input), move |(this, mut input)| async move {
                 let request = input.next().await?;
@@ -641,6 +648,7 @@ impl NetStreamAppend<TypeConfig> for RaftClient {
             let latency = Arc::clone(&self.peers.latency);
             let note_failure = move |_: &RPCError<TypeConfig>| {
                 replication.note_failure(peer);
+                // If the stream may have timed out although the peer responds, later appends get a longer timeout.
                 latency.note_append_failure(peer, began, response_timeout);
             };
             if let Some(response) = self.probe_before_sending(&first).await.inspect_err(&note_failure)? {
@@ -665,6 +673,7 @@ impl NetStreamAppend<TypeConfig> for RaftClient {
             let responses = opened
                 .try_flatten_stream()
                 .inspect_ok(move |response| {
+                    // As in `probe_entry`, the vote promise is recorded before openraft sees the response.
                     promise_durations.note_response(peer, response);
                     acknowledged.note_response(follower, response);
                 })
@@ -673,6 +682,7 @@ impl NetStreamAppend<TypeConfig> for RaftClient {
             let peer_count = self.peers.links.peer_count();
             let peer_stream =
                 PeerStream { peer, requests, responses, response_timeout, peer_count, force_snapshot_below };
+            // The pipeline feeds `first` and then `input` into `requests`, and yields the peer's responses.
             Ok(AppendPipeline::new(first, input, Some(self.route()), announced_commit, peer_stream)
                 .inspect_err(note_failure)
                 .boxed())
@@ -690,6 +700,7 @@ impl NetVote<TypeConfig> for RaftClient {
         if self.peers.leadership.vote_promise.forbids_vote(Moment::now(), &rpc) {
             return Err(unreachable_error(Status::failed_precondition("the leader may still hold its lease")));
         }
+        // `VOTE_TIMEOUT` is long, because a late vote still counts unless the next election has begun.
         let timeout = if without!("election-backoff") { option.soft_ttl() } else { VOTE_TIMEOUT.max(self.timeout()) };
         let mut client = self.control_client()?;
         let call = client.vote(vote_request_to_wire(self.route(), &rpc, &self.peers.own_address()));
@@ -705,7 +716,7 @@ impl NetVote<TypeConfig> for RaftClient {
         self.check_may_campaign(&rpc)?;
         let mut client = self.control_client()?;
         let call = client.pre_vote(vote_request_to_wire(self.route(), &rpc, &self.peers.own_address()));
-        // The voter may first have to verify this node at its address.
+        // Twice the timeout: the voter may first send a hello to this node's address, to check that it is no clone.
         let response = with_timeout(2 * self.timeout(), call).await.map_err(unreachable_error)?.into_inner();
         if response.granted {
             // Meanwhile, this node may have heard from its leader, or have deferred to another candidate.

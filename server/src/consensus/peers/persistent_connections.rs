@@ -23,7 +23,8 @@ use crate::consensus::types::{Member, Membership};
 
 /// The pause between two rounds of hellos, in multiples of the base timeout for requests between members.
 const ROUND_PAUSE_FACTOR: u32 = 2;
-/// The pause between two rounds while a node that has just started waits for its connections to become ready.
+/// The shortest pause between two rounds. It is the whole pause while a node that has just started is not ready,
+/// because it and the other voters cannot reach each other yet.
 const SHORT_PAUSE: Duration = Duration::from_millis(200);
 
 /// Each peer gets one connection for heartbeats and votes (`Control`), one for log entries (`Data`), and one for client
@@ -50,17 +51,20 @@ pub(crate) async fn maintain_peer_connections(peers: Peers, membership: watch::R
     }
 }
 
+/// Saves the IP addresses and feature levels of the current members, and drops those of former members.
 async fn save_peer_data(peers: &Peers, membership: &Membership) {
     let members = &membership.members;
     if !members.is_empty() {
         let addresses: Vec<_> = members.iter().map(|(id, (member, _))| peers.address_of(id.get(), member)).collect();
-        peers.links.address_book.save(&peers.file_io_gate, |saved| addresses.iter().any(|it| it == saved)).await;
+        let is_member_address = |saved: &str| addresses.iter().any(|address| address == saved);
+        peers.links.address_book.save(&peers.file_io_gate, is_member_address).await;
         peers.feature_levels.save(&peers.file_io_gate, |saved| members.contains_key(&NodeId(saved))).await;
     }
 }
 
+/// Each round checks every connection to every other member. A membership change starts a new round at once.
 async fn run_rounds(peers: &Peers, mut membership: watch::Receiver<Membership>, round_ended: &Notify) {
-    let (mut unresolved, mut has_reached_itself) = (BTreeSet::new(), false);
+    let (mut already_logged, mut has_reached_itself) = (BTreeSet::new(), false);
     loop {
         let current = membership.borrow_and_update().clone();
         let members: Vec<(u32, String, &Member)> = current
@@ -70,6 +74,7 @@ async fn run_rounds(peers: &Peers, mut membership: watch::Receiver<Membership>, 
             .collect();
         let round = async {
             let (this_node, others): (Vec<_>, Vec<_>) = members.iter().partition(|(id, ..)| *id == peers.local.node_id);
+            // The timeouts of large transfers grow with the number of peers, which share this node's uplink.
             peers.links.set_peer_count(others.len());
             join_all(
                 others
@@ -78,7 +83,7 @@ async fn run_rounds(peers: &Peers, mut membership: watch::Receiver<Membership>, 
             )
             .await;
             for (id, address, _) in &others {
-                log_dns_failure(peers, *id, address, &mut unresolved);
+                log_dns_failure(peers, *id, address, &mut already_logged);
             }
             // A node listens on its own host name by default, so a restart needs that IP address too. One successful
             // hello to itself records the address in the address book.
@@ -93,8 +98,10 @@ async fn run_rounds(peers: &Peers, mut membership: watch::Receiver<Membership>, 
             }
             round_ended.notify_one();
             tokio::time::sleep(SHORT_PAUSE).await;
-            if peers.connectivity.readiness_problem(&current).is_none() {
+            let is_waiting_for_voters = peers.connectivity.readiness_problem(&current).is_some();
+            if !is_waiting_for_voters {
                 let pause = (ROUND_PAUSE_FACTOR * peers.links.base_timeout).saturating_sub(SHORT_PAUSE);
+                // A hello from a process that this node is not connected to, such as a restarted peer, ends the pause.
                 let _ = tokio::time::timeout(pause, peers.connectivity.hello_from_unconnected_peer.notified()).await;
             }
         };
@@ -110,12 +117,12 @@ async fn run_rounds(peers: &Peers, mut membership: watch::Receiver<Membership>, 
 async fn check_all_connections(peers: &Peers, id: u32, address: &str, incarnation: u64) {
     let hellos =
         join_all(PERSISTENT_CLASSES.map(|class| check_connection(peers, id, address, incarnation, class))).await;
-    // The member counts as connected only if it has responded on all connections.
+    // For the readiness check, the member counts as connected only if it has responded on all connections.
     peers.connectivity.note_probe_result(id, hellos.into_iter().reduce(Option::and).flatten());
 }
 
-/// Opens a connection if it is closed, and replaces it if it is unusable. Returns the member's response on the
-/// connection.
+/// Opens a connection if it is closed, and replaces it if it is unusable. Returns the member's response to a hello
+/// on the connection; `None` if there is none, a different node responds, or the member has moved to a new IP address.
 async fn check_connection(
     peers: &Peers,
     id: u32,
@@ -138,11 +145,12 @@ async fn check_connection(
         }
     }
     if let Some(new_hello) = find_at_new_address(peers, id, address, &link).await {
+        // The next request opens a new connection, which follows DNS. `close` does not end the streams that are open.
         link.unpin_ip_address();
         peers.links.close(address, class);
-        let current_process = None;
+        let process_to_keep = None;
         // Forgets which process was verified at the address, so that the next vote request verifies it again.
-        peers.drop_cached_process_unless(id, current_process);
+        peers.drop_cached_process_unless(id, process_to_keep);
         // The member is whichever process responds at its address now. Another process at the old IP address runs on a
         // copy of the member's data, so its streams are aborted. The streams of the same process may continue.
         if response.is_ok_and(|old_hello| old_hello.process != new_hello.process) {
@@ -173,6 +181,7 @@ async fn check_connection(
         // On the data and forwarding connections, HTTP/2 pings take long to detect a dead connection, so a failed hello
         // closes it. Closing one that is only busy does no harm: its open stream continues.
         Err(_) if class != ConnectionClass::Control => peers.links.close(address, class),
+        // On the control connection, pings have a short timeout and close a dead connection by themselves.
         Err(_) => {}
     }
     // Drops the saved IP address if DNS no longer lists it.
@@ -189,16 +198,18 @@ async fn find_at_new_address(peers: &Peers, id: u32, address: &str, link: &Link)
     (new_link.endpoints()?.remote != old.remote && !peers.is_unexpected_node(id, &hello)).then_some(hello)
 }
 
-/// Logs, once for each DNS outage, that a member is reached at its cached address. `unresolved` has the members that
-/// were logged.
-fn log_dns_failure(peers: &Peers, id: u32, address: &str, unresolved: &mut BTreeSet<u32>) {
+/// Logs, once for each DNS outage, that a member is reached at its cached address. `already_logged` has the members
+/// whose current outage has been logged.
+fn log_dns_failure(peers: &Peers, id: u32, address: &str, already_logged: &mut BTreeSet<u32>) {
     let Ok(link) = peers.links.get(address, ConnectionClass::Control) else { return };
-    match link.dialer.dns_problem().zip(link.endpoints()).filter(|_| link.uses_unconfirmed_address()) {
-        Some((reason, endpoints)) if unresolved.insert(id) => {
+    // An unconfirmed address is a last known IP address, which DNS had not confirmed when the connection was opened.
+    let dns_outage = link.dialer.dns_problem().zip(link.endpoints()).filter(|_| link.uses_unconfirmed_address());
+    match dns_outage {
+        Some((reason, endpoints)) if already_logged.insert(id) => {
             let last = endpoints.remote;
             tracing::warn!(reason, "cannot resolve member {id} at {address}: using its last known address, {last}");
         }
         Some(_) => {}
-        None => drop(unresolved.remove(&id)),
+        None => drop(already_logged.remove(&id)),
     }
 }

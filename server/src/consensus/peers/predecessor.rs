@@ -1,7 +1,8 @@
 //! Fences a *predecessor*: a process that was paused or partitioned, and returns after another process has taken over
 //! its node ID.
 //!
-//! Votes contain node IDs, and openraft treats every vote with its own ID as its own election:
+//! In openraft, a *vote* is a term and the ID of the node that was voted for. Every Raft request carries the sender's
+//! vote. A node treats any vote with its own ID as its own election, so without fencing, a term could have two leaders:
 //! ```text
 //! 1, leader in term 1            voter 2                         1', which replaces 1
 //! is paused                      votes for 1' ─────────────────► leads in term 3
@@ -12,11 +13,12 @@
 //! Instead, a node learns of votes for itself only by casting them. It rejects a request whose vote has its own ID.
 //!
 //! A peer that rejects a request returns its own vote. If that vote is for the requesting node, the node adopts only
-//! the term. Both nodes [remove the ID](clear_vote_if_for), because either may run an earlier release.
+//! the term. Both nodes [remove the ID](clear_vote_if_for), because the other may run a release that does not.
 //!
-//! The rejection must still carry the term, so a plain error would not do. Without the term, a leader that was rolled
-//! back and then elected in an earlier term would not step down. It would keep leading without the rejecting member,
-//! whose log would win a later election and replace everything written since.
+//! The rejection must still carry the term, so a plain error would not do. Suppose that a leader's data directory is
+//! rolled back, and the node is then elected in a term below the rejecting member's. Without the term, it would not
+//! step down. It would keep leading without that member, whose log would win a later election and replace everything
+//! written since.
 //!
 //! A member also rejects every request from a data directory that it knows to be [replaced](is_sender_replaced). The
 //! predecessor then hears from no leader or loses its quorum. That makes it send hellos to the members, whose responses
@@ -49,7 +51,8 @@ pub(crate) fn snapshot_response_vote(sent: RaftVote, receiver_vote: RaftVote) ->
     if receiver_vote == sent { sent } else { clear_vote_if_for(receiver_vote, sent.leader_id().voted_for) }
 }
 
-/// Whether the sender's ID has passed to another data directory.
+/// Whether the sender's ID has passed to another data directory: the `committed` membership records another incarnation
+/// for the ID, and the sender is not a successor.
 ///
 /// Incarnations have no order, so to a lagging member, the *successor* that has taken over an ID looks like a
 /// predecessor. `term` tells them apart: it is the sender's term if the sender leads, and the last term in its log if
@@ -65,9 +68,12 @@ pub(crate) fn is_sender_replaced(
     effective: &StoredMembership,
 ) -> bool {
     let recorded = |membership: &StoredMembership| membership.get_node(&route.from).map(|member| member.incarnation);
+    let committed_membership_term = || committed.log_id().as_ref().map(|id| to_log_position(id).term.get());
     recorded(committed).is_some_and(|incarnation| incarnation != route.from_incarnation)
+        // A sender that `effective` records is a successor whose membership is not committed yet.
         && recorded(effective) != Some(route.from_incarnation)
-        && term < committed.log_id().as_ref().map(|id| to_log_position(id).term.get())
+        // `None` is less than every term.
+        && term < committed_membership_term()
         && !without!("superseded")
 }
 

@@ -1,11 +1,11 @@
-//! Rate-limits a warning that every request from a peer would repeat.
+//! Rate-limits a warning that every retry, or every request from a peer, would repeat.
 
 use parking_lot::Mutex;
 
 use crate::clock::Moment;
 use crate::limits::OTHER_CLUSTER_LOG_PAUSE;
 
-/// When one such warning may be logged next.
+/// The rate limit of one warning. Holds the earliest time at which the warning may be logged again.
 #[derive(Default)]
 pub(crate) struct RateLimitedWarning(Mutex<Moment>);
 

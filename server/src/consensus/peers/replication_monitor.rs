@@ -11,8 +11,8 @@
 //! quorum with hung disks could elect no leader, and this leader at least serves reads.
 //!
 //! After such a transfer, the former leader's network still loses large packets. So this module also detects a follower
-//! that receives heartbeats but no entries, and reports it as not ready. A member is *stalled* in the leader's view,
-//! and *starved* in its own.
+//! that receives heartbeats but no entries, and reports it as not ready. The code calls such a member *stalled* when
+//! the leader detects the problem, and *starved* when the member detects the problem itself.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -44,6 +44,7 @@ const DIAGNOSIS_VALID_TIMEOUTS: u32 = 10;
 /// How long a follower may wait for the next committed entry and still be ready, in multiples of `Links::base_timeout`.
 const STARVED_AFTER_TIMEOUTS: u32 = 5;
 
+/// The reason that a starved follower gives for not being ready.
 const STARVED: &str = "this node is behind: it receives the leader's heartbeats but no log entries; the link is slow \
                        or loses large packets, or a snapshot is on its way";
 
@@ -73,6 +74,7 @@ impl ReplicationHealth {
         self.failed.lock().insert(id, Moment::now());
     }
 
+    /// Records that a member is storing a snapshot. It is not diagnosed as stalled until that transfer ends.
     pub(super) fn note_snapshot_progress(&self, id: u32) {
         self.receiving_snapshot.lock().insert(id);
     }
@@ -94,12 +96,14 @@ impl ReplicationHealth {
         matches!(*self.problem.lock(), Some((_, true)))
     }
 
+    /// Whether replication to a member has failed at or after `since`. Always false while it stores a snapshot.
     fn has_failed_since(&self, id: u32, since: Moment) -> bool {
         !self.receiving_snapshot.lock().contains(&id) && self.failed.lock().get(&id).is_some_and(|at| *at >= since)
     }
 }
 
-/// A guard, because openraft cancels a transfer by dropping its future.
+/// A snapshot transfer in progress. Dropping it clears the member's snapshot progress and last failure. It is a guard
+/// because openraft cancels a transfer by dropping its future.
 pub(super) struct SnapshotTransfer<'a> {
     health: &'a ReplicationHealth,
     id: u32,
@@ -115,8 +119,11 @@ impl Drop for SnapshotTransfer<'_> {
 /// Why a member accepts no entries.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum StallCause {
+    /// The small hello gets a response, but the large hello does not.
     LargePacketsLost,
+    /// Even the small hello fails on a new connection, for this reason.
     NoConnection(String),
+    /// Both hellos get a response, so the network works and the member's disk is the likely cause.
     NotStored,
 }
 
@@ -151,13 +158,14 @@ struct LaggingMember {
 struct LeaderView {
     me: u32,
     last_index: u64,
-    /// The members that respond to heartbeats, with how many entries each lacks.
+    /// This leader and the members that respond to its heartbeats, with how many entries each lacks.
     responsive: BTreeMap<u32, u64>,
     members: BTreeMap<u32, Member>,
     /// The voters: two sets during joint consensus.
     configurations: Vec<BTreeSet<u32>>,
 }
 
+/// What the stalled members mean for this leader.
 #[derive(Debug, PartialEq, Eq)]
 enum Verdict {
     /// Entries reach a quorum, or no quorum responds at all, which the expired leader lease already reports.
@@ -170,20 +178,24 @@ enum Verdict {
 }
 
 impl LeaderView {
+    /// Whether the responsive voters for which `is_included` holds are a quorum.
     fn is_quorum(&self, is_included: impl Fn(u32) -> bool) -> bool {
         Quorum::is_reached_in(&self.configurations, |id| self.responsive.contains_key(&id) && is_included(id))
     }
 
     fn verdict(&self, stalled: &BTreeMap<u32, &StallCause>) -> Verdict {
-        if !self.is_quorum(|_| true) || self.is_quorum(|id| !stalled.contains_key(&id)) {
+        let quorum_responds = self.is_quorum(|_| true);
+        let quorum_accepts_entries = || self.is_quorum(|id| !stalled.contains_key(&id));
+        if !quorum_responds || quorum_accepts_entries() {
             return Verdict::Fine;
         }
+        // A voter must store its vote, so a voter that stores nothing cannot help to elect a leader.
         let could_elect = self.is_quorum(|id| id != self.me && stalled.get(&id) != Some(&&StallCause::NotStored));
         if could_elect { Verdict::Transfer } else { Verdict::NotReady }
     }
 }
 
-/// The task that watches replication from and to this node.
+/// The task that looks for stalled members while this node leads, and otherwise checks whether this node is starved.
 pub(crate) struct ReplicationMonitor {
     pub(crate) peers: Peers,
     pub(crate) raft: Raft,
@@ -216,8 +228,8 @@ impl ReplicationMonitor {
         }
     }
 
-    /// Whether this follower has long been waiting for a committed entry, although it hears from its leader and its
-    /// disk is idle. `stuck_at` has the follower's last index, and since when that index has not changed.
+    /// Whether this follower has waited [`STARVED_AFTER_TIMEOUTS`] for a committed entry, although it hears from its
+    /// leader and its disk is idle. `stuck_at` has the follower's last index, and since when it has waited there.
     fn is_starved(&self, stuck_at: &mut Option<(u64, Moment)>) -> bool {
         let (last, committed) = {
             let metrics = self.raft.metrics();
@@ -227,8 +239,10 @@ impl ReplicationMonitor {
         let durable = self.durable.borrow().map_or(0, |position| position.index.get());
         let leadership = &self.peers.leadership;
         let hears_leader = leadership.leader_silent_for() < self.peers.latency.timings.liveness_timeout();
+        let lacks_committed_entries = committed > last;
+        let is_disk_busy = durable < last;
         // A node that has not caught up since it started is expected to be behind.
-        if committed <= last || durable < last || !hears_leader || !leadership.has_caught_up() {
+        if !lacks_committed_entries || is_disk_busy || !hears_leader || !leadership.has_caught_up() {
             *stuck_at = None;
             return false;
         }
@@ -252,7 +266,8 @@ impl ReplicationMonitor {
         })
     }
 
-    /// Publishes this leader's replication problem, if it has one, and logs each new problem.
+    /// Stores this leader's replication problem, if it has one, in [`ReplicationHealth`], from which the readiness
+    /// check and the automatic leadership transfer read it. Logs each new problem.
     fn publish(&self, view: &LeaderView, lags: &BTreeMap<u32, LaggingMember>) {
         let stalled: BTreeMap<u32, &StallCause> =
             lags.iter().filter_map(|(id, lag)| Some((*id, &lag.cause.as_ref()?.0))).collect();
@@ -264,15 +279,16 @@ impl ReplicationMonitor {
         });
         let before = std::mem::replace(&mut *self.peers.replication.problem.lock(), problem.clone());
         match problem.filter(|problem| Some(problem) != before.as_ref()) {
-            Some((problem, true)) => tracing::warn!("{problem}"),
-            Some((problem, false)) => {
+            Some((problem, transfer_would_help)) if transfer_would_help => tracing::warn!("{problem}"),
+            Some((problem, _)) => {
                 tracing::warn!("{problem}; it remains the leader, because the other voters could not elect one");
             }
             None => {}
         }
     }
 
-    /// Finds out why members are stalled, and logs each new cause.
+    /// Finds out why members are stalled, and logs each new cause. A member is probed if its match index has not moved
+    /// for [`STALLED_AFTER_TIMEOUTS`], replication to it has failed in that time, and it has no valid diagnosis.
     async fn diagnose_stalled(&self, view: &LeaderView, lags: &mut BTreeMap<u32, LaggingMember>) {
         let (now, base_timeout) = (Moment::now(), self.peers.links.base_timeout);
         let due = lags.iter_mut().filter(|(id, lag)| {
@@ -287,6 +303,7 @@ impl ReplicationMonitor {
         join_all(diagnoses).await;
     }
 
+    /// Probes one member, and sets `lag.cause` if the result is conclusive.
     async fn diagnose(&self, view: &LeaderView, id: u32, lag: &mut LaggingMember) {
         let Some(member) = view.members.get(&id) else { return };
         let address = self.peers.address_of(id, member);
@@ -305,8 +322,8 @@ impl ReplicationMonitor {
         lag.cause = Some((cause, Moment::now()));
     }
 
-    /// Finds the cause; `None` if the member is too busy for a diagnosis, and does not respond in time on the
-    /// persistent connection either.
+    /// Finds the cause on a new connection, and then sends a hello on the persistent control connection. `None` if that
+    /// hello fails: the member is then too busy for a diagnosis.
     async fn probe(&self, id: u32, address: &str) -> Option<StallCause> {
         let cause = self.probe_new_connection(id, address).await;
         let control = self.peers.links.get(address, ConnectionClass::Control).ok()?;
@@ -338,7 +355,8 @@ fn lagging_match_index(view: &LeaderView, id: u32) -> Option<u64> {
     view.responsive.get(&id).filter(|behind| **behind > 0).map(|behind| view.last_index.saturating_sub(*behind))
 }
 
-/// Restarts the tracking of every member that has accepted entries or has stopped responding.
+/// Drops the members whose match index has moved or that no longer respond. Then adds each responsive member that lacks
+/// entries and is not in `lags`, so the timer of a member that has made progress starts again.
 fn update_lags(lags: &mut BTreeMap<u32, LaggingMember>, view: &LeaderView) {
     lags.retain(|id, lag| lagging_match_index(view, *id) == Some(lag.matched));
     for (id, matched) in view.responsive.keys().filter_map(|id| Some((*id, lagging_match_index(view, *id)?))) {
