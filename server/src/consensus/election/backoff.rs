@@ -32,7 +32,7 @@ const WARNING_ELECTIONS: u32 = 3;
 /// The backoff state for the elections since this node last knew a leader.
 #[derive(Debug, Default)]
 pub(super) struct ElectionBackoff {
-    /// The vote for which the pause was chosen, and the end of that pause.
+    /// The write of the vote for which the pause was chosen, and the end of that pause.
     pause: Option<(VoteWriteTiming, Moment)>,
     /// The number of consecutive elections that have produced no leader that this node knows.
     elections: u32,
@@ -42,9 +42,10 @@ pub(super) struct ElectionBackoff {
 }
 
 impl ElectionBackoff {
-    /// The earliest time at which this node may campaign for `term`. `vote` is its last stored vote, and
-    /// `last_leader_term` is the last term in which it knew a leader. `round_trip` is the time within which a quorum
-    /// responds, or zero if the links to a quorum are fast.
+    /// The earliest time at which this node may campaign for `term`. `vote` describes the last vote that this process
+    /// stored: its term, when it reached the disk (`at`), and how long the write took. `last_leader_term` is the last
+    /// term in which this node knew a leader. `round_trip` is the time within which a quorum responds, or zero if the
+    /// links to a quorum are fast. A result in the past, such as `Moment::default()`, means no wait.
     pub(super) fn earliest_campaign(
         &mut self,
         term: u64,
@@ -53,7 +54,8 @@ impl ElectionBackoff {
         round_trip: Duration,
         timings: Timings,
     ) -> Moment {
-        let deferred_until = if self.deferred.0 == term { self.deferred.1 } else { Moment::default() };
+        let (deferred_term, deferral_ends) = self.deferred;
+        let deferred_until = if deferred_term == term { deferral_ends } else { Moment::default() };
         // Only a vote in a term that has produced no known leader causes a pause.
         let Some(vote) = vote.filter(|vote| vote.term > last_leader_term) else { return deferred_until };
         // The pause is chosen once for each stored vote. A vote in a new term counts as one more election, unless a
@@ -82,16 +84,18 @@ impl ElectionBackoff {
     /// Lets another candidate go first. Over slow links, all voters request pre-votes before any response arrives, and
     /// would split the vote. A node defers only once in a term, because that candidate may be unable to win.
     pub(super) fn defer(&mut self, term: u64, until: Moment) {
-        if term > self.deferred.0 {
+        let (deferred_term, _) = self.deferred;
+        if term > deferred_term {
             self.deferred = (term, until);
         }
     }
 }
 
 /// The pause after the vote in the last of `elections` consecutive elections. `sync` is the time that the fsync of that
-/// vote took.
+/// vote took. `election_min` and `election_max` in `timings` are the bounds of the random election timeout.
 fn pause(elections: u32, sync: Duration, round_trip: Duration, timings: Timings) -> Duration {
     let doubling_timeout = timings.election_max.saturating_mul(2_u32.saturating_pow(elections.saturating_sub(1)));
+    // Only a failed election suggests a delay that this node cannot measure.
     let unmeasured_delay_pause = if elections > 1 { doubling_timeout / 2 } else { Duration::ZERO };
     // A fast disk and network fit into the normal election timeout, so they add nothing to the pause.
     if sync + round_trip < timings.election_min / 2 {
@@ -100,7 +104,8 @@ fn pause(elections: u32, sync: Duration, round_trip: Duration, timings: Timings)
     // The election needs the fsync and the round trips that were measured. The winner also has to store the result of
     // the election, and to open its replication streams, for which four election timeouts are allowed.
     let estimate = sync + 2 * round_trip + 4 * timings.election_max;
-    // The estimate is capped, because a disk that hung once may be fast by now.
+    // The estimate is capped, because a disk that hung once may be fast by now. The cap is 12 election timeouts at
+    // first, and doubles with each failed election.
     estimate.min(doubling_timeout.saturating_mul(12)).max(unmeasured_delay_pause).min(PAUSE_MAX)
 }
 
@@ -108,7 +113,8 @@ fn pause(elections: u32, sync: Duration, round_trip: Duration, timings: Timings)
 fn cause(sync: Duration, round_trip: Duration, timings: Timings) -> String {
     let disk = format!("this node's disk took {sync:.1?} to sync a vote");
     let network = format!("a round trip to another member takes {round_trip:.1?}");
-    match (sync >= timings.election_min / 4, !round_trip.is_zero()) {
+    let (disk_is_slow, network_is_slow) = (sync >= timings.election_min / 4, !round_trip.is_zero());
+    match (disk_is_slow, network_is_slow) {
         (true, true) => format!("{disk}, and {network}"),
         (true, false) => disk,
         (false, true) => network,

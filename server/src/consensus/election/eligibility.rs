@@ -24,6 +24,7 @@ const ELIGIBLE_FOR: Duration = Duration::from_secs(10);
 pub(crate) enum HealthProblem {
     #[error("its state machine is hung")]
     HungStateMachine,
+    /// As the leader, it kept applying entries much later than another voter did, and it has not recovered since.
     #[error("it was too slow to lead, and its last write was slow too")]
     ApplyLag,
     #[error("its links to the other voters are slow")]
@@ -42,7 +43,7 @@ pub(crate) enum HealthProblem {
     Stopping,
     #[error("its disk is full")]
     FullDisk,
-    /// Leaders compare this text, so it must not change.
+    /// A leader recognizes this problem in a voter's report by its text, so the text must not change.
     #[error("its disk is stalled")]
     StalledDisk,
 }
@@ -52,6 +53,7 @@ pub(crate) enum HealthProblem {
 pub(crate) enum Ineligible {
     #[error("it does not respond")]
     Unresponsive,
+    /// The text of the [`HealthProblem`] that the voter reports.
     #[error("{0}")]
     Reported(String),
     #[error("it has not caught up with the log")]
@@ -65,11 +67,11 @@ pub(crate) enum Ineligible {
 /// The conditions that a leader's successor must meet.
 #[derive(Clone, Debug)]
 pub(crate) struct SuccessorRequirements {
-    /// The successor must have stored `last_index` (0 if the requirements only rank the candidates). This is the
-    /// leader's last index at its previous check for a successor, about an election timeout ago. A transfer would give
-    /// the successor just as long to catch up.
+    /// The successor must have stored the log up to this index: the leader's last index at its previous check for a
+    /// successor, about an election timeout ago. A transfer would give the successor just as long to catch up. A caller
+    /// that only ranks the candidates passes 0 here and in `committed_index`, which every voter has reached.
     pub(crate) last_index: u64,
-    /// The successor must have applied this index: the leader's commit index at that same check, or 0 likewise.
+    /// The successor must have applied this index: the leader's commit index at that same check.
     pub(crate) committed_index: u64,
     /// The voters that respond to the leader, including the leader. The successor must reach all of them, so that a
     /// transfer leaves none of them without a leader.
@@ -88,7 +90,7 @@ pub(crate) struct SuccessorCandidate {
     /// The voter's own report: its configured leader priority, the text of its health problem (`obstacle`, empty if
     /// it is healthy), its applied index, and the members that it can reach.
     pub(crate) report: v1::Candidacy,
-    /// The voter's match index, and how many entries it lacks now; `None`: it does not respond.
+    /// The voter's match index, and how many entries it lacks now. `None` if the voter does not respond.
     pub(crate) match_index_and_lag: Option<(u64, u64)>,
 }
 
@@ -104,10 +106,12 @@ impl SuccessorCandidate {
         self.report.obstacle == HealthProblem::StalledDisk.to_string()
     }
 
+    /// Succeeds if this voter is eligible.
     fn check(&self, required: &SuccessorRequirements) -> Result<(), Ineligible> {
         let (matched, behind) = self.match_index_and_lag.ok_or(Ineligible::Unresponsive)?;
         let is_tolerated = required.allows_slow_disk && self.has_stalled_disk();
-        if !self.report.obstacle.is_empty() && !is_tolerated {
+        let reports_problem = !self.report.obstacle.is_empty();
+        if reports_problem && !is_tolerated {
             return Err(Ineligible::Reported(self.report.obstacle.clone()));
         }
         let has_applied = self.report.applied_index >= required.committed_index;
@@ -137,6 +141,7 @@ pub(crate) struct PrioritySelector {
 impl PrioritySelector {
     /// Chooses the eligible candidate with the highest priority, once it has been eligible for long enough. During that
     /// wait, no other candidate is chosen, because leadership would then have to be transferred twice.
+    /// Among equal priorities, the candidate that has been eligible for longest wins, and then the lowest ID.
     pub(crate) fn decide(
         &mut self,
         now: Moment,
@@ -152,7 +157,8 @@ impl PrioritySelector {
                 ineligible.insert(id, reason);
                 continue;
             }
-            let since = previous.get(&id).filter(|(earlier, _)| *earlier == process).map_or(now, |(_, since)| *since);
+            let same_process = previous.get(&id).filter(|(earlier_process, _)| *earlier_process == process);
+            let since = same_process.map_or(now, |(_, since)| *since);
             self.eligible.insert(id, (process, since));
             // After a transfer to a voter, the leader waits for a while before it tries the same voter again.
             match backoff.current_pause(now, TransferReason::Priority(id)) {

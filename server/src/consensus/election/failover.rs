@@ -53,7 +53,7 @@ const CHECKS_PER_HEARTBEAT: u32 = 4;
 const TIMER_JITTER: Duration = Duration::from_millis(20);
 
 /// How long a leader keeps sending while a quorum responds, but too late to renew the lease. That happens on slow links
-/// if no member agrees to lengthen its promise.
+/// if no member grants the leader's request for a longer promise not to vote.
 const LEASELESS_MAX: Duration = Duration::from_secs(10);
 
 /// Decides when this node may campaign, grant a pre-vote, and send as a leader.
@@ -64,9 +64,11 @@ pub(crate) struct Failover {
     leadership: Arc<Leadership>,
     /// The members' configured leader priorities, which decide the order of the turns.
     priorities: Arc<LeaderPriorities>,
+    /// The value last passed to [`Self::set_may_campaign`].
     may_campaign: AtomicBool,
     /// Delays the next campaign while an earlier election may still finish.
     backoff: Mutex<ElectionBackoff>,
+    /// A watch channel, so that [`Self::run`] wakes up when the leader's last stream closes.
     streams: watch::Sender<LeaderStreams>,
     pauses: Mutex<ProcessPauses>,
 }
@@ -97,7 +99,9 @@ impl ProcessPauses {
         if std::mem::replace(&mut self.heard, heard) != heard {
             self.total = Duration::ZERO;
         }
-        self.total += Some(now.since(self.wakes_at.max(heard))).filter(|late| *late > TIMER_JITTER).unwrap_or_default();
+        let late_by = now.since(self.wakes_at.max(heard));
+        self.total += Some(late_by).filter(|late| *late > TIMER_JITTER).unwrap_or_default();
+        // The next call must not count the same delay again.
         self.wakes_at = self.wakes_at.max(now);
         self.total
     }
@@ -124,13 +128,15 @@ impl Failover {
         Self { latency, leadership, priorities, may_campaign, backoff, streams, pauses }
     }
 
-    /// Sets whether this node may campaign. Call it again whenever the node's role changes.
+    /// Sets whether this node may campaign. It may not while it is not a member, while a promise from before a restart
+    /// lasts, or while it catches up after a rollback. Call it again whenever the node's role changes.
     pub(crate) fn set_may_campaign(&self, raft: &Raft, may_campaign: bool) {
         self.may_campaign.store(may_campaign, Ordering::Release);
         // openraft lets a leader campaign once its transfer has taken an election timeout. If that leader won, it would
         // serve no requests in the new term either, because it has no lease in any term while its transfer is in
         // progress. So a leader never campaigns.
         let leads = watch_server_state(raft).borrow_watched().state == ServerState::Leader;
+        // This enables or disables openraft's own election timer. It starts no election.
         raft.runtime_config().elect(may_campaign && !leads);
     }
 
@@ -170,12 +176,14 @@ impl Failover {
         let (mut raft_state, mut streams) = (watch_server_state(&raft), self.streams.subscribe());
         loop {
             let (now, check_interval) = (Moment::now(), heartbeat / CHECKS_PER_HEARTBEAT);
-            let sleep_for = match self.leader_timer().and_then(|timer| Some((timer.heard + election_max, timer.turn?)))
-            {
+            let promise_end_and_turn =
+                self.leader_timer().and_then(|timer| Some((timer.heard + election_max, timer.turn?)));
+            let sleep_for = match promise_end_and_turn {
                 // openraft enforces the promise too, until just after `promise_ends`, so this node cannot campaign
                 // before then.
                 Some((promise_ends, _)) if now <= promise_ends => promise_ends.since(now) + Duration::from_millis(1),
                 Some((_, turn)) if now < turn => turn.since(now).min(check_interval),
+                // It is this node's turn, which lasts for `election_min`. `elect` fails if openraft has stopped.
                 Some((_, turn)) if now < turn + election_min => {
                     let with_pre_vote = true;
                     if self.may_campaign() && raft.trigger().elect(with_pre_vote).await.is_err() {
@@ -199,9 +207,10 @@ impl Failover {
         }
     }
 
-    /// The timeout for the current leader. `None` unless this node follows a leader.
+    /// The timeout for the current leader. `None` unless this node follows a leader that has announced no transfer.
     fn leader_timer(&self) -> Option<LeaderTimer> {
         let (me, leader, heard, membership) = self.latency.with_raft_metrics(|metrics| {
+            // `into_inner().0` unwraps openraft's instant into a `Moment`.
             let heard = metrics.last_leader_contact?.into_inner().0;
             Some((metrics.id, *metrics.vote.leader_id(), heard, Arc::clone(&metrics.membership_config)))
         })??;
@@ -218,12 +227,14 @@ impl Failover {
         let paused = self.pauses.lock().since(heard, Moment::now()).min(self.latency.leader_timeout);
         // The promise may end later: a leader on a slow link can have it lengthened, and a restart renews it.
         let ends = (heard + timeout + paused).max(self.leadership.vote_promise.ends_at());
+        // `leader` comes from this node's vote, so `voted_for` is the leader's node ID.
         let turns_before =
             voters_before(leader.voted_for, me, membership.voter_ids(), |id| self.priorities.priority_of(id));
         Some(LeaderTimer { term: leader.term, heard, ends, turn: turns_before.map(|turns| ends + heartbeat * turns) })
     }
 
-    /// Whether this node must neither send this pre-vote request now, nor count a granted response.
+    /// Whether this node must neither send this pre-vote request now, nor count a granted response. That is so while
+    /// its promise not to vote lasts, before its turn, and during the election backoff.
     pub(crate) fn must_delay_campaign(&self, request: &VoteRequest<TypeConfig>) -> bool {
         let (now, term) = (Moment::now(), request.vote.leader_id().term);
         if self.leadership.vote_promise.forbids_vote(now, request)
@@ -251,6 +262,7 @@ impl Failover {
             Some(timer) => (now < timer.ends).then_some(timer.term),
             // A leader suspends its lease while it transfers leadership, and then grants pre-votes.
             None if self.leadership.role() != Role::Leader || self.leadership.is_lease_suspended(own_term) => None,
+            // Any other leader denies pre-votes until it first goes silent.
             None => self.silence_begins().is_none_or(|begins| now < begins).then_some(own_term),
         };
         // A pre-vote request names the term after the candidate's own. A candidate that is already in a later term than
@@ -258,8 +270,9 @@ impl Failover {
         trusted_term.is_some_and(|term| request.vote.leader_id().term <= term.saturating_add(1))
     }
 
-    /// Records that this node, `me`, has granted a pre-vote. Over a slow link, the lower ID campaigns first: this node
-    /// delays its own campaign until such a candidate has had time to win.
+    /// Records that this node, `me`, has granted a pre-vote. If the link to the candidate is slow and the candidate
+    /// has the lower ID, this node delays its own campaign until the candidate has had time to win. Otherwise the two
+    /// would split the vote.
     pub(crate) fn note_pre_vote_granted(&self, me: u32, candidate: u32, term: u64) {
         if let Some(round_trip) = self.latency.round_trip_if_slow(candidate).filter(|_| candidate < me) {
             let last_write_time =
@@ -281,11 +294,12 @@ impl Failover {
         is_silent && !without!("leader-silence")
     }
 
-    /// When this leader goes silent; `None` unless this node leads and has lost its quorum.
+    /// When this leader goes silent; `None` unless this node leads and has lost its quorum. The quorum counts as lost
+    /// `election_max` after the last append that a quorum acknowledged, or after the election if there was none.
     fn silence_begins(&self) -> Option<Moment> {
         let lost = self.leadership.quorum_lost_at()?;
         // The silence begins once the heartbeats to a quorum have had no response for `timeout`, and at the latest
-        // `LEASELESS_MAX` after the quorum was lost.
+        // `LEASELESS_MAX` after the quorum was lost. `quorum_round_trip` is zero unless the quorum needs a slow link.
         let timeout = self.latency.timings.election_max + 2 * self.latency.quorum_round_trip();
         let deadline = self.latency.quorum_overdue_since().map(|since| lost.max(since + timeout));
         deadline.into_iter().chain([lost + LEASELESS_MAX]).min()

@@ -4,7 +4,8 @@
 //! A link is *slow* if its round trips are too long to renew the leader lease before it expires. The leader then
 //! requests a *lease extension* in its heartbeats: the member promises not to vote for that much longer than usual, so
 //! that the lease may last longer too. A member's heartbeat response also reports whether that member has fast links to
-//! a quorum without the leader, in which case the slow links are the leader's own.
+//! a quorum without the leader, in which case the slow links are the leader's own. A quorum *without* a member is still
+//! a majority of all voters: that member does not count towards it. This node itself always counts, if it is a voter.
 //!
 //! A paused process must not look like a slow link. After a request that waited for a paused peer, the next request is
 //! fast again, while on a slow link every request is slow. So a round trip counts only if it began after the previous
@@ -33,7 +34,7 @@ pub(crate) const TIMEOUT_GROWTH_MAX: u32 = 16;
 const SLOW_IN_A_ROW: usize = 3;
 /// How many round trips are kept. A link counts as fast again once all of them were fast.
 const SAMPLES_MAX: usize = 8;
-/// A busy host delays responses by this much, so such a round trip never counts as slow, however short the lease is.
+/// A round trip up to this long never counts as slow, however short the lease is: a busy host causes such delays.
 const SLOW_ROUND_TRIP_MIN: Duration = Duration::from_millis(50);
 /// The lease extension for a link whose round trip is not known yet. It suffices for round trips of a second.
 const FIRST_EXTENSION: Duration = Duration::from_secs(2);
@@ -43,6 +44,7 @@ const APPEND_TIMEOUT_RESET: Duration = Duration::from_secs(60);
 
 /// The measurements of one node.
 pub(crate) struct LatencyTracker {
+    /// The configured lease duration, election timeouts and heartbeat interval.
     pub(crate) timings: Timings,
     /// How long a follower waits for a silent leader.
     pub(crate) leader_timeout: Duration,
@@ -92,7 +94,7 @@ impl LatencyTracker {
         self.with_estimate(id, |peer| (peer.waiting_since, peer.fast_quorum_reports) = (None, 0));
     }
 
-    /// Records the response to a heartbeat. `awaits_more`: later heartbeats are still without a response.
+    /// Records the response to a heartbeat. `awaits_more` is true if later heartbeats still have no response.
     pub(crate) fn note_heartbeat_response(&self, id: u32, sent: Moment, awaits_more: bool) {
         let now = Moment::now();
         self.with_estimate(id, |peer| {
@@ -109,7 +111,8 @@ impl LatencyTracker {
         self.with_estimate(id, |peer| peer.fast_quorum_reports = peer.fast_quorum_reports.saturating_add(1));
     }
 
-    /// Records that an append stream with `timeout` has failed.
+    /// Records that an append stream has failed. If it was open for at least its `timeout` and the member responds,
+    /// the next stream gets twice that timeout, up to a limit.
     pub(crate) fn note_append_failure(&self, id: u32, opened: Moment, timeout: Duration) {
         self.with_estimate(id, |peer| peer.note_append_failure(Moment::now(), opened, timeout));
     }
@@ -156,6 +159,7 @@ impl LatencyTracker {
     /// voters are not a quorum.
     pub(super) fn quorum_overdue_since(&self) -> Option<Moment> {
         let wait_starts: Vec<Moment> = self.peers.lock().values().filter_map(|peer| peer.waiting_since).collect();
+        // Find the earliest start at which the voters that were not yet being waited for are no quorum.
         wait_starts
             .into_iter()
             .filter(|at| !self.is_quorum(|_, peer| peer.waiting_since.is_none_or(|since| since > *at)))
@@ -167,7 +171,8 @@ impl LatencyTracker {
     pub(crate) fn lease_extension_to_request(&self, id: u32) -> Duration {
         let (now, heartbeat) = (Moment::now(), self.timings.heartbeat);
         let is_late = |peer: &PeerEstimate| peer.is_late(now, heartbeat, self.fast_round_trip_max());
-        // A member whose disk hangs responds to hellos at once, but perhaps to no heartbeat.
+        // A member whose disk hangs responds to hellos at once, but perhaps to no heartbeat. So a fast link is not
+        // enough: the member's heartbeat responses must not be late either.
         let is_prompt = |peer: &PeerEstimate| {
             peer.responds && peer.round_trip_if_slow().is_none() && guard!("prompt-quorum", !is_late(peer))
         };
@@ -177,8 +182,8 @@ impl LatencyTracker {
         // after the acknowledged heartbeat was sent. The third round trip is for jitter.
         let extension_for = |round_trip: Duration| 3 * round_trip + heartbeat;
         let extension = match slow_round_trip {
-            // The member is unexpectedly late, and the punctual members are no quorum: its link may have just become
-            // slow.
+            // The member is unexpectedly late, and the members that are not late are no quorum: its link may have just
+            // become slow.
             _ if member_is_late && !self.is_quorum(|_, peer| !is_late(peer)) => {
                 extension_for(last_round_trip).max(FIRST_EXTENSION)
             }
@@ -190,7 +195,8 @@ impl LatencyTracker {
         if self.quorum_responds() && !without!("lease-extension") { extension } else { Duration::ZERO }
     }
 
-    /// Whether a quorum responds, but only over slow links.
+    /// Whether a quorum responds, but only over slow links. Also true if [`Self::voters_with_faster_quorum`] finds a
+    /// voter, which needs no series of slow round trips.
     pub(crate) fn quorum_is_slow(&self) -> bool {
         self.has_quorum_only_with(|peer| peer.slow_in_a_row >= SLOW_IN_A_ROW)
             || !self.voters_with_faster_quorum().is_empty()
@@ -225,7 +231,8 @@ impl LatencyTracker {
         self.is_quorum(|id, peer| id != excluded && peer.is_fast_now())
     }
 
-    /// Whether the links to a quorum without the member `excluded` are fast, and have been for a while.
+    /// Whether the links to a quorum without the member `excluded` are fast now, and none of them still counts
+    /// as slow. A link that was slow needs [`SAMPLES_MAX`] fast round trips in a row for that.
     pub(crate) fn has_steady_fast_quorum_without(&self, excluded: u32) -> bool {
         self.is_quorum(|id, peer| id != excluded && peer.is_fast_now() && !peer.is_slow)
     }
@@ -297,6 +304,7 @@ struct PeerEstimate {
 }
 
 impl PeerEstimate {
+    /// Adds a sample, unless the request overlapped the previous sample. A round trip longer than `fast_max` is slow.
     fn note_round_trip(&mut self, sent: Moment, now: Moment, fast_max: Duration) {
         self.responds = true;
         if sent < self.last_sample_end {
@@ -318,6 +326,7 @@ impl PeerEstimate {
         samples.into_iter().nth_back(SLOW_IN_A_ROW - 1)
     }
 
+    /// Whether the peer responds, and its latest round trip was not slow. `is_slow` may still be set.
     fn is_fast_now(&self) -> bool {
         self.responds && self.slow_in_a_row == 0
     }
@@ -332,13 +341,14 @@ impl PeerEstimate {
     }
 
     /// Whether heartbeats take much longer than this estimate says: the peer is paused or down, or its link has just
-    /// become slower.
+    /// become slower. `heartbeat` is the heartbeat interval, and `fast_max` is the longest round trip that is not slow.
     fn is_late(&self, now: Moment, heartbeat: Duration, fast_max: Duration) -> bool {
         let expected = self.round_trip_if_slow().unwrap_or_default();
         self.waiting_since.is_some_and(|since| now.since(since) > expected + heartbeat / 2)
             || self.last_heartbeat_round_trip() > 2 * expected + fast_max
     }
 
+    /// Twice the timeout that was last exceeded, if that was recently, and otherwise `link_timeout`.
     fn append_timeout(&self, now: Moment, link_timeout: Duration) -> Duration {
         let exceeded = self
             .exceeded_timeout

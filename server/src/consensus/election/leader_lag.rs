@@ -7,7 +7,8 @@
 //! the time after which a disk counts as hung. Each entry without lag reduces the accumulated lag, so the brief stalls
 //! of a busy host have no lasting effect.
 //!
-//! Time is counted in sampling rounds, so that a pause of the whole process does not count.
+//! Time is counted in sampling rounds of 100 ms, so that a pause of the whole process does not count. Each round
+//! samples only the newest log entry. Followers take samples too, to tell whether they are fit to lead.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -24,6 +25,7 @@ const LAG_FACTOR: u32 = 3;
 /// The lower bound of `LeaderLag::entry_age_max`, for clusters with very short election timeouts.
 const ENTRY_AGE_FLOOR: Duration = Duration::from_secs(1);
 
+/// Beyond this many unapplied samples, the oldest samples are dropped.
 const SAMPLES_MAX: usize = 1024;
 
 /// The lag of one node.
@@ -41,6 +43,7 @@ pub(crate) struct LeaderLag {
     total_lag: Duration,
     /// The time up to which `total_lag` has been counted, so that overlapping entries count once.
     counted_until: Duration,
+    /// Whether the last sampled entry that this node applied took at least [`SLOW_ENTRY`], whatever it took elsewhere.
     last_entry_was_slow: bool,
     /// Whether the lag has ever called for a transfer.
     was_ever_overdue: bool,
@@ -52,7 +55,7 @@ struct Sample {
     index: u64,
     /// The value of `LeaderLag::now` when the entry was first seen in the log.
     appended: Duration,
-    /// How long the fastest other voter took to apply the entry.
+    /// How long the fastest other voter took to apply the entry. `None` until a voter reports that it has applied it.
     apply_time_elsewhere: Option<Duration>,
 }
 
@@ -61,6 +64,7 @@ impl Sample {
         now.saturating_sub(self.appended)
     }
 
+    /// Whether the entry has waited here much longer than on another voter. False until a voter has reported it.
     fn lags(&self, now: Duration) -> bool {
         // The tolerance has an upper bound. If all disks hung for long and only the other voters' disks recovered, a
         // multiple of that time would delay the transfer too much.
@@ -76,7 +80,7 @@ impl LeaderLag {
         Self { entry_age_max: leader_timeout.clamp(ENTRY_AGE_FLOOR, LOG_STALL_MAX), ..Self::default() }
     }
 
-    /// Takes a sample. Call it once in each round.
+    /// Takes a sample of this node's last log index and applied index. Call it once in each round.
     pub(crate) fn observe(&mut self, last_index: u64, applied: u64) {
         // A follower's log may have been truncated.
         self.samples.retain(|sample| sample.index <= last_index);
@@ -102,17 +106,18 @@ impl LeaderLag {
         self.was_ever_overdue |= self.overdue_entry().is_some();
     }
 
-    /// Whether it is worth asking the other voters for their applied indexes: this node applies entries late, and does
-    /// not know yet how long a committed entry took on another voter.
+    /// Whether it is worth asking the other voters for their applied indexes: this node may be lagging, and does not
+    /// know yet how long a committed entry took on another voter. It may be lagging if its last applied sample took at
+    /// least [`SLOW_ENTRY`], or if an unapplied sample has waited for more than one round.
     pub(crate) fn needs_applied_indexes(&self, committed: u64) -> bool {
-        let is_late = self.last_entry_was_slow
+        let may_lag = self.last_entry_was_slow
             || self.samples.front().is_some_and(|oldest| oldest.age(self.now) > LAG_SAMPLE_INTERVAL);
-        is_late && self.samples.iter().any(|sample| sample.index <= committed && sample.apply_time_elsewhere.is_none())
+        may_lag && self.samples.iter().any(|sample| sample.index <= committed && sample.apply_time_elsewhere.is_none())
     }
 
     /// Records that another voter has applied the log up to `applied`. Two round trips to that voter are subtracted:
     /// the commit index has to reach the voter and its report has to return, and as the leader it would wait for
-    /// neither.
+    /// neither. Only the first report of an entry counts, from whichever voter, so the voter's ID is not needed.
     pub(crate) fn note_voter_applied(&mut self, applied: u64, round_trip: Duration) {
         for sample in self.samples.iter_mut().take_while(|sample| sample.index <= applied) {
             sample.apply_time_elsewhere =
@@ -131,12 +136,13 @@ impl LeaderLag {
         (self.total_lag, self.counted_until) = (Duration::ZERO, self.now);
     }
 
-    /// Whether this node is too slow to lead, or was too slow and has not shown that it has recovered.
+    /// Whether this node is too slow to lead, or was too slow once and its last applied sample was slow too.
     pub(crate) fn is_slow(&self) -> bool {
         self.overdue_entry().is_some() || (self.was_ever_overdue && self.last_entry_was_slow)
     }
 
-    /// The oldest entry that lags. An even older entry may have waited for a quorum, and so have been slow everywhere.
+    /// The oldest entry that lags. That need not be the oldest sample: an entry that waited for a quorum was slow on
+    /// every voter, so it may not lag.
     fn oldest_lagging(&self) -> Option<&Sample> {
         self.samples.iter().find(|sample| sample.lags(self.now))
     }
