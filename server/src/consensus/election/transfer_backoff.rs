@@ -12,12 +12,12 @@ use std::time::Duration;
 use super::eligibility::HealthProblem;
 use crate::clock::Moment;
 
-/// The maximum factor by which a pause grows.
+/// The longest pause, as a multiple of the first pause for the same reason.
 const PAUSE_GROWTH_MAX: u32 = 20;
 /// The backoff resets once the time since the last transfer is this many times the pause after that transfer.
 const RESET_AFTER_PAUSES: u32 = 4;
 
-/// Why a leader transfers leadership automatically.
+/// Why a leader transfers leadership automatically. Each health problem and each voter ID has its own backoff.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum TransferReason {
     /// The leader has this health problem, such as a stalled disk.
@@ -48,6 +48,7 @@ impl TransferBackoff {
 
     /// Records a transfer. Call it after each transfer that interrupted writes, whatever its outcome.
     pub(crate) fn note_transfer(&mut self, now: Moment, reason: TransferReason) {
+        // Removing a reason resets its backoff.
         self.0.retain(|_, (at, pause)| now.since(*at) < RESET_AFTER_PAUSES * *pause);
         let first = reason.first_pause();
         let pause = self.0.get(&reason).map_or(first, |(_, pause)| (2 * *pause).min(PAUSE_GROWTH_MAX * first));

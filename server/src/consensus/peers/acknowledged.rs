@@ -1,13 +1,14 @@
-//! The last entry that each member has acknowledged to this leader. Heartbeats name that entry, so that a member whose
-//! disk was rolled back detects its loss. That member then votes for no candidate that lacks the entry.
+//! The last entry that each member has acknowledged to this leader. Heartbeats carry that entry's log ID, so that a
+//! member whose disk was rolled back detects that it has lost the entry. That member then votes for no candidate that
+//! lacks the entry.
 //!
-//! openraft's heartbeats name the entry too, but openraft forgets the entry as soon as the member rejects an append. If
+//! openraft's heartbeats carry the log ID too, but openraft forgets it as soon as the member rejects an append. If
 //! an append arrives before the first heartbeat, the member never detects its loss:
 //! ```text
 //! leader                               member, restored from an older image
 //! entries after X ───────────────────► lacks X
 //! forgets that X was acknowledged
-//! heartbeat that names nothing ──────► learns nothing, and votes
+//! heartbeat without a log ID ────────► learns nothing, and votes
 //! ```
 
 use std::collections::HashMap;
@@ -32,7 +33,8 @@ pub(super) struct FollowerSession {
 pub(super) struct AcknowledgedEntries(Mutex<HashMap<u32, (FollowerSession, LogId)>>);
 
 impl AcknowledgedEntries {
-    /// Records a response. Call it for every response to an append.
+    /// Records the entry that a successful response acknowledges, unless the session has already acknowledged a later
+    /// entry. Call it for every response to an append.
     pub(super) fn note_response(&self, follower: FollowerSession, response: &v1::AppendResponse) {
         let Some(ResponseKind::Matched(v1::append_response::Matched { last: Some(last) })) = response.result else {
             return;
@@ -41,7 +43,7 @@ impl AcknowledgedEntries {
         self.0.lock().extend(highest.map(|log_id| (follower.id, (follower, log_id))));
     }
 
-    /// The last entry that the follower has acknowledged.
+    /// The last entry that the follower has acknowledged in this session.
     pub(super) fn last_log_id(&self, follower: FollowerSession) -> Option<LogId> {
         self.0.lock().get(&follower.id).filter(|(known, _)| *known == follower).map(|(_, last)| *last)
     }

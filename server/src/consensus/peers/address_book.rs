@@ -1,12 +1,14 @@
 //! A cache of the IP addresses at which the members were last reached, saved so that a node can restart while DNS is
 //! down.
 //!
-//! The file is only a hint. An address is used until DNS lists another address, the node at the other end is still
-//! verified, and unreadable lines are ignored. Each line has a member's `host:port`, the socket address that it
-//! resolved to, and the IP address from which this node connected. A line is used only on a host that would connect
-//! from that IP address again, so that a copy of the disk on another host does not reach the original cluster. For
-//! example, a staging cluster may have production's host names and copies of its disks. Until staging's DNS lists those
-//! names, the file would otherwise lead its nodes to production.
+//! The file is only a hint. An address is used until DNS lists another address, the identity of the node at the other
+//! end is still verified, and unreadable lines are ignored.
+//!
+//! Each line has a member's `host:port`, the socket address that it resolved to, and the IP address from which this
+//! node connected. A line is used only on a host that would connect from that IP address again, so that a copy of the
+//! disk on another host does not reach the original cluster. For example, a staging cluster may have production's host
+//! names and copies of its disks. Until staging's DNS lists those names, the file would otherwise lead its nodes to
+//! production.
 
 use std::collections::BTreeMap;
 use std::io::Read;
@@ -43,7 +45,7 @@ type Entries = BTreeMap<String, Endpoints>;
 pub(crate) struct AddressBook {
     path: PathBuf,
     entries: Mutex<Entries>,
-    /// The entries that were last read from the file, or written to it.
+    /// The entries that were last read from the file, or that `save` last tried to write to it.
     saved: Mutex<Entries>,
 }
 
@@ -62,8 +64,10 @@ impl AddressBook {
     /// The address to listen on: `configured`, or its last known IP address if the name cannot be resolved now.
     pub(crate) async fn listen_address(&self, configured: &str) -> String {
         let Some(last) = self.get(configured) else { return configured.to_owned() };
+        // The dialer only does the DNS lookup here. It opens no connection.
         let dialer = Dialer::new(configured, None);
-        if matches!(tokio::time::timeout(OWN_LOOKUP_TIMEOUT, dialer.resolve()).await, Ok(Ok(()))) {
+        let is_resolved = matches!(tokio::time::timeout(OWN_LOOKUP_TIMEOUT, dialer.resolve()).await, Ok(Ok(())));
+        if is_resolved {
             return configured.to_owned();
         }
         let reason = dialer.dns_problem();
@@ -105,7 +109,8 @@ impl AddressBook {
         }
     }
 
-    /// Drops the entry for this `host:port` if DNS no longer lists the cached IP address.
+    /// Drops the entry for this `host:port` if the last successful DNS lookup of `dialer` did not list the cached IP
+    /// address. Does not wait for DNS, but may start a lookup for a later call.
     pub(super) fn drop_outdated(&self, address: &str, dialer: &Dialer) {
         if self.get(address).is_some_and(|remote| dialer.is_outdated(remote)) {
             self.entries.lock().remove(address);
@@ -119,7 +124,8 @@ impl AddressBook {
             entries.retain(|address, _| is_member(address));
             entries.clone()
         };
-        if std::mem::replace(&mut *self.saved.lock(), entries.clone()) == entries {
+        let previously_saved = std::mem::replace(&mut *self.saved.lock(), entries.clone());
+        if previously_saved == entries {
             return;
         }
         // `unless_closed` skips the write once the node has stopped and released its data directory.
@@ -132,7 +138,7 @@ impl AddressBook {
     }
 }
 
-/// Empty if the lookup fails, and in a simulation, which has no DNS.
+/// The socket addresses of a `host:port`. Empty if the lookup fails, and in a simulation, which has no DNS.
 async fn resolve(address: &str) -> Vec<SocketAddr> {
     if cfg!(simulation) {
         return Vec::new();
@@ -143,6 +149,7 @@ async fn resolve(address: &str) -> Vec<SocketAddr> {
     }
 }
 
+/// Reads the file, and keeps only the lines whose local IP address this host would connect from again.
 fn read(path: &Path) -> io::Result<Entries> {
     let mut bytes = Vec::new();
     fs::File::open(path)?.take(FILE_BYTES_MAX).read_to_end(&mut bytes)?;

@@ -38,8 +38,8 @@ impl Addresses {
         Self { server_metrics: OnceLock::new(), known: Mutex::new(known) }
     }
 
-    /// Starts following the membership in this node's log. A separate step, because openraft needs the network before
-    /// it starts. Must finish before a leader can reach the node.
+    /// Starts following the membership in this node's log. A separate step, because the network, which uses these
+    /// addresses, must exist before openraft starts. Must finish before a leader can reach the node.
     pub(crate) async fn track_membership(&self, raft: &Raft) {
         let memberships = raft.with_raft_state(|state| {
             (state.membership_state.effective().clone(), state.membership_state.committed().clone())
@@ -48,7 +48,7 @@ impl Addresses {
         if let Ok((latest, committed)) = memberships.await {
             let mut known = self.known.lock();
             known.update(&latest, &committed);
-            known.review_confinement();
+            known.end_confinement_unless_required();
         }
         // When the simulation disables the guard `stream-address`, it also reads the membership from a channel that
         // lags. Otherwise streams would rarely lead to a former address, and the simulation would not notice the
@@ -82,7 +82,7 @@ pub(crate) struct KnownAddresses {
     configured: BTreeMap<u32, String>,
     /// The new address of each member whose move this node has accepted.
     moves: BTreeMap<u32, String>,
-    /// Set while this node is *confined*: it may be a clone, so it contacts only the addresses in its configuration.
+    /// Set while this node is *confined*: it may be a clone, so it contacts only what `may_contact` allows.
     confinement: Option<Confinement>,
 }
 
@@ -99,17 +99,20 @@ impl KnownAddresses {
         self.confinement.is_some()
     }
 
-    /// Whether this node may send more to `address` than a hello that only asks for the receiver's identity.
+    /// Whether this node may send more to `address` than a hello that only asks for the receiver's identity. A confined
+    /// node may do so only for its configured addresses, the leaders that the nodes there report, and accepted moves.
     pub(crate) fn may_contact(&self, address: &str) -> bool {
         self.confinement.as_ref().is_none_or(|it| it.allows(address) || self.moves.values().any(|to| to == address))
     }
 
-    /// Records a hello response from a node of this node's cluster, which may end the confinement.
+    /// Records a hello response from a node of this node's cluster, which may end the confinement. It ends if the
+    /// responder is at an address that the confinement does not allow, but shares an `initial_cluster` address with
+    /// this node.
     pub(crate) fn note_response(&mut self, address: &str, hello: &v1::HelloResponse) {
         self.confinement.take_if(|it| it.note_response(address, hello).is_break());
     }
 
-    /// Records a hello request from another node, which may end the confinement.
+    /// Records a hello request from another node. This ends the confinement if `initial_cluster` lacks this node.
     pub(crate) fn note_incoming_hello(&mut self) {
         self.confinement.take_if(|it| it.ends_on_incoming_hello());
     }
@@ -119,7 +122,9 @@ impl KnownAddresses {
         !self.moves.is_empty()
     }
 
-    fn review_confinement(&mut self) {
+    /// Every node starts confined. This ends the confinement unless the membership has this node and other members,
+    /// and `initial_cluster` lists none of their addresses.
+    fn end_confinement_unless_required(&mut self) {
         self.confinement.take_if(|it| !it.applies_under(self.node_id, &self.membership));
     }
 
@@ -143,7 +148,8 @@ impl KnownAddresses {
     /// Whether the process that responds at `address` is a stale copy that was left there when its member moved away.
     pub(crate) fn is_stale_copy_at_old_address(&self, address: &str, hello: &v1::HelloResponse) -> bool {
         let (id, latest) = (hello.node_id, *self.membership.log_id());
-        let is_elsewhere = |member: &Member| member.incarnation == hello.incarnation && member.peer_address != address;
+        let is_recorded_elsewhere =
+            |member: &Member| member.incarnation == hello.incarnation && member.peer_address != address;
         // First exception: the move is uncommitted, and the member is one of only two voters. If the member returns to
         // its old address, this node must accept it there, because this node alone can neither commit nor undo the
         // move.
@@ -154,9 +160,9 @@ impl KnownAddresses {
         // configuration says that the member has stayed at `address`.
         let has_stayed = self.member_record(id).is_some_and(|member| member.client_address.is_empty())
             && self.configured_new_address(id) == Some(address);
-        // `in_place_at` is the position of the responder's latest membership, if that membership has it at the address
-        // where it runs. An earlier position than `latest` means that the process has not seen the move.
-        self.member_record(id).is_some_and(is_elsewhere)
+        // `in_place_at` is the log ID of the responder's latest membership. It is set only if that membership records
+        // the address at which the responder runs. If it is before `latest`, the responder has not seen the move.
+        self.member_record(id).is_some_and(is_recorded_elsewhere)
             && hello.in_place_at.is_some_and(|position| Some(log_id_from_wire(position)) < latest)
             && !may_return
             && !has_stayed
@@ -169,9 +175,9 @@ impl KnownAddresses {
     /// The address is accepted if it is the recorded one, or if this node may accept the move without the leader. It is
     /// rejected if the log has moved or replaced the member since that record, because a clone may run at `address`.
     pub(super) fn accept_new_address(&mut self, id: u32, member: &Member, address: &str) -> bool {
-        let is_same =
+        let is_record_unchanged =
             |latest: &Member| latest.incarnation == member.incarnation && latest.peer_address == member.peer_address;
-        if !self.member_record(id).is_some_and(is_same) {
+        if !self.member_record(id).is_some_and(is_record_unchanged) {
             return false;
         }
         if address == member.peer_address {
@@ -187,6 +193,7 @@ impl KnownAddresses {
 
     /// Whether this node may decide alone that a member that no longer responds at its old address has moved to
     /// `address`. The rule also applies if either node is a learner, since a learner may be a voter in a newer log.
+    /// `voter_sets` has one set of voters, or the old and the new set during joint consensus.
     pub(crate) fn may_accept_move_alone(&self, voter_sets: &[BTreeSet<u32>], id: u32, address: &str) -> bool {
         guard!(
             "move-quorum",
@@ -199,6 +206,8 @@ impl KnownAddresses {
         self.moves.iter().all(|(id, address)| self.may_accept_move_alone(voter_sets, *id, address))
     }
 
+    /// Adopts the latest and the committed membership, and drops the configured addresses, accepted moves and
+    /// confinement that no longer apply.
     fn update(&mut self, latest: &Arc<StoredMembership>, committed: &StoredMembership) {
         if latest.log_id() == self.membership.log_id() && *committed.log_id() == self.committed {
             return;
@@ -220,7 +229,7 @@ impl KnownAddresses {
         (self.membership, self.moves) = (Arc::clone(latest), moves);
         // openraft's metrics are still empty right after the start.
         if latest.log_id().is_some() {
-            self.review_confinement();
+            self.end_confinement_unless_required();
         }
     }
 }

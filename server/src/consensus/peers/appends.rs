@@ -63,6 +63,8 @@ pub(super) async fn yield_if_commit_only(request: v1::AppendRequest) -> v1::Appe
     request
 }
 
+/// The outer error is a transport failure. The inner result is the last matching log ID, or the peer's rejection: a log
+/// conflict or a higher vote.
 type AppendRpcResult = Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>;
 
 /// An open append stream to a peer, and the conditions for closing it.
@@ -77,16 +79,18 @@ pub(super) struct PeerStream<R> {
     /// How many peers share this node's uplink, and so its bandwidth.
     pub(super) peer_count: usize,
     /// A peer whose match index is below this index is too slow: log compaction is about to purge the entries that it
-    /// needs.
+    /// needs. Log compaction raises this index. The stream to such a peer then ends, so that the purge can proceed.
     pub(super) force_snapshot_below: Arc<AtomicU64>,
 }
 
-/// The stream of responses that openraft expects. Polling this stream also sends the requests.
+/// The stream of responses that openraft expects. Polling this stream also sends the requests. `S` is openraft's stream
+/// of requests, and `R` is the peer's stream of responses.
 pub(super) struct AppendPipeline<S, R> {
     /// The first request, which was taken from `input` before the stream was opened.
     first: Option<AppendEntriesRequest<TypeConfig>>,
     /// openraft's requests, and where to send them. `None` once either has ended.
     input: Option<(S, PollSender<v1::AppendRequest>)>,
+    /// This node's ID.
     leader: u32,
     peer: u32,
     /// Sent with the first request.
@@ -99,12 +103,13 @@ pub(super) struct AppendPipeline<S, R> {
     silent_since: Instant,
     /// Fires no later than the deadline of the oldest unanswered request, and is extended only when it fires.
     timer: Pin<Box<Sleep>>,
+    // These three fields come from `PeerStream`, which describes them.
     response_timeout: Duration,
     peer_count: usize,
     force_snapshot_below: Arc<AtomicU64>,
-    /// The value of `force_snapshot_below` when the stream began. Only a higher value ends the stream. This value
-    /// need not, because a new stream sends only entries that the log still has, or just the commit position to a peer
-    /// that is getting a snapshot.
+    /// The value of `force_snapshot_below` when the stream began. Only a higher value ends the stream. The initial
+    /// value can be ignored, because a new stream sends only entries that the log still has, or just the commit
+    /// position to a peer that is getting a snapshot.
     force_snapshot_below_at_start: u64,
     ended: bool,
 }
@@ -141,7 +146,8 @@ where
         }
     }
 
-    /// Sends requests as long as openraft has any and the connection accepts them. Always registers a waker.
+    /// Sends requests as long as openraft has any and the connection accepts them. Unless one of the two has ended,
+    /// it polls until one returns `Pending`, because only that registers the waker.
     fn send(&mut self, context: &mut Context<'_>) {
         while let Some((input, sender)) = &mut self.input {
             match sender.poll_reserve(context) {
@@ -165,8 +171,9 @@ where
                 self.input = None;
                 return;
             };
-            // Only these requests are sure to get a response. The peer may omit the response to a later empty request.
-            if is_first || !request.entries.is_empty() {
+            // The peer may omit the response to any request without entries, except the first of the stream.
+            let expects_response = is_first || !request.entries.is_empty();
+            if expects_response {
                 if self.unanswered.is_empty() {
                     self.silent_since = Instant::now();
                     self.timer.as_mut().reset(self.silent_since + self.response_timeout);
@@ -187,7 +194,8 @@ where
         index > self.force_snapshot_below_at_start && matched.map_or(0, LogId::index) < index
     }
 
-    /// Ready once the peer has been silent for too long.
+    /// Ready once the peer has been silent for `response_timeout`, plus the time that the slowest supported link needs
+    /// for the unanswered requests (see `CONGESTED_BYTES`).
     fn poll_timeout(&mut self, context: &mut Context<'_>) -> Poll<()> {
         ready!(self.timer.as_mut().poll(context));
         let oldest_bytes = self.unanswered.front().map_or(0, |(_, bytes)| *bytes);
@@ -205,6 +213,7 @@ where
         let result =
             response.map_err(unreachable_error).and_then(|response| append_result_from_wire(response, self.leader));
         let Ok(Ok(matched)) = result else { return Poll::Ready(Some(result)) };
+        // A match answers every request that ends at or before the matched entry.
         self.unanswered.drain(..self.unanswered.partition_point(|(last, _)| *last <= matched));
         if self.needs_snapshot(matched.as_ref()) {
             tracing::warn!(

@@ -10,9 +10,9 @@
 //! leaders that the nodes there report. The confinement ends once the configuration turns out to describe the cluster
 //! in the log, which shows that the node is no clone and has only moved.
 //!
-//! To any other address, the node sends only hellos that do not announce its own address. Such a hello changes nothing
-//! at the receiver, but the response shows that an original member still runs. A member that responds at its old
-//! address is not accepted at a new one, so the clones cannot elect a leader while their originals run.
+//! To any other address, a confined node sends only hellos that do not announce its own address. Such a hello changes
+//! nothing at the receiver, but the response shows that an original member still runs. A member that responds at its
+//! old address is not accepted at a new one, so the clones cannot elect a leader while their originals run.
 //!
 //! A confined node reports neither the members nor the leader to its clients, which would then write to the originals.
 
@@ -26,10 +26,11 @@ use crate::consensus::types::StoredMembership;
 
 /// The addresses that a confined node may contact.
 pub(super) struct Confinement {
-    /// This node's address in its configuration. `None` in etcd mode without a peer URL.
+    /// This node's address in its configuration. `None` if `initial_cluster` does not list this node, as when the node
+    /// runs in etcd mode without a peer URL.
     own_address: Option<String>,
     /// The addresses that this node's `initial_cluster` lists.
-    listed: Vec<String>,
+    configured: Vec<String>,
     /// For each configured address, the address of the leader that the member there has last reported.
     reported_leaders: BTreeMap<String, String>,
 }
@@ -38,16 +39,16 @@ impl Confinement {
     /// Returns `None` only if the simulation has disabled confinement.
     pub(super) fn new(node_id: u32, initial_cluster: &[v1::InitialMember]) -> Option<Self> {
         let own_address = initial_cluster.iter().find(|member| member.id == node_id).map(|own| own.address.clone());
-        let listed = initial_cluster.iter().map(|member| member.address.clone()).collect();
-        Some(Self { own_address, listed, reported_leaders: BTreeMap::new() }).filter(|_| !without!("confinement"))
+        let configured = initial_cluster.iter().map(|member| member.address.clone()).collect();
+        Some(Self { own_address, configured, reported_leaders: BTreeMap::new() }).filter(|_| !without!("confinement"))
     }
 
     pub(super) fn allows(&self, address: &str) -> bool {
-        self.lists(address) || self.reported_leaders.values().any(|leader| leader == address)
+        self.is_configured(address) || self.reported_leaders.values().any(|leader| leader == address)
     }
 
-    fn lists(&self, address: &str) -> bool {
-        self.listed.iter().any(|listed| listed == address)
+    fn is_configured(&self, address: &str) -> bool {
+        self.configured.iter().any(|configured| configured == address)
     }
 
     /// Whether the node must be confined: there are other members, and the configuration lists none of the peer
@@ -56,30 +57,31 @@ impl Confinement {
         let Some(own_record) = membership.get_node(&node_id) else { return false };
         membership.nodes().count() > 1
             // `moved_from` is this node's former address, if an operator has replaced it in the membership.
-            && !own_record.moved_from().is_some_and(|address| self.lists(address))
-            && !membership.nodes().any(|(_, member)| self.lists(&member.peer_address))
+            && !own_record.moved_from().is_some_and(|address| self.is_configured(address))
+            && !membership.nodes().any(|(_, member)| self.is_configured(&member.peer_address))
     }
 
-    /// Records a hello response from a node of the cluster, and returns `Break` if the confinement ends.
+    /// Records a hello response from the node of the cluster at `address`, and returns `Break` if the confinement ends.
     ///
     /// It ends if the responder is outside the allowed addresses, and its `initial_cluster` shares an address, however
     /// outdated, with this node's: both were then configured for the same cluster. A response from a listed address
     /// proves less, because the responder may be another clone. It only allows the address of the responder's leader.
     pub(super) fn note_response(&mut self, address: &str, hello: &v1::HelloResponse) -> ControlFlow<()> {
-        if !self.allows(address) && hello.initial_cluster.iter().any(|theirs| self.lists(&theirs.address)) {
+        if !self.allows(address) && hello.initial_cluster.iter().any(|theirs| self.is_configured(&theirs.address)) {
             return ControlFlow::Break(());
         }
-        // `in_place_at` is set if the responder runs at the address that its own log records. A `leader_id` of 0
-        // means that the responder knows no leader.
-        if self.lists(address) && hello.in_place_at.is_some() && hello.leader_id != 0 {
+        // The responder sets `in_place_at` only if it runs at the address that its own log records.
+        let runs_at_recorded_address = hello.in_place_at.is_some();
+        let knows_leader = hello.leader_id != 0;
+        if self.is_configured(address) && runs_at_recorded_address && knows_leader {
             self.reported_leaders.insert(address.to_owned(), hello.leader_address.clone());
         }
         ControlFlow::Continue(())
     }
 
-    /// Whether an incoming hello ends the confinement. It does for a node without a configured address. No cluster of
-    /// clones can list such a node, so the hello came through the member's recorded address. The process that
-    /// responds there is the member, not a clone.
+    /// Whether an incoming hello ends the confinement. It does for a node without a configured address. Other clones
+    /// cannot have such a node in their configuration, so the sender must have used the address that the log records
+    /// for this member. The process that receives a hello at that address is the member, not a clone.
     pub(super) fn ends_on_incoming_hello(&self) -> bool {
         self.own_address.is_none()
     }

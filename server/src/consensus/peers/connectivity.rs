@@ -33,25 +33,28 @@ pub(crate) struct Connectivity {
     started: Moment,
     /// The last hello response of each member that has responded on all connections that this node keeps open to it.
     reached: Mutex<BTreeMap<u32, v1::HelloResponse>>,
-    /// The members in `reached` that have sent a hello to this node.
-    callers: Mutex<BTreeSet<u32>>,
+    /// The members that have sent a hello to this node while they were in `reached`. Used only for members whose
+    /// release does not report its connections.
+    hello_senders: Mutex<BTreeSet<u32>>,
     /// Whether the check has passed. Once set, the flag stays set: a link that breaks later must not take both of its
     /// ends out of service.
-    has_connected: AtomicBool,
+    has_passed: AtomicBool,
+    /// Set by each hello from another node. A leader reads and clears it to check that it can still be reached.
     has_received_hello: AtomicBool,
-    /// Notified when a hello arrives from a process that this node is not connected to.
+    /// Notified when a hello arrives from a process that this node is not connected to. The task that probes the
+    /// members then starts its next round early.
     pub(super) hello_from_unconnected_peer: Notify,
 }
 
 impl Connectivity {
     pub(super) fn new(id: u32, process: u64) -> Self {
-        let (reached, callers, has_connected, has_received_hello, hello_from_unconnected_peer) = Default::default();
+        let (reached, hello_senders, has_passed, has_received_hello, hello_from_unconnected_peer) = Default::default();
         Self {
             own_process: v1::MemberProcess { id, process },
             started: Moment::now(),
             reached,
-            callers,
-            has_connected,
+            hello_senders,
+            has_passed,
             has_received_hello,
             hello_from_unconnected_peer,
         }
@@ -68,7 +71,7 @@ impl Connectivity {
 
     pub(super) fn retain_members(&self, is_member: impl Fn(u32) -> bool) {
         self.reached.lock().retain(|id, _| is_member(*id));
-        self.callers.lock().retain(|id| is_member(*id));
+        self.hello_senders.lock().retain(|id| is_member(*id));
     }
 
     /// Records a hello from `caller`. Returns, for the response, the processes to which this process is connected,
@@ -76,11 +79,12 @@ impl Connectivity {
     pub(crate) fn note_hello_and_list_connections(&self, caller: &v1::Route) -> Vec<v1::MemberProcess> {
         self.has_received_hello.fetch_or(caller.from != self.own_process.id, Ordering::Relaxed);
         let reached = self.reached.lock();
-        self.callers.lock().extend(reached.contains_key(&caller.from).then_some(caller.from));
+        self.hello_senders.lock().extend(reached.contains_key(&caller.from).then_some(caller.from));
         let others = reached.iter().map(|(id, hello)| v1::MemberProcess { id: *id, process: hello.process });
         let report: Vec<_> = others.chain([self.own_process]).collect();
         // Cluster ID 0 means that the sender belongs to no cluster yet.
-        if caller.cluster_id != 0 && report.iter().all(|known| known.process != caller.from_process) {
+        let is_in_a_cluster = caller.cluster_id != 0;
+        if is_in_a_cluster && report.iter().all(|known| known.process != caller.from_process) {
             self.hello_from_unconnected_peer.notify_one();
         }
         report
@@ -91,9 +95,10 @@ impl Connectivity {
         self.has_received_hello.swap(false, Ordering::Relaxed)
     }
 
-    /// Why a rolling restart must not stop the next member yet.
+    /// Why a rolling restart must not stop the next member yet. `None` if the check has passed, or if this node is not
+    /// a member.
     pub(crate) fn readiness_problem(&self, membership: &Membership) -> Option<String> {
-        if self.has_connected.load(Ordering::Relaxed) || membership.get(NodeId(self.own_process.id)).is_none() {
+        if self.has_passed.load(Ordering::Relaxed) || membership.get(NodeId(self.own_process.id)).is_none() {
             return None;
         }
         // If all peer addresses are IP addresses, no DNS cache is involved, so there is nothing to wait for.
@@ -103,7 +108,7 @@ impl Connectivity {
         let Some(problem) =
             self.missing_link(&voters).filter(|_| uses_host_names && Moment::now().since(self.started) < WAIT_MAX)
         else {
-            self.has_connected.store(true, Ordering::Relaxed);
+            self.has_passed.store(true, Ordering::Relaxed);
             return None;
         };
         Some(format!("{problem} yet: a DNS cache may have an old address, or a firewall blocks the connection"))
@@ -114,7 +119,7 @@ impl Connectivity {
         if hello.connected.is_empty() {
             // Release 0.5.0 does not report its connections, but sends hellos regularly. An older release, which
             // reports a `feature_level` of 0, may do neither, and is assumed to be connected.
-            return hello.feature_level == 0 || self.callers.lock().contains(&id);
+            return hello.feature_level == 0 || self.hello_senders.lock().contains(&id);
         }
         hello.connected.contains(&self.own_process)
     }
@@ -123,7 +128,8 @@ impl Connectivity {
     fn missing_link(&self, voters: &[u32]) -> Option<String> {
         let reached = self.reached.lock();
         let reached_count = voters.iter().filter(|id| **id == self.own_process.id || reached.contains_key(id)).count();
-        // Fewer voters than a quorum cannot tell that the others are down.
+        // A voter counts as down if no reached member reports a connection to it. That evidence suffices only if the
+        // reached voters and this node form a quorum.
         let is_down = |id: u32| {
             Quorum::of(voters.len()).is_reached_by(reached_count)
                 && reached.values().flat_map(|hello| &hello.connected).all(|other| other.id != id)
