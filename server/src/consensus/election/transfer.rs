@@ -92,6 +92,7 @@ impl Voters {
         let has_caught_up = |behind: u64| behind <= LEARNER_LAG_ENTRIES_MAX;
         let Some(to) = to else {
             let caught_up = self.responding.iter().filter(|(behind, _)| has_caught_up(*behind));
+            // A voter without an entry in `priorities` ranks below every voter that has one.
             let best = caught_up.min_by_key(|(behind, id)| (Reverse(self.priorities.get(id)), *behind, *id));
             return best.map(|(_, id)| *id).ok_or(TransferError::Nobody);
         };
@@ -178,7 +179,7 @@ impl LeadershipTransfer {
                 let has_succeeded = false;
                 self.metrics.leadership_transfer(has_succeeded);
             }
-            // No transfer was needed.
+            // Not counted: this node was not the leader, or it is the leader afterwards.
             Err(TransferError::NotLeader) => {}
             Ok(info) if info.leader_id == *self.raft.node_id() => {}
             transferred => self.metrics.leadership_transfer(transferred.is_ok()),
@@ -189,7 +190,7 @@ impl LeadershipTransfer {
     async fn transfer(&self, initiator: Initiator, to: Option<u32>) -> Result<LeaderInfo, TransferError> {
         let me = *self.raft.node_id();
         // A newly elected leader has not heard from any member yet, so the choice is retried for as long as a member
-        // may be silent before it counts as down.
+        // may be silent before it counts as down. If this node is the only voter, a retry cannot help.
         let deadline = Moment::now() + self.timings.liveness_timeout();
         let (term, successor) = loop {
             let voters = self.voters().ok_or(TransferError::NotLeader)?;
@@ -207,10 +208,11 @@ impl LeadershipTransfer {
             return Ok(LeaderInfo { leader_id: me, term });
         }
         if initiator == Initiator::Operator {
+            // The request to the successor then says that an operator chose it, so it ignores priorities for a while.
             self.priorities.note_manual_transfer(term, successor);
         }
         tracing::info!(successor, "transferring leadership");
-        // The lease of `term` stays suspended for good. The guard also suspends the lease of any later term.
+        // The lease of `term` stays suspended for good. That of any later term is suspended until this returns.
         let _no_lease_meanwhile = (!without!("transfer")).then(|| self.leadership.suspend_lease(term));
         self.wait_for_successor_to_catch_up(initiator, term, successor).await?;
         let mut leader_changes = self.leadership.subscribe();
@@ -232,7 +234,8 @@ impl LeadershipTransfer {
     }
 
     /// On slow disks, waits for the successor to store the log, because openraft allows only the minimum election
-    /// timeout for that.
+    /// timeout for that. An unreachable leader waits whatever the speed of its own disk. The wait is bounded, and the
+    /// transfer goes ahead even if the successor still lags.
     async fn wait_for_successor_to_catch_up(
         &self,
         initiator: Initiator,
@@ -260,8 +263,8 @@ impl LeadershipTransfer {
     /// How long a successor may take to win the election and apply the first entry of its term.
     fn timeout(&self) -> Duration {
         let last_write = self.latency.log_write_times.lock().last_write_duration;
-        // The successor and a voter each store two votes and that entry, which makes six fsyncs, and a seventh may
-        // already be in progress.
+        // Four election timeouts, plus seven fsyncs with a round trip each: the successor and a voter each store two
+        // votes and that entry, which makes six fsyncs, and a seventh may already be in progress.
         4 * self.timings.election_max + 7 * (last_write + self.latency.quorum_round_trip()).min(SYNC_AND_ROUND_TRIP_MAX)
     }
 
@@ -271,8 +274,9 @@ impl LeadershipTransfer {
         let metrics = metrics.borrow_watched();
         let live = responsive_members(&metrics, &self.latency)?;
         let ids = metrics.membership_config.membership().get_joint_config().last().cloned().unwrap_or_default();
-        // A member that has just stopped is still in `live`, and a transfer to it would pause writes. So its last
-        // heartbeat or hello must have had a response too.
+        // `live` has the members that were heard from within the liveness timeout, so it includes one that has just
+        // stopped. A transfer to that member would pause writes, so `is_responding` also requires a response to the
+        // last heartbeat or hello.
         let others =
             live.iter().filter(|(id, _)| **id != metrics.id && ids.contains(id) && self.latency.is_responding(**id));
         let responding: Vec<(u64, u32)> = others.map(|(id, behind)| (*behind, *id)).collect();
