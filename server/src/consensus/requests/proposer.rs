@@ -29,7 +29,7 @@ use crate::limits::COMMAND_BYTES_MAX;
 use crate::metrics::Metrics;
 use crate::state_machine::{StateMachine, StoreTime};
 
-/// The queue in front of openraft.
+/// The handle through which callers queue commands. A [`Batcher`] task submits them to openraft.
 pub(crate) struct Proposer {
     shared: Arc<Shared>,
     leadership: Arc<Leadership>,
@@ -44,6 +44,7 @@ pub(crate) struct PendingProposal {
     pub(crate) answer: oneshot::Receiver<Answer>,
 }
 
+/// What the proposer, its batcher and the entries in flight share.
 struct Shared {
     state: Mutex<State>,
     /// Wakes the batcher when there are new commands, when an entry is no longer in flight, or when the proposer
@@ -129,6 +130,7 @@ impl Proposer {
         Command { ticket, extra_cost: self.state_machine.extra_cost(&encoded), encoded }
     }
 
+    /// Queues a proposal and wakes the batcher. Commands that cannot be queued get their error response at once.
     fn push(&self, flow: ProposalFlow, mut proposal: Proposal) {
         if self.leadership.role() != Role::Leader {
             return proposal.fail(&ProposeError::NotLeader);
@@ -145,6 +147,7 @@ impl Proposer {
             drop(state);
             return proposal.fail(&ProposeError::NotLeader);
         }
+        // The queue returns the commands that exceed its memory limit.
         let rejected = state.queue.push(flow, proposal, now);
         drop(state);
         self.shared.changed.notify_one();
@@ -172,18 +175,20 @@ impl Drop for Proposer {
     }
 }
 
-/// An entry in flight. Dropping it releases its reservation in the queue, also if openraft drops the entry without a
-/// response.
+/// An entry in flight: taken from the queue, and not yet applied or failed. Dropping it releases its reservation in the
+/// queue, also if openraft drops the entry without a response.
 struct InFlight {
     shared: Arc<Shared>,
     /// The entry's key in `State::unapplied`. It is not a log index.
     id: u64,
-    /// The entry's share of the queue's limits.
+    /// The entry's share of the queue's limits on memory and on work in flight.
     reservation: Reservation,
+    /// Set only if the entry was applied. The queue adapts its limit on work in flight to that entry's latency.
     applied_at: Option<Instant>,
 }
 
 impl InFlight {
+    /// Records the outcome. `self` is dropped on return, which releases the reservation.
     fn end(mut self, is_applied: bool) {
         self.applied_at = is_applied.then(Instant::now);
     }
@@ -205,6 +210,7 @@ impl Drop for InFlight {
 /// The task that takes commands from the queue, and submits them to openraft as log entries.
 struct Batcher {
     raft: Raft,
+    /// The leader that this node knows of, if any.
     leader: watch::Receiver<Option<LeaderInfo>>,
     leadership: Arc<Leadership>,
     metrics: Arc<Metrics>,
@@ -227,7 +233,8 @@ impl Batcher {
         }
     }
 
-    /// Waits until the queue has an entry; `None` once the proposer is gone.
+    /// Waits until commands are queued and the queue allows another entry in flight. Returns that entry's proposals,
+    /// which are empty if their callers have cancelled them all; `None` once the proposer is gone.
     async fn next_entry(&mut self) -> Option<(Vec<Proposal>, Reservation)> {
         loop {
             let is_leaderless = self.leader.borrow_and_update().is_none();
@@ -244,8 +251,10 @@ impl Batcher {
                 // On a partitioned leader, no quorum acknowledges the entries in flight, so the queue never has room
                 // for another entry. Once no leader is known, the queued commands are rejected: they were certainly not
                 // applied.
-                (if is_leaderless { state.queue.drain() } else { Vec::new() }, state.queue.has_queued())
+                let rejected = if is_leaderless { state.queue.drain() } else { Vec::new() };
+                (rejected, state.queue.has_queued())
             };
+            // A command that its caller has withdrawn (cancelled) gets no response.
             rejected.into_iter().for_each(|proposal| proposal.fail_unless_withdrawn(&ProposeError::NotLeader));
             tokio::select! {
                 biased;
@@ -261,34 +270,41 @@ impl Batcher {
         }
     }
 
+    /// Submits `proposals` to openraft as one log entry. Their callers get the responses later, from a callback.
     async fn submit(&self, mut proposals: Vec<Proposal>, in_flight: InFlight) {
+        // The store time with its term. `None` unless this node leads and has applied the first entry of its term.
         let stamp = self.leadership.stamp();
-        // A real thread can be preempted anywhere, and a simulated one only where it yields.
+        // Lets the simulation change the term after the stamp was taken. A real thread can be preempted anywhere, but
+        // a simulated one only where it yields.
         #[cfg(simulation)]
         tokio::task::yield_now().await;
-        // The stamp is the store time with its term. Below, openraft appends the entry only in that term.
+        // The entry is appended only in the stamp's term (`with_leader` below), so a proposal that requires another
+        // term is rejected here.
         let term = stamp.map(|stamp| stamp.term);
-        let is_outdated =
+        let requires_other_term =
             |proposal: &mut Proposal| proposal.requirements.term.is_some() && proposal.requirements.term != term;
-        proposals.extract_if(.., is_outdated).for_each(|proposal| proposal.fail(&ProposeError::NotLeader));
+        proposals.extract_if(.., requires_other_term).for_each(|proposal| proposal.fail(&ProposeError::NotLeader));
         if proposals.is_empty() {
             return;
         }
+        // Without a stamp, the entry carries time zero, and applying it does not advance the store time.
         let store_time = stamp.map_or_else(StoreTime::default, |stamp| stamp.store_time);
         let mut commands = Vec::with_capacity(proposals.iter().map(|proposal| proposal.commands.len()).sum());
         for proposal in &proposals {
             commands.extend(proposal.commands.iter().map(|command| &command.encoded));
         }
         self.metrics.batch(commands.len());
+        // The entry requires the highest feature level among its commands. Members below that level reject it.
         let level = proposals.iter().map(|proposal| proposal.requirements.level).max().unwrap_or(FeatureLevel::Base);
         let encoded = CommandBatch::encode_for_level(level, store_time, commands.into_iter());
         self.shared.state.lock().unapplied.insert(in_flight.id, encoded.clone());
+        // The senders for `PendingProposal::committed`, which are notified before the entry is applied.
         let committed = proposals.iter_mut().filter_map(|proposal| proposal.committed.take()).collect();
         let respond_to_all = move |result: WriteResult| {
             in_flight.end(result.is_ok());
             match result {
                 Ok(response) => {
-                    // One answer per command: the state machine's contract.
+                    // The state machine returns one response per command, in order. Each proposal takes its own.
                     let mut answers = response.data.0.into_iter().map(Ok);
                     proposals.into_iter().for_each(|proposal| proposal.respond(&mut answers));
                 }

@@ -3,10 +3,12 @@
 //! apply it, in bytes. The *window* is the adaptive limit on the cost *in flight*: proposed, and not yet applied.
 //!
 //! ```text
-//! leases        ──────────────────────────────────────────► at once
+//! client leases ──────────────────────────────────────────► at once
 //! connection A  [1 MiB][1 MiB][1 MiB] ─┐ the earliest
 //! connection B  [put]                 ─┴ virtual finish ──► while the window has room ──► log entry
 //! ```
+//!
+//! A *proposal* is one or more commands of one caller, in order. Its *load* is its memory and its cost.
 //!
 //! Each flow is a FIFO. Virtual time counts the cost that a busy flow has been served, and the flow whose next command
 //! would finish first in virtual time goes next. So busy flows get equal cost, and a small command overtakes large
@@ -37,11 +39,12 @@ const RESERVE_PARTS: usize = 64;
 /// Heavy flows fill the window with this many entries, so that replication, fsync and apply overlap.
 const ENTRIES_PER_WINDOW: usize = 4;
 
-/// Entries of heavy flows that may be in flight whatever they cost, also so that these stages overlap.
+/// Entries of heavy flows that may be in flight even if they exceed the window, so that replication, fsync and apply
+/// also overlap for large commands.
 const HEAVY_ENTRIES_MIN: usize = 2;
 
-/// How many windows all light flows together may have in flight.
-const LIGHT_WINDOWS: usize = 8;
+/// The limit on the cost in flight of all light flows together, as a multiple of the window.
+const LIGHT_WINDOWS_MAX: usize = 8;
 
 /// Entries of [`ProposalFlow::Leases`] that may be in flight, in addition to those of other flows. While nothing is
 /// applied, the renewals of client leases make at most 80 entries a second, so this limit lasts for about 12 s.
@@ -50,11 +53,12 @@ const LEASE_ENTRIES_MAX: usize = 1024;
 /// How many waiting heavy flows a light flow can overtake. Bounds the search for the next turn.
 const TURNS_SEARCHED_MAX: usize = 256;
 
-/// The target queueing delay of an entry while light flows share the log with heavy flows.
-const QUEUEING_SHARED: Duration = Duration::from_millis(10);
+/// The target queueing delay while light flows share the log with heavy flows. The window is sized so that an entry
+/// waits about this long behind earlier entries.
+const TARGET_DELAY_SHARED: Duration = Duration::from_millis(10);
 
 /// The target queueing delay at other times. A deeper pipeline keeps its throughput on disks whose latency varies.
-const QUEUEING_ALONE: Duration = Duration::from_millis(40);
+const TARGET_DELAY_ALONE: Duration = Duration::from_millis(40);
 
 /// How long the log counts as shared after a light flow and a heavy flow were in flight together.
 const SHARED_TIME: Duration = Duration::from_secs(5);
@@ -72,15 +76,18 @@ pub(super) struct Queue {
     leases: VecDeque<Proposal>,
     /// The flows with anything queued or in flight, except [`ProposalFlow::Leases`].
     flows: BTreeMap<ProposalFlow, Backlog>,
-    /// The flows with anything queued, each once, by virtual finish time and then by arrival.
+    /// The flows with anything queued, each once, in the order of their turns. The key is the virtual finish time, and
+    /// then the value of `arrivals` at insertion.
     turns: BTreeMap<(u64, u64), ProposalFlow>,
     /// Counts the insertions into `turns`, to break ties between equal finish times.
     arrivals: u64,
+    /// The cost that a flow would have been served by now if it had always had commands queued.
     virtual_time: u64,
     window: FlowControlWindow,
     in_flight: InFlight,
     /// Until when the log counts as shared between light and heavy flows, which lowers the target queueing delay.
     shared_until: Option<Instant>,
+    /// When a long backlog of any flow was last logged, to limit the rate of that message.
     backlog_logged_at: Option<Instant>,
 }
 
@@ -95,11 +102,13 @@ struct Backlog {
     since: Instant,
 }
 
+/// Totals over the entries in flight. Commands count as light or heavy by what their flow was when they were taken.
 #[derive(Default)]
 struct InFlight {
     lease_entries: usize,
     /// The entries of all other flows.
     entries: usize,
+    /// Those of `entries` that contain commands of a heavy flow.
     heavy_entries: usize,
     light_cost: usize,
     heavy_cost: usize,
@@ -181,10 +190,12 @@ impl Queue {
         Some(proposal).filter(|rest| !rest.commands.is_empty())
     }
 
+    /// The memory limit without the reserve for light flows.
     fn heavy_bytes_max(&self) -> usize {
         self.bytes_max - self.bytes_max / RESERVE_PARTS
     }
 
+    /// Appends a proposal to its flow's backlog, and gives the flow a turn if it had nothing queued.
     fn admit(&mut self, flow: ProposalFlow, proposal: Proposal, load: ProposalLoad, now: Instant) {
         if proposal.commands.is_empty() {
             return;
@@ -210,6 +221,7 @@ impl Queue {
         let mut proposals = Vec::new();
         let mut reservation =
             Reservation { loads: Vec::new(), light_cost: 0, heavy_cost: 0, cost_in_flight: 0, created_at: now };
+        // Counts the entry's commands and bytes against the size limits of one log entry.
         let mut budget = EntryBudget::default();
         if !self.leases.is_empty() && self.in_flight.lease_entries < LEASE_ENTRIES_MAX {
             while let Some((taken, load)) = take_from_first(&mut self.leases, &mut budget, usize::MAX) {
@@ -229,7 +241,9 @@ impl Queue {
         self.in_flight.light_cost += reservation.light_cost;
         self.in_flight.heavy_cost += reservation.heavy_cost;
         reservation.cost_in_flight = self.in_flight.cost();
-        if reservation.light_cost > 0 && self.in_flight.heavy_cost > 0 && self.flows.len() > 1 {
+        let light_flow_shares_log_with_heavy_flow =
+            reservation.light_cost > 0 && self.in_flight.heavy_cost > 0 && self.flows.len() > 1;
+        if light_flow_shares_log_with_heavy_flow {
             self.shared_until = Some(now + SHARED_TIME);
         }
         proposals.retain(|proposal| !proposal.commands.is_empty());
@@ -246,12 +260,14 @@ impl Queue {
         let (&turn, &flow) =
             self.turns.iter().take(TURNS_SEARCHED_MAX).find(|(_, flow)| has_heavy_room || is_light(flow))?;
         let backlog = self.flows.get_mut(&flow)?;
+        // `taken_cost` is the reservation's counter for this kind of flow, and `cost_max` limits this turn.
         let (taken_cost, cost_max) = if backlog.cost <= LIGHT_FLOW_COST_MAX {
-            let left = (LIGHT_WINDOWS * window).saturating_sub(self.in_flight.light_cost + reservation.light_cost);
+            let left = (LIGHT_WINDOWS_MAX * window).saturating_sub(self.in_flight.light_cost + reservation.light_cost);
             (&mut reservation.light_cost, left)
         } else {
             let left = (window / ENTRIES_PER_WINDOW).max(WINDOW_COST_MIN).saturating_sub(reservation.heavy_cost);
-            (&mut reservation.heavy_cost, if self.turns.len() == 1 { left } else { left.min(LIGHT_FLOW_COST_MAX) })
+            let is_only_queued_flow = self.turns.len() == 1;
+            (&mut reservation.heavy_cost, if is_only_queued_flow { left } else { left.min(LIGHT_FLOW_COST_MAX) })
         };
         let (taken, load) = take_from_first(&mut backlog.proposals, budget, cost_max)?;
         *taken_cost += load.cost;
@@ -293,7 +309,7 @@ impl Queue {
         reservation.loads.iter().for_each(|(flow, load)| self.release(*flow, *load));
         if let Some(now) = applied_at {
             let is_shared = self.shared_until.is_some_and(|until| now < until);
-            let target_delay = if is_shared { QUEUEING_SHARED } else { QUEUEING_ALONE };
+            let target_delay = if is_shared { TARGET_DELAY_SHARED } else { TARGET_DELAY_ALONE };
             // The window adapts its size to the latency of this entry.
             self.window.adapt_to_latency(reservation.cost_in_flight, now - reservation.created_at, target_delay);
         }
@@ -332,7 +348,9 @@ impl Backlog {
     }
 }
 
-/// Takes [a prefix](Proposal::take_prefix) of the first proposal, and removes that proposal once it is empty.
+/// Takes commands from the front of the first proposal, while they fit into `budget` and until their cost reaches
+/// `cost_max`; `None` if it takes none. Withdrawn commands are left out of the result, but count in the returned load.
+/// Removes the proposal once it is empty.
 fn take_from_first(
     proposals: &mut VecDeque<Proposal>,
     budget: &mut EntryBudget,

@@ -27,8 +27,8 @@
 //! - **A rolled-back or cloned data directory** breaks the rule that a member's vote never goes back, whether the
 //!   leader learns the vote by a heartbeat or from a follower's request (see `election::rolled_back` and
 //!   `peers::identity`). A request must be no less safe than a heartbeat. So it counts only if it comes from the
-//!   process that responds at the member's address, and only while a quorum has recently acknowledged the leader's
-//!   heartbeats.
+//!   process that responds at the member's address, which is where a heartbeat would go, and only while a quorum has
+//!   recently acknowledged the leader's heartbeats.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -98,6 +98,7 @@ pub(crate) struct ReadIndex {
     confirmer: Arc<Confirmer>,
     /// Concurrent reads share one confirmation, a *round*. A read joins a round that begins after it arrived.
     rounds_as_leader: ReadBatcher<ConfirmResult>,
+    /// The rounds that ask the current leader, whereas `rounds_as_leader` fail unless this node leads.
     rounds_via_leader: ReadBatcher<ConfirmResult>,
 }
 
@@ -126,11 +127,11 @@ impl ReadIndex {
         Self { confirmer, rounds_as_leader, rounds_via_leader }
     }
 
-    /// Confirms that this node leads, for another member's read. `requester` is `None` for version 0.3.0, which sends
-    /// no vote.
+    /// Confirms that this node leads, for another member's read. `requester` is `None` if that member runs release
+    /// 0.3.0, which sends no vote.
     pub(crate) async fn confirm_for_member(&self, requester: Option<ReadIndexRequester>) -> ConfirmResult {
         if let Some(requester) = requester
-            && let Some(index) = self.confirmer.confirmed_by(&requester).await?
+            && let Some(index) = self.confirmer.confirm_by_requester_vote(&requester).await?
         {
             return self.confirmer.with_store_time(index).await;
         }
@@ -190,6 +191,7 @@ struct Confirmer {
     leadership: Arc<Leadership>,
     timings: Timings,
     poison: Poison,
+    /// The streams on which the leader sends heartbeats for reads to the other voters. Dropping them closes them.
     heartbeats: Mutex<Option<(OpenedFor, Arc<ReadIndexHeartbeats>)>>,
     /// The vote at the previous read. The simulation sends it instead of the current vote, to show that this is unsafe.
     #[cfg(simulation)]
@@ -197,6 +199,7 @@ struct Confirmer {
 }
 
 impl Confirmer {
+    /// Fetches the current state from openraft's task. Closes the heartbeat streams if this node no longer leads.
     async fn state(&self) -> Result<LocalRaftState, ReadIndexError> {
         let id = *self.raft.node_id();
         let (leader, term) = {
@@ -258,6 +261,7 @@ impl Confirmer {
         self.confirm_with_state(&self.state().await?).await
     }
 
+    /// Confirms a read on the leader: by a round of heartbeats if possible, and otherwise by the slow path.
     async fn confirm_with_state(&self, state: &LocalRaftState) -> ConfirmResult {
         let index = match state.read_index() {
             Some(index) if guard!("quorum", self.is_acknowledged(state, self.timings.heartbeat).await) => index,
@@ -267,7 +271,10 @@ impl Confirmer {
     }
 
     /// The read index, if `requester` and this node are a quorum that confirms the read without heartbeats.
-    async fn confirmed_by(&self, requester: &ReadIndexRequester) -> Result<Option<LogIndex>, ReadIndexError> {
+    async fn confirm_by_requester_vote(
+        &self,
+        requester: &ReadIndexRequester,
+    ) -> Result<Option<LogIndex>, ReadIndexError> {
         let state = self.state().await?;
         let (Some(index), Some(member)) = (state.read_index(), state.completes_quorum(requester)) else {
             return Ok(None);
@@ -277,6 +284,7 @@ impl Confirmer {
         // read, so it is skipped then.
         let disabled_guards = [without!("reader-quorum"), without!("reader-vote"), without!("own-term-commit")];
         let has_lease = disabled_guards.contains(&true) || self.leadership.lease_is_valid();
+        // A clone of the member has the same ID and incarnation, but is not the process at the member's address.
         let address = self.peers.address_of(requester.id, member);
         let is_trusted = has_lease
             && self.peers.is_process_at(&address, requester.id, member.incarnation, requester.process).await
@@ -284,9 +292,10 @@ impl Confirmer {
         Ok(is_trusted.then_some(index))
     }
 
-    /// Whether a quorum acknowledges heartbeats that are sent now: within `timeout`, or later over slow links.
+    /// Whether a quorum acknowledges heartbeats that are sent now, within `timeout` plus three round trips.
     async fn is_acknowledged(&self, state: &LocalRaftState, timeout: Duration) -> bool {
-        if state.is_quorum_with(&[]) {
+        let is_quorum_alone = state.is_quorum_with(&[]);
+        if is_quorum_alone {
             return true;
         }
         // Without a valid leader lease, this leader has not heard from a quorum recently. It sends no heartbeats then,
@@ -295,12 +304,14 @@ impl Confirmer {
             return false;
         }
         let heartbeats = self.heartbeats(state);
+        // Sends heartbeats, and waits until the voters that have acknowledged them satisfy the closure.
         let quorum = heartbeats.confirm(|voters| state.is_quorum_with(voters));
         // Three round trips: one to open the stream, one for the heartbeat, and one for jitter.
         let timeout = timeout + 3 * self.peers.latency.quorum_round_trip();
         tokio::time::timeout(timeout, quorum).await == Ok(true)
     }
 
+    /// The heartbeat streams to the other voters. Reopens them if the vote or the membership has changed.
     fn heartbeats(&self, state: &LocalRaftState) -> Arc<ReadIndexHeartbeats> {
         let needed = (state.vote, *state.membership.log_id());
         let mut open = self.heartbeats.lock();
@@ -313,17 +324,19 @@ impl Confirmer {
         Arc::clone(heartbeats)
     }
 
-    /// The slow path, for a leader that is new or hears from no quorum. It waits longer, and its errors name the cause.
+    /// Confirms a read by openraft's own `ReadIndex`, for a leader that has committed no entry in its term or hears
+    /// from no quorum. It waits longer, and its errors name the cause.
     async fn confirm_slow_path(&self) -> Result<LogIndex, ReadIndexError> {
         let began = Moment::now();
         let index = self.openraft_read_index().await?;
-        if !self.peers.lease_extensions.has_acknowledged_for_member_since(began) {
+        // Over a slow link, a member promises not to vote for an extended time, during which the leader acknowledges
+        // openraft's heartbeats on that member's behalf. Such an acknowledgement relies on clocks.
+        let may_rely_on_clocks = self.peers.lease_extensions.has_acknowledged_for_member_since(began);
+        if !may_rely_on_clocks {
             return Ok(index);
         }
-        // Over a slow link, a member promises not to vote for an extended time, during which the leader acknowledges
-        // openraft's heartbeats on that member's behalf. That has happened since `began`, so openraft may have counted
-        // an acknowledgement that relies on clocks. Wait until this leader has applied its first entry, which
-        // `with_store_time` does, and confirm the read again with real heartbeats.
+        // openraft may have counted such an acknowledgement, so confirm the read again with real heartbeats. That
+        // needs a committed entry of this term: `with_store_time` is called only to wait until one is applied.
         self.with_store_time(index).await?;
         let state = self.state().await?;
         match state.read_index() {
@@ -344,6 +357,7 @@ impl Confirmer {
         }
     }
 
+    /// Adds the current store time to a confirmed index. Waits up to the maximum election timeout for that time.
     async fn with_store_time(&self, index: LogIndex) -> ConfirmResult {
         // A newly elected leader knows the store time only once it has applied its first entry. `None`: the leader was
         // deposed, and its successor now counts the store time.

@@ -3,6 +3,9 @@
 //! A round serves only the reads that arrived before it began: a read that arrives later must see writes that may have
 //! completed after the round began. Rounds overlap if they take long, so that a read does not first wait for the
 //! running round to end. No round starts unless a read is waiting.
+//!
+//! Normally, the next round waits until the newest round has ended or has run for [`READ_ROUND_SPACING`], so that more
+//! reads share it. This wait is the *spacing*.
 
 use std::time::Duration;
 
@@ -13,10 +16,11 @@ use tokio::time::Instant;
 use crate::consensus::failure::Poison;
 use crate::limits::{READ_ROUND_SPACING, READ_ROUNDS_MAX, READS_WAITING_MAX};
 
-/// A round that takes this long shows that the members are far apart. The next round then skips the *spacing*: the
-/// wait until the newest round has ended, or has run for [`READ_ROUND_SPACING`].
+/// A round that takes this long shows that the network latency between the members is high. While the round that
+/// ended last was this slow, new rounds skip the spacing.
 const SLOW_ROUND: Duration = Duration::from_millis(1);
-/// With this many rounds running, reads wait for the spacing again, so that a heavy load still shares its rounds.
+/// With this many rounds running, the spacing applies even if rounds are slow, so that reads under heavy load still
+/// share rounds.
 const UNSPACED_ROUNDS_MAX: usize = 8;
 
 /// Why a read got no result.
@@ -24,11 +28,13 @@ const UNSPACED_ROUNDS_MAX: usize = 8;
 pub(super) enum ReadBatchError {
     /// [`READS_WAITING_MAX`] reads are waiting already.
     Full,
+    /// The task that runs the rounds has ended.
     Stopped,
 }
 
 /// Shares the result of each run of a function among all callers that joined before the run began.
 pub(super) struct ReadBatcher<T> {
+    /// The reads that wait for the next round, each as the channel for its result.
     waiting: mpsc::Sender<oneshot::Sender<T>>,
 }
 
@@ -53,15 +59,19 @@ impl<T: Clone + Send + 'static> ReadBatcher<T> {
     }
 }
 
+/// Starts rounds for the reads in `arrivals` and delivers their results, until the [`ReadBatcher`] is dropped.
 async fn serve<T: Clone, F: Future<Output = T>>(mut arrivals: mpsc::Receiver<oneshot::Sender<T>>, run: impl Fn() -> F) {
+    // Each running round sends its result to its readers, and then yields its start time.
     let mut running = FuturesUnordered::new();
     // The start time of the newest round. `None` once that round has ended, or `READ_ROUND_SPACING` has passed.
     let mut newest_start: Option<Instant> = None;
     let mut was_last_round_slow = false;
     loop {
+        let needs_spacing = !was_last_round_slow || running.len() >= UNSPACED_ROUNDS_MAX;
         // If set, the next round has to wait for the spacing, counted from this time.
-        let spaced_from = newest_start.filter(|_| !was_last_round_slow || running.len() >= UNSPACED_ROUNDS_MAX);
+        let spaced_from = newest_start.filter(|_| needs_spacing);
         let may_start = spaced_from.is_none() && running.len() < READ_ROUNDS_MAX;
+        // Yields `None` at once if there is no spacing to wait for, which disables its branch of the `select!`.
         let spacing = async move {
             tokio::time::sleep_until(spaced_from? + READ_ROUND_SPACING).await;
             Some(())
@@ -75,7 +85,8 @@ async fn serve<T: Clone, F: Future<Output = T>>(mut arrivals: mpsc::Receiver<one
             }
             Some(()) = spacing => newest_start = None,
             arrived = arrivals.recv_many(&mut readers, READS_WAITING_MAX), if may_start => {
-                if arrived == 0 {
+                let is_batcher_dropped = arrived == 0;
+                if is_batcher_dropped {
                     return;
                 }
                 let began = *newest_start.insert(Instant::now());

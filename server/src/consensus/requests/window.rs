@@ -19,13 +19,14 @@ use crate::limits::{BATCH_BYTES_MAX, ENTRIES_IN_FLIGHT_MAX};
 /// The smallest window. Also the lowest limit on the cost of the commands that are batched into one log entry, because
 /// the overhead of smaller entries reduces throughput.
 pub(super) const WINDOW_COST_MIN: usize = 64 << 10;
+/// The size limit of one log entry. An unused larger window also falls back to this.
 const WINDOW_COST_INITIAL: usize = BATCH_BYTES_MAX;
 const WINDOW_COST_MAX: usize = ENTRIES_IN_FLIGHT_MAX * BATCH_BYTES_MAX;
 
 /// How long a large window is kept while the initial window would suffice.
 const UNUSED_TIME_MAX: Duration = Duration::from_millis(500);
 
-/// The cost that may be in flight, in the unit of [`ProposalLoad::cost`](super::proposal::ProposalLoad::cost).
+/// The adaptive limit on the cost in flight. The proposal queue enforces it.
 pub(super) struct FlowControlWindow {
     cost_limit: usize,
     /// The estimated latency of an entry with nothing ahead of it; `None` before the first entry.
@@ -45,7 +46,8 @@ impl FlowControlWindow {
         self.cost_limit
     }
 
-    /// Records the cost that has been in flight until `now`. Call it before that cost changes.
+    /// Records the cost that has been in flight until `now`. Call it before that cost changes. Shrinks a window
+    /// that has been unused for [`UNUSED_TIME_MAX`] to its initial size.
     pub(super) fn record_usage(&mut self, in_flight: usize, now: Instant) {
         if in_flight >= WINDOW_COST_INITIAL {
             self.last_needed = Some(now);
@@ -69,15 +71,17 @@ impl FlowControlWindow {
             Some(base) => base,
         };
         self.base_latency = Some(base);
+        // On a slow cluster, half of the base latency is allowed for queueing if that is more than `queueing`.
         let target = base + queueing.max(base / 2);
         // The cost that would have taken exactly the target time, at the rate that this entry saw.
-        let fitting = in_flight as u128 * target.as_nanos() / latency.as_nanos().max(1);
-        let fitting = usize::try_from(fitting).unwrap_or(usize::MAX);
-        // A fast entry is no reason to shrink: clients may just have sent little.
+        let cost_at_target = in_flight as u128 * target.as_nanos() / latency.as_nanos().max(1);
+        let cost_at_target = usize::try_from(cost_at_target).unwrap_or(usize::MAX);
+        // An entry that missed the target can only shrink the window. An entry that met it can only grow the window,
+        // because its `cost_at_target` may be low just because clients sent little.
         let desired = if latency > target {
-            fitting.min(self.cost_limit)
+            cost_at_target.min(self.cost_limit)
         } else {
-            fitting.clamp(self.cost_limit, 2 * self.cost_limit)
+            cost_at_target.clamp(self.cost_limit, 2 * self.cost_limit)
         };
         self.cost_limit = ((3 * self.cost_limit + desired) / 4).clamp(WINDOW_COST_MIN, WINDOW_COST_MAX);
     }

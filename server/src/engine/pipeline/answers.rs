@@ -18,25 +18,26 @@ use crate::limits::PIPELINE_BATCH_BYTES_MAX;
 use crate::state_machine::kv::{RangePage, borrowed_key_value};
 use crate::storage::versions::KeyVersion;
 
-// Protobuf field numbers of `v1::AnswerBatch` and `v1::Answer`.
+// Protobuf field numbers. The first belongs to `v1::AnswerBatch`, and the others to `v1::Answer`.
 const ANSWERS: u32 = 1;
 const ID: u32 = 1;
 const PUT: u32 = 5;
 const GET: u32 = 6;
 const RANGE: u32 = 8;
 
-/// The result of a read from memory.
+/// The result of a read from memory. A `KeyVersion` is a stored key with its value, revisions and lease.
 pub(super) enum ReadResult {
     /// The version of a key, if it exists. This is the common get, which needs no further allocation.
     Key(Option<v1::ResponseHeader>, Option<KeyVersion>),
     /// The versions of a range of keys.
     Page(Option<v1::ResponseHeader>, RangePage),
+    /// Any other result, already as a protobuf message.
     Other(Box<Reply>),
 }
 
 impl ReadResult {
-    /// The memory that the response must reserve in the node's pool until it is sent; `None` if it is too small to be
-    /// counted.
+    /// The memory that the response counts against the node's limit on unsent responses; `None` if the response is too
+    /// small to be counted.
     pub(super) fn cost(&self) -> Option<ResponseMemory> {
         ResponseMemory::if_large(match self {
             Self::Key(_, version) => version.as_ref().map_or(0, KeyVersion::memory_bytes),
@@ -52,9 +53,9 @@ impl ReadResult {
 /// A count of consecutive responses in one message that have the same metric labels and start time. Most responses of a
 /// message do.
 pub(crate) struct ResponseCount {
-    /// The equivalent unary method.
+    /// The name of the equivalent unary gRPC method, such as `Kv/Get`.
     pub(crate) method: &'static str,
-    /// When the operations began.
+    /// When the operations began. `Deadline` is only an alias of `Instant`.
     pub(crate) began: Deadline,
     /// `Ok`, or the name of the error.
     pub(crate) code: &'static str,
@@ -91,7 +92,7 @@ impl ResponseBuffer {
         self.messages.is_empty()
     }
 
-    /// Whether a full message is waiting to be sent.
+    /// Whether the waiting responses add up to at least one full message.
     pub(super) fn is_full(&self) -> bool {
         self.bytes >= PIPELINE_BATCH_BYTES_MAX
     }
@@ -156,6 +157,7 @@ impl ResponseBuffer {
         code: &'static str,
         write: impl FnOnce(&mut Vec<u8>, &mut HeaderCache),
     ) {
+        // This updates only the trace span. The metrics are recorded from `ResponseBatch::counts`.
         telemetry.record_result(code);
         if self.messages.is_empty() {
             self.messages.push_back(ResponseBatch::with_capacity(self.next_capacity));
@@ -167,8 +169,9 @@ impl ResponseBuffer {
             write(answer, &mut self.header_cache);
         });
         self.bytes += message.bytes.len() - start;
-        // If this response has made the message too long and is not its only one, move the response to a new message.
-        if start > GRPC_ENVELOPE_BYTES && message.bytes.len() - GRPC_ENVELOPE_BYTES > PIPELINE_BATCH_BYTES_MAX {
+        let has_earlier_responses = start > GRPC_ENVELOPE_BYTES;
+        if has_earlier_responses && message.bytes.len() - GRPC_ENVELOPE_BYTES > PIPELINE_BATCH_BYTES_MAX {
+            // This response has made the message too long, so it moves to a new message.
             let mut next = ResponseBatch::with_capacity(message.bytes.len());
             next.bytes.extend_from_slice(&message.bytes[start..]);
             message.bytes.truncate(start);
@@ -223,6 +226,8 @@ impl HeaderCache {
     }
 }
 
+/// Appends the fields of a `v1::RangeResponse` other than its header. The key-value pairs are written straight from the
+/// stored versions, and prost encodes the rest. `next` is the key at which the next page continues.
 fn put_page(range: &mut Vec<u8>, page: &RangePage) {
     let RangePage { versions, with_values, count, next } = page;
     versions.iter().for_each(|version| borrowed_key_value(version, *with_values).write(range));
