@@ -29,6 +29,7 @@ pub(super) struct SilentLeaderCheck {
 
 impl SilentLeaderCheck {
     /// Aborts the forwarding connection once its leader is deposed and does not respond. Runs until the stream ends.
+    /// `leader` publishes the leader that this node currently knows.
     pub(super) async fn run(self, mut leader: watch::Receiver<Option<LeaderInfo>>) {
         // Waits for a change of leader. The timeout only serves to notice that the stream has ended.
         while timeout(self.response_timeout, leader.changed()).await.is_err() {
@@ -38,7 +39,7 @@ impl SilentLeaderCheck {
         }
         while !self.forwarder.has_ended() {
             // A member that shuts down rejects the hello at once, but still sends its last responses. The sleep gives
-            // it time for that.
+            // it `response_timeout` for that before the abort, and also paces this loop.
             let (response, ()) = tokio::join!(
                 self.control.hello(self.hello.clone(), self.response_timeout),
                 sleep(self.response_timeout)

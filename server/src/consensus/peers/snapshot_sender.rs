@@ -18,14 +18,14 @@ use crate::consensus::snapshots::{OutgoingSnapshot, Snapshot};
 use crate::consensus::types::RaftVote;
 use crate::limits::{SNAPSHOT_CHUNK_BYTES, SNAPSHOT_CHUNKS_IN_FLIGHT_MAX};
 
-/// How long the receiver may take to store a chunk that has arrived, in multiples of `Links::base_timeout`. Storing a
-/// chunk may include the fsync of a large file.
+/// How long the receiver may take to store a chunk that has arrived, in multiples of the base timeout between members.
+/// Storing a chunk may include the fsync of a large file.
 const WRITE_TIMEOUT_FACTOR: u32 = 10;
 /// How long the receiver may take to accept a transfer, in the same unit. Includes the round trips of a new connection.
 const OPEN_TIMEOUT_FACTOR: u32 = 10;
 
 /// Sends the chunks that the receiver does not have yet, with a bounded number in flight. Returns the receiver's vote
-/// once it has installed the snapshot.
+/// once it has installed or rejected the snapshot. `vote` is this leader's vote: in openraft, its term and node ID.
 pub(super) async fn send_snapshot(
     peers: &Peers,
     route: v1::Route,
@@ -46,7 +46,8 @@ pub(super) async fn send_snapshot(
     // The receiver returns this leader's vote on success, and otherwise its own higher vote. A higher vote for this
     // node's ID may be meant for a node that has replaced this one under the same ID. So `snapshot_response_vote` keeps
     // only the term of such a vote.
-    let final_vote = |returned| vote_from_wire(Some(returned)).map(|returned| snapshot_response_vote(vote, returned));
+    let decode_final_vote =
+        |returned| vote_from_wire(Some(returned)).map(|returned| snapshot_response_vote(vote, returned));
     let peer_ended = || Status::unavailable("the peer ended the snapshot transfer");
     requests.send(v1::SnapshotRequest { part: Some(Part::Begin(begin)) }).await.map_err(|_| peer_ended())?;
     // A separate connection, which closes with the transfer: an idle connection would be pinged forever.
@@ -55,20 +56,22 @@ pub(super) async fn send_snapshot(
         with_timeout(OPEN_TIMEOUT_FACTOR * base_timeout, client.snapshot(ReceiverStream::new(request_queue)))
             .await?
             .into_inner();
-    // Tracks how much of the snapshot the member has received.
+    // While the member makes progress, this leader retains the log entries after the snapshot, which the member needs
+    // next. `progress` reports that progress.
     let mut progress = peers.catch_ups.begin_transfer(route.to, snapshot.position().index.get());
     // No timeout: the receiver may have to checksum the files that it already has.
     let resume = match responses.message().await?.and_then(|response| response.result) {
         Some(ResponseKind::Resume(resume)) => resume,
         Some(ResponseKind::Done(vote)) => {
             progress.record_installed();
-            return final_vote(vote);
+            return decode_final_vote(vote);
         }
         _ => {
             return Err(Status::internal("the peer did not send the position at which to start the snapshot transfer"));
         }
     };
     tracing::info!(to = route.to, file = resume.file, offset = resume.offset, "sending a snapshot");
+    // Reads the remaining chunks. `None` once all are sent, or the receiver has ended the transfer.
     let mut unsent = Some(OutgoingSnapshot::new(Arc::clone(&snapshot), resume));
     progress.record_received_up_to(resume.file, resume.offset);
     // The file of each unacknowledged chunk, and the offset at which the chunk ends.
@@ -105,11 +108,12 @@ pub(super) async fn send_snapshot(
                 if let Some((file, offset)) = in_flight.pop_front() {
                     progress.record_received_up_to(file, offset);
                 }
+                // Until this transfer ends, failed requests to the member do not count as stalled replication.
                 peers.replication.note_snapshot_progress(route.to);
             }
             Some(ResponseKind::Done(vote)) => {
                 progress.record_installed();
-                return final_vote(vote);
+                return decode_final_vote(vote);
             }
             _ => return Err(peer_ended()),
         }

@@ -1,6 +1,6 @@
-//! Makes the members take turns in building snapshots of a custom state machine. Such a state machine may apply no
-//! commands while it is saved. All members apply the same entries, so they would otherwise all pause for a snapshot at
-//! the same moment.
+//! Makes the members take turns in building snapshots of a custom state machine: one that an application supplies.
+//! Such a state machine may be unable to apply commands while it is saved. All members apply the same entries, so they
+//! would otherwise all pause for a snapshot at the same moment.
 //!
 //! Correctness does not depend on mutual exclusion, so a member that does not respond blocks no other member.
 
@@ -23,6 +23,7 @@ impl Peers {
         let peer_goes_first = others.map(|(id, (member, _))| async move {
             match peers.probe_member_within(id.get(), member, REPORT_TIMEOUT).await.map(|peer| peer.snapshot_phase()) {
                 Ok(SnapshotPhase::Building) => true,
+                // The peer is waiting to build a snapshot too.
                 Ok(SnapshotPhase::Due) => id.get() < own_id,
                 Ok(SnapshotPhase::Unspecified) | Err(_) => false,
             }

@@ -39,10 +39,11 @@ pub(crate) struct StateHashes {
 }
 
 impl StateHashes {
-    /// Waits for the hash after this entry; `None` if there will be no such hash, or none within `timeout`.
+    /// Waits for this node's hash after the entry at `index`. `None` if there is none within `timeout`, or if this node
+    /// already has the hash for a later entry: only the latest hash is kept.
     pub(crate) async fn wait_for_hash_at(&self, index: LogIndex, timeout: Duration) -> Option<StateHash> {
-        let mut own = self.local_hash.subscribe();
-        let reached = own.wait_for(|own| own.is_some_and(|own| own.index >= index));
+        let mut local_hash = self.local_hash.subscribe();
+        let reached = local_hash.wait_for(|own| own.is_some_and(|own| own.index >= index));
         let own = *tokio::time::timeout(timeout, reached).await.ok()?.ok()?;
         own.filter(|own| own.index == index)
     }

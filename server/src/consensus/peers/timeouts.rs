@@ -18,7 +18,7 @@ const MEASUREMENT_PAUSE: Duration = Duration::from_secs(2);
 pub(super) struct LinkTimeout {
     shortest: Duration,
     pub(super) current: Duration,
-    /// `None` during a measurement.
+    /// The earliest time for the next measurement; `None` during a measurement.
     next_measurement: Option<Moment>,
 }
 
@@ -28,8 +28,10 @@ impl LinkTimeout {
     }
 
     /// Returns whether to measure the link now, after a hello request took the time `hello_round_trip`. A hello that
-    /// takes a third of the timeout is reason enough, because some requests need two round trips. A timeout that has
-    /// grown is measured again and again, so that it can shrink.
+    /// takes over a third of the timeout is reason enough, because some requests need two round trips. While the
+    /// timeout is above `shortest`, the link is measured repeatedly, so that the timeout can shrink.
+    ///
+    /// After `true`, the caller must call `end_measurement`. No other measurement begins until then.
     pub(super) fn begin_measurement(&mut self, now: Moment, hello_round_trip: Duration) -> bool {
         let may_need_change =
             (3 * hello_round_trip > self.current || self.current > self.shortest) && !without!("link-timeout");
@@ -39,10 +41,12 @@ impl LinkTimeout {
     /// Adapts the timeout to a measurement. `durations` has the times of two hellos, sent in turn, each on a new
     /// connection; `None` if either failed.
     ///
-    /// Each change of the timeout replaces the connections, so small differences are ignored.
+    /// Each change of the timeout replaces the connections, so small differences are ignored. The timeout grows if
+    /// both hellos took over half of it, and shrinks if both took under an eighth. It then becomes three times a
+    /// hello's duration, within its limits.
     pub(super) fn end_measurement(&mut self, now: Moment, durations: Option<(Duration, Duration)>) {
         self.next_measurement = Some(now + MEASUREMENT_PAUSE);
-        // A failure counts as zero durations, which reset the timeout to the shortest.
+        // A failure counts as zero durations, which reset the timeout to `shortest`.
         let (first, second) = durations.unwrap_or_default();
         // Only the faster hello can raise the timeout, because the first may have waited for the end of an outage.
         if 2 * first.min(second) > self.current {

@@ -5,7 +5,7 @@
 //! ```text
 //! leader A                                   voters B and C
 //! heartbeats, entry X ─────────────────────► on both disks: committed and applied
-//! has yet to store and apply X: responds to no write, and to no read that has to show it
+//! has not stored and applied X, so cannot respond to a write, or to a read that must reflect X
 //! ```
 //! So a leader with a [health problem](super::health) transfers leadership to a voter without that problem. These
 //! problems cause a transfer:
@@ -16,8 +16,8 @@
 //! - `ReplicationStalled`: the leader's log entries reach no quorum.
 //! - `CorruptSnapshot`: the leader's snapshot is corrupt, and a member needs it.
 //!
-//! A healthy leader transfers leadership to a voter of higher priority. While the leader is healthy and no voter has a
-//! higher priority, this task sends no requests.
+//! Each member also has a configured leader priority. A healthy leader transfers leadership to a voter of higher
+//! priority. While the leader is healthy and no voter has a higher priority, this task sends no requests.
 //!
 //! If the disk is hung, openraft blocks during the transfer, when it stores its vote for the successor. By then this
 //! node has suspended its leader lease, and so rejects leader-only requests without asking openraft.
@@ -56,8 +56,8 @@ struct LeaderView {
     is_membership_changing: bool,
     last_index: u64,
     committed_index: u64,
-    /// How many entries the log still has since it was last purged. A member that lacks more needs a snapshot.
-    retained: u64,
+    /// How many entries the log holds; `u64::MAX` if it was never purged. A member that lacks more needs a snapshot.
+    retained_entries: u64,
     /// The members that respond to heartbeats, with how many entries each lacks.
     responsive: BTreeMap<u32, u64>,
 }
@@ -72,13 +72,14 @@ impl LeaderView {
         self.voters().filter(|id| self.responsive.contains_key(id))
     }
 
-    /// Whether a successor that lacks this many entries gets them from the log, and soon.
+    /// Whether a successor that lacks this many entries can get them from the log, and lags by no more than a
+    /// learner may when it is promoted.
     fn can_catch_up(&self, behind: u64) -> bool {
-        behind <= self.retained.min(LEARNER_LAG_ENTRIES_MAX)
+        behind <= self.retained_entries.min(LEARNER_LAG_ENTRIES_MAX)
     }
 
     fn member_needing_snapshot(&self) -> Option<u32> {
-        self.responsive.iter().find(|(_, behind)| **behind > self.retained).map(|(id, _)| *id)
+        self.responsive.iter().find(|(_, behind)| **behind > self.retained_entries).map(|(id, _)| *id)
     }
 }
 
@@ -92,7 +93,7 @@ struct MonitorState {
     /// The earliest time at which to search for a successor again.
     next_search: Moment,
     /// When the voters of higher priority were last checked, and the last index and commit index at that time.
-    priority_check: Option<(Moment, u64, u64)>,
+    last_priority_check: Option<(Moment, u64, u64)>,
     /// Selects a successor among the voters of higher priority, and tracks for how long each has been eligible.
     selector: PrioritySelector,
     /// The last logged reason why each voter of higher priority cannot lead, so that it is not logged again.
@@ -100,12 +101,14 @@ struct MonitorState {
     /// The last logged warning, so that it is not repeated.
     last_warning: String,
     /// Whether it was logged that priorities are ignored after a manual transfer.
-    has_logged_hold: bool,
+    has_logged_priorities_ignored: bool,
 }
 
 /// The task that transfers leadership.
 pub(crate) struct TransferMonitor {
+    /// Reports this node's health problems, and gives access to its peers.
     health: NodeHealth,
+    /// Carries out a transfer. Also gives access to openraft, the leader lease, link latencies and leader priorities.
     transfer: LeadershipTransfer,
     /// The pause after each transfer, before another one for the same reason.
     backoff: TransferBackoff,
@@ -125,7 +128,8 @@ impl TransferMonitor {
                 if self.state.scope != scope {
                     self.state = MonitorState { scope, ..MonitorState::default() };
                 }
-                if !self.check_health(&view).await {
+                let has_attempted_transfer = self.check_health(&view).await;
+                if !has_attempted_transfer {
                     self.check_priorities(&view).await;
                 }
             }
@@ -141,6 +145,7 @@ impl TransferMonitor {
             let metrics = metrics.borrow_watched();
             let (membership, last_index) = (&metrics.membership_config, metrics.last_log_index.unwrap_or(0));
             LeaderView {
+                // `responsive_members` returns `None` unless this node leads.
                 responsive: responsive_members(&metrics, &self.transfer.latency)?,
                 me: metrics.id,
                 term: metrics.current_term,
@@ -149,7 +154,10 @@ impl TransferMonitor {
                     || membership.log_id() != metrics.committed_membership_config.log_id(),
                 last_index,
                 committed_index: metrics.local_committed.as_ref().map_or(0, LogId::index),
-                retained: metrics.purged.as_ref().map_or(u64::MAX, |purged| last_index.saturating_sub(purged.index())),
+                retained_entries: metrics
+                    .purged
+                    .as_ref()
+                    .map_or(u64::MAX, |purged| last_index.saturating_sub(purged.index())),
             }
         };
         (!self.transfer.leadership.is_lease_suspended(view.term)).then_some(view)
@@ -158,9 +166,12 @@ impl TransferMonitor {
     /// Transfers leadership if a health problem calls for it. Returns whether a transfer was attempted.
     async fn check_health(&mut self, view: &LeaderView) -> bool {
         let problems = self.health.problems().chain(self.is_unreachable(view).then_some(HealthProblem::Unreachable));
-        let before = std::mem::take(&mut self.state.problems);
-        self.state.problems =
-            problems.map(|it| (it, before.get(&it).copied().unwrap_or_default() + LAG_SAMPLE_INTERVAL)).collect();
+        let previous_durations = std::mem::take(&mut self.state.problems);
+        self.state.problems = problems
+            .map(|problem| {
+                (problem, previous_durations.get(&problem).copied().unwrap_or_default() + LAG_SAMPLE_INTERVAL)
+            })
+            .collect();
         let due =
             self.state.problems.iter().filter(|(problem, lasted)| self.is_transfer_due(view, **problem, **lasted));
         let mut due: Vec<HealthProblem> = due.map(|(problem, _)| *problem).collect();
@@ -180,8 +191,8 @@ impl TransferMonitor {
         self.state.next_search = Moment::now() + SEARCH_PAUSE;
         // The problem may have gone meanwhile.
         let Some(view) = self.view().filter(|latest| latest.term == view.term) else { return false };
-        // `Unreachable` was derived from the periodic hellos, which are rare if the leader lease is long. So check it
-        // against the responses that have just arrived.
+        // `is_unreachable` relies on the voters' responses to the periodic hellos, which are rare if the leader lease
+        // is long. So check its result against the responses that have just arrived.
         let is_reachable = candidates.iter().any(|(_, hello)| reports_connection_to(hello, view.me));
         due.retain(|problem| *problem != HealthProblem::Unreachable || !is_reachable);
         // The requirements only rank the candidates here, and demand no minimum index.
@@ -205,23 +216,28 @@ impl TransferMonitor {
         false
     }
 
-    /// Whether a health problem calls for a transfer now. A transfer is urgent, and ignores the backoff, if this
-    /// leader serves no requests at all.
+    /// Whether a health problem that has persisted for `lasted` calls for a transfer now. A transfer is urgent, and
+    /// ignores the backoff, if this leader serves no requests at all.
     fn is_transfer_due(&self, view: &LeaderView, problem: HealthProblem, lasted: Duration) -> bool {
         let peers = &self.health.peers;
         let (is_due, is_urgent) = match problem {
+            // Due if another voter has applied an entry and this node is overdue with it: that entry is too old, or
+            // the accumulated lag has reached `LOG_STALL_MAX`. Urgent if one entry alone has waited for that long.
             HealthProblem::ApplyLag => {
                 let lag = self.health.lag.lock();
                 (lag.overdue_entry().is_some() && !without!("slow-leader"), lag.is_hung())
             }
+            // Due at once if this leader's round trips to a quorum outlast its lease, and a voter reports fast links to
+            // a quorum without this leader.
             HealthProblem::SlowLinks => (
                 lasted >= NETWORK_PROBLEM_MIN || !peers.latency.voters_with_faster_quorum().is_empty(),
                 self.transfer.leadership.has_lost_quorum(),
             ),
             HealthProblem::Unreachable => (lasted >= NETWORK_PROBLEM_MIN && !without!("unreachable-leader"), false),
+            // Due only if the other voters could elect a leader among themselves.
             HealthProblem::ReplicationStalled => (peers.replication.transfer_would_help(), false),
             HealthProblem::CorruptSnapshot => (view.member_needing_snapshot().is_some(), false),
-            // These problems cause lag, or other parts of the node handle them.
+            // These problems either lead to `ApplyLag`, or are handled by other parts of the node.
             HealthProblem::HungStateMachine
             | HealthProblem::StalledDisk
             | HealthProblem::Restarted
@@ -248,13 +264,16 @@ impl TransferMonitor {
             // other voters are a quorum.
             HealthProblem::ApplyLag => {
                 let lag = self.health.lag.lock();
+                // Releases up to 0.4.0 report no applied index, and are assumed to keep up.
                 let applied = hello.applied_index.unwrap_or(view.committed_index);
+                // A voter with a stalled disk is acceptable only if this node is hung, and not merely slow.
                 lag.overdue_entry().is_some_and(|index| applied >= index)
                     && (lag.is_hung() || !voter.has_stalled_disk())
             }
+            // The voter reports fast links to a quorum, and this leader's links to a quorum are still slow.
             HealthProblem::SlowLinks => hello.has_fast_quorum && self.transfer.latency.quorum_is_slow(),
-            // The voter must have connections to a quorum. This node reaches the voter, so the voter will not count as
-            // unreachable and transfer leadership again.
+            // The voter must have connections to a quorum. This node can connect to the voter, so the voter, once it
+            // leads, will not find itself `Unreachable` and transfer leadership again.
             HealthProblem::Unreachable => {
                 Quorum::is_reached_in(view.membership.get_joint_config(), |id| reports_connection_to(hello, id))
             }
@@ -271,8 +290,9 @@ impl TransferMonitor {
 
     /// Whether no voter can connect to this node, as behind a firewall.
     fn is_unreachable(&self, view: &LeaderView) -> bool {
-        // A voter also reports no connection if only one of its connections is congested. So any hello that has reached
-        // this node since the last check overrules those reports.
+        // Each voter's hello response lists the members to which it is connected. A voter also omits this node if just
+        // one of its connections to this node is congested. So any hello request that has reached this node since the
+        // last call overrules those lists.
         if self.health.peers.connectivity.take_has_received_hello() || view.responsive_voters().next().is_none() {
             return false;
         }
@@ -289,6 +309,7 @@ impl TransferMonitor {
 
     fn transfer_log_message(&self, view: &LeaderView, problem: HealthProblem, successor: u32) -> String {
         let part = match problem {
+            // The entry that this leader is late to apply is not even on its disk yet.
             HealthProblem::ApplyLag
                 if Some(self.health.stalls.durable_index()) < self.health.lag.lock().overdue_entry() =>
             {
@@ -322,7 +343,7 @@ impl TransferMonitor {
             return self.state.selector.reset();
         }
         if priorities.is_chosen_by_operator(view.term, now) {
-            if !std::mem::replace(&mut self.state.has_logged_hold, true) {
+            if !std::mem::replace(&mut self.state.has_logged_priorities_ignored, true) {
                 tracing::info!(
                     "leader priorities are ignored for {MANUAL_TRANSFER_HOLD:?} after a manual leadership transfer"
                 );
@@ -334,15 +355,15 @@ impl TransferMonitor {
         // timeout, plus the time of an append if this node's disk is slow.
         let interval = self.transfer.timings.election_min + self.transfer.slow_disk_append_time().unwrap_or_default();
         let this_check = (now, view.last_index, view.committed_index);
-        let (checked_at, last_index, committed_index) = *self.state.priority_check.get_or_insert(this_check);
+        let (checked_at, last_index, committed_index) = *self.state.last_priority_check.get_or_insert(this_check);
         if now.since(checked_at) < interval {
             return;
         }
-        self.state.priority_check = Some(this_check);
+        self.state.last_priority_check = Some(this_check);
         let reports = self.fetch_reports(view, view.voters().filter(is_preferred)).await;
-        // A response may have brought a new priority.
+        // `fetch_reports` records the priority that each voter reports, which may have changed. So filter again.
         let candidates: Vec<SuccessorCandidate> =
-            reports.into_iter().map(|(it, _)| it).filter(|it| is_preferred(&it.id)).collect();
+            reports.into_iter().map(|(voter, _)| voter).filter(|voter| is_preferred(&voter.id)).collect();
         let required = self.requirements(view, last_index, committed_index);
         let decision = self.state.selector.decide(Moment::now(), &required, &candidates, &self.backoff);
         for (id, reason) in decision.ineligible.iter().filter(|(id, it)| self.state.ineligible.get(id) != Some(it)) {
@@ -377,6 +398,7 @@ impl TransferMonitor {
             last_index,
             committed_index,
             voters,
+            // If this leader's own disk is slow, a stalled disk does not disqualify a successor.
             allows_slow_disk: self.transfer.slow_disk_append_time().is_some(),
         }
     }
@@ -415,6 +437,7 @@ impl TransferMonitor {
         // The transfer can take long: this node may learn of its successor only when its slow disk or state machine
         // resumes.
         let result = if matches!(reason, TransferReason::HealthProblem(HealthProblem::Unreachable)) {
+            // Unlike `run`, this may pause writes for as long as a successor with a slow disk needs to catch up.
             self.transfer.run_while_unreachable(successor).await
         } else {
             self.transfer.run(Some(successor)).await
@@ -433,6 +456,7 @@ impl TransferMonitor {
         Some(has_taken_over)
     }
 
+    /// Logs a warning, unless it repeats the previous one.
     fn warn(&mut self, warning: String) {
         if warning != self.state.last_warning {
             tracing::warn!("{warning}");

@@ -1,4 +1,7 @@
 //! Conversions between openraft's messages and the protobuf messages of the peer protocol.
+//!
+//! In openraft, a *vote* is a term and a node ID. It is *committed* once a quorum has granted it, so a committed vote
+//! names the leader of its term.
 
 use d_engine_proto::v1;
 use openraft::errors::{RPCError, Unreachable};
@@ -124,7 +127,7 @@ pub(super) fn vote_request_to_wire(
     request
 }
 
-/// `None` if the candidate is of an earlier release.
+/// The candidate's peer address; `None` if the candidate runs an earlier release, which does not send it.
 pub(crate) fn candidate_address_from_wire(request: &Request<v1::VoteRequest>) -> Option<String> {
     let address = request.metadata().get_bin(CANDIDATE_ADDRESS)?.to_bytes().ok()?;
     Some(String::from_utf8_lossy(&address).into_owned())
@@ -157,6 +160,8 @@ pub(crate) fn vote_response_to_wire(response: &VoteResponse<TypeConfig>, candida
     }
 }
 
+/// Decodes a vote response. Clears the candidate's ID from a denial as [`vote_response_to_wire`] does, because a voter
+/// that runs an earlier release leaves the ID in.
 pub(super) fn vote_response_from_wire(
     response: v1::VoteResponse,
     candidate: u32,

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::net::SocketAddr;
 
-/// A sequence of proposals that keeps its order, and gets the same share of the log as every other flow.
+/// A sequence of proposals that keeps its order. Except for `Leases`, all flows get equal shares of the throughput.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum ProposalFlow {
     /// Renewals and expiry of client leases, which go ahead of all other flows. The tasks that propose them limit how

@@ -75,7 +75,8 @@ impl Forwarding {
         self.handler.get()
     }
 
-    /// Counts a request for its flow, and chooses its stream by the flow's outstanding cost.
+    /// Counts a request for its flow, and chooses its stream by the flow's outstanding cost, including this request.
+    /// `LIGHT_FLOW_COST_MAX` is the threshold by which the leader's queue also tells light flows from heavy ones.
     pub(crate) fn track_request(&self, flow: ProposalFlow, request: &Bytes) -> OutstandingRequest<'_> {
         let cost = request.len() + PROPOSAL_OVERHEAD_BYTES;
         let total = *self.outstanding.lock().entry(flow).and_modify(|total| *total += cost).or_insert(cost);
@@ -87,22 +88,23 @@ impl Forwarding {
         OutstandingRequest { forwarding: self, flow, cost, stream_class }
     }
 
-    /// The cluster's feature level, which a new member must support.
+    /// The cluster's feature level, which a new member must support. `Base`, the lowest level, before `set_handler`.
     pub(crate) fn cluster_feature_level(&self) -> FeatureLevel {
         self.feature_level.get().map_or(FeatureLevel::Base, |feature_level| feature_level())
     }
 }
 
 impl OutstandingRequest<'_> {
-    /// The request's stream to this leader; opens one if there is none.
+    /// The stream of this request's class to `leader`. Calls `open` unless the cached stream is to that leader, in the
+    /// same term, and has not ended.
     pub(crate) fn get_or_open_stream(
         &self,
         leader: LeaderInfo,
         open: impl FnOnce() -> Result<Forwarder, ForwardError>,
     ) -> Result<Forwarder, ForwardError> {
         let mut cached = self.forwarding.forwarders[self.stream_class as usize].lock();
-        if let Some((to, forwarder)) = &*cached
-            && *to == leader
+        if let Some((cached_leader, forwarder)) = &*cached
+            && *cached_leader == leader
             && !forwarder.has_ended()
         {
             return Ok(forwarder.clone());

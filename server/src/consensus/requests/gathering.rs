@@ -51,8 +51,8 @@ impl Gathering {
         self.0.state.lock().answers.shrink_to_fit();
     }
 
-    /// Withdraws a proposal, unless a log entry may already hold it. Returns whether the proposal was withdrawn: then
-    /// the command is never proposed, and gets no answer.
+    /// Withdraws (cancels) the proposal whose [`Ticket`] has this `serial`, unless a log entry may already hold it.
+    /// Returns whether the proposal was withdrawn: then the command is never proposed, and gets no answer.
     #[must_use]
     pub fn withdraw(&self, serial: u64) -> bool {
         let mut state = self.0.state.lock();
@@ -100,8 +100,9 @@ struct State {
 }
 
 impl SharedCompletionQueue {
-    /// Appends answers, and wakes the caller. Always consumes all of `answers`, even if the caller is gone: `answers`
-    /// draws from the answers of a whole log entry, so an answer that is left over would go to the next caller.
+    /// Appends answers, and wakes the caller. Always consumes all of `answers`, even if the caller is gone. All
+    /// callers with commands in one log entry take their answers in turn from one underlying iterator, so an answer
+    /// that is left over would go to the next caller.
     pub(super) fn respond(&self, answers: impl Iterator<Item = (Ticket, Answer)>) {
         let mut state = self.state.lock();
         if state.closed {

@@ -29,6 +29,7 @@ pub(crate) struct EntryRequirements {
 }
 
 impl EntryRequirements {
+    /// No requirements: every release supports the `Base` level.
     pub(crate) const NONE: Self = Self { level: FeatureLevel::Base, must_be_first: false, term: None };
 }
 
@@ -42,7 +43,7 @@ pub(crate) struct ProposalLoad {
 }
 
 impl ProposalLoad {
-    /// The load of one encoded command.
+    /// The load of one encoded command. A fixed overhead is added, so that the limit also bounds tiny commands.
     pub(crate) fn of(command: &[u8], extra_cost: u32) -> Self {
         let bytes = command.len() + PROPOSAL_OVERHEAD_BYTES;
         Self { bytes, cost: bytes + extra_cost as usize }
@@ -82,7 +83,8 @@ pub(super) enum Recipient {
 pub(super) struct Proposal {
     pub(super) commands: VecDeque<Command>,
     pub(super) requirements: EntryRequirements,
-    /// Notified when the entry is committed, which is before it is applied.
+    /// Notified when the log entry with the command is committed, which is before it is applied. Set only for a
+    /// proposal of a single command.
     pub(super) committed: Option<oneshot::Sender<()>>,
     recipient: Recipient,
 }
@@ -135,7 +137,7 @@ impl Proposal {
         self.fail(error);
     }
 
-    /// Splits off the first `count` commands.
+    /// Splits off and returns the first `count` commands. The channels of a single command move with that command.
     pub(super) fn split_to(&mut self, count: usize) -> Self {
         let commands = match count == self.commands.len() {
             true => mem::take(&mut self.commands),
@@ -151,7 +153,8 @@ impl Proposal {
 
     /// Splits off the first commands, while they fit into the log entry that `budget` describes, and until their cost
     /// reaches `cost_max`. Returns the commands that the caller still waits for, and the load of all commands that were
-    /// split off; `None` if the first command does not fit.
+    /// split off, including withdrawn ones. `None` if the first command does not fit, or must be the first of an entry
+    /// that already has commands.
     pub(super) fn take_prefix(&mut self, budget: &mut EntryBudget, cost_max: usize) -> Option<(Self, ProposalLoad)> {
         if self.requirements.must_be_first && !budget.is_empty() {
             return None;
@@ -174,6 +177,7 @@ impl Proposal {
             Recipient::One(_) => {}
             Recipient::Many(completions) => {
                 let mut queue = completions.lock_for_dequeue();
+                // `mark_dequeued` returns false for a withdrawn command, and prevents a later withdrawal.
                 taken.commands.retain(|command| !queue.is_caller_gone() && queue.mark_dequeued(command.ticket.serial));
             }
         }
