@@ -2,6 +2,8 @@
 //! its own future instead of being batched. Calls are the infrequent operations, and the operations that are forwarded
 //! for a client that cannot reach the leader.
 //!
+//! `OperationKind` classifies requests: a `Command` goes through the log, a `Query` reads keys, `Other` is the rest.
+//!
 //! A forwarded operation goes to the leader once, with its session and its deadline. If the outcome is unknown, the
 //! client retries it with the same session and sequence number, by which the state machine detects a duplicate. So it
 //! is applied exactly once on any path.
@@ -20,7 +22,7 @@ pub(super) enum SlowPathCall {
     /// A write whose checks have to wait for other members, for instance to learn whether all of them support the
     /// command.
     Write(Command),
-    /// Any infrequent operation.
+    /// An operation that is neither a log command nor a read of keys, such as a lease renewal.
     Other(Request),
     /// An operation that is forwarded to the leader.
     Forwarded(Request),
@@ -30,15 +32,17 @@ impl SlowPathCall {
     /// The call by which a node that does not lead forwards an operation. `None`: the operation needs no leader.
     pub(super) fn forward_if_leader_only(engine: &Engine, request: &Request) -> Option<Self> {
         // Of all reads, only lease reads, which rely on the leader lease, need the leader. A follower serves
-        // linearizable reads itself.
-        let is_lease_read = |options: v1::ReadOptions| {
+        // linearizable reads itself. `effective_consistency` applies the node's configured read policy.
+        let uses_leader_lease = |options: v1::ReadOptions| {
             matches!(engine.effective_consistency(options.consistency()), Ok(Consistency::Lease))
         };
         let needs_leader = match OperationKind::of(request.clone()) {
             OperationKind::Command(_) => true,
-            OperationKind::Query(query) => is_lease_read(query.options()),
-            OperationKind::Other(Request::LeaseTimeToLive(request)) => is_lease_read(request.read.unwrap_or_default()),
-            OperationKind::Other(Request::LeaseList(request)) => is_lease_read(request.read.unwrap_or_default()),
+            OperationKind::Query(query) => uses_leader_lease(query.options()),
+            OperationKind::Other(Request::LeaseTimeToLive(request)) => {
+                uses_leader_lease(request.read.unwrap_or_default())
+            }
+            OperationKind::Other(Request::LeaseList(request)) => uses_leader_lease(request.read.unwrap_or_default()),
             // A change of users or roles runs on this member, which hashes any password and then forwards the command.
             OperationKind::Other(Request::ChangeAccess(_)) => false,
             OperationKind::Other(request) => !is_read(&request),
@@ -67,7 +71,7 @@ impl SlowPathCall {
 }
 
 /// Forwards an operation to the leader. Commands and lease renewals have their own kinds of forwarded request, which
-/// members of the previous release understand too. Any other operation is forwarded whole.
+/// members of the previous release understand too. Any other operation is forwarded as the client sent it.
 async fn forward(engine: &Engine, request: Request, deadline: Deadline) -> Result<Reply, EngineError> {
     match OperationKind::of(request.clone()) {
         OperationKind::Command(command) => engine.write(command, OnFollower::Forward, deadline).await,
@@ -75,9 +79,9 @@ async fn forward(engine: &Engine, request: Request, deadline: Deadline) -> Resul
             // A renewal can also check that the client still holds a lock. `LeaseRenewRequest` names only the lease, so
             // there is no lock holder to check.
             let results = engine.renew(vec![renewal_without_holder(lease)], OnFollower::Forward, deadline).await;
-            engine
-                .renew_response_or_not_found(lease, &engine.audit_result("Lease/Renew", results)?)
-                .map(Reply::LeaseRenew)
+            // `audit_result` writes the audit log and returns its argument unchanged.
+            let results = engine.audit_result("Lease/Renew", results)?;
+            engine.renew_response_or_not_found(lease, &results).map(Reply::LeaseRenew)
         }
         _ => {
             let event = engine.request_audit_event(&request);

@@ -20,9 +20,9 @@ type Resume = Box<dyn FnOnce(&mut Pipeline, Telemetry) + Send>;
 pub(super) type Paused = FuturesUnordered<Abortable<BoxFuture<'static, (Ticket, Result<Resume, EngineError>)>>>;
 
 impl Pipeline {
-    /// Runs `resume` at once, unless `point` is armed for this operation's method. Then the operation waits in the
-    /// pipeline's table of operations in flight, until the fault is over. `id` identifies the operation, and
-    /// `telemetry` holds its data for metrics, traces and the audit log.
+    /// Runs `resume` at once, unless a test has set a fault at `point` for this operation's gRPC method. Then the
+    /// operation waits in the pipeline's table of operations in flight, until the fault is over. `id` identifies the
+    /// operation, and `telemetry` holds its data for metrics, traces and the audit log.
     pub(super) fn pass_fault_point(
         &mut self,
         point: &str,
@@ -34,11 +34,11 @@ impl Pipeline {
             return resume(self, telemetry);
         };
         let (handle, registration) = AbortHandle::new_pair();
-        // A fault may pause the operation forever, so the operation is `cancellable`: its client can cancel it. The 0
-        // is the operation's size in bytes.
-        let ticket = self
-            .table
-            .insert(id, PendingOperation::new(self.now, telemetry, 0, Stage::Running { handle, cancellable: true }));
+        // A fault may pause the operation forever, so the operation is `cancellable`: its client can cancel it.
+        let stage = Stage::Running { handle, cancellable: true };
+        // The deadline is a placeholder, because the table never times out an operation in the stage `Running`.
+        let (deadline, bytes) = (self.now, 0);
+        let ticket = self.table.insert(id, PendingOperation::new(deadline, telemetry, bytes, stage));
         let resume: Resume = Box::new(resume);
         self.paused
             .push(Abortable::new(fault.map(move |outcome| (ticket, outcome.map(|()| resume))).boxed(), registration));
@@ -47,6 +47,7 @@ impl Pipeline {
     /// Resumes or rejects an operation whose fault is over. Returns whether there is more to poll.
     pub(super) fn poll_paused(&mut self, context: &mut Context<'_>) -> bool {
         let Poll::Ready(Some(ended)) = self.paused.poll_next_unpin(context) else { return false };
+        // `ended` is an error if the client has cancelled the operation, which then already has its response.
         if let Ok((ticket, outcome)) = ended
             && let Some(pending) = self.table.remove_by_ticket(ticket)
         {

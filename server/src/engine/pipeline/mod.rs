@@ -102,7 +102,7 @@ pub(crate) struct Pipeline {
     engine: Engine,
     table: OperationTable,
     reads: Reads,
-    /// When the current message arrived.
+    /// When the client's current message (a batch of operations) arrived. `Deadline` is an alias of `Instant`.
     now: Deadline,
     /// Writes to be proposed, in the order of the serial numbers of their tickets.
     writes: Vec<(Ticket, AdmittedWrite)>,
@@ -152,7 +152,7 @@ impl Pipeline {
         }
     }
 
-    /// Replaces the limit of [`PIPELINE_CALLS_MAX`].
+    /// Sets how many calls may run at once. The default is [`PIPELINE_CALLS_MAX`].
     pub(crate) fn set_slow_path_concurrency(&mut self, calls_max: usize) {
         self.calls_max = calls_max;
     }
@@ -177,10 +177,10 @@ impl Pipeline {
         self.table.len() == 0 && self.responses.is_empty()
     }
 
-    /// Records the arrival of a message of operations, and returns its time. Earlier read barriers do not count for
-    /// these operations.
+    /// Records the arrival of a message of operations, and returns its time. Its reads must not rely on a check of
+    /// the leader lease that was made before they arrived.
     pub(crate) fn record_message_arrival(&mut self) -> Deadline {
-        self.reads.reset_barrier();
+        self.reads.clear_cached_lease_check_and_header();
         self.now = Deadline::now();
         self.now
     }
@@ -260,9 +260,12 @@ impl Pipeline {
     /// As [`begin`](Self::begin).
     pub(crate) fn reject(&mut self, operation: v1::Operation, error: EngineError) -> Result<(), ProtocolViolation> {
         let (id, method) = (operation.id, operation.request.as_ref().map_or("", method_of));
+        // `method` is empty if the request is missing or is a cancellation.
         if method.is_empty() || id == 0 || self.table.contains(id) {
-            // A cancellation or a protocol violation, neither of which has a response of its own.
-            return self.begin(operation, 0, Duration::ZERO);
+            // A cancellation or a protocol violation, neither of which has a response of its own. `begin` handles both
+            // before it uses the size or the timeout.
+            let (bytes, timeout) = (0, Duration::ZERO);
+            return self.begin(operation, bytes, timeout);
         }
         let (accessed_keys, parent_trace) = (None, None);
         self.engine.audit_permission_check(method, accessed_keys, Err(&error));
@@ -293,6 +296,7 @@ impl Pipeline {
         self.queued_calls.push_back(ticket);
     }
 
+    /// Adds an operation to the table, and its deadline to the timer.
     fn insert(&mut self, id: u64, pending: PendingOperation) -> Ticket {
         self.timer.add_deadline(pending.deadline);
         self.table.insert(id, pending)
@@ -322,7 +326,7 @@ impl Pipeline {
     pub(crate) fn poll(&mut self, context: &mut Context<'_>) {
         loop {
             self.propose();
-            self.reads.start_rounds(&self.engine, &self.table);
+            self.reads.start_waits(&self.engine, &self.table);
             self.poll_writes(context);
             self.reads.poll(context);
             while let Some((reads, error)) = self.reads.next_failed() {
@@ -337,14 +341,14 @@ impl Pipeline {
             if self.poll_paused(context) {
                 continue;
             }
-            let has_more = self.poll_deadlines(context);
+            let timer_fired = self.poll_deadlines(context);
             // Completed operations may have unblocked others, which have to be polled too.
-            if !has_more && !self.reads.can_start_round() && (self.writes.is_empty() || self.held_writes.is_some()) {
+            if !timer_fired && !self.reads.has_work_to_start() && !self.has_writes_to_propose() {
                 break;
             }
         }
-        // Drop the cached leader lease check and response header, because the term may change before the next poll.
-        self.reads.reset_barrier();
+        // The term may change before the next poll.
+        self.reads.clear_cached_lease_check_and_header();
     }
 
     /// Takes the next message of responses.
@@ -413,7 +417,8 @@ impl Pipeline {
         }
     }
 
-    /// Fails the operations whose deadline has passed. Returns whether there is more to poll.
+    /// Fails the operations whose deadline has passed. Returns whether the timer fired: then it must be polled again,
+    /// to register the waker for the next deadline.
     fn poll_deadlines(&mut self, context: &mut Context<'_>) -> bool {
         if self.timer.poll(context).is_pending() {
             return false;
@@ -422,12 +427,13 @@ impl Pipeline {
         true
     }
 
-    /// How many reads wait for a revision.
+    /// How many reads wait until the store reaches their minimum revision.
     #[cfg(test)]
     pub(super) fn reads_behind(&self) -> usize {
         self.reads.revision_waiters.len()
     }
 
+    /// Fails each timed-out operation with an error for the stage that it was in, and updates the timer.
     fn check_deadlines(&mut self, now: Deadline) {
         let (timed_out, earliest) = self.table.take_timed_out(now);
         self.reads.drop_stale_revision_waiters(&self.table);
@@ -447,6 +453,7 @@ impl Pipeline {
                 Stage::Queued(_) => deadline_exceeded(WAITING_IN_QUEUE),
                 // A write that can still be withdrawn is in no log entry, so it certainly had no effect.
                 Stage::Write if self.completion_queue.withdraw(pending.serial) => deadline_exceeded(WAITING_IN_QUEUE),
+                // This error tells the client that the outcome is unknown.
                 Stage::Write | Stage::Running { .. } => commit_timeout_error(),
             };
             self.queue_response(id, pending.telemetry, Err(error));
@@ -467,6 +474,7 @@ impl Pipeline {
         }
     }
 
+    /// Writes the audit event of an operation that is not in the table, and adds its response to the output buffer.
     fn queue_response(&mut self, id: u64, mut telemetry: Telemetry, result: Result<Reply, EngineError>) {
         if let Some(event) = telemetry.take_audit_event() {
             let outcome = result.as_ref().map(|reply| revision_of(header_of(reply).as_ref()));
@@ -475,6 +483,7 @@ impl Pipeline {
         self.responses.push_reply(id, telemetry, &result.unwrap_or_else(|error| error_reply(&error)));
     }
 
+    /// As [`queue_response`](Self::queue_response), for a read that was tried against the in-memory store.
     fn push_read_result(&mut self, id: u64, mut telemetry: Telemetry, result: Result<ReadResult, EngineError>) {
         if let Some(event) = telemetry.take_audit_event() {
             self.engine.write_audit_event(Some(event), result.as_ref().map(|_| self.engine.revision()));

@@ -1,10 +1,14 @@
 //! The reads of a pipeline (one client's stream of concurrent operations). Reads are batched: a *round* is one read
 //! barrier (such as a `ReadIndex` request) that all waiting reads share, or one shared wait for leases and sessions to
-//! expire. The queues here hold only tickets; the reads themselves are in the pipeline's `OperationTable`, from which
-//! they are removed when they time out or are cancelled.
+//! expire. The queues here hold only tickets (operation IDs); the reads themselves are in the pipeline's
+//! `OperationTable`. A read that times out or is cancelled is removed from that table, and its ticket becomes *stale*.
 //!
-//! After its barrier a read has a `ReadTime`, a store time: it must show nothing that had expired by then. An eventual
-//! read has `None`. A large response also needs a *permit* from the node's memory pool, which bounds unsent responses.
+//! A read's consistency is linearizable (confirmed by a quorum), lease (served by the leader while its leader lease is
+//! valid) or eventual (served from the local store, without a barrier).
+//!
+//! After its barrier a read has a `ReadTime`, which is an `Option<StoreTime>`: the read must show nothing that had
+//! expired by then. It is `None` only for an eventual read, which does not promise that. A large response also needs a
+//! *permit* from the node's memory pool, which bounds the memory of unsent responses.
 
 use std::collections::VecDeque;
 use std::mem;
@@ -36,7 +40,9 @@ pub(super) enum Wait {
     OutputSpace(ReadTime),
     /// A permit from the node's memory pool, because its response is large.
     Memory(ResponseMemory, ReadTime),
-    /// The read barrier: a quorum's confirmation or, for a lease read, that enough entries are applied here.
+    /// The read barrier. A linearizable read needs a quorum's confirmation. A lease read waits here in two cases. If
+    /// the leader lease is not valid, it needs that confirmation too. If the leader has not yet applied up to the
+    /// commit index that it has sent to followers, it waits for that: a follower may already have shown those entries.
     Barrier(Consistency),
     /// A change of the store: it must reach the read's minimum revision, or expire overdue leases and sessions.
     Store(ReadBlocker, ReadTime),
@@ -50,19 +56,28 @@ pub(super) enum ReadAttempt {
     NeedsHistory,
 }
 
+/// Whether the leader lease allows a read without waiting.
+enum LeaseCheck {
+    /// It does, at this store time.
+    ReadableAt(StoreTime),
+    /// This node leads, but the read has to wait: see [`Wait::Barrier`].
+    NeedsBarrier,
+    /// This node does not lead, so the read fails with this error.
+    NotLeader(EngineError),
+}
+
 /// The waiting reads, by their tickets, and the state that the reads of one client message (a batch of operations)
 /// share.
 pub(super) struct Reads {
-    /// The header of responses at the revision that was read last.
+    /// The cached response header, and the store revision for which it was built.
     header: Option<(Revision, Option<v1::ResponseHeader>)>,
-    /// The cached check of the leader lease, made when the first read of a message needs it. It is the read time if the
-    /// lease allows reads now, `Ok(None)` if this leader has to pass a barrier first, and an error on a follower.
-    lease_check: Option<Result<ReadTime, EngineError>>,
+    /// The cached check of the leader lease. `None` until the first lease read of a message makes the check.
+    lease_check: Option<LeaseCheck>,
     /// Reads that have passed their barrier, and can be tried now.
     ready: VecDeque<(Ticket, ReadTime)>,
     /// Reads that will share the next read barrier.
     awaiting_barrier: Vec<Ticket>,
-    /// Whether a read in `awaiting_barrier` needs a quorum.
+    /// Whether a read in `awaiting_barrier` is linearizable. Then the shared barrier must not rely on the leader lease.
     needs_quorum: bool,
     /// Reads that wait until the leases and sessions that are due at `expiry_time` have expired.
     awaiting_expiry: Vec<Ticket>,
@@ -73,8 +88,9 @@ pub(super) struct Reads {
     rounds: FuturesUnordered<BoxFuture<'static, Round>>,
     /// The reads of failed rounds.
     failed: VecDeque<(Vec<Ticket>, EngineError)>,
-    /// Reads that wait for a revision.
+    /// Reads that wait until the store reaches their minimum revision.
     pub(super) revision_waiters: Vec<(Revision, Ticket, ReadTime)>,
+    /// Yields the store's revision when it has changed.
     revisions: WatchStream<Revision>,
     /// Reads that wait for memory. Only the first has requested its permit, which `pending_permit` will receive.
     awaiting_memory: VecDeque<(Ticket, ResponseMemory, ReadTime)>,
@@ -112,19 +128,20 @@ impl Reads {
         }
     }
 
-    /// Clears the cached lease check and header: reads that arrive later need new ones.
-    pub(super) fn reset_barrier(&mut self) {
+    /// Reads that arrive later must not reuse either value: the leader lease may have ended, or the term changed.
+    pub(super) fn clear_cached_lease_check_and_header(&mut self) {
         (self.header, self.lease_check) = (None, None);
     }
 
     /// Serves a read at once if it needs no barrier, unless the output buffer is full.
     pub(super) fn begin(&mut self, engine: &Engine, query: &Query, is_output_full: bool) -> ReadAttempt {
+        // `check` validates the request, and `effective_consistency` applies the node's configured read policy.
         let read_time = match query.check().and_then(|()| engine.effective_consistency(query.options().consistency())) {
             Ok(Consistency::Eventual) => None,
-            Ok(Consistency::Lease) => match self.lease_check.get_or_insert_with(|| read_time_by_leader_lease(engine)) {
-                Ok(Some(now)) => Some(*now),
-                Ok(None) => return ReadAttempt::Blocked(Wait::Barrier(Consistency::Lease)),
-                Err(error) => return ReadAttempt::Done(Err(error.clone())),
+            Ok(Consistency::Lease) => match self.lease_check.get_or_insert_with(|| check_leader_lease(engine)) {
+                LeaseCheck::ReadableAt(now) => Some(*now),
+                LeaseCheck::NeedsBarrier => return ReadAttempt::Blocked(Wait::Barrier(Consistency::Lease)),
+                LeaseCheck::NotLeader(error) => return ReadAttempt::Done(Err(error.clone())),
             },
             Ok(consistency) => return ReadAttempt::Blocked(Wait::Barrier(consistency)),
             Err(error) => return ReadAttempt::Done(Err(error)),
@@ -141,18 +158,20 @@ impl Reads {
         let kv = &engine.inner.kv;
         match query {
             Query::Get(_) => kv.with_store(|store| self.read_from(store, engine, query, read_time)),
-            // From a snapshot of the store, since these reads may take long.
+            // These reads may take long, so they use a snapshot: `with_store` blocks the applying of entries.
             _ => self.read_from(&kv.current(), engine, query, read_time),
         }
     }
 
+    /// `next_read_action` checks `store` against the revision that the read asks for, and for leases and sessions that
+    /// are overdue at `read_time`.
     fn read_from(&mut self, store: &Store, engine: &Engine, query: &Query, read_time: ReadTime) -> ReadAttempt {
         match next_read_action(store, query.options(), read_time) {
             ReadAction::Serve => {
                 if let Err(error) = engine.authorize_key_access(store, query.keys()) {
                     return ReadAttempt::Done(Err(error));
                 }
-                let header = self.header(store, engine);
+                let header = self.cached_header(store, engine);
                 let found = read_in_memory(query, store, header).map_err(EngineError::from);
                 // `cost` is the memory that a large response must reserve. Without a permit for that memory, the result
                 // is discarded, and the read runs again once it has a permit.
@@ -170,7 +189,7 @@ impl Reads {
         }
     }
 
-    fn header(&mut self, store: &Store, engine: &Engine) -> Option<v1::ResponseHeader> {
+    fn cached_header(&mut self, store: &Store, engine: &Engine) -> Option<v1::ResponseHeader> {
         match self.header {
             Some((revision, header)) if revision == store.revision() => header,
             _ => {
@@ -215,12 +234,12 @@ impl Reads {
         self.failed.pop_front()
     }
 
-    /// Whether [`start_rounds`](Self::start_rounds) has something to do.
-    pub(super) fn can_start_round(&self) -> bool {
-        self.is_round_due() || self.needs_permit()
+    /// Whether [`start_waits`](Self::start_waits) has something to do.
+    pub(super) fn has_work_to_start(&self) -> bool {
+        self.is_round_due() || self.should_request_permit()
     }
 
-    fn needs_permit(&self) -> bool {
+    fn should_request_permit(&self) -> bool {
         !self.awaiting_memory.is_empty() && self.pending_permit.is_none() && self.permit.is_none()
     }
 
@@ -230,11 +249,11 @@ impl Reads {
         has_waiting_reads && self.rounds.len() < PIPELINE_ROUNDS_MAX
     }
 
-    /// Begins a round for all reads that wait for one, unless too many rounds are in flight. Also requests a memory
-    /// permit.
-    pub(super) fn start_rounds(&mut self, engine: &Engine, table: &OperationTable) {
+    /// Requests a permit for the first read that waits for memory. Then begins one round for the reads that wait for a
+    /// barrier and one for those that wait for expiry, unless too many rounds are in flight.
+    pub(super) fn start_waits(&mut self, engine: &Engine, table: &OperationTable) {
         self.drop_stale_tickets(table);
-        if self.needs_permit() {
+        if self.should_request_permit() {
             while self.awaiting_memory.front().is_some_and(|(ticket, ..)| !table.is_pending(*ticket)) {
                 self.awaiting_memory.pop_front();
             }
@@ -285,8 +304,8 @@ impl Reads {
 
     /// Makes those reads ready whose revision has been applied.
     pub(super) fn poll_revision_waiters(&mut self, context: &mut Context<'_>) {
-        // The first poll reports any change since the reads were tried. The next change wakes the task only after a
-        // poll that found none.
+        // Poll until `Pending`, because only that registers the waker for the next revision. No revision is missed: the
+        // stream also reports a change that happened before this call.
         while !self.revision_waiters.is_empty()
             && let Poll::Ready(Some(current)) = self.revisions.poll_next_unpin(context)
         {
@@ -328,7 +347,8 @@ impl Reads {
     }
 }
 
-/// The results of `Get` and `Range`, the most frequent reads, are later encoded without an intermediate message.
+/// Evaluates a read against `store`. `Get` and `Range`, the most frequent reads, return the store's own key versions,
+/// which are later encoded without building a protobuf response first.
 fn read_in_memory(query: &Query, store: &Store, header: Option<v1::ResponseHeader>) -> Result<ReadResult, KvError> {
     Ok(match query {
         Query::Get(request) => {
@@ -339,10 +359,11 @@ fn read_in_memory(query: &Query, store: &Store, header: Option<v1::ResponseHeade
     })
 }
 
-fn read_time_by_leader_lease(engine: &Engine) -> Result<ReadTime, EngineError> {
+fn check_leader_lease(engine: &Engine) -> LeaseCheck {
     match engine.consensus().read_by_lease() {
-        None if engine.consensus().role() != Role::Leader => Err(engine.not_leader()),
-        read_time => Ok(read_time),
+        Some(now) => LeaseCheck::ReadableAt(now),
+        None if engine.consensus().role() != Role::Leader => LeaseCheck::NotLeader(engine.not_leader()),
+        None => LeaseCheck::NeedsBarrier,
     }
 }
 

@@ -68,7 +68,7 @@ impl Telemetry {
         self.trace_and_audit.as_ref().map_or_else(Span::none, |trace_and_audit| trace_and_audit.request_span.clone())
     }
 
-    /// Begins the span of the proposal, and returns its context if it is recorded.
+    /// Begins the span that covers a write's Raft proposal. Returns that span's trace context, if the write is traced.
     pub(super) fn begin_proposal(mut self) -> (Self, Option<v1::TraceContext>) {
         let context = self.trace_and_audit.as_mut().and_then(|trace_and_audit| {
             trace_and_audit.proposal_span = trace_and_audit.request_span.in_scope(trace::propose);
@@ -102,6 +102,7 @@ pub(super) struct PendingOperation {
 
 impl PendingOperation {
     pub(super) fn new(deadline: Deadline, telemetry: Telemetry, bytes: usize, stage: Stage) -> Self {
+        // `serial` is a placeholder until the operation is inserted into the table.
         Self { serial: 0, deadline, telemetry, bytes, returns_values: false, counter_key: None, stage }
     }
 }
@@ -111,13 +112,15 @@ impl PendingOperation {
 pub(super) enum Stage {
     /// A read that waits for its read barrier, for the store to apply more entries, or for memory for its response.
     Read(Query),
-    /// A write that waits to be proposed, or for the state machine's reply.
+    /// A write that waits to be proposed, or for the state machine's reply. It is the default only so that `mem::take`
+    /// has a placeholder to leave behind.
     #[default]
     Write,
     /// A call that waits for running calls to finish, because their number is limited.
     Queued(Box<SlowPathCall>),
     /// A running call, which enforces its own deadline.
     Running {
+        /// Aborts the call's future.
         handle: AbortHandle,
         /// Whether the call is read-only, so that it can be dropped at any time.
         cancellable: bool,
@@ -165,7 +168,7 @@ pub(super) struct OperationTable {
     operations: HashMap<u64, PendingOperation, IdHasher>,
     /// The sum of the sizes of all operations.
     bytes: usize,
-    /// The number of writes whose responses may be large.
+    /// The number of operations with `returns_values` set, whose responses may be large.
     returning_values: usize,
     last_serial: u64,
 }
@@ -179,6 +182,7 @@ impl OperationTable {
         self.bytes
     }
 
+    /// Whether another operation may begin. The limit on writes that return values bounds the memory of responses.
     pub(super) fn has_room(&self) -> bool {
         self.operations.len() < PIPELINE_OPERATIONS_MAX
             && self.bytes < PIPELINE_BYTES_MAX
@@ -208,6 +212,7 @@ impl OperationTable {
         self.find(ticket).is_some()
     }
 
+    /// Unlike [`get`](Self::get), does not return a later operation that reuses the ticket's ID.
     pub(super) fn find(&self, ticket: Ticket) -> Option<&PendingOperation> {
         self.operations.get(&ticket.id).filter(|pending| pending.serial == ticket.serial)
     }
@@ -237,8 +242,8 @@ impl OperationTable {
         pending
     }
 
-    /// Removes the operations whose deadline has passed, and returns them with the next deadline. Running calls enforce
-    /// their own deadlines. Also shrinks a table that has much unused capacity.
+    /// Removes the operations whose deadline has passed, and returns them with the earliest remaining deadline. Running
+    /// calls are skipped, because they enforce their own deadlines. Also shrinks a table that is mostly unused.
     pub(super) fn take_timed_out(&mut self, now: Deadline) -> (Vec<(u64, PendingOperation)>, Option<Deadline>) {
         let mut next_deadline = None;
         let is_timed_out = |_: &u64, pending: &mut PendingOperation| {

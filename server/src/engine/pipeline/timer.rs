@@ -8,6 +8,8 @@ use tokio::time::Sleep;
 use crate::engine::Deadline;
 use crate::limits::PIPELINE_DEADLINES_PAUSE;
 
+/// Wakes the pipeline to *check* its deadlines, which is a scan of all operations for those that have timed out.
+/// `Deadline` is an alias of `Instant`.
 pub(super) struct Timer {
     /// A lower bound on the deadlines of the operations; `None` if there is nothing to check. The pipeline updates this
     /// and `last_checked` after each check.
@@ -28,7 +30,7 @@ impl Timer {
             Some(self.earliest_deadline.map_or(deadline, |earliest_deadline| earliest_deadline.min(deadline)));
     }
 
-    /// When to check the deadlines: not before one may have passed, and not too often.
+    /// When to check the deadlines: at the earliest one, but at least `PIPELINE_DEADLINES_PAUSE` after the last check.
     fn next_check(&self) -> Option<Deadline> {
         Some(self.earliest_deadline?.max(self.last_checked + PIPELINE_DEADLINES_PAUSE))
     }

@@ -28,7 +28,8 @@ use crate::state_machine::kv::{KeyAccess, any_key_access};
 /// Commands are encoded into shared buffers of this size, unless a command is larger.
 const BUFFER_BYTES: usize = 8 << 10;
 
-/// Writes that are held back until all overdue leases and sessions have expired.
+/// Writes that are held back until all overdue leases and sessions have expired. A lease or session is *overdue* if its
+/// deadline has passed, but the log entry that removes it has not been applied yet.
 pub(super) struct HeldWrites {
     writes: Vec<(Ticket, AdmittedWrite)>,
     expiry_wait: BoxFuture<'static, Result<(), EngineError>>,
@@ -83,10 +84,15 @@ impl Pipeline {
         }
     }
 
+    /// Whether writes are queued, and no earlier writes are held back, which they must not overtake.
+    pub(super) fn has_writes_to_propose(&self) -> bool {
+        !self.writes.is_empty() && self.held_writes.is_none()
+    }
+
     /// Passes the queued writes to the proposer, which batches them into log entries. If a lease or session is overdue,
     /// the writes are held back until it has expired, so that they do not see its keys.
     pub(super) fn propose(&mut self) {
-        if self.writes.is_empty() || self.held_writes.is_some() {
+        if !self.has_writes_to_propose() {
             return;
         }
         let now = Deadline::now();
@@ -98,7 +104,9 @@ impl Pipeline {
                 .into_iter()
                 .for_each(|(ticket, _)| self.complete_operation(ticket, Err(deadline_exceeded(WAITING_IN_QUEUE))));
         }
-        if self.engine.store_time_if_expiry_due().is_none() {
+        let is_expiry_overdue = self.engine.store_time_if_expiry_due().is_some();
+        if !is_expiry_overdue {
+            // The results arrive in `completion_queue`, from which `poll_writes` takes them.
             self.engine.propose_all(self.writes.drain(..), &self.completion_queue);
             return;
         }
@@ -125,12 +133,13 @@ impl Pipeline {
                 }
             }
         }
+        // `applied` is an empty buffer that is reused for the results.
         let mut applied = mem::take(&mut self.applied);
-        // The last error and its conversion are cached: the conversion may cost more than the response, and all
-        // commands of an entry fail alike.
+        // The last proposal error is cached with the client error that it converts to: the conversion may cost more
+        // than the response, and all commands of a log entry fail with the same error.
         let mut converted_error: Option<(ProposeError, EngineError)> = None;
         while self.completion_queue.poll_take(context, &mut applied).is_ready() {
-            // The header is the same for all responses, apart from the revision.
+            // The header is the same for all responses, apart from the revision, which `respond_to_write` fills in.
             let header = self.engine.header(Revision(0));
             for (ticket, result) in applied.drain(..) {
                 match result {
@@ -143,7 +152,7 @@ impl Pipeline {
                         });
                     }
                     Err(error) => {
-                        converted_error.take_if(|(earlier, _)| *earlier != error);
+                        converted_error.take_if(|(cached, _)| *cached != error);
                         let (_, error) =
                             converted_error.get_or_insert_with(|| (error.clone(), self.engine.propose_error(error)));
                         self.complete_operation(ticket, Err(error.clone()));
@@ -154,7 +163,8 @@ impl Pipeline {
         self.applied = applied;
     }
 
-    /// Responds to a write with the encoded reply of the state machine. The reply to a plain put needs no decoding.
+    /// Responds to a write with the encoded reply of the state machine. If the reply is that of a put and holds
+    /// only a revision, a fast path skips the full decoding. `counter_key` is the key of an increment.
     #[inline]
     fn respond_to_write(
         &mut self,
@@ -164,7 +174,7 @@ impl Pipeline {
         reply: Bytes,
         counter_key: Option<&[u8]>,
     ) {
-        // `puts::reply` returns the revision if this is the reply to a plain put.
+        // `puts::reply` returns the revision of such a reply, and `None` for any other reply.
         let Some(revision) = puts::reply(&reply) else {
             let result = self.engine.decode_command_reply(reply).and_then(|(header, reply)| {
                 operation::command_reply_to_response(header, self.engine.with_remaining_ttl(reply, header, counter_key))
