@@ -20,6 +20,7 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) struct DiscoveryClient(Links);
 
 impl DiscoveryClient {
+    /// `address_book` has the last known IP addresses, which are used while DNS fails.
     pub(crate) fn new(address_book: AddressBook, tls: Option<Arc<Tls>>) -> Self {
         Self(Links::new(Arc::new(address_book), tls, TIMEOUT))
     }
@@ -28,6 +29,7 @@ impl DiscoveryClient {
     /// address, why it gave no membership.
     pub(crate) async fn members(&self, addresses: &[String]) -> Result<Vec<v1::InitialMember>, String> {
         let responses = join_all(addresses.iter().map(|address| self.hello_with_members(address))).await;
+        // `hello.membership` is the log ID of the last membership that the responding node knows to be committed.
         let newest = responses.iter().flatten().max_by_key(|hello| hello.membership.map(log_id_from_wire));
         newest.map(|hello| hello.members.clone()).ok_or_else(|| {
             let failed =
@@ -47,9 +49,9 @@ impl DiscoveryClient {
             .collect())
     }
 
-    /// The addresses of the other running voters of this cluster, if they are a quorum and their membership has a
+    /// The addresses of the other running voters of `cluster_id`, if they are a quorum and their membership has a
     /// member at `own_address`. They need not have a leader yet: the member at `own_address` may have led until a
-    /// moment ago.
+    /// moment ago. A restore uses this to avoid starting a new cluster at the address of a running cluster's member.
     pub(crate) async fn running_quorum_addresses(
         &self,
         cluster_id: u64,

@@ -1,5 +1,8 @@
 //! Detects members whose process has exited. The host of such a member refuses TCP connections, while the host of a
 //! slow or paused member does not.
+//!
+//! A leader that shuts down first waits for its leadership transfer. When the whole cluster is being stopped, the other
+//! voters may have exited already, so that no successor can be elected. The leader uses this check to stop waiting.
 
 use std::io::ErrorKind;
 use std::time::Duration;
@@ -31,6 +34,7 @@ pub(crate) async fn until_quorum_has_exited(peers: &Peers, membership: Membershi
     }
 }
 
+/// Whether the member fails a hello, and its host then refuses a TCP connection. A timeout does not count as an exit.
 async fn has_exited(peers: &Peers, id: u32, member: &Member) -> bool {
     let Ok(link) = peers.links.get(&peers.address_of(id, member), ConnectionClass::Control) else { return false };
     let timeout = peers.links.base_timeout;

@@ -5,7 +5,7 @@
 //! A follower campaigns only after its leader has been silent for the *leader timeout*, which is longer than the
 //! election timeout. A promise within the leader timeout therefore costs nothing. A longer promise delays a failover,
 //! so it needs evidence that there is no *fast quorum* that could take over: a quorum without the leader, whose round
-//! trips are short enough for an ordinary lease.
+//! trips are short enough for a lease without an extension.
 //!
 //! A leader also requests an extension when this node was merely paused. The two cases differ in timing: after a pause
 //! the heartbeats arrive in a burst, while on a slow link they keep their interval.
@@ -29,7 +29,7 @@ pub(crate) struct ExtensionGrant {
 }
 
 impl Peers {
-    /// Extends this node's promise. Call it for every heartbeat, before openraft sees the heartbeat.
+    /// Extends this node's promise by up to `requested`. Call it for every heartbeat, before openraft sees it.
     /// `since_last_heartbeat` is the time since the previous heartbeat arrived.
     pub(crate) async fn extend_vote_promise(
         &self,
@@ -39,20 +39,21 @@ impl Peers {
     ) -> ExtensionGrant {
         // openraft's leader ID consists of the leader's `term` and its node ID (`voted_for`).
         let (Timings { election_max, heartbeat, .. }, leader) = (self.latency.timings, leader_vote.leader_id());
-        let extend =
+        // Extends the promise by `requested`, capped at `limit`, and returns the extension to confirm to the leader.
+        let extend_up_to =
             |limit| self.leadership.vote_promise.extend(Moment::now(), leader.term, requested, limit, election_max);
         // The longest extension that keeps the promise within the leader timeout.
         let free_extension_max = self.latency.leader_timeout.saturating_sub(election_max);
-        let limited = ExtensionGrant { confirmed: extend(free_extension_max), has_fast_quorum: false };
+        let limited = ExtensionGrant { confirmed: extend_up_to(free_extension_max), has_fast_quorum: false };
         if requested <= free_extension_max {
             return limited;
         }
         // `lacks_fast_quorum_without` is true only if the links are known to be slow. Otherwise a fast quorum may
         // exist: unless the heartbeats suggest a pause, measure the links again to find out.
         if !self.latency.lacks_fast_quorum_without(leader.voted_for) && !without!("extension-limit") {
-            let is_regular = (heartbeat / 2..2 * heartbeat).contains(&since_last_heartbeat);
+            let arrived_on_schedule = (heartbeat / 2..2 * heartbeat).contains(&since_last_heartbeat);
             // Boxed, so that the future of an ordinary heartbeat stays small.
-            if !is_regular || !Box::pin(self.measure_links(leader.voted_for)).await {
+            if !arrived_on_schedule || !Box::pin(self.try_measure_fast_links(leader.voted_for)).await {
                 return limited;
             }
             if self.latency.has_fast_quorum_without(leader.voted_for) {
@@ -60,17 +61,19 @@ impl Peers {
                 return ExtensionGrant { has_fast_quorum: true, ..limited };
             }
         }
-        ExtensionGrant { confirmed: extend(Duration::MAX), ..limited }
+        ExtensionGrant { confirmed: extend_up_to(Duration::MAX), ..limited }
     }
 
-    /// Measures the links that count as fast, because the periodic hellos would detect too late that all have become
-    /// slow. Returns false if this node was paused meanwhile.
-    async fn measure_links(&self, leader: u32) -> bool {
+    /// Measures the round trip to each member, except `leader`, whose link is not known to be slow. The periodic hellos
+    /// would detect too late that all these links have become slow. Returns false if this node was paused meanwhile,
+    /// which makes the measurement invalid.
+    async fn try_measure_fast_links(&self, leader: u32) -> bool {
         // A probe that times out is recorded as a round trip, which must count as slow. The timer and `Moment` use
         // different clocks, so the timeout has a margin above the longest fast round trip.
         let (sent, timeout) = (Moment::now(), self.latency.fast_round_trip_max() * 9 / 8);
         // The measurement takes much longer than its timeout only if this process is paused.
         let was_not_paused = || Moment::now().since(sent) < 2 * timeout;
+        // `Ok(None)`: the hello failed. `Ok(Some(_))`: the member responded. `Err(_)`: the timeout expired.
         let measure = async |id: u32| match tokio::time::timeout(timeout, self.probe_member(id)).await {
             Ok(None) => self.latency.note_failure(id),
             Ok(Some(_)) | Err(_) if was_not_paused() => self.latency.note_round_trip(id, sent),

@@ -45,6 +45,7 @@ pub(crate) struct Forwarder {
 struct PendingRequests {
     last_number: u64,
     callers: HashMap<u64, oneshot::Sender<ForwardResult>>,
+    /// Whether the stream has ended. No request is added afterwards.
     has_ended: bool,
 }
 
@@ -57,7 +58,7 @@ impl Forwarder {
     ) -> Self {
         let (queue, outgoing) = mpsc::channel(FORWARDED_WAITING_MAX);
         let pending = Arc::default();
-        tokio::spawn(run(
+        tokio::spawn(dispatch_responses(
             client,
             coalesce_packets(requests_until_leader_changes(route, outgoing, leader)),
             Arc::clone(&pending),
@@ -77,6 +78,7 @@ impl Forwarder {
             // No `await` from here to `send`, so that every request that waits for a response was sent.
             let (caller, response) = oneshot::channel();
             let number = self.pending.lock().add(caller).ok_or_else(not_sent)?;
+            // Only the first message of the stream has a route.
             slot.send(v1::ForwardRequest { route: None, timeout_us, call, number });
             response.await.unwrap_or_else(|_| Err(not_sent()))
         };
@@ -90,6 +92,7 @@ fn not_sent() -> ForwardError {
 }
 
 impl PendingRequests {
+    /// Registers a caller, and returns the number for its request. `None` if the stream has ended.
     fn add(&mut self, caller: oneshot::Sender<ForwardResult>) -> Option<u64> {
         if self.has_ended {
             return None;
@@ -136,8 +139,8 @@ pub(crate) fn coalesce_packets<S: Stream>(messages: S) -> impl Stream<Item = S::
     .fuse()
 }
 
-/// Runs the stream to its end.
-async fn run(
+/// Passes each response to its caller until the stream ends, and then fails the requests that are still pending.
+async fn dispatch_responses(
     mut client: PeerClient<Channel>,
     requests: impl Stream<Item = v1::ForwardRequest> + Send + 'static,
     pending: Arc<Mutex<PendingRequests>>,
@@ -157,7 +160,7 @@ async fn run(
                 }
             }
         }
-        Err(status) if was_rejected(&status) => ForwardError::NotTaken(status.message().to_owned()),
+        Err(status) if was_never_accepted(&status) => ForwardError::NotTaken(status.message().to_owned()),
         Err(status) => ForwardError::Unanswered(status.message().to_owned()),
     };
     let unanswered = {
@@ -171,7 +174,7 @@ async fn run(
 }
 
 /// Whether no request can have been executed: there was no connection, or the other node rejected the whole stream.
-fn was_rejected(status: &Status) -> bool {
+fn was_never_accepted(status: &Status) -> bool {
     if matches!(status.code(), Code::FailedPrecondition | Code::Unimplemented) {
         return true;
     }

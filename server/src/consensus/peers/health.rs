@@ -20,6 +20,7 @@ use crate::consensus::snapshots::SnapshotStore;
 /// The components of a node that can report a health problem. Clones share them.
 #[derive(Clone)]
 pub(crate) struct NodeHealth {
+    /// The connections to the other members, and what this node knows about those members.
     pub(crate) peers: Peers,
     /// Knows this node's applied index, and whether its state machine is hung.
     pub(crate) stalls: StallMonitor,
@@ -35,6 +36,8 @@ impl NodeHealth {
     /// This node's health problems. A stalled disk comes last, because a hello response reports only the first
     /// problem, and a leader may still choose a successor whose only problem is a stalled disk.
     pub(super) fn problems(&self) -> impl Iterator<Item = HealthProblem> + use<> {
+        // `priorities` has each member's leader priority. It also has the problems that other parts of this node flag,
+        // such as a shutdown or a full disk.
         let Peers { latency, priorities, failover, replication, .. } = &self.peers;
         let has_apply_lag = self.lag.lock().is_slow();
         // A write to the Raft log has been pending for a whole election timeout.
@@ -42,13 +45,14 @@ impl NodeHealth {
         let problems = [
             self.stalls.apply_problem().map(|_| HealthProblem::HungStateMachine),
             has_apply_lag.then_some(HealthProblem::ApplyLag),
+            // This node reaches a quorum only over slow links, or another voter reaches one faster.
             latency.quorum_is_slow().then_some(HealthProblem::SlowLinks),
             // A node may not campaign just after a restart, or after its disk was rolled back.
             (!failover.may_campaign()).then_some(HealthProblem::Restarted),
             self.poison.failure().borrow().is_some().then_some(HealthProblem::Failed),
+            // This node cannot commit entries as the leader, or receives none as a follower.
             replication.problem().map(|_| HealthProblem::ReplicationStalled),
             self.snapshots.upgrade().filter(|it| it.is_current_corrupt()).map(|_| HealthProblem::CorruptSnapshot),
-            // Problems that other parts of the node report, such as a shutdown or a full disk.
             priorities.flagged_health_problem(),
             is_disk_stalled.then_some(HealthProblem::StalledDisk),
         ];
@@ -66,15 +70,22 @@ impl NodeHealth {
     }
 
     /// While this node leads, measures whether it applies entries later than the other voters do, until openraft stops.
-    /// The voters' applied indexes are requested only while this node applies entries late.
+    ///
+    /// Each round of `LAG_SAMPLE_INTERVAL` samples the last log entry, to time it from append to apply. The other
+    /// voters are asked for their applied indexes only if both conditions of `needs_applied_indexes` hold:
+    /// - This node is slow by itself: a sampled entry is still not applied a round later, or the last sampled entry
+    ///   that it applied took at least 400 ms (`SLOW_ENTRY`).
+    /// - A sampled entry is committed but not applied here, and no other voter has reported it as applied yet.
     pub(crate) async fn measure_lag(self, raft: Raft) {
-        // A round does not wait for all responses, which may arrive in later rounds: otherwise one slow voter would
-        // make all voters look slow. `pending` has the voters whose response has not arrived yet.
+        // A voter's apply time is the age of the entry when the voter's response is recorded. So a round does not wait
+        // for all responses: one slow voter would hold up the reports of the fast voters, which would then look slow
+        // too. `pending` has the voters whose response has not arrived yet, and may arrive in a later round.
         let (mut pending, mut requests) = (Vec::new(), FuturesUnordered::new());
         while let Some((last_index, committed, mut voters)) = self.sample_raft(&raft) {
             let needs_applied_indexes = {
                 let mut lag = self.lag.lock();
                 lag.observe(last_index, self.stalls.applied_index());
+                // This node does not lead, or no other voter responds: clear the accumulated lag.
                 if voters.is_empty() {
                     lag.reset();
                 }
@@ -86,9 +97,11 @@ impl NodeHealth {
             let collecting = async {
                 while let Some((id, applied, round_trip)) = requests.next().await {
                     pending.retain(|other| *other != id);
+                    // Needs no voter ID: only the fastest voter counts, which is the first to report an entry.
                     self.lag.lock().note_voter_applied(applied, round_trip);
                 }
             };
+            // The round lasts the whole interval, even if all responses arrive early.
             let _ = tokio::join!(
                 tokio::time::timeout(LAG_SAMPLE_INTERVAL, collecting),
                 tokio::time::sleep(LAG_SAMPLE_INTERVAL)

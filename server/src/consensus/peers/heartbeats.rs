@@ -4,8 +4,8 @@
 //! wait for two round trips. These heartbeats are pipelined instead, on one stream per voter. They do not renew the
 //! leader lease, because openraft does not see the responses.
 //!
-//! While one quorum responds quickly, the other voters get no such heartbeats. In a cluster that spans availability
-//! zones, no quorum responds quickly enough, so all voters always get these heartbeats.
+//! While one quorum responds within `HEDGE_DELAY`, the other voters get no such heartbeats. In a cluster that spans
+//! availability zones, no quorum responds that quickly, so all voters always get these heartbeats.
 
 use std::collections::VecDeque;
 use std::pin::pin;
@@ -44,6 +44,7 @@ pub(crate) struct ReadIndexHeartbeats {
 }
 
 impl ReadIndexHeartbeats {
+    /// Starts a task for each of the other `voters`. `vote` is this leader's term and ID, sent in every heartbeat.
     pub(crate) fn start(
         peers: &Peers,
         vote: RaftVote,
@@ -61,7 +62,8 @@ impl ReadIndexHeartbeats {
     }
 
     /// Whether a quorum acknowledges heartbeats that are sent from now on. Waits for as long as a quorum is still
-    /// possible.
+    /// possible, so the caller must set a timeout. `is_quorum` gets the IDs of the other voters that have acknowledged
+    /// so far, and must count the leader itself.
     pub(crate) async fn confirm(&self, is_quorum: impl Fn(&[u32]) -> bool) -> bool {
         let began = Instant::now();
         let (round, mut acknowledgements) = mpsc::channel(self.voters.len().max(1));
@@ -81,6 +83,7 @@ impl ReadIndexHeartbeats {
                 return voters.is_some();
             }
             reached!("read/hedged");
+            // Only in the simulation: confirms without a quorum, to show that the tests detect this bug.
             if without!("quickest-quorum") {
                 return true;
             }
@@ -96,7 +99,7 @@ impl ReadIndexHeartbeats {
         true
     }
 
-    /// Sends a heartbeat to the selected voters. Skips a voter that has left many heartbeats unanswered.
+    /// Sends a heartbeat to the selected voters. Skips a voter whose queue is full.
     fn send(&self, round: &RoundAckSender, is_selected: impl Fn(u32) -> bool) {
         for (_, voter) in self.voters.iter().filter(|(id, _)| is_selected(*id)) {
             let _ = voter.try_send(round.clone());
@@ -114,14 +117,16 @@ struct VoterHeartbeatTask {
 }
 
 impl VoterHeartbeatTask {
+    /// Opens a stream for the first round. After a stream breaks, the next round opens a new one.
     async fn serve(self, mut queued: mpsc::Receiver<RoundAckSender>) {
         while let Some(first) = queued.recv().await {
             self.serve_stream(first, &mut queued).await;
         }
     }
 
-    /// Returns `None` when the stream breaks or the queue is closed. The unanswered rounds end with their stream, so a
-    /// response is never mistaken for the response to a later heartbeat.
+    /// Sends one heartbeat per round on a new stream, until the stream breaks or the queue is closed. Always returns
+    /// `None`: the `Option` only allows `?`. The unanswered rounds end with their stream, so a response is never
+    /// mistaken for the response to a later heartbeat.
     async fn serve_stream(&self, first: RoundAckSender, queued: &mut mpsc::Receiver<RoundAckSender>) -> Option<()> {
         // Each `()` in this channel makes the stream send one heartbeat.
         let (heartbeats, outgoing) = mpsc::channel(READ_ROUNDS_MAX);
@@ -143,6 +148,7 @@ impl VoterHeartbeatTask {
                 }
                 round = queued.recv() => {
                     let round = round?;
+                    // At the limit, the round is dropped: this voter will not acknowledge it.
                     if unanswered.len() < READ_ROUNDS_MAX {
                         unanswered.push_back(round);
                         heartbeats.try_send(()).ok()?;

@@ -1,10 +1,10 @@
-//! Tells a member's process from other processes that run on clones of its data directory.
+//! Distinguishes a member's process from other processes that run on clones of its data directory.
 //!
 //! A member is known by its node ID and by its *incarnation*, the random ID of its data directory. A clone of the
 //! directory has the same incarnation, votes and log. If the clone and its original both took part, each could complete
 //! a quorum, and one term could have two leaders. So the member is the process that responds at the member's peer
 //! address, and all voters agree on that address. Each process draws a random *process ID* at startup, by which its
-//! peers tell it from a clone.
+//! peers distinguish it from a clone.
 //!
 //! `docs/internals/clones-and-moves.md` lists the rules that follow from this definition.
 
@@ -108,7 +108,9 @@ impl CandidateProcessIds {
         if candidate.term > candidates.term {
             *candidates = TermCandidates { term: candidate.term, processes: BTreeMap::new() };
         }
-        *candidates.processes.entry(candidate.voted_for).or_insert(Some(process_id)) != Some(process_id)
+        // `voted_for` is openraft's name for the candidate's node ID.
+        let first_process = *candidates.processes.entry(candidate.voted_for).or_insert(Some(process_id));
+        first_process != Some(process_id)
     }
 }
 

@@ -40,22 +40,24 @@ use crate::config::consensus::Timings;
 use crate::consensus::types::{Member, TypeConfig};
 use crate::limits::{HEARTBEATS_IN_FLIGHT_MAX, lease_ms_below};
 
+/// A heartbeat's outcome for openraft. `Err`: the RPC failed. `Ok(Err(_))`: the member reports a higher vote or a log
+/// conflict. `Ok(Ok(_))`: an acknowledgement, with the last matching log entry if it confirms one.
 type AppendRpcResult = Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>;
 
-/// The lease extensions that members have confirmed. They outlive openraft's clients, which a membership change
-/// replaces.
+/// The lease extensions that members have confirmed. They are kept apart from openraft's per-member network clients,
+/// because a membership change replaces those clients.
 #[derive(Debug, Default)]
 pub(crate) struct LeaseExtensions {
     /// When each member's extension ends. A `FollowerSession` ties it to one data directory and one leader's term.
     ends: Mutex<BTreeMap<u32, (FollowerSession, Moment)>>,
     /// When the leader last acknowledged a heartbeat on a member's behalf.
-    last_used: Mutex<Option<Moment>>,
+    last_acknowledged_for_member: Mutex<Option<Moment>>,
 }
 
 impl LeaseExtensions {
     /// Whether the leader has acknowledged a heartbeat on a member's behalf since `moment`.
     pub(crate) fn has_acknowledged_for_member_since(&self, moment: Moment) -> bool {
-        *self.last_used.lock() >= Some(moment)
+        *self.last_acknowledged_for_member.lock() >= Some(moment)
     }
 
     /// Records a confirmed extension. A member never shortens its promise, so a shorter extension does not end an
@@ -73,6 +75,7 @@ impl LeaseExtensions {
         self.ends.lock().remove(&id);
     }
 
+    /// Whether the follower's extension is still in force at `moment`.
     fn covers(&self, follower: FollowerSession, moment: Moment) -> bool {
         self.ends.lock().get(&follower.id).is_some_and(|(known, end)| *known == follower && moment < *end)
     }
@@ -83,6 +86,7 @@ impl LeaseExtensions {
 pub(super) struct LeaseHeartbeats(Mutex<Option<HeartbeatStream>>);
 
 impl LeaseHeartbeats {
+    /// Sends openraft's heartbeat. A failure or a cancellation drops the stream, and the next call opens a new one.
     pub(super) async fn send(
         &mut self,
         peers: &Peers,
@@ -101,6 +105,7 @@ impl LeaseHeartbeats {
             Ok(result)
         };
         sending.await.unwrap_or_else(|status| {
+            // Starts timing the wait for this member, even if the failure came before any heartbeat was sent.
             peers.latency.note_heartbeat_sent(id, Moment::now());
             peers.latency.note_failure(id);
             peers.lease_extensions.discard(id);
@@ -126,9 +131,10 @@ struct HeartbeatStream {
 
 struct PendingHeartbeat {
     sent: Moment,
+    /// The extension that the heartbeat requested.
     extension_ms: u64,
     /// Whether this module replaced openraft's `prev_log_id` with a later one: the last entry that the member has ever
-    /// acknowledged to this leader. A member whose disk was rolled back detects its loss that way.
+    /// acknowledged to this leader. A member whose disk was rolled back lacks that entry, and so detects its loss.
     has_later_prev_log_id: bool,
 }
 
@@ -155,7 +161,8 @@ impl HeartbeatStream {
         (!self.unanswered.is_empty() || self.responses.next().now_or_never().is_none()).then_some(self)
     }
 
-    /// Sends `request` in every interval, until the member has responded to it or an extension covers it.
+    /// Sends `request` in every interval, until the member has responded to it or an extension covers it. The outer
+    /// error means that the stream has broken or timed out, and must not be reused.
     async fn exchange(
         &mut self,
         peers: &Peers,
@@ -174,7 +181,8 @@ impl HeartbeatStream {
             // In two cases, the leader sends nothing so that the others can elect its successor:
             // - During a leadership transfer, which suspends the lease, openraft stops its heartbeats. The repeats
             //   must stop too.
-            // - A leader that has lost its quorum goes silent at times (`must_stop_sending`).
+            // - A leader that has lost its quorum alternates between silent periods (`must_stop_sending`) and sending
+            //   periods. Its heartbeats would otherwise keep the members that it still reaches from voting.
             let is_repeat = self.unanswered.len() > older_unanswered;
             let is_transferring =
                 is_repeat && peers.leadership.is_lease_suspended(follower.leader_vote.leader_id().term);
@@ -190,10 +198,12 @@ impl HeartbeatStream {
             let wait_deadline = Instant::now() + wait_time;
             self.waited += wait_time;
             while let Some(result) = self.receive(peers, follower, wait_deadline).await? {
-                if older_unanswered == 0 || matches!(result, Ok(Err(AppendError::HigherVote(_)))) {
+                let answers_request = older_unanswered == 0;
+                if answers_request || matches!(result, Ok(Err(AppendError::HigherVote(_)))) {
                     return Ok(result);
                 }
                 older_unanswered -= 1;
+                // An older heartbeat's response has just granted an extension, so there is no need to keep waiting.
                 if !was_covered && is_covered() {
                     break;
                 }
@@ -204,13 +214,14 @@ impl HeartbeatStream {
             if is_covered() {
                 reached!("lease/extended");
                 // The clock is read under the lock, so that the value never decreases.
-                peers.lease_extensions.last_used.lock().replace(Moment::now());
+                peers.lease_extensions.last_acknowledged_for_member.lock().replace(Moment::now());
                 // Acknowledges the heartbeat on the member's behalf. `None`: this confirms no log entry.
                 return Ok(Ok(Ok(None)));
             }
         }
     }
 
+    /// Sends one heartbeat, with a request for an extension if one is needed. Does nothing if too many are unanswered.
     fn send(&mut self, peers: &Peers, follower: FollowerSession, mut request: AppendEntriesRequest<TypeConfig>) {
         if self.unanswered.len() >= HEARTBEATS_IN_FLIGHT_MAX {
             return;
@@ -241,7 +252,8 @@ impl HeartbeatStream {
     ) -> Result<Option<AppendRpcResult>, Status> {
         let (id, response) = (follower.id, timeout_at(until, self.responses.next()).await);
         let now = Moment::now();
-        if now.since(std::mem::replace(&mut self.last_polled, now)) > 2 * peers.latency.timings.heartbeat {
+        let since_last_poll = now.since(std::mem::replace(&mut self.last_polled, now));
+        if since_last_poll > 2 * peers.latency.timings.heartbeat {
             self.last_resumed = now;
         }
         let Ok(response) = response else { return Ok(None) };
@@ -250,9 +262,9 @@ impl HeartbeatStream {
         let PendingHeartbeat { sent, extension_ms, has_later_prev_log_id } =
             self.unanswered.pop_front().ok_or_else(ended)?;
         self.waited = Duration::ZERO;
-        // `peers.latency` derives timeouts from these timings, and detects slow links. The last argument says whether
-        // later heartbeats still await a response.
-        peers.latency.note_heartbeat_response(id, sent, !self.unanswered.is_empty());
+        // `peers.latency` derives timeouts from these timings, and detects slow links.
+        let has_more_unanswered = !self.unanswered.is_empty();
+        peers.latency.note_heartbeat_response(id, sent, has_more_unanswered);
         // A round trip that spans a pause of this process says nothing about the link.
         if sent >= self.last_resumed {
             peers.latency.note_round_trip(id, sent);
@@ -264,7 +276,8 @@ impl HeartbeatStream {
         // Records how long the member's promise lasts, which limits the leader lease.
         peers.promise_durations.note_response(id, &response);
         let result = match append_result_from_wire(response, peers.local.node_id) {
-            // openraft already knows of the conflict, or finds it with its next append.
+            // The conflict is about this module's `prev_log_id`, not openraft's, so report an acknowledgement that
+            // confirms no entry. openraft already knows of the conflict, or finds it with its next append.
             Ok(Err(AppendError::Conflict { .. })) if has_later_prev_log_id => Ok(Ok(None)),
             result => result,
         };

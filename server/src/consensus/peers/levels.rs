@@ -32,8 +32,8 @@ type Entries = BTreeMap<u32, (u64, u32)>;
 #[derive(Default)]
 pub(crate) struct PeerFeatureLevels {
     entries: Mutex<Entries>,
-    has_changed: AtomicBool,
-    /// `None` until it is loaded. Locked while the file is written.
+    has_unsaved_changes: AtomicBool,
+    /// The file's path; `None` until `load` is called. Locked while the file is written, so that writes do not overlap.
     path: Mutex<Option<PathBuf>>,
 }
 
@@ -54,7 +54,7 @@ impl PeerFeatureLevels {
     pub(crate) fn note_hello_response(&self, hello: &v1::HelloResponse) {
         let entry = (hello.incarnation, reported_feature_level(hello));
         if self.entries.lock().insert(hello.node_id, entry) != Some(entry) {
-            self.has_changed.store(true, Ordering::Release);
+            self.has_unsaved_changes.store(true, Ordering::Release);
         }
     }
 
@@ -66,7 +66,7 @@ impl PeerFeatureLevels {
 
     /// Writes the file, without former members, if a level has changed.
     pub(super) async fn save(self: &Arc<Self>, file_io_gate: &FileIoGate, is_member: impl Fn(u32) -> bool) {
-        if !self.has_changed.swap(false, Ordering::AcqRel) {
+        if !self.has_unsaved_changes.swap(false, Ordering::AcqRel) {
             return;
         }
         self.entries.lock().retain(|id, _| is_member(*id));
@@ -83,8 +83,8 @@ impl PeerFeatureLevels {
                 tracing::warn!(
                     file = %text::path(path),
                     %error,
-                    "cannot save the members' feature levels; after a restart, the first use of a feature will need all \
-                     members"
+                    "cannot save the members' feature levels; after a restart, the first use of a feature will need \
+                     all members"
                 );
             }
         });
@@ -110,7 +110,10 @@ fn read(path: &Path) -> io::Result<Entries> {
     fs::File::open(path)?.take(FILE_BYTES_MAX).read_to_end(&mut bytes)?;
     let parse_line = |line: &str| {
         let mut words = line.split_whitespace();
-        Some((words.next()?.parse().ok()?, (u64::from_str_radix(words.next()?, 16).ok()?, words.next()?.parse().ok()?)))
+        let id: u32 = words.next()?.parse().ok()?;
+        let incarnation = u64::from_str_radix(words.next()?, 16).ok()?;
+        let level: u32 = words.next()?.parse().ok()?;
+        Some((id, (incarnation, level)))
     };
     Ok(String::from_utf8_lossy(&bytes).lines().filter_map(parse_line).collect())
 }

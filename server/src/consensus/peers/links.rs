@@ -65,12 +65,21 @@ pub(super) struct Link {
     channel: Channel,
     /// Resolves the host name, and falls back to the last known IP address while DNS fails.
     pub(super) dialer: Dialer,
-    /// The endpoints of the latest connection, and whether it used a cached address that DNS had not confirmed.
-    last_dial: Arc<Mutex<Option<(Endpoints, bool)>>>,
+    /// `None` until the first TCP connection is made.
+    last_dial: Arc<Mutex<Option<LastDial>>>,
     pinned: PinnedAddress,
     aborted: CancellationToken,
     /// How long a small request may go without a response.
     pub(super) timeout: Duration,
+}
+
+/// The latest TCP connection of a [`Link`].
+#[derive(Clone, Copy)]
+struct LastDial {
+    /// The remote socket address and the local IP address.
+    endpoints: Endpoints,
+    /// Whether it used a cached address that DNS had not confirmed. Another server may have taken over that address.
+    is_unconfirmed: bool,
 }
 
 /// The IP address at which the member behind a host name responds. New connections use that address until one of them
@@ -118,7 +127,7 @@ impl Link {
     }
 
     pub(super) fn endpoints(&self) -> Option<Endpoints> {
-        self.last_dial.lock().map(|(endpoints, _)| endpoints)
+        self.last_dial.lock().map(|dial| dial.endpoints)
     }
 
     /// Makes new connections of all classes use this connection's IP address.
@@ -134,7 +143,7 @@ impl Link {
 
     /// Whether the connection uses a last known address that DNS had not confirmed.
     pub(super) fn uses_unconfirmed_address(&self) -> bool {
-        self.last_dial.lock().is_some_and(|(_, is_unconfirmed)| is_unconfirmed)
+        self.last_dial.lock().is_some_and(|dial| dial.is_unconfirmed)
     }
 }
 
@@ -152,6 +161,7 @@ struct Destination {
 /// All connections that this node makes.
 pub(crate) struct Links {
     destinations: Mutex<BTreeMap<String, Destination>>,
+    /// The last known IP address of each peer address, for use while DNS fails.
     pub(super) address_book: Arc<AddressBook>,
     tls: Option<Arc<Tls>>,
     /// The base timeout between members. Longer timeouts and intervals are multiples of it.
@@ -194,7 +204,8 @@ impl Links {
         self.peer_count.load(Ordering::Relaxed)
     }
 
-    /// The shared connection of this class to `address`.
+    /// The shared connection of this class to `address`. Fails if this node is confined and may not contact `address`:
+    /// see [`get_for_any_address`](Self::get_for_any_address).
     pub(super) fn get(&self, address: &str, class: ConnectionClass) -> Result<Link, Status> {
         if self.addresses.as_ref().is_some_and(|addresses| !addresses.current().may_contact(address)) {
             return Err(Status::unavailable(
@@ -252,6 +263,8 @@ impl Links {
         let response = link.hello(request, link.timeout).await;
         let now = Moment::now();
         if let Some(destination) = self.destinations.lock().get_mut(address) {
+            // True if this hello took over a third of the timeout, or if the timeout has grown and may shrink again.
+            // False during a measurement, and shortly after one.
             let should_measure = destination.timeout.lock().begin_measurement(now, now.since(began));
             if should_measure {
                 self.measure(address, destination, v1::HelloRequest { protocol_version, route, ..Default::default() });
@@ -265,6 +278,7 @@ impl Links {
     fn measure(&self, address: &str, destination: &mut Destination, request: v1::HelloRequest) {
         let longest = TIMEOUT_GROWTH_MAX * self.shortest_timeout;
         let [first, second] = [request.clone(), request].map(|request| {
+            // A copy, so that a failed measurement does not unpin the address for the other connections.
             let pinned = Arc::new(Mutex::new(*destination.pinned.lock()));
             let link = self.open(address, ConnectionClass::Control, destination.dialer.clone(), pinned, longest);
             async move {
@@ -305,6 +319,7 @@ impl Links {
         self.destinations.lock().retain(|address, _| keep(address));
     }
 
+    /// Creates a link, which connects on first use.
     fn open(
         &self,
         address: &str,
@@ -315,6 +330,7 @@ impl Links {
     ) -> Result<Link, Status> {
         // A simulated network has no bandwidth limit, and no TCP to notice a partition.
         let carries_bulk_data = class != ConnectionClass::Control && !cfg!(simulation);
+        // A ping may have to wait behind a whole flow-control window of data.
         let queued_bytes = if carries_bulk_data { STREAM_WINDOW_BYTES as usize } else { 0 };
         let ping_timeout = timeout + max_transfer_time(queued_bytes, self.peer_count());
         let aborted = CancellationToken::new();
@@ -388,7 +404,7 @@ struct Connector {
     pinned: PinnedAddress,
     tls: Option<Arc<Tls>>,
     timeout: Duration,
-    last_dial: Arc<Mutex<Option<(Endpoints, bool)>>>,
+    last_dial: Arc<Mutex<Option<LastDial>>>,
 }
 
 impl Connector {
@@ -397,15 +413,18 @@ impl Connector {
         // If this fails, the longer timeouts of requests and pings apply.
         let _ = require_progress(&stream, UNACKNOWLEDGED_TIMEOUT_FACTOR * self.timeout);
         let endpoints = Endpoints { remote: stream.peer_addr()?, local: stream.local_addr()?.ip() };
-        *self.last_dial.lock() = Some((endpoints, is_unconfirmed));
+        *self.last_dial.lock() = Some(LastDial { endpoints, is_unconfirmed });
         Ok(stream)
     }
 
+    /// Connects to the pinned IP address, and unpins it if that fails. Without a pinned address, follows DNS.
     async fn connect(&self) -> io::Result<Dialed> {
         let Some(remote) = *self.pinned.lock() else { return self.dialer.connect(self.timeout).await };
         let dialed = Dialer::new(&remote.to_string(), None).connect(self.timeout).await;
         let Dialed { stream, .. } = dialed.inspect_err(|_| *self.pinned.lock() = None)?;
-        Ok(Dialed { stream, is_unconfirmed: self.dialer.is_outdated(remote) || self.dialer.dns_problem().is_some() })
+        // DNS no longer lists the pinned address, or DNS is failing.
+        let is_unconfirmed = self.dialer.is_outdated(remote) || self.dialer.dns_problem().is_some();
+        Ok(Dialed { stream, is_unconfirmed })
     }
 }
 
