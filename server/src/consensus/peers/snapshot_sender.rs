@@ -108,7 +108,7 @@ pub(super) async fn send_snapshot(
                 if let Some((file, offset)) = in_flight.pop_front() {
                     progress.record_received_up_to(file, offset);
                 }
-                // Until this transfer ends, failed requests to the member do not count as stalled replication.
+                // Until this transfer ends, the replication monitor does not probe the member for the cause of a stall.
                 peers.replication.note_snapshot_progress(route.to);
             }
             Some(ResponseKind::Done(vote)) => {
