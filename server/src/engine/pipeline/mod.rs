@@ -429,7 +429,7 @@ impl Pipeline {
 
     /// How many reads wait until the store reaches their minimum revision.
     #[cfg(test)]
-    pub(super) fn reads_behind(&self) -> usize {
+    pub(super) fn reads_awaiting_revision(&self) -> usize {
         self.reads.revision_waiters.len()
     }
 

@@ -176,7 +176,7 @@ async fn a_read_that_came_to_its_deadline_waits_for_no_revision_any_more() {
     });
     let answers = v1::AnswerBatch::decode(&within(first).await[GRPC_ENVELOPE_BYTES..]).unwrap().answers;
     assert_eq!(answers.iter().map(|answer| answer.id).collect::<Vec<_>>(), [1]);
-    assert_eq!(pipeline.reads_behind(), 1);
+    assert_eq!(pipeline.reads_awaiting_revision(), 1);
 }
 
 /// Neither as unary requests nor in a pipeline.
