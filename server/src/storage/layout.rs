@@ -2,7 +2,12 @@
 //!
 //! Two features recur below. With *self-replacement*, a node that finds its data corrupt moves the data aside and
 //! starts empty. In *etcd mode*, the node is a drop-in replacement for etcd, and keeps this layout in `member/d-engine`
-//! below the configured directory; `effective_data_directory` returns whichever of the two is in use.
+//! below the configured directory, because etcd's procedures copy, replace and delete only the subdirectory `member`.
+//!
+//! Restores, and releases up to 0.5.0, put the data *beside* `member` instead, directly in the configured directory. A
+//! node in etcd mode moves such data into `member/d-engine` when it starts. If the move fails, as on a full disk, the
+//! node runs with the data where it is. `effective_data_directory` returns `member/d-engine` if that directory exists,
+//! and otherwise the configured directory.
 //!
 //! - `nesting`: moves the data into `member/d-engine`, and finds it there.
 //! - `etcd_marker`: a fake etcd database in `member`, which keeps etcd itself from starting on the directory.
@@ -59,18 +64,21 @@ pub(crate) const FORMER_MEMBER_FILE: &str = "FORMER_MEMBER";
 /// The file that records that the last start had etcd's `--force-new-cluster`. It contains the peer address, so that
 /// the flag takes effect again on a copy of the directory at another address.
 pub(crate) const FORCED_NEW_CLUSTER_FILE: &str = "FORCED_NEW_CLUSTER";
-/// The file that records that a node has run in etcd mode with its data beside `member`, not [inside](nesting) it.
-/// `member` then held only the [`etcd_marker`]. So if this file exists without the marker, an operator has deleted or
-/// replaced `member`.
+/// The file that records that a node has run in etcd mode with its data still beside `member`, because the
+/// [move](nesting) failed or its release did not move data. `member` then held only the [`etcd_marker`]. So if this
+/// file exists without the marker, an operator has deleted or replaced `member`, and meant to do that to the node's
+/// data. If `member` was deleted, the node refuses to start. If it holds the output of `etcdutl snapshot restore`, the
+/// node replaces its data with that.
 pub(crate) const ETCD_MODE_FILE: &str = "ETCD_MODE";
 /// The history of this directory's disaster recoveries: the incarnation of each survivor that it was recovered from,
 /// and the ID and peer addresses of that survivor's cluster.
 pub(crate) const FORMER_INCARNATIONS_FILE: &str = "FORMER_INCARNATIONS";
-/// The file that keeps a member stopped once another member has been forced into a new cluster.
+/// The file that keeps a member stopped once it has learned that its cluster was replaced: an operator has formed a new
+/// cluster from another member's data, as with `--force-new-cluster`.
 pub(crate) const CLUSTER_REPLACED_FILE: &str = "CLUSTER_REPLACED";
-/// The Unix time, in seconds, at which a member was restored from a backup as one of several. Such a restore sets the
-/// Raft term to that time. So a candidate whose log ends in a lower term may be left over from an earlier restore, and
-/// the member can deny it its vote.
+/// The Unix time, in seconds, at which this member was restored from a backup into a cluster of more than one member.
+/// Such a restore sets the Raft term to that time. So a candidate whose log ends in a lower term may be left over from
+/// an earlier restore, and this member can deny that candidate its vote.
 pub(crate) const RESTORED_AT_FILE: &str = "RESTORED_AT";
 
 /// Whether a node has started on this data directory, or a backup was restored into it.

@@ -57,17 +57,18 @@ impl Manifest {
         position: LogPosition,
         membership: Option<&(LogPosition, bytes::Bytes)>,
     ) -> Result<Self, StorageError> {
-        let known = |name: &Path| {
+        let known_checksum = |name: &Path| {
             let shared = earlier.and_then(|earlier| hard_linked_file(directory, name, earlier));
             shared
                 .map(|file| (file.bytes, file.crc32c))
                 .or_else(|| file_checksum::load_from_xattr(&directory.join(name)))
         };
-        let (mut files, reads_all) = (Vec::new(), earlier.is_some_and(Snapshot::is_corrupt));
-        describe_files(directory, Path::new(""), &|name| if reads_all { None } else { known(name) }, &mut files)
+        let (mut files, is_earlier_corrupt) = (Vec::new(), earlier.is_some_and(Snapshot::is_corrupt));
+        let trusted_checksum = |name: &Path| if is_earlier_corrupt { None } else { known_checksum(name) };
+        describe_files(directory, Path::new(""), &trusted_checksum, &mut files)
             .map_err(|error| io_error("read", directory, &error))?;
-        for file in files.iter().filter(|_| reads_all) {
-            if known(Path::new(&file.path)).is_some_and(|expected| expected != (file.bytes, file.crc32c)) {
+        for file in files.iter().filter(|_| is_earlier_corrupt) {
+            if known_checksum(Path::new(&file.path)).is_some_and(|expected| expected != (file.bytes, file.crc32c)) {
                 let message = "the file is corrupt, and the state machine uses the same file".into();
                 return Err(corrupt_snapshot_error(&directory.join(&file.path), message));
             }

@@ -164,7 +164,8 @@ pub(crate) struct SnapshotStore {
     /// File I/O holds a guard from this gate. The node's shutdown waits for all guards, and then the gate grants none.
     pub(crate) file_io_gate: FileIoGate,
     current: Mutex<Option<Arc<Snapshot>>>,
-    /// Replaced snapshots, which may still be being sent.
+    /// Replaced snapshots. A transfer holds a clone of the `Arc`, so a reference count of 1 means that none is sending
+    /// the snapshot.
     replaced: Mutex<Vec<Arc<Snapshot>>>,
     /// Snapshots that had no readable manifest at startup. One of them may be the only copy of an in-memory state, so
     /// they stay until [`recover_at_startup`] knows that the node does not need them.
@@ -297,7 +298,7 @@ impl SnapshotStore {
         crash_points::reach("build/saved")?;
         let Some(position) = saved.position else { return Ok(None) };
         let manifest = {
-            // Dropped after this block, or `remove_unused` would not remove the earlier snapshot below.
+            // Dropped at the end of this block: `remove_unused` below keeps a snapshot that is still referenced.
             let earlier = self.current();
             Manifest::describe_directory(&directory, earlier.as_deref(), position, saved.membership.as_ref())?
         };

@@ -46,8 +46,8 @@ pub(crate) fn recover_at_startup(
     // If the log ends before the state, openraft purges it up to the state.
     let log_ends_before_state = log.last.max(log.purged).map(|end| end.index) < applied.map(|applied| applied.index);
     let purged = if log_ends_before_state { applied } else { log.purged };
-    // Entries that the state has not applied are purged, so only a snapshot could have restored them. If a snapshot was
-    // unreadable, that is the more precise error.
+    // If the state still lacks purged entries, the node cannot recover: only a snapshot could have supplied them. If a
+    // snapshot was unreadable, that is the more precise error.
     if let Some(purged) = purged.filter(|purged| applied.is_none_or(|applied| applied.index < purged.index)) {
         if let Some((_, error)) = snapshots.unreadable.first() {
             return Err(error.clone());
@@ -144,7 +144,7 @@ fn finish_installation(
     purge_to(&snapshot, engine)
 }
 
-/// Verifies the files of a snapshot, and the records in them.
+/// Verifies a snapshot's files against its manifest, and then the checksums of the key-value store's records in them.
 fn verify(manifest: &Manifest, directory: &Path) -> Result<(), StorageError> {
     manifest.verify(directory).and_then(|()| verify_snapshot(&directory.join(SNAPSHOT_STATE_DIRECTORY)))
 }

@@ -3,7 +3,7 @@
 //!
 //! ```text
 //! replacement.partial/   the new data is being built; the next attempt deletes it
-//! replacement.ready/     it is complete, and the old data is being moved to `replaced`
+//! replacement.ready/     the new data is complete, and the old data is being moved to `replaced`
 //! replacement.moving/    the old data is gone, and the new data is being moved in
 //! replaced/              the old data, with the layout of a data directory
 //! ```
