@@ -47,6 +47,8 @@ impl RestoreTarget<'_> {
         self.bootstrap(file, |scratch| {
             archive.unpack_files(scratch)?;
             self.state_machine.restore(scratch)?;
+            // The restored state must have the manifest's log position and store time. The manifest has no membership
+            // to compare, so `expected` takes that from `found`.
             let found = self.state_machine.applied();
             let expected = AppliedState { position, store_time, ..found.clone() };
             Ok(check_applied_state("StateMachine::restore", &found, &expected)?)
@@ -101,6 +103,7 @@ impl RestoreTarget<'_> {
         if let Some(snapshot) = newest_intact_snapshot(&snapshots, newer_than)? {
             self.state_machine.restore(&snapshot)?;
         }
+        // This applies nothing if the log ends before the snapshot or conflicts with it.
         replay_onto_snapshot(log, self.state_machine).map_err(|error| match error {
             ReplayError::Storage(error) => BackupError::Storage(error),
             source @ ReplayError::Entry { .. } => BackupError::Replay { path: survivor.to_owned(), source },
@@ -128,6 +131,8 @@ impl RestoreTarget<'_> {
         };
         filled?;
         let snapshots = root.join(SNAPSHOT_DIRECTORY);
+        // Applies the new membership, with this node as the only voter, and saves a snapshot, from which members that
+        // join later get the restored state. `operations` are the initial writes to the new log.
         let operations =
             begin_single_node_cluster_with_snapshot(node.node_id, node.new_member(), last, *state_machine, &snapshots)?
                 .operations;

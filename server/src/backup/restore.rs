@@ -138,9 +138,10 @@ pub fn force_recover(survivor: &Path, node: &NewNode) -> Result<Restored, Backup
         let staging = node.data_directory.join(STAGING_DIRECTORY);
         // Copies the survivor's log and state, so that the replay leaves the originals unchanged.
         let copy = WorkingCopy::copy_log(survivor, &staging)?.and_copy_state()?;
-        // Releases up to 0.4.0 write no owner file, so the data may belong to a custom state machine. The key-value
-        // store would reject each command in such a log and stay empty, which is checked after the replay.
+        // Releases up to 0.4.0 write no owner file. If `state_dir` does not hold the key-value store's database (the
+        // history) either, the data may belong to a custom state machine. Two checks below detect that.
         let may_be_custom = owner.is_none() && !versions::is_history_directory(state_dir);
+        // First check: every snapshot of the key-value store has a subdirectory with the history.
         let newer_than = None;
         if may_be_custom
             && newest_intact_snapshot(&snapshots_dir, newer_than)?
@@ -154,11 +155,14 @@ pub fn force_recover(survivor: &Path, node: &NewNode) -> Result<Restored, Backup
                 ReplayError::Storage(error) => BackupError::Storage(copy.with_original_paths(error)),
                 source @ ReplayError::Entry { .. } => BackupError::Replay { path: log_dir, source },
             })?;
+        // Second check: the key-value store rejects each command of a custom state machine, so it has applied entries
+        // but has no keys.
         if may_be_custom && kv.applied().position.is_some() && kv.current().key_count() == 0 {
             return Err(custom_machine_error(""));
         }
         fs::remove_dir_all(&copied_log).map_err(io_error("remove", &copied_log))?;
-        // The new node reports the survivor's incarnation in its hello responses, so that the other old members stop.
+        // Writes `FORMER_INCARNATIONS_FILE`. The new node then reports the survivor's incarnation in its hello
+        // responses, which makes the other old members stop, so that the old cluster does not serve beside the new one.
         if let Some(identity) = identity {
             let root = &node.data_directory;
             record_recovery_source(root, survivor, identity, membership).map_err(io_error("write into", root))?;
@@ -183,7 +187,8 @@ fn replay_survivor(
         versions::install(state_dir, &newer_snapshot.join(SNAPSHOT_HISTORY_DIRECTORY))?;
     }
     let kv = KvStateMachine::open(state_dir)?;
-    // If the state comes from a snapshot, the log may end before it or conflict with it. Such a log is not replayed.
+    // The state comes from a snapshot if one was installed above, or if the survivor crashed while it installed one.
+    // The log may then end before the snapshot or conflict with it. `replay_onto_snapshot` skips such a log.
     let is_snapshot = newer_snapshot.is_some() || has_interrupted_snapshot_installation(snapshots_dir, applied);
     if is_snapshot { replay_onto_snapshot(&*engine, &kv) } else { replay(&*engine, &kv) }?;
     let membership = latest_membership(&*engine, &kv.applied())?;
@@ -230,7 +235,7 @@ pub(crate) fn create_data_directory<T, E: From<BackupError>>(
         let found = entry.map_err(io_error("list", root))?.file_name().to_string_lossy().into_owned();
         let path = root.join(&found);
         // The etcd marker is a fake `member` directory that keeps etcd from starting here. It may stay, unless a
-        // node's data is nested in it.
+        // node's data is nested in it: `effective_data_directory` then returns `member/d-engine` instead of `path`.
         let is_only_marker = etcd_marker::is_marker_directory(&path) && effective_data_directory(&path) == path;
         // File systems create `lost+found` at the root of a volume.
         if found != "lost+found" && !is_only_marker {
@@ -258,7 +263,9 @@ pub(crate) fn create_data_directory<T, E: From<BackupError>>(
 fn bootstrap_cluster(node: &NewNode, kv: KvStateMachine) -> Result<(Vec<StorageOperation>, Restored), BackupError> {
     let before = kv.current();
     let StoreState { position, revision: revision_before, .. } = *before.state();
+    // Picks a random cluster ID, and builds the membership and the log's initial writes. Nothing is written yet.
     let bootstrap = begin_alone(node.node_id, node.new_member(), position);
+    // Durably moves the store to the new epoch and membership, without a log entry.
     let state = kv.begin_epoch_at(unix_time(), bootstrap.position, bootstrap.membership)?;
     let after = kv.current();
     let restored = Restored {

@@ -95,6 +95,7 @@ impl Backup {
         check_space(history.path(), history.usage())?;
         let (directory, source) = (into.to_owned(), history.path().to_owned());
         let (store, corruption) = (kv.weak_store_handle(), history.corruption_flag());
+        // Built before the checkpoint, so that `Drop` removes the copy if a step below fails.
         let mut backup =
             Self { directory, source, store, corruption, manifest: v1::ArchiveManifest::default(), custom: None };
         let state = history.checkpoint(into)?;
@@ -210,6 +211,7 @@ impl Drop for Backup {
 fn check_space(history: &Path, usage: HistoryUsage) -> Result<(), BackupError> {
     // A file system that reports a size of 0 cannot be checked.
     let disk = disk_space(history).ok().filter(|disk| disk.size_bytes > 0);
+    // `for_disk` requires extra headroom of a disk that was full at its previous check. This check has no previous one.
     let was_full = false;
     let full_disk = disk.filter(|disk| !SpaceBudget::for_disk(disk, usage, was_full).can_flush);
     let shortage =

@@ -37,6 +37,7 @@ impl Survivor {
         Ok(Self {
             cluster_id: log_state.identity.and_then(|identity| identity.cluster_id),
             node_id: log_state.identity.map(|identity| identity.node_id),
+            // If the log holds no entries, its last entry is the last one that was purged.
             last_entry: log_state.last.or(log_state.purged),
             is_diverged: read_divergence_marker(data_directory).is_some(),
         })

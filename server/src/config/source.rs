@@ -163,7 +163,9 @@ pub(crate) fn parse_toml<T: DeserializeOwned>(text: &str) -> Result<T, (Option<u
 fn parse_setting(key: &str, value: &str) -> Result<Assignments, String> {
     let value = text::trim(value);
     let parsed = parse_toml_value(value);
+    // For example, `"5"` with its quotes becomes the number 5.
     let unquoted = parsed.as_ref().and_then(toml::Value::as_str).and_then(parse_toml_value);
+    // TOML accepts only `true` and `false`. This also accepts `True` and `FALSE`.
     let boolean = value.to_ascii_lowercase().parse::<bool>().ok().map(toml::Value::Boolean);
     let text = toml::Value::String(value.to_owned());
     let mut rejection = None;

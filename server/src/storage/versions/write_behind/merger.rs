@@ -39,7 +39,7 @@ pub(super) struct DefragState {
     pub(super) tables_since_check: u32,
     /// Whether GC still has compacted versions to remove.
     pub(super) is_gc_pending: bool,
-    /// Whether the defragmenter is waiting for GC to finish.
+    /// Whether the defragmenter is waiting for GC to finish. The writer then does not postpone GC until traffic is low.
     pub(super) awaits_gc: bool,
     pub(super) is_running: bool,
     requests: Vec<Request>,
@@ -79,11 +79,14 @@ impl WriteBehind {
     /// The disk usage of the history. Blocks on the disk.
     pub(in super::super) fn usage(&self) -> HistoryUsage {
         let database = &self.shared.database;
-        // In this order, a table that is added meanwhile counts twice instead of not at all.
+        // Data moves from the writer's buffers (`pending_bytes`) to tables, directly or through a memtable. The sizes
+        // are read in that order, so data that moves meanwhile counts twice instead of not at all.
         let pending_bytes = self.shared.progress.lock().pending_bytes as u64;
         let unwritten_bytes = pending_bytes + database.memtable_bytes();
         let table_bytes = database.table_bytes();
+        // All files in the database's directory other than its current tables.
         let temporary_bytes = disk_bytes(database.path()).saturating_sub(table_bytes);
+        // `deletion_bytes`, the disk space needed to delete all keys, is 0 until a caller uses `with_deletion_cost`.
         HistoryUsage { table_bytes, unwritten_bytes, temporary_bytes, deletion_bytes: 0 }
     }
 }
@@ -145,12 +148,14 @@ impl Shared {
         if has_old_garbage || garbage_bytes >= garbage_bytes_min { self.defragment(progress) } else { Ok(()) }
     }
 
+    /// Runs a full RocksDB compaction, with the lock released, if the disk has space for its output.
     fn defragment(&self, progress: &mut MutexGuard<'_, Progress>) -> Result<(), StorageError> {
         let (disk, memtable_bytes) =
             MutexGuard::unlocked(progress, || (disk_space(self.database.path()), self.database.memtable_bytes()));
         let disk = disk?;
         // A file system that reports a size of 0 cannot be checked.
         if disk.size_bytes > 0 {
+            // The budget is the free space, less the memtables' flush and a margin for the log and for new writes.
             self.check_space(progress, defrag_budget_bytes(&disk, memtable_bytes))?;
         }
         self.check_failure(progress)?;
@@ -162,9 +167,9 @@ impl Shared {
         progress.defrag.last_live_count = None;
         progress.defrag.is_running = true;
         let compacted = MutexGuard::unlocked(progress, || {
-            // A RocksDB compaction that meets a corrupt block stops the node, whose memory may have the only intact
-            // copy, whereas a read only raises an alarm. So `live_bytes` is called first, just to read all tables. It
-            // ends early if the node is stopping.
+            // `live_bytes` is called only to read all tables, and so to find corruption before the compaction does. A
+            // read of a corrupt block only raises an alarm. A RocksDB compaction that meets one stops the node, whose
+            // memory may have the only intact copy of the data. The read ends early if the node is stopping.
             self.database
                 .live_bytes(|_| !self.progress.lock().stopping)
                 .and_then(|_| self.database.compact_all_tables())
@@ -182,9 +187,10 @@ impl Shared {
         // The live bytes cannot be derived from `garbage_bytes`, which may be far too high, or too low after a restart.
         // So count them, unless the last count already exceeded the budget and nothing was removed since.
         let DefragState { garbage_bytes, last_live_count, .. } = progress.defrag;
-        if !last_live_count.is_some_and(|(live_bytes, garbage_when_counted)| {
+        let is_still_over_budget = last_live_count.is_some_and(|(live_bytes, garbage_when_counted)| {
             garbage_when_counted == garbage_bytes && live_bytes > budget_bytes
-        }) {
+        });
+        if !is_still_over_budget {
             let should_continue = |bytes| bytes <= budget_bytes && !self.progress.lock().stopping;
             let live_bytes = MutexGuard::unlocked(progress, || database.live_bytes(should_continue))?;
             progress.defrag.last_live_count = Some((live_bytes, garbage_bytes));
@@ -193,8 +199,8 @@ impl Shared {
             }
         }
         let message = format!(
-            "the disk has space to rewrite only {budget_bytes} bytes, and more are in use: compact the history, or enlarge the \
-             disk"
+            "the disk has space to rewrite only {budget_bytes} bytes, and more are in use: compact the history, or \
+             enlarge the disk"
         );
         Err(StorageError::Io { action: "defragment the history in", path: database.path().to_owned(), message })
     }
