@@ -87,7 +87,8 @@ fn resolve_addresses(config: &mut RaftNodeConfig) -> Result<(), ConfigError> {
             "list this node in cluster.initial_cluster",
         ));
     }
-    // With a separate port for peers, the list of members says nothing about the port for clients.
+    // This node's address in `initial_cluster` is the default for its listen and advertised addresses, unless peers
+    // have a separate port: the list of members then says nothing about the port for clients.
     let own_member_address = own_member.filter(|_| !config.peer.is_separate()).map(|member| member.address.clone());
     let listen = config.cluster.listen_address.clone();
     let listen = listen.or_else(|| own_member_address.clone()).unwrap_or_else(|| DEFAULT_LISTEN_ADDRESS.to_owned());
@@ -96,6 +97,7 @@ fn resolve_addresses(config: &mut RaftNodeConfig) -> Result<(), ConfigError> {
         Some(address) => parse_address(config, "cluster.advertise_address", &address)?.with_default_port_from(&listen),
         None => listen.clone(),
     };
+    // Port 0: the operating system chooses the port.
     if listen.is_ephemeral_port() {
         if config.cluster.initial_cluster.len() > 1 && !config.peer.is_separate() {
             let key = key_for_address_error(config, "cluster.listen_address");
@@ -306,6 +308,7 @@ fn check_persistence(config: &mut RaftNodeConfig) -> Result<(), ConfigError> {
         let remedy = format!("choose at most {threshold_max} for threshold and {interval_ms_max} for interval_ms");
         return Err(invalid_setting(config, KEY, problem, remedy));
     }
+    // A flush policy says when `MemFirst` syncs to disk. The only other strategy, `DiskFirst`, ignores it.
     if config.raft.persistence.strategy == PersistenceStrategy::MemFirst {
         return Ok(());
     }
@@ -332,7 +335,8 @@ fn check_tls(config: &RaftNodeConfig) -> Result<(), ConfigError> {
             ("tls.crl_file", config.tls_policy.crl_file.is_some()),
             ("tls.self_signed", config.tls_policy.self_signed),
         ];
-        // Leftover TLS keys are an error, unless TLS was disabled explicitly.
+        // TLS is off because `tls.enabled` is false, or because both it and `tls.cert_file` are unset. Leftover TLS
+        // keys are an error only in the second case.
         return match dependent_keys.into_iter().find(|(_, set)| *set && tls.enabled.is_none()) {
             Some((key, _)) => {
                 let remedy = "set tls.cert_file too, or set tls.enabled = false to run without TLS";
@@ -369,6 +373,7 @@ fn check_tls(config: &RaftNodeConfig) -> Result<(), ConfigError> {
         let remedy = "name the PEM file with the private key of tls.cert_file";
         return tls_error("tls.key_file", "tls.cert_file is set, but its private key is not", remedy);
     }
+    // If `tls.client_auth` is unset, `client_auth()` is `Required` with a `client_ca_file`, and `None` without one.
     match (tls.client_auth(), &tls.client_ca_file) {
         (ClientAuth::Optional | ClientAuth::Required, None) => {
             let remedy = "set it, or remove tls.client_auth";
@@ -433,7 +438,8 @@ fn check_jwt(config: &mut RaftNodeConfig) -> Result<(), ConfigError> {
         ("access.jwt_issuer", issuer, "iss", "a JWT from any issuer that shares a signing key is accepted"),
     ] {
         let remedy = format!("set it to the {claim} claim of the tokens for this cluster");
-        match (value.as_deref(), config.access.jwt_key_file.is_some()) {
+        let has_key_file = config.access.jwt_key_file.is_some();
+        match (value.as_deref(), has_key_file) {
             // Probably an unset variable in a template, which must not disable the check.
             (Some(""), _) => return Err(invalid_setting(config, key, "the value is empty".into(), remedy)),
             (Some(_), false) => config.warnings.push(format!("{key} has no effect without access.jwt_key_file")),
@@ -511,6 +517,7 @@ fn check_bounds(config: &RaftNodeConfig) -> Result<(), ConfigError> {
         }
     }
     let streams = config.network.streams_per_connection_max;
+    // One connection must not carry more requests than fit in the node's queue of waiting linearizable reads.
     if streams as usize > limits::READS_WAITING_MAX {
         let problem = format!("{streams} is out of range");
         let remedy = format!("choose 1 to {}", limits::READS_WAITING_MAX);

@@ -145,7 +145,8 @@ impl EmbeddedClient {
         return_after_yield(result).await
     }
 
-    /// Converts an error. A request during which the engine stopped returns the same error as every later request.
+    /// Converts an error. If the engine stopped during the request and that may have caused the error, the request
+    /// returns `close_reason`, like every later request.
     pub(super) fn convert_error(&self, error: EngineError, request_engine: &RequestEngine) -> LocalClientError {
         let may_be_due_to_stop =
             matches!(error, EngineError::NotLeader { .. } | EngineError::Unavailable { .. } | EngineError::Storage(_));

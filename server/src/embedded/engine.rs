@@ -317,6 +317,7 @@ impl EmbeddedEngine {
                 return None;
             }
             if let Ok(consensus) = self.consensus() {
+                // Waits until this node has applied everything that was committed when it became a member.
                 consensus.wait_until_joined().await;
             }
             *leader.wait_for(Option::is_some).await.ok()?
@@ -331,6 +332,8 @@ impl EmbeddedEngine {
         };
         match return_after_yield(tokio::time::timeout(timeout, ready).await).await {
             Ok(Some(leader)) if !*self.inner.stopping.borrow() && self.inner.client.failure().is_none() => Ok(leader),
+            // The node is stopping, has failed or has ended. A failure is known before the shutdown that it causes has
+            // an exit result, so it is reported in the meantime, unless the application has asked the node to stop.
             Ok(_) => Err(match (&*self.inner.ended.borrow(), self.inner.client.failure()) {
                 (Some(Err(error)), _) => error.clone(),
                 (None, Some(failure)) if !*self.inner.stopping.borrow() => NodeError::from(failure).into(),
@@ -414,6 +417,7 @@ impl EmbeddedEngine {
             let published = changes.wait_for(is_this_node).await.map(|info| *info);
             let consensus = self.consensus()?;
             let published = published.map_err(|_| LocalClientError::Stopped)?;
+            // Unlike the channel, `consensus.leader()` reads the clock: it is `None` if this node's lease has expired.
             if let Some(leadership) = published.filter(|_| published == consensus.leader()) {
                 break leadership;
             }
@@ -568,6 +572,7 @@ impl EmbeddedEngine {
     /// machine; [`EmbeddedError::Stopped`] if its runtime shut down first.
     pub async fn stop(&self) -> Result<(), EmbeddedError> {
         self.inner.begin_stop();
+        // Returns when the channel closes, that is, once the node has closed its files and ports.
         let _ = self.inner.released.clone().changed().await;
         self.ended().await
     }

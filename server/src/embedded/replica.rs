@@ -106,6 +106,7 @@ impl<M: Machine> Replica<M> {
         let adapter = Arc::new(MachineAdapter::new(machine));
         let engine = start(config, adapter.clone()).await?;
         let Ok(consensus) = engine.consensus() else {
+            // The node has already failed or stopped. `stop` returns the cause of a failure.
             return Err(engine.stop().await.err().unwrap_or(EmbeddedError::Stopped));
         };
         // Raw bytes must not be proposed, because a log entry that is no `M::Command` would stop every member.
@@ -215,8 +216,8 @@ impl<M: Machine> Replica<M> {
     ) -> Result<T, LocalClientError> {
         let result = async {
             self.confirm_read(consistency).await?;
-            // `pending()` never completes, so this only fails: at the deadline, or when the node stops. It bounds the
-            // wait for access to the state.
+            // `adapter.read` may have to wait for access to the state, and `timeout` bounds that wait. `pending()`
+            // never completes, so `timeout` can only end with an error: at the deadline, or when the node stops.
             let timeout = self.run_on_node_runtime(|submitter, deadline| async move {
                 submitter.wait_unless_stopped(pending(), deadline).await
             });
@@ -231,6 +232,7 @@ impl<M: Machine> Replica<M> {
 
     /// Returns once this node's state may be read with this consistency.
     async fn confirm_read(&self, consistency: Consistency) -> Result<(), LocalClientError> {
+        // The fast path: an eventual read on a member that has the cluster's data, or a lease read under a valid lease.
         if self.engine.client().running_engine().is_ok() && self.submitter.is_readable(consistency) {
             return Ok(());
         }

@@ -92,6 +92,7 @@ impl Engine {
         self.backup_as(format, slot).await
     }
 
+    /// Checks the caller's permission, awaits `slot` (the permit to run the node's one backup), and starts the backup.
     async fn backup_as(
         &self,
         format: WriteBackupFn,
@@ -113,7 +114,8 @@ impl Backups {
         self.slot.clone().try_acquire_owned().map_err(|_| EngineError::Overloaded { reason })
     }
 
-    /// Sends the backup that `copy` makes in the directory that it is given.
+    /// Starts a backup, and returns its stream once `copy` has succeeded. `copy` captures the node's state, using the
+    /// directory for temporary files that it is given. `format` then writes that state to the stream as one file.
     pub(super) async fn stream(
         &self,
         consensus: &Consensus,
@@ -167,7 +169,7 @@ impl Backups {
     }
 }
 
-/// A node without disk space counts as busy, so that `snapshot save` goes on to the next member.
+/// Reports a full disk as `Overloaded`, so that the CLI's `snapshot save` goes on to the next member.
 fn backup_error(error: crate::backup::BackupError) -> EngineError {
     match error {
         crate::backup::BackupError::Io { source, .. } if source.kind() == io::ErrorKind::StorageFull => {

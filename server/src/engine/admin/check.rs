@@ -4,7 +4,7 @@
 //!
 //! ```text
 //! leader     proposes a check ──► entry i ──────────────► asks all for the hash after i ──► compares the hashes
-//! member     applies entry i, keeps that state (a copy costs nothing), hashes it in the background
+//! member     applies entry i, keeps that state (cloning it costs nothing), hashes it in the background
 //! ```
 //! A member whose state differs from the *reference state* stops, and its data directory is marked, so that no restart
 //! serves from it. That destroys the last good copy if the reference is wrong. So a state is the reference only if a
@@ -14,8 +14,8 @@
 //!
 //! A member that has caught up from the leader's snapshot (a *copy*) agrees with the leader even if the leader's state
 //! is corrupt. So such a member does not count in favour of the leader's state until a check has found all voters
-//! equal. Only the process that sent the snapshot knows which members are copies, so that is forgotten when it
-//! restarts, and unknown to another leader.
+//! equal. The list of copies (`snapshot_recipients`) is only in the memory of the node that sent the snapshots: a
+//! restart loses it, and another leader does not have it.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -87,7 +87,8 @@ impl Engine {
 }
 
 impl ConsistencyChecker {
-    /// Compares the states after the entry that `propose` puts into the log.
+    /// Compares the states after the entry that `propose` puts into the log, and tells diverged members to stop.
+    /// `propose` returns the header for the response, and the index of that entry.
     pub(super) async fn run(
         &self,
         propose: impl Future<Output = Result<(Option<v1::ResponseHeader>, LogIndex), EngineError>>,
@@ -133,7 +134,8 @@ impl ConsistencyChecker {
         let diverged = format!("after log entry {index} the state of node {nodes} diverged from the cluster's");
         // Hashing takes long. The hashes stay valid under another leader, but this node may have missed membership
         // changes since, and the holders of the reference state may no longer be a quorum. So catch up with the
-        // current leader, under the same timeout as for hashing, and check both again.
+        // current leader (`confirm_read`), under the same timeout as for hashing. Then check that the membership is
+        // unchanged, and that the holders are still a quorum.
         let confirmed = tokio::time::timeout(CHECK_PATIENCE, consensus.confirm_read()).await;
         let is_current = matches!(confirmed, Ok(Ok(_))) && consensus.membership() == members;
         if !is_current || !guard!("check-majority", consensus.is_quorum(&result.members_with(CheckFinding::Same))) {
@@ -174,8 +176,10 @@ impl CheckResult {
     fn of(hashes: &Hashes, leader: NodeId, copies: &[NodeId], is_quorum: impl Fn(&[NodeId]) -> bool) -> Self {
         let states = || hashes.values().flatten().copied();
         let leader_hash = hashes.get(&leader).copied().flatten();
+        // The members that count in favour of `state`.
         let holders = |state: StateHash| -> Vec<NodeId> {
-            // A copy does not count for the leader's state, or for any state if the leader's hash is unknown.
+            // A copy counts only for a state that is known to differ from the leader's, so for no state if the leader's
+            // hash is unknown.
             let is_independent = |id: &NodeId| {
                 guard!("check-copy", !copies.contains(id))
                     || leader_hash.is_some_and(|leader_state| leader_state != state)
@@ -208,10 +212,9 @@ impl CheckResult {
     }
 
     fn outcome(&self) -> CheckOutcome {
-        match (
-            self.members_with(CheckFinding::Different).is_empty(),
-            self.members_with(CheckFinding::Unknown).is_empty(),
-        ) {
+        let none_differs = self.members_with(CheckFinding::Different).is_empty();
+        let none_is_unknown = self.members_with(CheckFinding::Unknown).is_empty();
+        match (none_differs, none_is_unknown) {
             (false, _) => CheckOutcome::Different,
             (true, false) => CheckOutcome::Incomplete,
             (true, true) => CheckOutcome::Same,
@@ -259,6 +262,7 @@ pub(in crate::engine) async fn hash_states(kv: Arc<KvStateMachine>, consensus: C
 
 /// Stops this node once the leader reports that its state has diverged.
 pub(in crate::engine) async fn stop_if_diverged(consensus: Consensus, directory: Option<PathBuf>) {
+    // `None` until the leader reports a divergence; then the hash of the reference state.
     let mut divergence = consensus.state_mismatch();
     let Ok(reference) = divergence.wait_for(Option::is_some).await.map(|reference| *reference) else { return };
     let (Some(reference), Some(local)) = (reference, consensus.state_hash()) else { return };

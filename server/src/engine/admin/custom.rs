@@ -138,6 +138,7 @@ impl CustomAdmin {
         // The CLI prefers to take a backup from a follower, so first try to catch up with the leader's latest writes. A
         // failure is ignored, because a backup must also work without a quorum.
         let _ = tokio::time::timeout(CATCH_UP_TIMEOUT, self.consensus.confirm_read()).await;
+        // A new member has no usable state until it has applied everything that was committed when it joined.
         if !self.consensus.has_joined() {
             return Err(unavailable(&self.consensus, "it has no data to back up yet"));
         }

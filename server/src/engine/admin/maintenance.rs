@@ -48,6 +48,7 @@ impl Engine {
             // Raises the store's revision to `revision` if it is lower, and compacts everything before it.
             Target::RaiseTo(revision) => Some(Command::Forget(v1::Forget { before: revision, raise: true })),
             Target::OlderThanMs(age) => {
+                // Only a leader that has applied the first entry of its term knows the current store time.
                 let now = self.inner.consensus.store_time().ok_or_else(|| self.not_confirmed_leader_error())?;
                 let oldest_kept = self.inner.revision_times.revision_before(now, Duration::from_millis(age));
                 oldest_kept.filter(|oldest| *oldest > self.compacted()).map(|oldest| compact_before(oldest.get()))

@@ -145,6 +145,7 @@ pub(in crate::engine) struct Compactor {
 impl Compactor {
     /// Compacts periodically until the node stops.
     pub(in crate::engine) async fn run(self) {
+        // A requested stop is published on this channel too, not only a fatal error.
         let mut failure = self.consensus.failure();
         tokio::select! {
             _ = failure.wait_for(Option::is_some) => {}
@@ -156,6 +157,7 @@ impl Compactor {
         let interval = (self.retention / COMPACTIONS_PER_RETENTION).max(COMPACTION_PAUSE_MIN);
         loop {
             tokio::time::sleep(interval).await;
+            // Only the leader knows the current store time, so every other node skips the compaction here.
             let Some(now) = self.consensus.store_time() else { continue };
             // Age and count each give an oldest revision to keep. The older of the two satisfies both.
             let by_age = self.revision_times.revision_before(now, self.retention);
