@@ -97,8 +97,8 @@ impl MemoryLimit {
 }
 
 fn machine_usage(meminfo: &str, zfs: &str) -> Option<MemoryUsage> {
-    // ZFS shrinks its cache on demand, but the kernel does not count it as available. A line has a name, a type and a
-    // value.
+    // ZFS shrinks its cache on demand, down to `c_min`, but the kernel does not count it as available. A line of `zfs`
+    // has a name, a type and a value.
     let zfs_statistic =
         |name| zfs.lines().find_map(|line| line.strip_prefix(name)?.split_whitespace().nth(1)?.parse().ok());
     let cache_bytes = u64::saturating_sub(zfs_statistic("size ").unwrap_or(0), zfs_statistic("c_min ").unwrap_or(0));
@@ -160,6 +160,7 @@ pub(crate) struct MemoryUsage {
 /// The inputs from which `store_capacity` computes how large the store may grow.
 #[derive(Clone, Copy)]
 pub(crate) struct StoreUsage {
+    /// The current size of the store.
     pub(crate) bytes: u64,
     /// How far the store is below its peak size in this process.
     pub(crate) freed_bytes: u64,
@@ -176,6 +177,7 @@ impl MemoryUsage {
     /// that a snapshot needs: that would reject writes on healthy nodes that use half of their memory.
     fn reserve_bytes(self) -> u64 {
         let quarter = self.limit_bytes / 4;
+        // A limit on address space always reserves a quarter, because the allocator's next step may take a fifth.
         if self.is_virtual { quarter } else { quarter.min(RESERVE_BYTES + self.limit_bytes / 32) }
     }
 
@@ -190,12 +192,12 @@ impl MemoryUsage {
     fn can_load(self, loaded_bytes: u64) -> bool {
         let reserve = self.reserve_bytes();
         // Allow a quarter more than `store_bytes_min`, because writes in flight can push a store beyond its capacity.
-        loaded_bytes <= self.store_bytes_min() / 4 * 5
-            || self.free_bytes() >= (reserve / 4).clamp(EXECUTABLE_BYTES, AFTER_LOAD_BYTES).min(reserve)
+        let is_small_store = loaded_bytes <= self.store_bytes_min() / 4 * 5;
+        is_small_store || self.free_bytes() >= (reserve / 4).clamp(EXECUTABLE_BYTES, AFTER_LOAD_BYTES).min(reserve)
     }
 
     /// Whether a watch has enough memory to read past changes from disk. Half of the reserve is kept for deletions, and
-    /// watches may use the other half.
+    /// watches may use the other half. More is kept if deleting all keys, which takes `deletion_bytes`, needs more.
     pub(crate) fn can_read_history(self, deletion_bytes: u64) -> bool {
         self.free_bytes() >= deletion_bytes.max(self.reserve_bytes() / 2)
     }
@@ -211,10 +213,11 @@ impl MemoryUsage {
     pub(crate) fn store_capacity(self, store: StoreUsage, was_full: bool) -> u64 {
         let reserve = self.reserve_bytes();
         // Half of the reserve is for deletions, but deleting a store of many small keys needs more than that half.
-        let headroom = reserve.max(reserve / 2 + store.deletion_bytes);
-        // The allocator keeps the memory of deleted keys, so it appears used but is reusable: subtract it. New keys of
-        // another size may not fit into it, so a quarter of the reserve and the memory for deletions stay really free.
-        let kept_free = headroom.saturating_sub(store.freed_bytes).max(reserve / 4 + store.deletion_bytes);
+        let needed_bytes = reserve.max(reserve / 2 + store.deletion_bytes);
+        // The allocator keeps the memory of deleted keys, so `freed_bytes` appear used but are reusable: subtract them.
+        // New keys of another size may not fit into that memory, so a quarter of the reserve and the memory for
+        // deletions stay really free.
+        let kept_free = needed_bytes.saturating_sub(store.freed_bytes).max(reserve / 4 + store.deletion_bytes);
         let spare = self.free_bytes().saturating_sub(kept_free);
         // Hysteresis: otherwise the store would flap between full and not full whenever a buffer is allocated or freed.
         let spare_min = if was_full { reserve / 8 } else { 0 };
@@ -228,6 +231,9 @@ impl MemoryUsage {
 
 /// Stops loading a store before memory runs out, but keeps counting the remaining keys, so that the error can say how
 /// much memory the whole store needs.
+///
+/// Loading makes two passes over the keys, and both take memory. The first reads them from disk and calls `admit`. The
+/// second inserts them into the in-memory store and calls `may_continue`. The passes may overlap.
 pub(crate) struct LoadMemoryGuard {
     limit: MemoryLimit,
     read_bytes: AtomicU64,
@@ -246,9 +252,10 @@ impl LoadMemoryGuard {
     }
 
     /// Whether a pass over the store that has processed `done_bytes` may continue with `bytes` more. Measures the
-    /// memory only when the pass crosses a multiple of `LOAD_STEP_BYTES`.
+    /// memory only when the pass crosses a multiple of `LOAD_STEP_BYTES`. Once a limit is reached, both passes stop.
     pub(crate) fn may_continue(&self, done_bytes: u64, bytes: u64) -> bool {
-        if done_bytes % LOAD_STEP_BYTES + bytes >= LOAD_STEP_BYTES
+        let is_measurement_due = done_bytes % LOAD_STEP_BYTES + bytes >= LOAD_STEP_BYTES;
+        if is_measurement_due
             && self.reached.get().is_none()
             && let Some(usage) =
                 self.limit.measure().into_iter().find(|usage| !usage.can_load(self.read_bytes.load(Ordering::Relaxed)))

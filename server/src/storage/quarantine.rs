@@ -6,7 +6,8 @@
 //! quarantine/           complete, with the layout of a data directory and a file REASON
 //! log/quarantine/       the log's files, if `log` is a mount point or a symbolic link; `snapshots` likewise
 //! ```
-//! Everything is renamed within its own file system, and the data directory itself stays, as it may be a mount point.
+//! Everything is renamed within its own file system, and the data directory itself (`root`) stays, as it may be a mount
+//! point. Each call of `crash_points::reach` marks a step at which tests simulate a crash; it fails only in tests.
 
 use std::ffi::OsString;
 use std::fs::{self, File};
@@ -26,7 +27,8 @@ use super::{StorageError, crash_points};
 
 const PARTIAL_DIRECTORY: &str = "quarantine.partial";
 const REASON_FILE: &str = "REASON";
-/// The directories that may be on other file systems. The state cannot be: it is renamed when a snapshot is installed.
+/// The directories that may be on other file systems. The state machine's directory, `state`, cannot be: it is renamed
+/// when a snapshot is installed.
 const RELOCATABLE: [&str; 2] = [LOG_DIRECTORY, SNAPSHOT_DIRECTORY];
 
 /// Records, for the next start, that the running node has found corrupt data. Blocks.
@@ -100,8 +102,9 @@ fn finish(root: &Path) -> Result<(), StorageError> {
         // A `state.NUMBER` directory that the node did not create by installing a snapshot is an operator's copy, which
         // must not be deleted with the quarantine. The copy must not keep its name either, because the node would open
         // it once `state` is gone.
-        if name.to_str().and_then(state_generation_number).is_some_and(|number| !is_installed_generation(number, &path))
-        {
+        let generation = name.to_str().and_then(state_generation_number);
+        let is_operators_copy = generation.is_some_and(|number| !is_installed_generation(number, &path));
+        if is_operators_copy {
             let kept = path.with_added_extension("kept");
             fs::rename(&path, kept).map_err(|error| io_error("rename", &path, &error))?;
             continue;

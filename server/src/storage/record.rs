@@ -24,6 +24,8 @@
 //!
 //! The state is one record, and part of every write: if a faulty disk loses entries, the state still says which entries
 //! should exist.
+//!
+//! The segment engine reuses the encodings of the state, the identity, the vote and a position in its own files.
 
 use bytes::{Buf, BufMut, Bytes, TryGetError};
 use d_engine_proto::{LogIndex, NodeId, Term};

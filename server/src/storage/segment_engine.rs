@@ -124,11 +124,13 @@ struct Writer {
     end: u64,
     /// The offset up to which the file is filled with frames and zeros.
     filled: u64,
-    /// Bytes of the segment that came in small writes. The next segment is preallocated to that size.
+    /// Bytes of the segment that came in writes below `Sizes::large_write_bytes`. The next segment is preallocated to
+    /// that size.
     small_write_bytes: u64,
     /// The sequence number of the next frame.
     next_sequence: u64,
-    /// Every frame with a smaller sequence number is synced.
+    /// Every frame with a smaller sequence number is synced. Each new frame records this number, so that recovery does
+    /// not mistake a synced frame that became corrupt for a torn write.
     synced_below: u64,
     /// The error of the first failed write. From then on, the disk may hold more than this state says.
     failure: Option<String>,
@@ -180,7 +182,8 @@ impl SegmentStorageEngine {
         if let Some(segment) = recovered.contents.segments.get(&recovered.number) {
             segment.file.sync()?;
         }
-        // The log is new, or ends in a torn write, whose remains must not be overwritten.
+        // The log is new, or ends in a torn write. Its remains must not be overwritten: recovery recognizes a torn
+        // write by the zeros that remain in the sectors that did not reach the disk.
         if recovered.needs_new_segment {
             let header = SegmentHeader {
                 number: recovered.number + 1,
@@ -230,7 +233,8 @@ impl SegmentStorageEngine {
         durability: Durability,
     ) -> Result<(), StorageError> {
         let bytes_max: u64 = operations.iter().map(frame::encoded_bytes_max).sum();
-        if writer.end + bytes_max > self.sizes.segment_bytes && writer.end > FIRST_FRAME_OFFSET {
+        let segment_has_frames = writer.end > FIRST_FRAME_OFFSET;
+        if writer.end + bytes_max > self.sizes.segment_bytes && segment_has_frames {
             self.begin_segment(writer)?;
         }
         let mut log = self.contents.read().log.clone();
@@ -508,6 +512,7 @@ impl Segment {
         while next_index <= *span.indices.end() {
             let mut chunk = vec![0; chunk_bytes];
             let bytes_read = self.file.read(&mut chunk, offset)?;
+            let file_may_have_more = bytes_read == chunk.len();
             let mut rest = &chunk[..bytes_read];
             chunk_bytes = READ_BYTES;
             loop {
@@ -515,6 +520,7 @@ impl Segment {
                     ParsedFrame::Frame(header, body) => {
                         offset += header.frame_bytes() as u64;
                         rest = &rest[header.frame_bytes()..];
+                        // Skip the frames of other operations, such as votes.
                         let Some((position, payload)) = frame::log_entry(&header, body) else { continue };
                         if position.index.get() != next_index {
                             let message = format!("found entry {} instead", position.index);
@@ -531,12 +537,12 @@ impl Segment {
                         next_index += 1;
                     }
                     // The chunk ends within the frame: read again from the frame's start, with a large enough buffer.
-                    ParsedFrame::Partial(frame_bytes) if bytes_read == chunk.len() && frame_bytes > rest.len() => {
+                    ParsedFrame::Partial(frame_bytes) if file_may_have_more && frame_bytes > rest.len() => {
                         chunk_bytes = chunk_bytes.max(frame_bytes);
                         break;
                     }
                     // Not even the whole header was read, but there is more in the file.
-                    ParsedFrame::Invalid if bytes_read == chunk.len() && rest.len() < frame::FRAME_HEADER_BYTES => {
+                    ParsedFrame::Invalid if file_may_have_more && rest.len() < frame::FRAME_HEADER_BYTES => {
                         break;
                     }
                     _ => {

@@ -83,6 +83,8 @@ impl SpaceBudget {
         // versions are removed. It then rewrites all of them, with their tombstones and index entries (half of
         // `deletion_bytes`). The old tables are not freed, because the last Raft snapshot still has hard links to them.
         let later_compaction_bytes = (history.bytes() + history.deletion_bytes / 2).min(SST_COMPACTION_BYTES_MAX);
+        // Besides the reserve, keep space for deleting all keys, and for the amount by which that enlarges the SST
+        // compaction: `available` already excludes `compaction_bytes`. The drawing at the top omits both amounts.
         let headroom =
             available.saturating_sub(reserve + history.deletion_bytes + later_compaction_bytes - compaction_bytes);
         // Reclaiming takes longer with a large history, so it has to begin earlier.
@@ -113,7 +115,8 @@ impl SpaceBudget {
         }
     }
 
-    /// The minimum amount of garbage that justifies rewriting the whole history.
+    /// The minimum amount of garbage that justifies a defragmentation, which rewrites the whole history. Garbage is
+    /// deleted data that still takes space in the tables.
     pub(crate) fn garbage_bytes_min(self, history: HistoryUsage) -> u64 {
         if self.is_full() { self.reclaim_bytes_min } else { self.reclaim_bytes_min.max(history.table_bytes / 8) }
     }

@@ -18,7 +18,8 @@
 //! Numbers are little-endian, and `·` separates fields. As in [`record`](super::super::record), `x?` is the byte 0, or
 //! the byte 1 followed by `x`; a `position` is a term and an index, both `u64`; and the state is the node's identity
 //! and vote (bodies 6 and 4), and the log's first, last, committed and purged positions. A *write* is a group of frames
-//! that take effect together. The last byte of a frame is not zero, so that a missing end of a frame is noticed.
+//! that take effect together. The last byte of a frame is not zero, so that a missing end of a frame is noticed:
+//! frames only overwrite zeros or extend the file, so any part that did not reach the disk is zeros or absent.
 
 use bytes::{Buf, BufMut};
 use d_engine_proto::{LogIndex, Term};

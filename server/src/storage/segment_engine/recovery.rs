@@ -61,6 +61,7 @@ impl RecoveredLog {
         let mut scanner = SegmentScanner::new(file, SEGMENT_HEADER_BYTES, declared_end)?;
         let mut offset = SEGMENT_HEADER_BYTES;
         let mut sequence = self.next_sequence;
+        // The frames of the current write, which are applied only once its last frame has been read.
         let mut pending_frames = Vec::new();
         self.number = header.number;
         self.end = FIRST_FRAME_OFFSET;
@@ -104,6 +105,7 @@ impl RecoveredLog {
         };
         match tail {
             TailState::Corrupt => return Err(corrupt(file.path(), offset, "the frame is corrupt")),
+            // Valid frames without the last frame of their write are a torn write too.
             TailState::Empty => self.needs_new_segment = !pending_frames.is_empty(),
             TailState::Torn => self.needs_new_segment = true,
         }
