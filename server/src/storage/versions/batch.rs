@@ -84,8 +84,10 @@ impl Batch {
         Self { versions, index, records, state: StoreState::default(), submissions, bytes: 0 }
     }
 
+    /// Appends a submission. `index` is its part of the index, and `bytes`, which is never 0, is its size in the queue.
     pub(super) fn add(&mut self, submission: Submission, index: Vec<IndexPart>, bytes: usize) {
-        if !matches!(index[..], [IndexPart::MassDeletion(_)]) {
+        let is_mass_deletion = matches!(index[..], [IndexPart::MassDeletion(_)]);
+        if !is_mass_deletion {
             self.versions.extend(submission.changes.iter().map(Change::written_version));
         }
         self.index.extend(index);
@@ -168,6 +170,8 @@ impl BatchEncoder {
         removals: &GarbageChunk,
         sink: &mut impl BatchSink,
     ) -> Result<(), rocksdb::Error> {
+        // On disk, the index sorts first, then the records and the state, and the versions last. Within the index, the
+        // removals belong to older revisions than the batch.
         removals.index_keys().try_for_each(|key| sink.delete(key))?;
         if let Some((key, record)) = removals.rewritten_index_record() {
             sink.put(key, record)?;
@@ -198,6 +202,7 @@ impl BatchEncoder {
         sink: &mut impl BatchSink,
     ) -> Result<(), rocksdb::Error> {
         let mut removed = removals.version_keys().peekable();
+        // Writes one version, preceded by the removals that sort before it.
         let mut write = |key: &[u8], written: &KeyVersion| {
             self.key.clear();
             encoding::put_version_key(&mut self.key, key, written.mod_revision);
@@ -284,15 +289,16 @@ struct SortKey {
 }
 
 impl SortKey {
-    const PREFIX_BYTES: usize = size_of::<u64>();
+    const HEAD_BYTES: usize = size_of::<u64>();
 
-    fn of(rest: &[u8], index: usize) -> Self {
-        Self { head: prefix(rest), capped_len: rest.len().min(Self::PREFIX_BYTES + 1), index }
+    /// `suffix` is the key without the shared prefix.
+    fn of(suffix: &[u8], index: usize) -> Self {
+        Self { head: prefix(suffix), capped_len: suffix.len().min(Self::HEAD_BYTES + 1), index }
     }
 
     /// Whether the abbreviated keys are equal, so that only the full keys decide the order.
     fn ties_with(&self, other: &Self) -> bool {
-        self.head == other.head && self.capped_len > Self::PREFIX_BYTES && other.capped_len > Self::PREFIX_BYTES
+        self.head == other.head && self.capped_len > Self::HEAD_BYTES && other.capped_len > Self::HEAD_BYTES
     }
 }
 
@@ -315,7 +321,7 @@ fn write_state(state: &StoreState, sink: &mut impl BatchSink) -> Result<(), rock
     sink.put(STATE_KEY, &encoding::encode_state(state))?;
     // These fields were added to the format later, so each has its own key, which exists only once the field is set.
     // The epoch rises with each restore from a backup. The flags record that the log has had commands which older
-    // releases cannot apply: any such command, a change of users, or an increment of a counter.
+    // releases cannot apply: a command of etcd's API, a change of users, or an increment of a counter.
     if state.epoch != Epoch(0) {
         sink.put(EPOCH_KEY, &encoding::encode_epoch(state.epoch))?;
     }

@@ -37,6 +37,8 @@ impl ChangesQuery<'_> {
         let mut iterator = database.rocks().raw_iterator_opt(options);
         iterator.seek_to_first();
         let (mut page, mut filled_bytes) = (BTreeMap::<Revision, Vec<Change>>::new(), 0);
+        // The version that was scanned last; `None` after a tombstone. The versions of a key are stored oldest first,
+        // so this is the version that the next change replaced, if both have the same key.
         let mut previous: Option<KeyVersion> = None;
         while let Some((version_key, record)) = iterator.item() {
             let Some(left) = scan_bytes_left.checked_sub((version_key.len() + record.len()) as u64) else {

@@ -11,7 +11,8 @@
 //! removed.
 //!
 //! A version is written once and deleted once, as RocksDB's `single_delete` requires. Unlike an ordinary deletion,
-//! `single_delete` leaves no RocksDB tombstone. It is available only in a write to a memtable, not to an SST file.
+//! `single_delete` leaves no RocksDB tombstone. It is available only in a write to a memtable, so a chunk that is
+//! written to an SST file uses ordinary deletions.
 
 use std::ops::Range;
 
@@ -94,8 +95,9 @@ impl GarbageCollector {
         self.has_work
     }
 
-    /// The next chunk of removals, which covers `changes` changes, or more or fewer to respect `chunk_bytes`. The
-    /// caller must write the chunk before the next call.
+    /// The next chunk of removals, which covers about `changes` index entries: more if the chunk would be below the
+    /// minimum of `chunk_bytes`, and fewer if it reaches the maximum. The caller must write the chunk before the next
+    /// call.
     pub(super) fn next_chunk(&mut self, database: &Database, changes: usize) -> Result<GarbageChunk, StorageError> {
         let mut removals = GarbageChunk::default();
         if !self.has_work {

@@ -168,12 +168,12 @@ impl<'a> Scan<'a> {
                     // The seek lands on the visible version, unless it fails. Then the candidate from the last step is
                     // an older version, and must not be returned.
                     let landed = self.current_revision()?.is_some();
-                    self.take_candidate();
+                    self.save_candidate();
                     self.seek_forward(Revision(u64::MAX));
                     return Ok(landed);
                 }
                 Some(_) => {
-                    self.take_candidate();
+                    self.save_candidate();
                     steps += 1;
                     self.iterator.next();
                 }
@@ -197,7 +197,7 @@ impl<'a> Scan<'a> {
                     }
                 }
                 Some(_) => {
-                    self.take_candidate();
+                    self.save_candidate();
                     // No change ever has revision 0, so this seek moves on to the previous key.
                     self.seek_backward(Revision(0));
                     return Ok(true);
@@ -217,7 +217,7 @@ impl<'a> Scan<'a> {
     }
 
     /// Copies the version at the iterator's position, as the newest visible version found so far.
-    fn take_candidate(&mut self) {
+    fn save_candidate(&mut self) {
         if let Some((key, record)) = self.iterator.item() {
             self.candidate_key.clear();
             self.candidate_key.extend_from_slice(key);

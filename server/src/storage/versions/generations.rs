@@ -131,7 +131,7 @@ pub(super) fn activate_staged_copy(unfinished: &Path) -> Result<PathBuf, Storage
     Ok(installed)
 }
 
-/// Whether any generation of `path` other than `current` is open.
+/// Whether any generation of `path` other than `current` is open, which shows in its directory lock being held.
 pub(super) fn is_other_generation_open(path: &Path, current: &Path) -> bool {
     let numbered = generations(path).unwrap_or_default().into_iter().map(|(_, path)| path);
     let mut others = numbered.chain([path.to_owned()]).filter(|other| other.file_name() != current.file_name());
@@ -163,6 +163,7 @@ fn generations(path: &Path) -> Result<Generations, StorageError> {
     Ok(found)
 }
 
+/// Removes the siblings of `path` that are named `path.NUMBER.new`: copies that were never activated.
 fn remove_unfinished(path: &Path) -> Result<(), StorageError> {
     for (suffix, path) in suffixed_siblings(path)? {
         if suffix.strip_suffix(UNFINISHED).and_then(|rest| rest.strip_suffix('.')).is_some_and(is_number) {

@@ -181,8 +181,8 @@ impl Change {
     }
 
     /// A deletion that allocates nothing: it takes its key from `before`, and shares `tombstone`, which has an empty
-    /// key, with all deletions of its revision. It must be [unshared](Self::unshared) before it leaves this crate or
-    /// loses `before`.
+    /// key, with all deletions of its revision. It must be [unshared](Self::unshared) before it leaves this crate, because
+    /// [`left`](Self::left) returns that tombstone without a key, and before it loses `before`, which has the only key.
     pub(crate) fn shared_deletion(tombstone: &KeyVersion, before: KeyVersion) -> Self {
         Self { written: tombstone.clone(), before: Some(before) }
     }
@@ -206,6 +206,7 @@ impl Change {
     #[inline]
     pub fn key(&self) -> &[u8] {
         match self.written.key() {
+            // The tombstone of a shared deletion has no key.
             [] => self.before.as_ref().map_or(&[], KeyVersion::key),
             key => key,
         }
@@ -224,7 +225,7 @@ impl Change {
     }
 
     /// The version that the change left behind, as watch events report it: for a deletion, a tombstone with only the
-    /// key and the revision.
+    /// key and the revision. (Inside this crate, the tombstone of a shared deletion lacks the key.)
     #[must_use]
     pub fn left(&self) -> &KeyVersion {
         &self.written

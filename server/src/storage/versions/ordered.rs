@@ -1,11 +1,11 @@
 //! Reads the key versions in a RocksDB checkpoint of the MVCC history in revision order, in bounded memory, to export
 //! them in etcd's format.
 //!
-//! Versions are stored in key order, and the revision index lists only the versions since the last compaction. So the
-//! keys of all versions are sorted in a temporary file inside the checkpoint. Large values are not copied. An entry of
-//! that file is:
+//! Versions are stored in key order. The history also has an index by revision, but that index lacks the versions that
+//! were written before the last compaction and are still visible. So the keys of all versions are sorted in a temporary
+//! file inside the checkpoint. Large values are not copied. An entry of that file is:
 //! ```text
-//! <whether it is a deletion> <its size> <length of the key> <key of the version> <the encoded version, if small>
+//! <is deletion> <size reported by the caller> <length of the RocksDB key> <RocksDB key> <encoded version, if small>
 //! ```
 
 use std::path::{Path, PathBuf};
@@ -110,7 +110,8 @@ impl CheckpointReader {
                 sorter.add(kept.mod_revision, &entry)?;
             }
             // A tombstone of the empty key is no change: it only records that the revision was raised, as by a restore.
-            if next.key().is_empty() || next.is_deletion() && is_compacted {
+            let is_revision_marker = next.key().is_empty();
+            if is_revision_marker || (next.is_deletion() && is_compacted) {
                 return Ok(());
             }
             SortedVersion::encode(&mut entry, next.is_deletion(), measure(&next)?, key, encoded);

@@ -107,9 +107,9 @@ impl VersionStore {
         Ok((descriptors::retry_on_fd_exhaustion(|| Self::open(&installed))?, validated))
     }
 
-    /// The flag that records that this history was found corrupt. A read of a past revision does not set the flag,
-    /// because a missing version may also be due to a concurrent compaction. The caller of that read sets the flag once
-    /// it has ruled out a compaction.
+    /// The flag that records that this history was found corrupt. A read of a past revision (`scan`, `get` or
+    /// `version`) does not set the flag, because a missing version may also be due to a concurrent compaction. The
+    /// caller of that read sets the flag once it has ruled out a compaction.
     pub(crate) fn corruption_flag(&self) -> CorruptionFlag {
         self.open.as_ref().map(|open| open.database.corruption.clone()).unwrap_or_default()
     }
