@@ -181,8 +181,8 @@ impl Change {
     }
 
     /// A deletion that allocates nothing: it takes its key from `before`, and shares `tombstone`, which has an empty
-    /// key, with all deletions of its revision. It must be [unshared](Self::unshared) before it leaves this crate, because
-    /// [`left`](Self::left) returns that tombstone without a key, and before it loses `before`, which has the only key.
+    /// key, with all deletions of its revision. It must be [unshared](Self::unshared) before it leaves this crate,
+    /// because [`left`](Self::left) returns that keyless tombstone, and before it loses `before`, which has the key.
     pub(crate) fn shared_deletion(tombstone: &KeyVersion, before: KeyVersion) -> Self {
         Self { written: tombstone.clone(), before: Some(before) }
     }
