@@ -177,6 +177,8 @@ pub(crate) fn replay_onto_snapshot(
     state_machine: &dyn StateMachine,
 ) -> Result<(), ReplayError> {
     let purged = engine.state()?.purged.map(|purged| purged.index);
+    // The state machine is at the snapshot's last entry. A log that is purged up to that entry or beyond cannot be
+    // checked for it, and is left to `replay`.
     if let Some(position) = state_machine.applied().position
         && purged < Some(position.index)
         && !log_contains(engine, position)?

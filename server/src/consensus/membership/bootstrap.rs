@@ -212,6 +212,7 @@ impl Bootstrap {
     pub(super) async fn hello(&self, peers: &Peers, to: u32, address: &str) -> Result<v1::HelloResponse, String> {
         let hello = peers.hello(to, address, self.initial_cluster.clone(), self.addresses()).await?;
         if Some(hello.cluster_id) == self.local.cluster_id() {
+            // The response may show that this node is no clone, and so end its confinement (see `CONFINED_ROUNDS`).
             peers.addresses.current().note_response(address, &hello);
         }
         Ok(hello)
@@ -245,6 +246,7 @@ impl Bootstrap {
             }
             let cluster_id = self.local.cluster_id();
             let round_asks_all = hellos.is_empty();
+            // An error means that this node must stop: for example, it was removed or has lost its data directory.
             let result = self.send_hellos(&peers, &local_membership, &mut hellos, stage).await;
             if result.is_err()
                 && !guard!("outdated-hellos", local_membership.is_member)
@@ -270,6 +272,8 @@ impl Bootstrap {
             }
             has_met_cluster |=
                 local_membership.is_member || !are_all_empty(&hellos) || self.route_to_old_incarnation.get().is_some();
+            // A silent joining member may hold the data of an existing cluster. So the founder stops waiting for it
+            // only after `JOINING_ROUNDS`, and only if nothing shows that a cluster exists.
             let awaits_joining = (has_met_cluster || rounds < JOINING_ROUNDS) && !without!("ask-joining");
             let awaited = missing.keys().filter(|id| awaits_joining || !self.is_joining(**id));
             let step = next_step(self.status(&local_membership), &hellos, awaited.count());
@@ -282,7 +286,8 @@ impl Bootstrap {
                 self.announce_to_leader(&peers, &local_membership, &hellos).await;
             }
             match step {
-                // Until its entry is committed, this node may have to renew or withdraw its replacement request.
+                // Until the entry that makes it a member is committed, a successor may have to renew or withdraw its
+                // replacement request.
                 NextStep::Confirm if local_membership.may_self_replace => hellos.clear(),
                 NextStep::Confirm => {
                     if stage == HandshakeStage::Starting && local_membership.members.len() == 1 {
@@ -508,13 +513,14 @@ impl Bootstrap {
     }
 
     /// Whether this node runs at the peer address that its log records. A move that a later leader may still discard
-    /// does not count.
+    /// does not count. If an operator has replaced the address, the former one (`moved_from`) is compared.
     fn is_at_recorded_address(&self, latest: &StoredMembership, committed: &StoredMembership) -> bool {
         let is_here = |membership: &StoredMembership| {
             let own =
                 membership.get_node(&self.local.node_id).filter(|own| own.incarnation == self.local.incarnation)?;
             Some(self.addresses().is_some_and(|here| here.peer == own.moved_from().unwrap_or(&own.peer_address)))
         };
+        // `None`: that membership does not have this node with its current incarnation.
         is_here(latest) == Some(true) && is_here(committed) != Some(false)
     }
 
@@ -757,7 +763,7 @@ fn process_response(
             return Ok(Some("another node responds at this address"));
         }
     }
-    // Releases up to 0.4.0 admitted such members. Neither side can tell which state machine is the wrong one.
+    // Releases up to 0.4.0 admitted members with another state machine. Neither side can tell which one is wrong.
     if round.local_membership.is_member && !are_state_machines_compatible(round.state_machine, &hello.state_machine) {
         tracing::error!(
             member = id,

@@ -131,7 +131,8 @@ impl MembershipTask {
         Err(ChangeError::Unfit { address: address.to_owned(), reason })
     }
 
-    /// Records the new address of a voter, and demotes the voter to a learner until it has caught up.
+    /// Records the new address of a voter, and demotes the voter to a learner until it has caught up. The process at
+    /// the new address may run on a copy of the voter's data directory, so it must not vote at once.
     pub(super) async fn move_voter(&self, view: &LeaderView, id: u32, member: Member) -> Result<(), ChangeError> {
         let other_voters = view.voters.iter().copied().filter(|voter| *voter != id).collect();
         let force = false;
@@ -162,14 +163,16 @@ impl MembershipTask {
             return Ok(());
         }
         view.check_caught_up(id)?;
+        // The match index may stem from an earlier process with this ID, so a hello to the learner has to confirm it.
         if !self.runs_at_recorded_address(view, id).await {
             return Err(ChangeError::NotCaughtUp { id: NodeId(id), behind: None });
         }
         let voters = view.voters.iter().copied().chain([id]).collect();
         view.check_quorum(&voters, force)?;
-        // This node may be using another member's new address, which neither the log nor this node's configuration
-        // has. It may do so only while the two are the only voters. With a third voter, it would forget the address and
-        // lose the quorum, so the promotion is rejected until the log records the move.
+        // An *accepted move* is another member's new address that this node uses although the log does not record it.
+        // Unless this node's configuration lists that address, it may do so only while the two are the only voters.
+        // With a third voter, it would forget the address and lose the quorum, so the promotion is rejected until the
+        // log records the move.
         if !self.peers.addresses.current().accepted_moves_stay_valid_under(std::slice::from_ref(&voters)) {
             return Err(ChangeError::InProgress);
         }

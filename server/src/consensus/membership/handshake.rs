@@ -76,7 +76,7 @@ pub(super) struct HelloRound<'a> {
     pub(super) state_machine: &'a str,
     pub(super) initial_cluster: &'a [v1::InitialMember],
     pub(super) local_membership: &'a LocalMembership,
-    /// The last known address of each member of `local_membership`.
+    /// The address at which this node contacts each member: the recorded one, or a new one that this node has accepted.
     pub(super) known_addresses: BTreeMap<u32, String>,
     pub(super) stage: HandshakeStage,
     /// The result of each hello of this round.
@@ -88,8 +88,8 @@ pub(super) struct HelloRound<'a> {
 pub(super) enum HelloOutcome {
     /// The expected node responds.
     Expected,
-    /// The expected member responds at this address and not at its known address. `Peers::accept_new_address` decides
-    /// which address to use.
+    /// The expected member responds at this address and not at its *known address*, at which this node has contacted it
+    /// so far. `Peers::accept_new_address` decides which address to use.
     Moved,
     /// The node has the member's ID, but another data directory.
     OtherIncarnation,
@@ -187,7 +187,8 @@ impl HelloRound<'_> {
         match self.process_at_known_address(id) {
             None => Ok(HelloOutcome::Moved),
             Some((process, _)) if process == hello.process => Ok(HelloOutcome::Expected),
-            // This node is not at its recorded address either, so this node and the responder are both clones.
+            // Another process responds at the member's known address, so the responder is a clone. This node is not at
+            // its recorded address either, so it counts as a clone too.
             Some((_, original)) if self.has_moved() => {
                 Err(MembershipRefused::InUse { node_id: id, here: address.to_owned(), there: original.to_owned() })
             }
@@ -230,12 +231,14 @@ impl HelloRound<'_> {
     ) -> Result<HelloOutcome, MembershipRefused> {
         // A member that runs with etcd's flags marks the other entries of its `initial_cluster` as `joining`, and that
         // list is usually outdated. So such an entry says nothing about which node should respond.
-        let is_binding = |listed: &v1::InitialMember| !(listed.joining && self.local_membership.is_member);
+        let is_reliable = |listed: &v1::InitialMember| !(listed.joining && self.local_membership.is_member);
         let is_configured =
-            self.initial_cluster.iter().any(|it| it.id == id && it.address == address && is_binding(it));
+            self.initial_cluster.iter().any(|it| it.id == id && it.address == address && is_reliable(it));
         // A node that belongs to a cluster keeps running: the address may have been reused by another node, and this
         // node's own peers may start at any time. That does not excuse a different protocol version.
         let is_tolerated = self.cluster_id.is_some() && !matches!(mismatch, MembershipRefused::OtherProtocol { .. });
+        // This node runs where its log records it, and knows the member at another address or not at all. So only the
+        // entry in `initial_cluster` is outdated.
         let is_address_outdated = self.local_membership.is_at_recorded_address
             && self.known_addresses.get(&id).is_none_or(|known| known != address);
         if is_tolerated || is_address_outdated || self.stage == HandshakeStage::Confirmed || !is_configured {
@@ -285,6 +288,8 @@ impl HelloRound<'_> {
 
     /// Fails if this process is a stale copy: a newer committed membership has this member at another address.
     fn check_own_address(&self, hello: &v1::HelloResponse) -> Result<(), MembershipRefused> {
+        // `committed_address` is empty if the responder does not know this node, or while this node's move is in
+        // progress.
         let (local, there) = (self.local_membership, &hello.committed_address);
         if let Some(own) = &self.own_address
             && local.is_at_recorded_address

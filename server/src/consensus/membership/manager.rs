@@ -158,6 +158,7 @@ impl MembershipTask {
             let promise_time_left = self.leadership.vote_promise.remaining_from_before_restart();
             // The permission to campaign is revoked if the entry that made this node a member is truncated. That is
             // early enough: this node has just heard from the leader that truncates the entry, so no campaign is due.
+            // `rollback.has_caught_up` is false while a rolled-back disk lacks entries that this node has acknowledged.
             let may_campaign =
                 is_member && promise_time_left.is_zero() && guard!("rollback-campaign", self.rollback.has_caught_up());
             self.peers.failover.set_may_campaign(&self.raft, may_campaign);
@@ -183,12 +184,14 @@ impl MembershipTask {
         let mut raft_state = watch_server_state(&self.raft);
         let mut check_timer = tokio::time::interval(CHECK_INTERVAL);
         check_timer.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        // The announcements that have passed `verify_announcement`, and that this leader has yet to record.
         let mut verified: VecDeque<Announcement> = VecDeque::new();
         // The queued announcements were checked against at least this version of the state machine.
         let mut checked_version = 0;
         let mut successors = ReplacementQueue::default();
         let mut unresponsive = UnresponsiveMembers::default();
         let unreachable_warning = RateLimitedWarning::default();
+        // The task of the current change. It returns false if the next automatic change should back off.
         let mut in_progress: Option<tokio::task::JoinHandle<bool>> = None;
         let mut backoff_until = Instant::now();
         loop {
@@ -238,7 +241,7 @@ impl MembershipTask {
             {
                 let version = self.state_machine.machine_versions().agreed;
                 if std::mem::replace(&mut checked_version, version) != version {
-                    // The nodes will announce themselves again.
+                    // The queued nodes may not support the new version. They will announce themselves again.
                     verified.clear();
                 }
                 let Some(view) = self.leader_view().await else {
@@ -293,6 +296,7 @@ impl MembershipTask {
             reached!("membership/leader-without-vote");
             return Some(Action::StepDown);
         }
+        // The voters must not change while this leader's own new address is unrecorded.
         if view.is_joint && view.may_change_voters() {
             reached!("membership/inherited-joint");
             return Some(Action::LeaveJoint);
@@ -302,6 +306,7 @@ impl MembershipTask {
             return Some(Action::UpdateAddresses(me, member));
         }
         while let Some(Announcement { id, incarnation, addresses, joins_as_voter }) = verified.pop_front() {
+            // `joins_as_voter` is `None` unless the node asks to be added.
             match (view.members.get(&id), joins_as_voter) {
                 (Some(member), _)
                     if member.incarnation == incarnation && !membership_records_addresses(member, &addresses) =>
@@ -362,6 +367,7 @@ impl MembershipTask {
                 // An empty change only makes openraft leave joint consensus.
                 ("finish", self.commit_change(ChangeMembers::AddVoterIds(BTreeSet::new())).await)
             }
+            // A leader does not record a new address of its own that it cannot verify.
             Action::UpdateAddresses(id, member) if !self.may_record_address(&view, id, &member.peer_address).await => {
                 return false;
             }
@@ -379,6 +385,7 @@ impl MembershipTask {
             }
             Action::MoveVoter(id, member) => ("move", self.move_voter(&view, id, member).await),
             Action::Add(member, id) => ("add", self.add_learner(id, member).await),
+            // The match index may stem from an earlier process with this ID, so the learner has to confirm by a hello.
             Action::Promote(id) if !self.runs_at_recorded_address(&view, id).await => return false,
             Action::Promote(id) => {
                 let force = false;

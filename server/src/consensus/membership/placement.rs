@@ -126,8 +126,8 @@ impl MembershipTask {
         // member's etcd metadata, which `application_address` holds, so that the leader does not treat the announcement
         // as a move back.
         if let Some(etcd_info) = EtcdMemberInfo::parse(&member.application_address) {
-            let configured = etcd_info.moved_from.unwrap_or(&member.peer_address);
-            let moved_from = Some(configured).filter(|configured| *configured != address);
+            let announced = etcd_info.moved_from.unwrap_or(&member.peer_address);
+            let moved_from = Some(announced).filter(|announced| *announced != address);
             member.application_address = EtcdMemberInfo { moved_from, ..etcd_info }.to_string();
         }
         tracing::info!(node = id, from = member.peer_address, to = address, "updating a member's peer address");

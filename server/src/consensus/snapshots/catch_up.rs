@@ -40,7 +40,8 @@ struct Round {
     matched: u64,
     /// The index that ends the round: the leader's last index when the round began, or the snapshot's index at first.
     last_index: u64,
-    /// How many entries the member lacked when the round began. `u64::MAX` in the first round.
+    /// How many entries the member lacked when the round began. `u64::MAX` in the first round, so that any lag at its
+    /// end counts as shrinking.
     lag: u64,
 }
 

@@ -137,8 +137,9 @@ impl MembershipTask {
         Ok((view, successor))
     }
 
-    /// Demotes the member and records its successor. Each step requires the membership that the previous step left, so
-    /// no other change can come in between.
+    /// Demotes the member and records its successor. The incarnation changes only after the demotion is committed, or
+    /// the empty successor would vote in place of a member that has acknowledged entries. Each step requires the
+    /// membership that the previous step left, so no other change can come in between.
     async fn replace(
         &self,
         view: &LeaderView,
