@@ -22,7 +22,8 @@ pub(crate) enum StopReason {
     /// The other members have lost committed entries. This node may have the only copy of them. `committed` is this
     /// node's last committed entry, and `leaders` is the leader's entry that conflicts with it.
     LogConflict { committed: LogPosition, leaders: LogPosition },
-    /// An operator has forced another member to form a new cluster, which replaces this node's cluster.
+    /// An operator has recovered a new cluster from another member's data, as with `--force-new-cluster`. If this
+    /// node's cluster kept running too, two clusters would accept writes.
     ClusterReplaced,
 }
 

@@ -184,8 +184,8 @@ pub(crate) struct CompactionTask {
     /// A peer whose match index is below this index gets a snapshot instead of the log.
     pub(crate) force_snapshot_below: Arc<AtomicU64>,
     pub(crate) metrics: Arc<Metrics>,
-    /// Whether it is this member's turn to build a snapshot. `None`: the members do not take turns at building
-    /// snapshots.
+    /// Asks the other members whether it is this member's turn to build a snapshot: none of them is building one, and
+    /// none with a lower ID is waiting to. `None`: the members do not take turns.
     pub(crate) may_build_now: Option<Box<dyn Fn() -> BoxFuture<'static, bool> + Send + Sync>>,
 }
 
@@ -202,7 +202,7 @@ struct SnapshotPoint {
 struct PurgeProgress {
     /// The index up to which purging was last requested.
     requested_upto: u64,
-    /// The last snapshot at which the requested purge was complete.
+    /// The last snapshot at whose build time all earlier purge requests had been carried out.
     last_complete: SnapshotPoint,
 }
 
@@ -314,7 +314,8 @@ impl CompactionTask {
         }
     }
 
-    /// Whether a member still needs the last snapshot, or the log after it.
+    /// Whether a member still needs the last snapshot, or the log after it. A member that makes no progress stops
+    /// counting.
     fn any_member_catches_up(&self) -> bool {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();

@@ -408,7 +408,8 @@ impl Writer {
                 next = if stopping || group.payload_bytes >= GROUP_BYTES_MAX { None } else { queue.try_recv().ok() };
             }
             committed = take_committed().or(committed);
-            // The stored commit position must not be ahead of the log after this group.
+            // The stored commit position must not be ahead of the log after this group. If it would be, it is kept for
+            // a later group.
             let last = group.last.unwrap_or(*self.durable.borrow());
             if let Some(position) = committed.take_if(|position| Some(*position) <= last) {
                 group.operations.push(StorageOperation::SaveCommitted(position));

@@ -55,6 +55,7 @@ impl MembershipTask {
         let same_incarnation = recorded.as_ref().filter(|member| member.incarnation == announced.incarnation);
         let leads = self.raft.metrics().borrow_watched().state == ServerState::Leader;
         // The member may be back at its recorded address, after a move that this node accepted and no leader recorded.
+        // `address_of` is the address at which this node contacts the member, so it reflects such a move.
         let has_moved_back = |member: &Member| {
             member.peer_address == announced.addresses.peer
                 && self.peers.address_of(announced.id, member) != member.peer_address
@@ -115,6 +116,7 @@ impl MembershipTask {
                     tracing::warn!(member = announced.id, at = old_address, copy = address, "{CLONE_FOUND}");
                     return None;
                 }
+                // Switches this node to the new address now, if it may do so without the leader (see above).
                 let is_accepted = !is_left_behind && self.peers.accept_new_address(announced.id, member, address);
                 let is_leaderless =
                     !leads && self.leadership.leader_silent_for() > self.transfer.timings.liveness_timeout();

@@ -63,8 +63,9 @@ impl LeaseExtensions {
     /// Records a confirmed extension. A member never shortens its promise, so a shorter extension does not end an
     /// earlier one.
     fn note(&self, follower: FollowerSession, sent: Moment, extension_ms: u64) {
-        // `lease_ms_below` shortens the extension by the same safety margin as the leader lease.
-        let end = sent + Duration::from_millis(lease_ms_below(extension_ms));
+        // The member's clock may run faster than the leader's, so the leader counts on less than the whole extension.
+        let extension_minus_clock_drift = Duration::from_millis(lease_ms_below(extension_ms));
+        let end = sent + extension_minus_clock_drift;
         // 0 means that the member has granted no extension.
         if extension_ms > 0 && !self.covers(follower, end) {
             self.ends.lock().insert(follower.id, (follower, end));
@@ -105,7 +106,8 @@ impl LeaseHeartbeats {
             Ok(result)
         };
         sending.await.unwrap_or_else(|status| {
-            // Starts timing the wait for this member, even if the failure came before any heartbeat was sent.
+            // Counts as an unanswered heartbeat, even if the failure came before any was sent. A leader that has lost
+            // its quorum decides when to go silent (see `exchange`) by how long its heartbeats have been unanswered.
             peers.latency.note_heartbeat_sent(id, Moment::now());
             peers.latency.note_failure(id);
             peers.lease_extensions.discard(id);
@@ -170,8 +172,9 @@ impl HeartbeatStream {
         request: &AppendEntriesRequest<TypeConfig>,
         timeout: Duration,
     ) -> Result<AppendRpcResult, Status> {
-        // Whether the member's extension is in force, so that the leader may acknowledge on its behalf. A member that
-        // is the only voter elects itself without a vote request, so its promise could not stop it, and does not count.
+        // Whether the member's extension is in force, so that the leader may acknowledge on its behalf.
+        // During a membership change, the member may be the only voter of the old or the new configuration. A sole
+        // voter elects itself without a vote request, so its promise could not stop it, and does not count.
         let is_covered =
             || peers.lease_extensions.covers(follower, Moment::now()) && !peers.latency.is_sole_voter(follower.id);
         let timings @ Timings { heartbeat: interval, .. } = peers.latency.timings;
@@ -192,6 +195,8 @@ impl HeartbeatStream {
                 return Ok(Err(unreachable_error(Status::unavailable("this leader has no quorum"))));
             }
             // With an extension, the wait only collects responses, and ends before openraft's next heartbeat is due.
+            // If a member's promise is too short for the configured lease, the leader shortens the lease and triggers
+            // extra heartbeats. `heartbeat_interval` is the configured interval, shortened in the same proportion.
             let was_covered = is_covered();
             let wait_time =
                 if was_covered { peers.promise_durations.heartbeat_interval(timings) * 3 / 4 } else { interval };
@@ -273,7 +278,9 @@ impl HeartbeatStream {
                 peers.latency.note_fast_quorum_report(id);
             }
         }
-        // Records how long the member's promise lasts, which limits the leader lease.
+        // A promise lasts for the member's own election timeout, which differs from the leader's during a rolling
+        // restart with new timeouts. The shortest promise limits the leader lease, so record this one before openraft
+        // sees the response.
         peers.promise_durations.note_response(id, &response);
         let result = match append_result_from_wire(response, peers.local.node_id) {
             // The conflict is about this module's `prev_log_id`, not openraft's, so report an acknowledgement that
