@@ -10,8 +10,8 @@ pub(super) fn leader_hint(consensus: &Consensus) -> Option<v1::LeaderHint> {
     leader_hint_for(consensus, consensus.leader()?)
 }
 
-/// The addresses of `leader`. `None` on a node that may run on a copy of a member's data directory (a *clone*): it must
-/// not direct its clients to the original cluster.
+/// The addresses of `leader`. `None` on a node that may run on a copy of a member's data directory (a *clone*), because
+/// it started at another address than its log records: it must not direct its clients to the original cluster.
 pub(super) fn leader_hint_for(consensus: &Consensus, leader: LeaderInfo) -> Option<v1::LeaderHint> {
     let membership = consensus.membership();
     let member = membership.get(NodeId(leader.leader_id)).filter(|_| !consensus.may_be_clone())?;
@@ -92,13 +92,15 @@ pub(super) fn read_error(consensus: &Consensus, error: ReadIndexError) -> Engine
     }
 }
 
-/// The reason why a node is not ready; `None` if it is ready.
+/// The reason why a node is not ready; `None` if it is ready. Beyond the checks of [`staleness_reason`], entries must
+/// be replicated and applied, and a node that has just started must be connected to the other voters.
 pub(super) fn readiness_problem(consensus: &Consensus) -> Option<String> {
     first_problem(consensus, consensus.replication_problem().or_else(|| consensus.apply_problem()))
         .or_else(|| consensus.connectivity_problem())
 }
 
-/// The reason why this node's state may be stale. The state of a leader that cannot replicate is still current.
+/// The reason why this node's state may be stale; `None` if it is current. Replication problems are ignored, because
+/// the state of a leader that cannot replicate is still current.
 pub(super) fn staleness_reason(consensus: &Consensus) -> Option<String> {
     let progress_problem = None;
     first_problem(consensus, progress_problem)
@@ -110,6 +112,7 @@ fn first_problem(consensus: &Consensus, progress_problem: Option<String>) -> Opt
     if let Some(failure) = &*consensus.failure().borrow() {
         return Some(failure.to_string());
     }
+    // This node has not formed or joined a cluster yet.
     if let Some(problem) = consensus.membership_problem() {
         return Some(problem);
     }

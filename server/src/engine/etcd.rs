@@ -32,8 +32,8 @@ use crate::work::{cooperative_yield, return_after_yield};
 
 /// Bytes that a range at a past revision holds before it leaves further values on disk until they are sent.
 const DEFER_AFTER_BYTES: usize = 16 << 20;
-/// Bytes of all selections at past revisions in one plan, which are held in memory in full. A plan that reaches both
-/// `PLAN_ANSWER_BYTES_MAX` and `PLAN_KEYS_MAX` takes about as much.
+/// Bytes of all selections at past revisions in one plan, which are held in memory in full. A plan on the current state
+/// takes about as much at its limits on response bytes (`PLAN_ANSWER_BYTES_MAX`) and on keys read (`PLAN_KEYS_MAX`).
 const PLAN_PAST_BYTES_MAX: usize = 64 << 20;
 
 #[doc(hidden)]
@@ -207,6 +207,7 @@ impl Engine {
                 let _slot = self.acquire_past_plan_slot(deadline).await?;
                 self.read_past_selections(selections, allowance, deadline).await
             };
+            // `read_any_size` runs `read` with a small allowance, and again with a larger one if that was not enough.
             // `|_| None` charges no memory, because the caller charges the whole response to a response pool.
             let (selected, _) =
                 Box::pin(self.response_pools().read_any_size(deadline, read, |_| None)).await.map_err(|error| {
@@ -298,6 +299,8 @@ impl Engine {
     ) -> Result<(Option<v1::ResponseHeader>, Vec<LeaseId>), EngineError> {
         cooperative_yield().await;
         self.catch_up(deadline).await?;
+        // After that barrier, an eventual read is up to date. The default options ask for the current store, so the
+        // read point is never `Past`.
         match self.wait_for_read_point(v1::Consistency::Eventual, v1::ReadOptions::default(), deadline).await?.0 {
             ReadPoint::Current(store) => {
                 // Starts after the ID 0, which no lease has.
@@ -318,6 +321,8 @@ impl Engine {
         if self.consensus().leader_changes().wait_for(Option::is_some).await.is_err() {
             return;
         }
+        // `has_formed_cluster` is true only in the process that bootstrapped the cluster, and stays true there. So that
+        // node retries until it succeeds, and a node that joined or restarted returns at once.
         while self.consensus().has_formed_cluster() {
             // This compaction removes nothing. `raise` makes a compaction unconditional, so it is never rejected. It
             // needs the same feature level as a plan, so committing it raises the cluster's level.
@@ -336,7 +341,7 @@ impl Engine {
     /// runs an older release, which could not receive so large a log entry. A member is known to run a newer release if
     /// it has published an etcd member name in its `application_address`.
     pub(super) fn check_request_size(&self, bytes: usize) -> Result<(), EngineError> {
-        let accepts_large_entries = |(member, _): &(Member, bool)| {
+        let accepts_large_entries = |(member, _is_voter): &(Member, bool)| {
             !member.has_started() || EtcdMemberInfo::parse(&member.application_address).is_some()
         };
         let mut max = self.inner.extra_config.request_bytes_max;
@@ -346,7 +351,8 @@ impl Engine {
         if bytes > max { Err(EngineError::TooLarge { bytes, max: max as u64 }) } else { Ok(()) }
     }
 
-    /// Limits how many plans read past revisions at the same time.
+    /// Limits how many plans read past revisions at the same time: each holds a part of its response in memory while
+    /// it waits for its next read.
     async fn acquire_past_plan_slot(&self, deadline: Deadline) -> Result<SemaphorePermit<'_>, EngineError> {
         let slot = tokio::time::timeout_at(deadline, self.inner.past_txn_slots.acquire()).await;
         slot.ok().and_then(Result::ok).ok_or_else(|| deadline_exceeded(WAITING_IN_QUEUE))
@@ -359,7 +365,8 @@ impl Engine {
         mut allowance: MemoryAllowance,
         deadline: Deadline,
     ) -> Result<Vec<v1::Selected>, EngineError> {
-        // A smaller allowance is only the first attempt, after which `AnswerTooLarge` makes the caller retry with more.
+        // An allowance below `PLAN_PAST_BYTES_MAX` is a first attempt: on `AnswerTooLarge`, the caller retries with
+        // more. At that limit no retry can help, so the error becomes `PlanTooLarge`.
         let is_last_attempt = allowance.bytes_max >= PLAN_PAST_BYTES_MAX;
         allowance.bytes_max = allowance.bytes_max.min(PLAN_PAST_BYTES_MAX);
         let mut results = Vec::with_capacity(selections.len());

@@ -164,7 +164,8 @@ pub(super) fn common_status(
         last_log_index: progress.last_log.get(),
         committed_index: progress.committed.get(),
         applied_index: progress.applied.get(),
-        // `sizes` is lazy, so the disk is read under the guard. 0 once the node has closed its files for the shutdown.
+        // The node's shutdown waits for `_file_io_guard`. `sizes` is lazy, so the disk is read while that is held. Once
+        // the node has closed its files for the shutdown, `try_acquire` fails and the size is reported as 0.
         disk_bytes: consensus.file_io_gate().try_acquire().map_or(0, |_file_io_guard| sizes.sum()),
         version: VERSION.to_owned(),
         ready: problem.is_none(),

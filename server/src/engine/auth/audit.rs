@@ -121,7 +121,8 @@ impl Engine {
         Some(Box::new(event))
     }
 
-    /// The audit event of a request that changes nothing in the store.
+    /// The audit event of a request that changes nothing in the store; `None` if there is no audit log. Its scope is
+    /// `All`, so a narrower audit log records the request only if it is denied.
     // Inlined, so that a read has no overhead without an audit log.
     #[inline(always)]
     pub(in crate::engine) fn audit_event(
@@ -236,7 +237,7 @@ impl Engine {
         // it will authenticate and retry: that client is only probing whether authentication is enabled.
         let is_auth_probe = matches!(outcome, Err(EngineError::Refused(KvError::Denied(Denied::Nobody))))
             && self.caller.as_ref().is_some_and(|caller| caller.authenticates_on_denial());
-        // A forwarded request may be logged by the member that forwarded it.
+        // A forwarded request says whether the member that forwarded it writes the line, so that there is only one.
         let is_audited_elsewhere = self.caller.as_ref().is_some_and(|caller| caller.is_audited_elsewhere());
         if is_auth_probe || is_audited_elsewhere || event.scope > audit.scope && !is_denied {
             return;

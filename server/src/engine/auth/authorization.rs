@@ -18,8 +18,8 @@
 //! - `Principal`: a request's *author*, which the `authorize_*` methods return and a command carries in the log. It is
 //!   the ID of the authenticated user, or of the password with which that user logged in. `Principal::TRUSTED` marks a
 //!   request that needs no check against roles: it comes from a node or the embedding application, or the access file
-//!   has allowed it.
-//!   `Principal::ANONYMOUS` marks a request without credentials.
+//!   has allowed it. `Principal::ANONYMOUS` marks a request that is not attributed to any user, for example because it
+//!   has no credentials or authentication is disabled.
 //! - `self.caller`: the client on whose behalf an `Engine` handle acts. `None` is the node itself or the embedding
 //!   application, which have all permissions.
 //! - A *provisional token* is a token that a member issued without a quorum, after checking a password that may be
@@ -75,8 +75,8 @@ impl Engine {
         self.caller.as_ref().is_some_and(|caller| caller.file_permissions.is_some())
     }
 
-    /// Authorizes the caller under the current authentication mode, and returns its identity. `by_file` and `by_user`
-    /// check whether the access file, or a user's roles, allow the whole operation.
+    /// Authorizes the caller under the current authentication mode, and returns the request's author. `by_file` and
+    /// `by_user` check whether the access file, or a user's roles, allow the whole operation.
     fn authorize(
         &self,
         store: &Store,
@@ -155,10 +155,10 @@ impl Engine {
     ) -> Result<Principal, EngineError> {
         let author = self.authorize(
             store,
-            |file| check_accesses(file, operation),
+            |file| check_keys_by_file(file, operation),
             |author| store.authorize_key_accesses(author, operation),
         );
-        self.check_provisional_token(author.map_err(hide_unknown_user)?, store.auth_store())
+        self.check_provisional_token(author.map_err(unknown_user_as_denial)?, store.auth_store())
     }
 
     /// Authorizes a request that needs a single permission.
@@ -192,7 +192,7 @@ impl Engine {
                 |file| file.check(RequiredPermission::Authenticated),
                 |author| store.authorize_requirement(author, RequiredPermission::Authenticated),
             );
-            checked_credentials.map(drop).map_err(hide_unknown_user)
+            checked_credentials.map(drop).map_err(unknown_user_as_denial)
         })
     }
 
@@ -208,7 +208,9 @@ impl Engine {
         self.authorize_requirement(RequiredPermission::Admin).map(drop)
     }
 
-    /// Authorizes a request that any client may send while authentication is disabled, and any user otherwise.
+    /// Authorizes a request that any client may send while authentication is disabled, and any user otherwise. A
+    /// provisional token is accepted even before this member has caught up, so that an operator can see the status of
+    /// a member without a quorum.
     pub(crate) fn authorize_any_user(&self) -> Result<(), EngineError> {
         let is_off = self.inner.kv.with_store(|store| store.auth_store().mode() == AccessMode::Off);
         if is_off || self.has_valid_provisional_token() {
@@ -256,15 +258,16 @@ impl Engine {
                 check_requirement_by_file(file, store, RequiredPermission::Lease(KeyPermission::Write, LeaseId(*lease)))
             }
             command => match key_accesses_of(command) {
-                Some(operation) => check_accesses(file, operation),
+                Some(operation) => check_keys_by_file(file, operation),
                 None => file.check(RequiredPermission::Admin),
             },
         };
         let author = self.authorize(store, by_file, |author| store.authorize_command(author, Some(command)));
-        if key_accesses_of(command).is_some() { author.map_err(hide_unknown_user) } else { author }
+        if key_accesses_of(command).is_some() { author.map_err(unknown_user_as_denial) } else { author }
     }
 
-    /// Checks the author of a command that another member has forwarded, as it will be checked when it is applied.
+    /// Checks the author of a command that another member has forwarded, as it will be checked when it is applied:
+    /// against the roles, and only if authentication is enabled.
     pub(in crate::engine) fn authorize_forwarded_command(&self, command: &v1::Command) -> Result<(), EngineError> {
         if guard!("forwarded-denial", !self.inner.kv.checks_permissions()) {
             return Ok(());
@@ -389,7 +392,7 @@ impl Engine {
 
 /// Reports a certificate that names no user as a missing permission. As in etcd, only requests that need the role
 /// `root` report the unknown user.
-fn hide_unknown_user(error: EngineError) -> EngineError {
+fn unknown_user_as_denial(error: EngineError) -> EngineError {
     match error {
         EngineError::Refused(KvError::Denied(unknown @ Denied::UnknownUser)) => {
             Denied::Right(unknown.to_string()).into()
@@ -398,7 +401,7 @@ fn hide_unknown_user(error: EngineError) -> EngineError {
     }
 }
 
-fn check_accesses(file: &AccessFilePermissions, operation: &dyn AccessesKeys) -> Result<(), PermissionDenied> {
+fn check_keys_by_file(file: &AccessFilePermissions, operation: &dyn AccessesKeys) -> Result<(), PermissionDenied> {
     let mut checked = file.check(RequiredPermission::Authenticated);
     operation.visit_accesses(&mut |access| {
         if checked.is_ok() {

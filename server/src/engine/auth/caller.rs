@@ -74,7 +74,8 @@ impl Caller {
             (None, None) => Credentials::Anonymous,
         };
         let address = connection.and_then(|connection| connection.address);
-        // `tls.access_file` grants a peer certificate all permissions, which would override the user's roles.
+        // A caller with a peer certificate gets here only if it has sent a token or `MUST_LOG_IN`, so it acts as a
+        // user. `tls.access_file` grants a peer certificate all permissions, which would override that user's roles.
         let granted_by_file = granted_by_file.filter(|_| !is_member);
         Some(Arc::new(Self { file_permissions: granted_by_file, credentials, certificate: identity.cloned(), address }))
     }

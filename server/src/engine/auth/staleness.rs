@@ -113,8 +113,9 @@ impl Engine {
         deadline: Deadline,
         check: impl Fn() -> Result<(), EngineError>,
     ) -> Result<(), EngineError> {
-        // Always false outside the simulation. When the simulation disables the leader lease check of a lease renewal
-        // or of a membership change, it must find the resulting bug, which `confirm_leadership` below would mask.
+        // Always false outside the simulation. Renewals of client leases and membership changes check the leader lease
+        // again themselves. When the simulation disables one of those checks, it must find the resulting bug, which
+        // `confirm_leadership` below would mask.
         let skips_confirm = [without!("renewal-lease"), without!("change-lease")].contains(&true);
         if self.caller.is_some() && !guard!("leader-permissions", self.is_leader()) && !skips_confirm {
             // A caller who is denied must not cause load on the cluster.

@@ -85,6 +85,7 @@ impl Engine {
         let freshness = &self.inner.password_auth.freshness;
         // The barrier may have failed only because a short deadline cut its timeout, or because the quorum is slow.
         // Neither means that the quorum is lost, so in these cases wait for the barrier until the request's deadline.
+        // The quorum counts as slow after a recorded barrier has succeeded, for a few times as long as it took.
         let needs_longer_wait = timeout < LOGIN_QUORUM_TIMEOUT || freshness.quorum_is_slow();
         if !has_caught_up && needs_longer_wait && self.inner.consensus.leader().is_some() {
             let began = Deadline::now();
@@ -150,7 +151,7 @@ impl Engine {
         let address = self.caller.as_ref().and_then(|caller| caller.address());
         let (address_throttle, attempt) = (throttle.source(address), verifier.fingerprint(user, password, &candidates));
         // `attempt` is a fast hash that identifies the credentials. There is no permit if the same attempt has already
-        // failed from this address.
+        // failed from this address: the password is then known to be wrong, and is not checked again.
         let Some(permit) = address_throttle.admit(attempt, deadline).await? else { return Ok(None) };
         let (engine, user, password) = (self.clone(), self.user_name_for_log(user).to_owned(), password.clone());
         // The throttle counts an attempt as failed until it is known to have succeeded. So the check runs in its own

@@ -40,7 +40,8 @@ const SLOW_QUORUM_FACTOR: u32 = 4;
 /// possibly stale. Only then may it accept provisional tokens for reads and watches.
 #[derive(Default)]
 pub(super) struct AuthFreshness {
-    /// Counts the events after which the member's state may be stale, apart from its start.
+    /// Counts the events that require a new barrier: the leader changed or was lost, or this member issued a
+    /// provisional token.
     invalidations: AtomicU64,
     /// The value of `invalidations` at the start of the last successful barrier, plus one; 0: no barrier has succeeded.
     /// The member is caught up while this exceeds `invalidations`.
