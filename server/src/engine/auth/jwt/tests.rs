@@ -180,7 +180,7 @@ fn audience_and_issuer_must_match_if_they_are_configured() {
     let expected = JwtConfig { audience: Some("d-engine".to_owned()), issuer: Some("idp".to_owned()) };
     let (strict, lenient) = (JwtVerifier::load(&signer.file(), "username", &expected).unwrap(), signer.jwt_verifier());
     let audience = |found: &str| Err(JwtRejection::Audience { found: found.to_owned() });
-    let verifier = |found: &str| Err(JwtRejection::Issuer { found: found.to_owned() });
+    let issuer = |found: &str| Err(JwtRejection::Issuer { found: found.to_owned() });
     for (mut claims, expected) in [
         (json!({ "aud": "d-engine", "iss": "idp" }), Ok(())),
         (json!({ "aud": ["wiki", "d-engine"], "iss": "idp" }), Ok(())),
