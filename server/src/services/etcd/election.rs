@@ -66,7 +66,7 @@ impl Election for EtcdService {
         let RequestContext { engine, .. } = self.request_context(&request).await?;
         // If the client has set `hasleader`, the stream ends when this member is partitioned from the Raft leader or
         // lags too far behind it.
-        let leader_lost = self.error_if_required_leader_lost(
+        let raft_leader_lost = self.error_if_required_leader_lost(
             &request,
             self.authenticator.engine_without_permission_checks().until_too_stale_for_watches(),
         );
@@ -76,7 +76,7 @@ impl Election for EtcdService {
             let status = tokio::select! {
                 biased;
                 () = responses.closed() => return,
-                status = leader_lost => status,
+                status = raft_leader_lost => status,
                 result = observe(&engine, &name, &responses) => match result {
                     Ok(()) => return,
                     Err(error) => to_status(error),
@@ -180,7 +180,8 @@ async fn send_leader(engine: &Engine, responses: &ResponseSender, kv: v1::KeyVal
     responses.send(Ok(LeaderResponse { header, kv: Some(to_etcd_key_value(kv)) })).await.map_err(|_| Disconnected)
 }
 
-/// Sends the values that a leader sets until its key is deleted.
+/// Sends the values that a leader sets until its key is deleted. The outer error is the watch's, and the inner error
+/// means that the client has disconnected.
 async fn send_leader_updates(
     engine: &Engine,
     mut watch: Watch,

@@ -163,9 +163,9 @@ async fn until_leaderless(engine: Engine) {
     // itself.
     while leader_changes.wait_for(Option::is_none).await.is_ok() {
         match tokio::time::timeout(WATCH_WITHOUT_LEADER_MAX, leader_changes.wait_for(Option::is_some)).await {
-            Ok(Ok(_)) => {}
-            Ok(Err(_)) => break,
-            Err(_) => return,
+            Ok(Ok(_leader)) => {}
+            Ok(Err(_channel_closed)) => break,
+            Err(_timed_out) => return,
         }
     }
     std::future::pending::<()>().await;

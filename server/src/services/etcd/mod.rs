@@ -145,7 +145,7 @@ impl EtcdService {
     /// revision is at least 1, because etcd never reports revision 0.
     async fn request_context<T>(&self, request: &Request<T>) -> Result<RequestContext, Status> {
         let (engine, deadline) = (self.authenticator.engine_for_caller(request), self.deadlines.for_request(request)?);
-        // At revision 0, this commits an empty transaction.
+        // At revision 0, this commits an empty transaction, which raises the revision to 1 although it changes no key.
         engine.have_revision(deadline).await.map_err(to_status)?;
         Ok(RequestContext { engine, deadline })
     }

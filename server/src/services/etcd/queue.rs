@@ -165,6 +165,7 @@ pub(super) fn if_create_revision_equals(key: &Bytes, revision: u64, step: Step) 
     if_matches(key, Target::CreateRevision(revision.cast_signed()), step)
 }
 
+/// A transaction that executes `step` if the key's field equals `target`, and otherwise reads the key.
 fn if_matches(key: &Bytes, target: Target, step: Step) -> v1::Plan {
     let check = v1::PlanCheck { range: single_key_range(key), target: Some(target), ..v1::PlanCheck::default() };
     let read = Step::Select(v1::Selection { range: single_key_range(key), ..v1::Selection::default() });
@@ -218,7 +219,7 @@ impl RequestContext {
         let own_key = v1::Selection { range: single_key_range(&entry.key), ..v1::Selection::default() };
         let (header, found) =
             read_linearizable(&self.engine, own_key, single_operation_deadline()).await.map_err(to_status)?;
-        // The entry's lease may have ended meanwhile.
+        // If the entry's lease has ended meanwhile, its key was deleted, and the client is no longer in the queue.
         if found.count == 0 { Err(etcd_status(LEASE_NOT_FOUND)) } else { Ok(header) }
     }
 

@@ -58,6 +58,7 @@ async fn read(
             let message = result.into_protobuf()?.next().await;
             grpc_response(ChunkedBody::new(stream::iter(message)))
         }
+        // The gateway takes the result from the slot, so the gRPC response has no message.
         Some(GatewayRequest(slot)) => {
             *slot.lock() = Some(result);
             grpc_response(ChunkedBody::new(stream::empty::<Result<Bytes, Status>>()))

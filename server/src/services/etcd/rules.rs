@@ -47,7 +47,8 @@ pub(super) fn txn_entries_max(operations_max: usize) -> usize {
 /// Validates a transaction. `operations_max` bounds each of its lists: the comparisons, and the operations of either
 /// branch.
 pub(super) fn check_txn(txn: &etcd::TxnRequest, operations_max: usize) -> Result<(), EtcdError> {
-    check_operations(txn, 1, operations_max, &mut txn_entries_max(operations_max))?;
+    let depth = 1;
+    check_operations(txn, depth, operations_max, &mut txn_entries_max(operations_max))?;
     Writes::collect_unique(&txn.success)?;
     Writes::collect_unique(&txn.failure).map(drop)
 }
@@ -90,8 +91,9 @@ struct Writes<'a> {
 struct Deletions(BTreeMap<Bytes, Bytes>);
 
 impl<'a> Writes<'a> {
-    /// Checks that no key is put twice, or both put and deleted. The order of the checks is etcd's: a nested
-    /// transaction may delete what an earlier one puts.
+    /// Collects the writes of a branch, and checks that no key is put twice, or both put and deleted. As in etcd, it
+    /// visits the branch's deletions, then its nested transactions, then its puts. A put is compared only with the
+    /// writes visited before it, so a nested transaction may delete a key that an earlier nested transaction puts.
     fn collect_unique(branch: &'a [etcd::RequestOp]) -> Result<Self, EtcdError> {
         let mut writes = Self::default();
         for operation in branch {

@@ -92,6 +92,7 @@ struct WatchStream {
     is_input_open: bool,
     watches: HashMap<i64, WatchEntry>,
     next_id: i64,
+    /// The updates of all watches, merged into one stream.
     updates: SelectAll<Abortable<WatchUpdates>>,
     /// Queued responses, which are sent before any further events.
     ready: VecDeque<etcd::WatchResponse>,
@@ -113,6 +114,7 @@ struct WatchStream {
 
 /// One watch of the stream. It has no `source` if its filters exclude all events.
 struct WatchEntry {
+    /// The engine's watch, and the handle that ends its stream in [`WatchStream::updates`].
     source: Option<(Arc<Mutex<Watch>>, AbortHandle)>,
     range: Option<v1::KeyRange>,
     progress_notify: bool,
@@ -372,8 +374,8 @@ impl WatchStream {
         Ok(None)
     }
 
-    /// The revision up to which every watch has sent all its events. `None` while any watch has sent later events, or
-    /// starts at a later revision, because its client would move its resume point backwards.
+    /// The revision up to which every watch has sent all its events. `None` while any watch has sent events after that
+    /// revision, or starts after it: reporting it would move the client's resume point for that watch backwards.
     fn progress(&self) -> Option<Revision> {
         // The last revision whose events were dispatched to the watches. It is read before the watches' own progress,
         // so that events that are dispatched later do not count.
@@ -412,9 +414,9 @@ impl WatchStream {
             let progress = entry.source.as_ref().map(|(watch, _)| watch.lock().progress());
             (*id, progress.unwrap_or_else(|| self.engine.revision()))
         });
-        // A watch from a future revision has no progress yet.
-        let past_start_revision = reached.filter(|(_, revision)| *revision <= self.engine.revision());
-        let notifications: Vec<_> = past_start_revision.map(|(id, revision)| self.response_for(id, revision)).collect();
+        // A watch that starts at a future revision reports a progress above the store's revision, and is skipped.
+        let started = reached.filter(|(_, revision)| *revision <= self.engine.revision());
+        let notifications: Vec<_> = started.map(|(id, revision)| self.response_for(id, revision)).collect();
         self.ready.extend(notifications);
     }
 

@@ -40,6 +40,7 @@ type PartStream<T> = BoxStream<'static, Result<T, Status>>;
 pub(in super::super) struct RangeResult {
     /// The response without its keys.
     summary: etcd::RangeResponse,
+    /// The keys that are not encoded yet. A `KeyVersion` is one key with its value, revisions and lease.
     versions: std::vec::IntoIter<KeyVersion>,
     /// The index of the next version in the whole result.
     next_index: usize,
@@ -154,6 +155,7 @@ impl RangeResult {
         parts.boxed()
     }
 
+    /// Whether the response is encoded at once, and not charged to the node's memory budget for responses.
     pub(super) fn is_small(&self) -> bool {
         self.kvs_bytes <= SMALL_RESPONSE_BYTES_MAX
     }
@@ -225,7 +227,7 @@ impl RangeResult {
     /// The messages of `RangeStream`. Everything but the keys is in the last one.
     pub(in super::super) fn into_range_stream_messages(mut self) -> PartStream<etcd::RangeStreamResponse> {
         let (mut summary, with_values) = (Some(mem::take(&mut self.summary)), self.with_values);
-        let to_message = if with_values { key_value } else { key_only };
+        let to_key_value = if with_values { key_value } else { key_only };
         // The version that did not fit into the last message.
         let mut overflow: Option<KeyVersion> = None;
         self.into_parts(move |result| {
@@ -239,10 +241,11 @@ impl RangeResult {
                     overflow = Some(version);
                     break;
                 }
-                kvs.push(translate::to_etcd_key_value(to_message(&version)));
+                kvs.push(translate::to_etcd_key_value(to_key_value(&version)));
             }
-            let rest = summary.take_if(|_| overflow.is_none()).unwrap_or_default();
-            Ok(Some(etcd::RangeStreamResponse { range_response: Some(etcd::RangeResponse { kvs, ..rest }) }))
+            let last_message_fields = summary.take_if(|_| overflow.is_none()).unwrap_or_default();
+            let range_response = Some(etcd::RangeResponse { kvs, ..last_message_fields });
+            Ok(Some(etcd::RangeStreamResponse { range_response }))
         })
     }
 }
