@@ -163,6 +163,8 @@ impl EtcdData {
         let begins_epoch =
             backup.is_some() && options.members.len() == 1 && !is_revision_bumped && !options.is_from_etcdutl;
         let epoch = Epoch(backup.map_or(0, |backup| backup.manifest.epoch));
+        // A bump compacts the whole history and raises the epoch. That epoch is derived from the revision and the
+        // backup's epoch, not from the clock, so all members agree on it.
         let (compacted, epoch) = match is_revision_bumped {
             true => (revision, epoch_after_revision_bump(revision).max(Epoch(epoch.get().saturating_add(1)))),
             false => (self.summary.compacted, epoch),
@@ -171,7 +173,8 @@ impl EtcdData {
         if let Some(backup) = backup {
             // Clients may still use lease and session IDs that were assigned after the backup. So the ID counters skip
             // a gap, unless a new epoch begins, which skips those IDs itself. The gap grows with the revision bump, so
-            // that it also skips the IDs that an earlier restore of this backup has assigned.
+            // that it also skips the IDs that an earlier restore of this backup has assigned. `REVISION_GAP` (2^40)
+            // is meant to exceed the number of revisions or IDs issued since the backup.
             let gap = REVISION_GAP + revision.get().saturating_sub(backup.manifest.revision);
             let skip_ids = |last: u64| if begins_epoch { last } else { after_gap(last, gap) };
             // `of_one_key` marks a lease that a put with a TTL has created for its key.
@@ -213,6 +216,7 @@ impl EtcdData {
             };
             (*id, member)
         });
+        // No position is carried over from an earlier Raft log, so the new log begins at a fixed position.
         let default_log_position = None;
         let bootstrap = initial_state_of_new_cluster(
             derive("cluster ID"),

@@ -170,6 +170,7 @@ pub(super) fn count_unapplied_writes(
         let what = format!("it ends at log entry {last_index}, but the database has applied entry {applied}");
         return Err(incomplete(directory, what));
     }
+    // For each lease, only its last grant or revocation is compared with the database.
     let (mut non_lease_writes, mut should_exist) = (0, BTreeMap::new());
     for write in writes.into_values() {
         match write {

@@ -116,8 +116,8 @@ pub(super) enum AdminAccess {
     Peers,
     /// Callers with a peer certificate, and those whose certificate's name has the permission in `tls.access_file`.
     File(Arc<AccessFile>),
-    /// No caller is allowed. Peers use another port, and a firewall may protect only the peer port, so a caller that
-    /// reaches this port may be unable to join the cluster.
+    /// No caller is allowed: peers use another port, and there is no `tls.access_file`. A firewall may protect only the
+    /// peer port, so a caller that reaches this port may have no other way to read the data.
     Closed,
 }
 

@@ -38,6 +38,7 @@ const CLOSED_KEPT_MAX: usize = 65_536;
 /// The connections on which a client has sent at least one request.
 pub(super) struct ClientRegistry {
     connections: Mutex<Connections>,
+    /// Each running measurement holds one permit.
     measurements: Semaphore,
 }
 
@@ -55,7 +56,7 @@ struct ClientConnection {
     traffic: Arc<ConnectionTraffic>,
 }
 
-/// A connection's ID: the address of its counters, which is unique while they are referenced.
+/// A connection's ID: the memory address of its counters, which is unique while they are referenced.
 fn key(traffic: &Arc<ConnectionTraffic>) -> usize {
     Arc::as_ptr(traffic).addr()
 }
@@ -82,9 +83,8 @@ impl ClientRegistry {
         let client = ClientConnection { address, traffic: Arc::clone(&connection.traffic) };
         connections.by_key.insert(key(&connection.traffic), client);
         let count = connections.by_key.len();
-        if count > connections.sweep_threshold
-            && (count > CLOSED_KEPT_MAX || self.measurements.available_permits() == MEASUREMENTS_MAX)
-        {
+        let is_measuring = || self.measurements.available_permits() != MEASUREMENTS_MAX;
+        if count > connections.sweep_threshold && (count > CLOSED_KEPT_MAX || !is_measuring()) {
             // A connection is closed if only this map still refers to its counters. During a measurement, closed
             // connections are kept if possible, so that their traffic is reported.
             connections.by_key.retain(|_, client| Arc::strong_count(&client.traffic) > 1);

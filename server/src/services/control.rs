@@ -41,8 +41,8 @@ pub(super) fn serve(
     let (mut leader, mut members) = (engine.consensus().leader_changes(), engine.consensus().membership_changes());
     leader.mark_unchanged();
     members.mark_unchanged();
-    // Renews each lease, whether or not it holds a lock, and batches the results that are ready. A lease that the
-    // caller may not renew yields a result marked as denied, and does not end the stream.
+    // Renews each lease, and batches the results that are ready. Leases that hold a lock are renewed like any other. A
+    // lease that the caller may not renew yields a result marked as denied, and does not end the stream.
     let results =
         engine.clone().serve_lease_keep_alives(renewals).ready_chunks(KEEP_ALIVES_TOGETHER_MAX).fuse().boxed();
     let (draining, limiter) = (dispatcher.draining.clone(), dispatcher.authenticator.cluster_change_limiter().clone());
@@ -90,14 +90,16 @@ impl ControlStream {
         if !is_running {
             return Err(self.engine.unavailable("it is shutting down"));
         }
-        // The wait holds one of the limiter's few semaphore permits, so it runs in a separate task. This stream is not
-        // polled while its client stops reading, and would keep the permit and block the other streams.
+        // The leader or the membership has changed, so this stream waits for its turn to announce that. The wait holds
+        // one of the limiter's few semaphore permits, so it runs in a separate task: this stream is not polled while
+        // its client does not read, and would keep the permit and block the other streams.
         let _ = tokio::spawn(self.limiter.clone().wait()).await;
         announcement(&self.engine).map(Some)
     }
 }
 
-/// The response that tells the client the current members. If authentication is enabled, any user may receive it.
+/// The response to a ping, or to a leader or membership change: it lists the current members. If authentication is
+/// enabled, any user may receive it.
 fn announcement(engine: &Engine) -> Result<v1::ControlResponse, EngineError> {
     engine.audit_if_denied(METHOD, engine.authorize_any_user())?;
     // Fails if this node has not joined the cluster yet.

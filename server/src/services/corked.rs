@@ -19,7 +19,7 @@ const BUFFER_BYTES_MAX: usize = 8 << 10;
 pub(super) struct CorkedStream<S> {
     pub(super) inner: S,
     buffer: Vec<u8>,
-    /// Whether the next flush yields first.
+    /// Whether more frames are likely to follow the buffered ones. The next flush then yields once before it writes.
     expects_more: bool,
 }
 

@@ -3,10 +3,10 @@
 //! A message's encoded size is no such bound: gzip can expand a message a thousandfold, and an empty list entry takes
 //! two bytes on the wire but more than a hundred once decoded. So two rules apply to every message of every method:
 //!
-//! - Unless the caller is authenticated, the message must be [small](MessageSize::is_allowed_unauthenticated). Nothing
-//!   larger is decompressed.
-//! - Its lists (repeated fields) may have [`LIST_ENTRIES_MAX`] entries in total. The engine checks each method's lower
-//!   limits later.
+//! - Unless the caller is authenticated, the message must be [small](MessageSize::is_allowed_unauthenticated): at most
+//!   [`UNAUTHENTICATED_BYTES_MAX`] once decoded. Nothing larger is decompressed.
+//! - Its lists (repeated fields) may have [`LIST_ENTRIES_MAX`] entries in total. etcd's API allows more if its
+//!   configured transaction limit needs them. The engine checks each method's lower limits later.
 //!
 //! Messages are measured as they stream in, without a copy, and a service never receives the end of a message that
 //! breaks a rule. The protobuf descriptors tell which fields are lists, so a new method needs no change here.
@@ -16,6 +16,7 @@
 //!
 //! HTTP/2 interleaves concurrent requests, so all of them may be almost fully buffered before the engine can reject the
 //! first. Therefore the large unary requests of a connection also share a byte budget while they are being received.
+//! A request is *large* if it exceeds the size limit of the first rule.
 
 mod entries;
 mod schema;
@@ -92,6 +93,8 @@ pub(super) fn method_name(path: &str) -> &'static str {
 pub(super) struct DecodeLimiter {
     /// `None`: the port serves only peers and operators, whose certificates are checked before a body is read.
     authenticator: Option<Authenticator>,
+    /// The limits of etcd's API. Its `message_bytes_max` is the largest message size of any service, so this module
+    /// uses it for all requests.
     etcd: etcd::Settings,
     /// The most bytes of large unary requests that one connection may have in transit. It is twice the engine's limit
     /// on pending proposals (or twice the largest message), so the engine would not accept more at once anyway.
@@ -251,9 +254,12 @@ impl BodyReader {
             return Ok(());
         };
         reservation.bytes = bytes;
-        if reservation.traffic.inbound_bytes.fetch_add(bytes, Ordering::Relaxed) < self.limiter.inbound_bytes_max {
+        // Only the other requests' bytes are compared, so the last request that is admitted may exceed the budget.
+        let reserved_by_others = reservation.traffic.inbound_bytes.fetch_add(bytes, Ordering::Relaxed);
+        if reserved_by_others < self.limiter.inbound_bytes_max {
             return Ok(());
         }
+        // Dropping the reservation subtracts this request's bytes again.
         self.reservation = None;
         // Drains the body first: h2 closes a connection that keeps sending data on streams that were reset.
         while self.receive().await?.is_some() {}

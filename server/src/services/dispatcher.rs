@@ -53,6 +53,7 @@ impl Dispatcher {
     }
 
     pub(super) async fn dispatch(&self, method: &'static str, request: axum::extract::Request) -> http::Response<Body> {
+        // `EncodedCodec` passes messages as protobuf bytes, so the handlers decode and encode them themselves.
         let mut grpc = Grpc::new(SmallBuffers(EncodedCodec)).max_decoding_message_size(CLIENT_MESSAGE_BYTES_MAX);
         match method {
             "Clients/Top" => {
@@ -85,6 +86,7 @@ impl Dispatcher {
     async fn run_operation(&self, method: &str, request: Request<Bytes>) -> RpcResult<Vec<u8>> {
         let deadline = self.deadlines.for_request(&request)?;
         let engine = self.authenticator.engine_for_caller(&request);
+        // The outer `Option` is whether the method is a unary operation, and the inner `Result` whether it decodes.
         let operation = decode_unary_request(method, request.into_inner()).ok_or_else(|| Status::unimplemented(""))?;
         let operation = operation.map_err(|error| Status::internal(error.to_string()))?;
         // Large responses count against the node's memory budget for responses. `cost_of` is `None` for a response that

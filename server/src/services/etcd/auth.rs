@@ -3,7 +3,8 @@
 //!
 //! The engine calls users, roles and permissions *access*. `Access/Change` and `Access/Show` are the method names under
 //! which the audit log records these requests. `request_context` returns an engine that acts with the caller's
-//! permissions.
+//! permissions. Its `audit_result` writes a result to the audit log and returns it unchanged; `audit_if_denied` does
+//! the same, but writes only a denial.
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use bytes::Bytes;

@@ -103,6 +103,7 @@ impl Cluster for EtcdService {
     ) -> Result<Response<etcd::MemberUpdateResponse>, Status> {
         let (RequestContext { engine, deadline }, mut membership) = self.authorize_member_change(&request).await?;
         let MemberUrl { is_tls, address: peer_address } = peer_url(&request.get_ref().peer_ur_ls)?;
+        // `peer_port_has_tls` is `None` if peers share the client port.
         if self.settings.peer_port_has_tls.is_some_and(|has_tls| has_tls != is_tls) {
             // In etcd, this update is the first step of a migration to TLS. Here the membership records no scheme.
             tracing::warn!(
@@ -113,6 +114,8 @@ impl Cluster for EtcdService {
         let (id, ReportedMember { member, .. }) = find_member(&membership, request.get_ref().id)?;
         if member.peer_address != peer_address {
             check_peer_address_unused(&membership, &peer_address)?;
+            // A started member keeps announcing its old address until it restarts. The leader ignores that only if the
+            // old address is recorded in the member's `EtcdMemberInfo`. Without one, the update would be undone.
             if member.has_started() && EtcdMemberInfo::parse(&member.application_address).is_none() {
                 return Err(Status::failed_precondition(
                     "etcdserver: a member without cluster.name reports its own address: restart it with the new address \
@@ -271,6 +274,7 @@ impl EtcdService {
         };
         let to_etcd = |(id, ReportedMember { member, is_voter, .. }): (&NodeId, &ReportedMember)| {
             let member_info = EtcdMemberInfo::parse(&member.application_address);
+            // The member is configured with `cluster.name`, or was added before its node started, as etcd's API does.
             let is_managed_as_in_etcd = member_info.is_some() || !member.has_started();
             let (name, client_ur_ls) = match member_info {
                 // Tools recognize a member that has not started by its empty name.
