@@ -66,6 +66,7 @@ impl TlsError {
             KEY_FILE => "peer.key_file",
             CRL_FILE => "peer.crl_file",
             PEER_CLIENT_CERT_FILE | PEER_CLIENT_KEY_FILE => return self,
+            // Only the CA settings are left, and a separate peer port has just one.
             _ => "peer.ca_file",
         };
         let remedy = match self.remedy {
@@ -148,14 +149,15 @@ impl TlsFileContents {
             let remedy = "let this user write the directory, and delete a key file that has no certificate";
             tls_error(CERT_FILE, &config.cert_file, format!("cannot be generated: {error}"), remedy)
         };
-        let generated = SelfSignedCert::new(&options.own_hosts, (!is_generated_by_etcd).then_some(key_file.as_path()))
-            .map_err(failed)?;
+        let key_file_to_reuse = (!is_generated_by_etcd).then_some(key_file.as_path());
+        let generated = SelfSignedCert::new(&options.own_hosts, key_file_to_reuse).map_err(failed)?;
         if purpose == LoadPurpose::Serve {
             if is_generated_by_etcd {
                 self_signed::rename_etcd_files(cert_file, key_file).map_err(failed)?;
             }
             generated.save(cert_file, key_file).map_err(failed)?;
         }
+        // Read only the remaining files: with `LoadPurpose::Check`, the generated certificate was not saved.
         let others = Self::read(&TlsConfig { cert_file: None, key_file: None, ..config.clone() }, options)?;
         Ok(Self { certificate: generated.certificate.into_bytes(), key: generated.key.into_bytes(), ..others })
     }
@@ -181,14 +183,14 @@ pub(super) struct TlsMaterial {
     pub(super) contents: TlsFileContents,
     /// The configuration for incoming connections.
     pub(super) server: Arc<ServerConfig>,
-    /// The verifier of `server`; `None` if it asks for no certificate.
+    /// The verifier of client certificates that `server` uses; `None` if `server` asks for no certificate.
     verifier: Option<Arc<dyn ClientCertVerifier>>,
     /// The configuration for connections to and from peers.
     pub(super) peer_tls: Option<PeerTls>,
     /// The validity period of this node's certificate.
     validity: Validity,
-    /// The earliest expiry among this port's certificates, and that certificate's setting unless it is the server
-    /// certificate.
+    /// The earliest expiry among this port's certificates and their CAs. The second field is
+    /// `Some("peer.client_cert_file")` if that certificate's chain expires first, and `None` for the server's chain.
     pub(super) earliest_expiry: (ChainExpiry, Option<&'static str>),
     /// A probable misconfiguration that does not prevent the files from being used.
     pub(super) warning: Option<TlsError>,
@@ -313,7 +315,8 @@ impl TlsMaterial {
         Err(tls_error(CERT_FILE, &config.cert_file, problem, remedy))
     }
 
-    /// The identity of a chain that the handshake has verified.
+    /// The identity of a chain that the handshake has verified. It is marked as a peer only on a port that clients and
+    /// peers share, and only if the chain is from the peer CA and has the name `tls.peer_name`.
     pub(super) fn identify(&self, chain: &[CertificateDer<'_>]) -> Option<CertificateIdentity> {
         let (leaf, intermediates) = chain.split_first()?;
         let mut identity = CertificateIdentity::from_certificate(leaf)?;

@@ -64,6 +64,7 @@ impl CertificateRejection {
             // The chain is valid. But rustls looks at the client's own key only when it verifies the signature of the
             // handshake, so an unsupported key would still fail there.
             explain_unsupported(&Certificate::from_der(leaf).ok()?.tbs_certificate)?;
+            // This error is only a placeholder: `explain` reports what is unsupported instead.
             Some(CertificateError::BadSignature.into())
         })?;
         Some(Self::explain(leaf, &error))

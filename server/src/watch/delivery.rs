@@ -125,7 +125,7 @@ impl Delivery {
         self.bytes
     }
 
-    /// The part that follows a revision.
+    /// The events whose revision is later than `revision`; `None` if there are none.
     pub(super) fn after(self: &Arc<Self>, revision: Revision) -> Option<Arc<Self>> {
         if self.first_revision > revision {
             return Some(Arc::clone(self));
@@ -176,6 +176,7 @@ fn encode_frame(changes: &SelectedChanges, next: &mut usize, options: WatchOptio
         let event = event(change, options);
         let event_bytes = message::encoded_len(EVENTS_EVENT, &event);
         if *next > first && buffer.len() - FRAME_HEADER_BYTES_MAX + event_bytes > bytes_max {
+            // The frame is full. End it after its last complete revision, or else mark its only revision as continued.
             if let Some((end, length)) = revision_end {
                 *next = end;
                 buffer.truncate(length);

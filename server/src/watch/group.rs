@@ -29,7 +29,7 @@ struct Window {
     after: Revision,
     /// In the order of revisions.
     deliveries: VecDeque<Arc<Delivery>>,
-    /// The watches that have read everything.
+    /// The wakers of the watches that have read all of `deliveries`, and wait for the next one.
     waiting: HashMap<WatchId, Waker>,
     watch_count: usize,
 }
@@ -45,7 +45,7 @@ pub(super) enum WindowLookup {
 }
 
 impl Group {
-    /// A group without watches, whose window holds the changes that are dispatched from now on.
+    /// A group without watches, whose window begins after `dispatched`, the last revision that the hub has dispatched.
     pub(super) fn new(filter: WatchFilter, dispatched: Revision) -> Self {
         let (deliveries, waiting) = (VecDeque::new(), HashMap::new());
         Self { filter, window: Mutex::new(Window { after: dispatched, deliveries, waiting, watch_count: 0 }) }

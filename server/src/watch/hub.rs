@@ -92,9 +92,11 @@ pub(super) struct HubShared {
     /// A copy of `state.dispatched` that is read without the lock, and updated only after the deliveries are added:
     /// once a revision is visible here, the windows hold everything up to it.
     dispatched: AtomicU64,
-    /// Counts the rounds in which idle watches get bookmarks.
+    /// Counts the rounds of bookmarks. A round begins at most once in each `bookmark_period`, and wakes all waiting
+    /// watches. Each watch sends at most one bookmark in a round, and only if it has progress to report.
     bookmark_round: AtomicU64,
-    /// Whether a waiting watch has progress that its consumer has not been told about.
+    /// Whether a waiting watch has progress that its consumer has not been told about. If so, the next round begins
+    /// even if no revision was dispatched since the last round.
     wants_bookmark: AtomicBool,
     stopping: watch::Sender<bool>,
 }
@@ -195,7 +197,7 @@ impl Hub {
         self.shared.state.lock().index.groups().cloned().collect()
     }
 
-    /// The revision up to which changes were taken from the store; `None` while no watch can begin or end.
+    /// The revision up to which changes were taken from the store; `None` while the hub's state is locked.
     #[cfg(test)]
     pub(super) fn taken(&self) -> Option<Revision> {
         self.shared.state.try_lock().map(|state| state.dispatched)
@@ -225,6 +227,7 @@ impl fmt::Debug for Hub {
 }
 
 impl HubShared {
+    /// Adds a watch to the group with this filter, and creates that group if there is none.
     fn join(&self, filter: WatchFilter) -> Result<(Arc<Group>, WatchId), WatchError> {
         let mut state = self.state.lock();
         if state.watches >= self.settings.watches_max {
@@ -244,7 +247,7 @@ impl HubShared {
         Ok((group, state.last_watch_id))
     }
 
-    /// Ends some watches of a group.
+    /// Removes this many watches from a group, and removes the group from the index if none is left.
     pub(super) fn leave(&self, group: &Arc<Group>, watches: usize) {
         let mut state = self.state.lock();
         state.watches -= watches;
@@ -348,6 +351,7 @@ impl HubState {
         state.windows = windows;
     }
 
+    /// Empties all windows, and makes them begin after `revision`. Watches that need earlier changes catch up.
     fn reset(&mut self, revision: Revision, to_wake: &mut Vec<Waker>) {
         self.windows = Windows::default();
         self.dispatched = revision;
@@ -360,12 +364,12 @@ impl Windows {
     fn add(&mut self, index: &GroupIndex, after: Revision, changes: &Arc<Vec<Change>>, to_wake: &mut Vec<Waker>) {
         // A *slot* of the index holds the groups that watch one key or one key range. For a mass deletion, only the
         // slots of single keys get copies of their changes. The slots of ranges are collected in `skipped`, and their
-        // watches catch up.
+        // watches catch up. For any other entry, `skipped` is `None`.
         let mut skipped = is_mass_deletion(changes).then(BTreeSet::new);
         let is_key_range =
             |slot: &mut usize| index.groups_of(*slot).iter().any(|group| group.filter.interval.one_key().is_none());
         let mut slots = Vec::new();
-        // Which change concerns which slot, in the order of slots and then of changes.
+        // One `(slot, position in changes)` for each match. Sorting then puts each slot's changes together, in order.
         let mut hits = Vec::new();
         for (position, change) in changes.iter().enumerate() {
             if change.revision() > after {
@@ -377,6 +381,7 @@ impl Windows {
             }
         }
         if let (Some(skipped), Some(last)) = (skipped.filter(|slots| !slots.is_empty()), changes.last()) {
+            // Move the start of these groups' windows past this entry, so that their watches find themselves behind.
             skipped
                 .into_iter()
                 .flat_map(|slot| index.groups_of(slot))
@@ -432,6 +437,7 @@ impl Drop for StopOnDrop {
     }
 }
 
+/// The dispatching task: dispatches each new revision of the store, and begins the periodic rounds of bookmarks.
 async fn dispatch_all(hub: StopOnDrop, mut revisions: watch::Receiver<Revision>, bookmark_period: Duration) {
     let mut bookmarks = tokio::time::interval(bookmark_period);
     bookmarks.set_missed_tick_behavior(MissedTickBehavior::Delay);

@@ -54,10 +54,10 @@ pub struct Watch {
     from: Revision,
     /// Every matching event from `from` up to this revision was delivered.
     cursor: Revision,
-    /// The greatest revision that the consumer was told about, by an event or a bookmark. It starts just before `from`,
-    /// and can be after `cursor` only until the first delivery.
+    /// The greatest revision that the consumer was told about, by an event or a bookmark. It starts just before `from`.
+    /// It is never ahead of `cursor`, and a bookmark is sent only if it is behind.
     last_reported: Revision,
-    /// The last round of bookmarks that this watch took part in.
+    /// The hub's round of bookmarks when this watch last sent a bookmark, or else when it began.
     bookmark_round: u64,
     state: State,
 }
@@ -234,7 +234,7 @@ impl Watch {
             self.hub.metrics.watch_overrun();
             self.state = State::Behind;
         }
-        if let Some(revision) = self.unchanged_until() {
+        if let Some(revision) = self.single_key_unchanged_through() {
             return Poll::Ready(self.advance(None, revision));
         }
         // One list of changes for each log entry.
@@ -268,14 +268,14 @@ impl Watch {
 
     /// The store's revision, if this is a watch of one key that has not changed since the cursor. Thousands of such
     /// watches may resume at once, and each would otherwise look through the changes of all other keys.
-    fn unchanged_until(&self) -> Option<Revision> {
+    fn single_key_unchanged_through(&self) -> Option<Revision> {
         let first = self.cursor.next();
         self.hub
             .kv
             .with_store(|store| self.group.filter.is_single_key_unchanged_from(first, store).then(|| store.revision()))
     }
 
-    /// Advances the cursor, and returns the events up to it.
+    /// Advances the cursor, and returns the events up to it. Without events, returns a bookmark if one is due.
     fn advance(&mut self, delivery: Option<Arc<Delivery>>, through: Revision) -> Option<Update> {
         self.cursor = self.cursor.max(through);
         let Some(delivery) = delivery else { return self.bookmark() };
@@ -284,7 +284,7 @@ impl Watch {
         Some(Update::Events(delivery))
     }
 
-    /// A bookmark, if there is a new round of them and the consumer does not know the cursor yet.
+    /// A bookmark, if the hub has begun a new round and the cursor is ahead of the last revision that was reported.
     fn bookmark(&mut self) -> Option<Update> {
         let round = self.hub.bookmark_round();
         if round == self.bookmark_round || self.cursor <= self.last_reported {

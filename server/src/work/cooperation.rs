@@ -22,7 +22,8 @@ thread_local! {
     static READ_COUNT: Cell<u8> = const { Cell::new(0) };
 }
 
-/// Counts a read from memory. Returns false if the caller has to [`cooperative_yield`].
+/// Counts a read from memory, and takes a unit of the task's budget once in [`READS_PER_UNIT`] reads. Returns false if
+/// no unit was left, or if the caller is exclusive work that must stop. The caller then has to [`cooperative_yield`].
 #[inline(always)]
 pub(crate) fn read_may_skip_yield() -> bool {
     let reads = READ_COUNT.get().wrapping_add(1);
@@ -37,7 +38,8 @@ fn take_budget() -> bool {
     coop::poll_proceed(&mut Context::from_waker(Waker::noop())).map(mem::forget).is_ready()
 }
 
-/// Yields if the task has used up its budget, and does not return to [`exclusive`] work that must stop.
+/// Yields once if the task has used up its budget. In [`exclusive`] work that must stop, it keeps yielding instead, so
+/// that the work makes no further progress.
 ///
 /// This function does not use Tokio's own yield. Synchronous code may poll a read with `now_or_never` or with another
 /// crate's `block_on`, even within a task. Tokio's yield would make `now_or_never` fail and `block_on` hang.
@@ -49,7 +51,7 @@ pub(crate) async fn cooperative_yield() {
     poll_fn(move |context| {
         // A caller that polls only once (`now_or_never`) cannot wait, so it continues at once. Any other caller yields
         // once, and work that must stop keeps yielding.
-        if !exclusive::can_wait(context) || mem::replace(&mut has_yielded, true) && !exclusive::must_stop() {
+        if !exclusive::can_wait(context) || (mem::replace(&mut has_yielded, true) && !exclusive::must_stop()) {
             return Poll::Ready(());
         }
         context.waker().wake_by_ref();
