@@ -137,7 +137,8 @@ fn is_within_prefix(keys: KeyOrRange<'_>, prefix: &str) -> bool {
     match keys {
         KeyOrRange::One(key) => key.starts_with(prefix),
         KeyOrRange::Range(v1::KeyRange { start, end }) => {
-            // The end is exclusive, so it may also be the first key after the prefix.
+            // The end is exclusive, so it may also be the first key after the prefix. An empty end means unbounded, so
+            // only the empty prefix covers it.
             let ends_within = end.starts_with(prefix) || is_prefix_end(end, prefix);
             prefix.is_empty() || (start.starts_with(prefix) && ends_within)
         }

@@ -35,16 +35,18 @@ const REQUEST_STARTS_PER_YIELD: usize = 16;
 pub(crate) struct ConnectionTraffic {
     /// Requests whose response has not begun.
     pub(crate) requests_in_progress: AtomicUsize,
-    /// The total length, according to their gRPC headers, of the large unary requests that are still arriving.
+    /// The total length, according to their gRPC headers, of the large unary requests that are still arriving. The
+    /// request decoder limits this total for each connection.
     pub(crate) inbound_bytes: AtomicUsize,
     /// Throttles the start of requests while the connection is busy. Has [`REQUEST_STARTS_PER_YIELD`] permits.
     pub(crate) request_start_permits: Semaphore,
     /// Whether the connection has been added to the list of clients that `d-engine top` shows.
     pub(crate) is_in_client_registry: AtomicBool,
-    /// Whether small writes are buffered, to be sent together.
+    /// Whether small writes to the socket are buffered until the next flush, as with `TCP_CORK`. Set by the
+    /// connection's first request to etcd's KV service.
     pub(crate) coalesces_writes: AtomicBool,
-    /// The caller of the latest request that had credentials. Its type is the engine's `Caller`, which is erased here
-    /// because `tls` may not depend on `engine`.
+    /// The caller of the latest request that had credentials, whose user `d-engine top` shows. Its type is the engine's
+    /// `Caller`, which is erased here because `tls` may not depend on `engine`.
     pub(crate) last_caller: parking_lot::Mutex<Option<Arc<dyn Any + Send + Sync>>>,
     requests: AtomicU64,
     received_bytes: AtomicU64,

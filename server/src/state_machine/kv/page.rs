@@ -99,7 +99,8 @@ fn bound_of_next_page(query: &RangeQuery, last: Option<&KeyVersion>, left_out: &
     match (query.order, last) {
         (ScanOrder::Ascending, _) => left_out.to_bytes().0,
         (ScanOrder::Descending, Some(last)) => last.to_bytes().0,
-        // Earlier ranges of the transaction used up the page, so the next page begins where this one did.
+        // All ranges of a transaction share one page's budget, and earlier ranges have used it up. This page is empty,
+        // so the next page begins where this one did.
         (ScanOrder::Descending, None) => query.interval.end.clone().unwrap_or_default(),
     }
 }

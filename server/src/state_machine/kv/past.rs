@@ -66,7 +66,8 @@ impl PastRevision {
         let not_cancellable = None;
         let past = self.into_memory_only_store().allow_disk_reads(timeout, not_cancellable.clone());
         past.wait_for_history(past.revision())?;
-        // A read may also have to wait for later changes to be written.
+        // A read may also have to wait for later changes to be written. Allow it at least the default timeout of a
+        // request, even if `timeout` is short.
         Ok(past.allow_disk_reads(timeout.max(CALL_TIMEOUT_DEFAULT), not_cancellable))
     }
 
@@ -193,18 +194,21 @@ impl PastStore {
             if !interval.contains(key) {
                 return Ok(());
             }
+            // One if the key existed before the change, minus one if it exists afterwards.
             net_deleted += i64::from(replaced.is_some()) - i64::from(!is_deletion);
             match replaced.filter(|_| collector.may_include_key(key)) {
                 Some(Replaced::InMemory(version)) if version.mod_revision <= revision => {
                     collector.add_past_version(version)?;
                 }
-                // `put` is the revision at which the replaced version was written.
                 // If the key and its revision suffice to filter and sort, `load_missing_versions` below loads only the
                 // versions that end up in the result.
-                Some(Replaced::OnDisk(put)) if put <= revision && collector.can_select_by_index_entry() => {
-                    collector.add_index_entry(key, put)?;
+                Some(Replaced::OnDisk(put_at)) if put_at <= revision && collector.can_select_by_index_entry() => {
+                    collector.add_index_entry(key, put_at)?;
                 }
-                Some(Replaced::OnDisk(put)) if put <= revision => collector.add_past_version(&self.load(key, put)?)?,
+                Some(Replaced::OnDisk(put_at)) if put_at <= revision => {
+                    collector.add_past_version(&self.load(key, put_at)?)?;
+                }
+                // The change created the key, the collector excludes the key, or the replaced version is too new.
                 _ => {}
             }
             Ok(())
@@ -222,6 +226,7 @@ impl PastStore {
         let (mut visited_through, last) = (self.revision(), self.past.newer_store.revision());
         while visited_through < last {
             self.check_cancelled()?;
+            // The cached changes, grouped by the log entry that made them.
             let entries =
                 self.past.change_cache.changes_after_up_to_bytes(visited_through, CACHE_STEP_BYTES).unwrap_or_default();
             if let Some(newest) = entries.last().and_then(|changes| changes.last()) {
@@ -233,9 +238,12 @@ impl PastStore {
                 visited_through = newest.revision();
                 continue;
             }
-            // Either the cache has evicted the next changes, or it does not have them yet: the store is updated first.
-            let start = self.past.change_cache.start_revision();
-            let until = if visited_through < start { start.min(last) } else { last };
+            // The cache lacks the next changes, so read them from the history's index. If the cache has evicted them,
+            // read only up to where the cache begins. Otherwise the cache does not have them yet, because the store is
+            // updated before the cache.
+            let cache_start = self.past.change_cache.start_revision();
+            let were_evicted = visited_through < cache_start;
+            let until = if were_evicted { cache_start.min(last) } else { last };
             self.wait_for_history(until)?.for_each_index_entry(visited_through.next()..=until, |entry| {
                 self.check_cancelled()?;
                 visit(entry.key, entry.deletes, entry.before.map(Replaced::OnDisk))

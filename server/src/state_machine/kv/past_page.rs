@@ -54,6 +54,7 @@ impl PastStore {
                 && let Some(interval) = rest.take().filter(|rest| rest.end.as_ref().is_none_or(|end| rest.start < *end))
             {
                 let split = |last: &KeyVersion| split_after(&interval, last.key(), query.order);
+                // Both are `None` if the whole interval is collected as one part.
                 let (part, remainder) = self.last_of_part(&interval, &selection, part_bytes).map(split).unzip();
                 let collector = RangeCollector::with_soft_memory_limit(&selection, enough_bytes);
                 let collected = self.collect_interval(part.as_ref().unwrap_or(&interval), collector)?;

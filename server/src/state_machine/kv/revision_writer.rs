@@ -98,8 +98,8 @@ impl RevisionWriter<'_> {
     /// Reserves capacity for `count` deletions, and returns the tombstone that they share. It has no key: each deletion
     /// takes its key from the deleted version, and so allocates nothing.
     fn prepare_deletions(&mut self, count: usize) -> KeyVersion {
-        // Also reserve for the entry's other commands, so that one further put does not double the capacity of a vector
-        // with millions of changes.
+        // Also reserve for the entry's other commands (at most `BATCH_COMMANDS_MAX`), so that one further put does not
+        // double the capacity of a vector with millions of changes.
         self.changes.reserve(if count > BATCH_COMMANDS_MAX { count + BATCH_COMMANDS_MAX } else { count });
         KeyVersion::tombstone(&[], self.revision)
     }

@@ -198,7 +198,8 @@ impl Sessions {
             response_bytes += session.responses.memory_bytes();
             let violation =
                 |rule| Err(InvariantViolation::Record { key: RecordKey::Session(*id), message: String::from(rule) });
-            if *id == SessionId(0) || *id > last_id {
+            let id_was_never_assigned = *id == SessionId(0) || *id > last_id;
+            if id_was_never_assigned {
                 return violation("its id was given");
             }
             if session.deadline > now.after_ms(session.ttl_ms) || !self.deadlines.contains(&(session.deadline, *id)) {
@@ -213,8 +214,9 @@ impl Sessions {
             }
         }
         let too_many = self.by_id.len() as u64 > limits::SESSIONS_MAX;
-        let are_counted = response_bytes == self.response_bytes;
-        if too_many || self.deadlines.len() != self.by_id.len() || !are_counted || !self.dirty.is_empty() {
+        let byte_total_matches = response_bytes == self.response_bytes;
+        // Despite its name, `SessionMissing` reports every violation that concerns the table as a whole.
+        if too_many || self.deadlines.len() != self.by_id.len() || !byte_total_matches || !self.dirty.is_empty() {
             return Err(InvariantViolation::SessionMissing);
         }
         Ok(())
@@ -224,7 +226,7 @@ impl Sessions {
 impl Session {
     /// Whether the session is bound to a user other than `user`. The user 0 may use any session.
     fn belongs_to_other_user(&self, user: u64) -> bool {
-        ![0, self.user].contains(&user) && self.user != 0
+        user != 0 && user != self.user && self.user != 0
     }
 
     /// The cached response to a request; `None` if the request was never applied.
@@ -245,7 +247,8 @@ impl Session {
             None if sequence > self.responses.window_end() => {
                 Err(KvError::BeyondWindow { sequence, acknowledged_through })
             }
-            // The cache must have space for the largest possible response to this request.
+            // The largest possible response to this request (`SESSION_ANSWER_BYTES_MAX`) must fit within the limit on
+            // all cached responses of the session (`SESSION_ANSWERS_BYTES_MAX`).
             None if self.responses.bytes() + limits::SESSION_ANSWER_BYTES_MAX > limits::SESSION_ANSWERS_BYTES_MAX => {
                 Err(KvError::TooManyAnswers)
             }

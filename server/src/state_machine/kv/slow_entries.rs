@@ -54,6 +54,8 @@ impl Store {
         let EntryContent::Commands { store_time, commands } = &entry.content else { return 0 };
         let mut cost = DELETED_KEY_COST * self.leases.count_keys_expiring_by(*store_time);
         for command in commands {
+            // `may_cost_extra` is true for range deletions, transactions and lease revocations. It does not cover lease
+            // reviews, which delete keys too.
             cost += match may_cost_extra(command) {
                 true => self.extra_cost(command),
                 false => DELETED_KEY_COST * self.keys_deleted_by_lease_review(command),

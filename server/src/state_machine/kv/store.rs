@@ -39,10 +39,11 @@ pub struct Store {
     /// The bytes that the etcd transactions of the current entry may still return, and the keys that they may still
     /// scan.
     pub(super) etcd_txn_budget: EtcdTxnBudget,
-    /// Bytes of the current entry's responses that count toward `ENTRY_ANSWERS_BYTES_MAX`. Small responses and those
-    /// to etcd transactions do not count.
+    /// Bytes of the current entry's responses that count toward `ENTRY_ANSWERS_BYTES_MAX`, which limits the memory for
+    /// one entry's responses. Small responses and those to etcd transactions do not count.
     pub(super) large_response_bytes: u64,
-    /// The number of leases and sessions that the current entry has expired; 0 between entries.
+    /// The number of leases and sessions that the current entry has expired; 0 between entries. Once it reaches a
+    /// limit, the remaining ones that are due wait for a later entry.
     pub(super) expired_in_entry: usize,
 }
 
@@ -140,7 +141,7 @@ impl Store {
         self.last_check_index
     }
 
-    /// The next deadline of a lease or session, which expires with the first entry at or after this store time.
+    /// The next deadline of a lease or session. Only a log entry at or after this store time can expire it.
     ///
     /// After a lease's first renewal, the leader renews it in memory, without log entries. At the deadline of such a
     /// lease, the leader instead proposes a `LeaseReview`, which expires or extends it.

@@ -35,7 +35,8 @@ pub(crate) struct MachineAdapter<M> {
     /// The [`Machine::VERSION`] that the cluster has agreed on. It has its own lock, because a peer handshake must not
     /// wait for the application.
     agreed_version: Mutex<u32>,
-    /// Sent after `machine` is unlocked, which wakes the readers.
+    /// Readers that find `machine` locked wait for this value to change, so it is sent only after `machine` is
+    /// unlocked.
     applied: watch::Sender<AppliedState>,
 }
 
@@ -266,9 +267,11 @@ impl<M: Machine> StateMachine for MachineAdapter<M> {
     fn state_digest(&self) -> Option<StateDigest> {
         let digest = self.machine.read().as_ref()?.digest()?;
         // Members compare their hashes only if `digest.version`, the version of the hash function, is equal. A field
-        // that a newer application adds changes the hash even while the field is empty, so mix in `M::VERSION`. Its
-        // bits are reversed so that two small versions cannot cancel out. An `M::VERSION` of 0 changes nothing, which
-        // keeps the digest compatible with members that run d-engine 0.7.0.
+        // that a newer application adds changes the hash even while the field is empty, so mix in `M::VERSION`.
+        //
+        // Its bits are reversed, because raising both versions could otherwise leave the XOR unchanged, as in
+        // `1 ^ 1 == 2 ^ 2`. An `M::VERSION` of 0 changes nothing, which keeps the digest compatible with members that
+        // run d-engine 0.7.0.
         Some(StateDigest { version: digest.version ^ M::VERSION.reverse_bits(), ..digest })
     }
 
