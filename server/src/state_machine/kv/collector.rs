@@ -148,6 +148,7 @@ impl<'a> RangeCollector<'a> {
             if !self.is_candidate(version) {
                 continue;
             }
+            // The versions already arrive in the order of the result, so none after the limit can be in it.
             if by_key && self.entries.len() == self.limit {
                 self.more = true;
                 return Ok(false);
@@ -196,7 +197,7 @@ impl<'a> RangeCollector<'a> {
     }
 
     /// Loads the versions that are known only from the history's index, and the deferred values that fit now. Call this
-    /// after the last candidate.
+    /// after the last candidate. `read` fetches the version with this key and `mod_revision` from the history.
     pub(super) fn load_missing_versions<E: From<KvError>>(
         &mut self,
         read: impl Fn(&[u8], Revision) -> Result<KeyVersion, E>,
@@ -205,6 +206,7 @@ impl<'a> RangeCollector<'a> {
         let mut processed_bytes = 0;
         for index in 0..self.entries.len() {
             if processed_bytes > self.soft_limit_bytes {
+                // Stop loading. With the lower limit, `finish` drops the remaining entries and sets `more`.
                 self.limit = index;
                 break;
             }
@@ -303,6 +305,7 @@ impl<'a> RangeCollector<'a> {
             self.is_sorted = true;
         }
         if self.bytes > self.soft_limit_bytes {
+            // Lower the limit so that the entry that crosses the soft limit is the last one. At least one entry stays.
             let mut bytes = 0;
             let last = self.entries.iter().position(|entry| {
                 bytes += entry.bytes();

@@ -46,13 +46,15 @@ pub fn revision_at(unix_time: Duration) -> Revision {
     Revision(u64::try_from(unix_time.saturating_sub(START_OF_2020).as_micros() / 10).unwrap_or(0))
 }
 
-/// The restore epoch of a store whose revision an operator has bumped to `revision`. From this epoch,
-/// [`Store::is_revision_after_last_restore`] recognizes the revisions before the bump. This function reads no clock, so
-/// members that are restored separately get the same epoch.
+/// The restore epoch of a store whose revision an operator has bumped to `revision`: raised during a restore by an
+/// amount that the operator chose, as `etcdutl snapshot restore` can.
+///
+/// From this epoch, [`Store::is_revision_after_last_restore`] recognizes the revisions before the bump. This function
+/// reads no clock, so members that are restored separately get the same epoch.
 pub(crate) fn epoch_after_revision_bump(revision: Revision) -> Epoch {
     let equivalent_unix_time = START_OF_2020 + Duration::from_micros(revision.get().saturating_mul(10));
-    // Below the gap, any epoch above 0 marks the store as bumped. From the gap on, the epoch is the time at which
-    // `revision_at` reaches `revision`, so that the bump looks like a restore at that time.
+    // For a revision below `REVISION_GAP`, any epoch above 0 marks the store as bumped. For a greater one, the epoch is
+    // the time at which `revision_at` reaches `revision`, so that the bump looks like a restore at that time.
     Epoch(if revision.get() < REVISION_GAP { 1 } else { equivalent_unix_time.as_secs() })
 }
 
@@ -117,6 +119,7 @@ impl Store {
         !has_ambiguous_bump && guard!("restore-watch", !jumped_to_clock) && !jumped_by_gap
     }
 
+    /// Makes the changes that the module header lists, and returns the records and counters to write to disk.
     fn begin_epoch(&mut self, unix_time: Duration, position: LogPosition, membership: Bytes) -> Submission {
         let now = StoreTime(self.state.store_time);
         let leases: Vec<LeaseId> = self.leases.records().map(|(id, _)| id).collect();

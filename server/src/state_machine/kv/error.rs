@@ -102,6 +102,8 @@ pub enum KvError {
     /// A TTL is out of bounds.
     // Clients send a TTL of zero as 1, because 0 stands for none. So the message does not show a TTL of 1, which the
     // user may not have written.
+    // Clients raise a TTL below 1 ms to 1, because 0 means no TTL. So the message does not quote a value of 1, which
+    // the user may never have given.
     #[error(
         "{}: a TTL must be between {min_ms} and {max_ms} milliseconds",
         if *ttl_ms == 1 { "the TTL is too short".to_owned() } else { format!("ttl_ms is {ttl_ms}") }
@@ -340,7 +342,8 @@ impl KvError {
         }
     }
 
-    /// The revision for the details of the error, if there is one.
+    /// The revision that the error reports to the client: the oldest readable one for `Compacted`, and the current one
+    /// for `FutureRevision`.
     #[must_use]
     pub fn revision(&self) -> Option<Revision> {
         match self {

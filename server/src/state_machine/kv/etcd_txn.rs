@@ -71,11 +71,13 @@ impl Store {
         self.consume_first_revision(changes);
         // Record that the cluster uses commands that the first release does not support.
         self.state.newer_commands = true;
-        let (start, mut budget) = (self.etcd_txn_budget, self.etcd_txn_budget);
+        let (initial, mut budget) = (self.etcd_txn_budget, self.etcd_txn_budget);
+        // `at_next_revision` advances the store's revision only if the plan changes a key.
         let reply = self.at_next_revision(changes, |writer| writer.execute_plan(plan, &mut budget));
         // The entry's next plan gets the rest of the budget. A rejected plan is charged for the keys that it scanned,
         // but not for its response.
-        self.etcd_txn_budget = if reply.is_ok() { budget } else { budget.refund_response_bytes(start) }.for_next_txn();
+        let remaining = if reply.is_ok() { budget } else { budget.refund_response_bytes(initial) };
+        self.etcd_txn_budget = remaining.for_next_txn();
         reply
     }
 
@@ -144,7 +146,7 @@ fn comparison_holds(keys: &KeyTree, check: &v1::PlanCheck, budget: &mut EtcdTxnB
     let mut found = false;
     for leaf in keys.leaves_in_interval(&interval) {
         // `leaf` is one leaf of the key tree: pointers to the current versions of its keys. Following each pointer is a
-        // cache miss, so prefetch them all in a loop so short that the CPU overlaps the misses.
+        // cache miss, so prefetch them all in a loop so short that the CPU overlaps the misses. The result is unused.
         hint::black_box(leaf.iter().fold(0, |bits, existing| bits | existing.version));
         for version in leaf {
             budget.charge_scanned_key()?;
@@ -184,12 +186,14 @@ impl RevisionWriter<'_> {
         let first_change_index = self.changes.len();
         // The only error that can follow a write is a response that is too large, for which `before` keeps a copy of
         // the store to roll back to. A single step builds its response before it writes, so it needs no copy.
-        let before = (chosen.steps.len() > 1 || !chosen.nested.is_empty()).then(|| self.store.clone());
+        let may_need_rollback = chosen.steps.len() > 1 || !chosen.nested.is_empty();
+        let before = may_need_rollback.then(|| self.store.clone());
         let reply = self.execute(&chosen, first_change_index, budget);
         if let (Err(_), Some(before)) = (&reply, before) {
             *self.store = before;
             self.changes.truncate(first_change_index);
         }
+        // A plan may write a key several times, but the history holds only one change for each key and revision.
         self.keep_last_change_per_key(first_change_index);
         reply
     }
@@ -230,6 +234,8 @@ impl RevisionWriter<'_> {
         }
     }
 
+    /// Runs the steps of the chosen branch. The changes of the outermost plan begin at `first_change_index` in
+    /// `self.changes`; those before it belong to earlier commands.
     fn execute(
         &mut self,
         chosen: &ChosenBranch<'_>,
@@ -240,8 +246,8 @@ impl RevisionWriter<'_> {
         let mut results = Vec::with_capacity(chosen.steps.len());
         for step in chosen.steps {
             let outcome = match &step.step {
-                Some(PlanOperation::Put(put)) => Outcome::Put(self.put_planned(put, budget)?),
-                Some(PlanOperation::Delete(deletion)) => Outcome::Delete(self.delete_planned(deletion, budget)?),
+                Some(PlanOperation::Put(put)) => Outcome::Put(self.execute_put(put, budget)?),
+                Some(PlanOperation::Delete(deletion)) => Outcome::Delete(self.execute_delete(deletion, budget)?),
                 // A read at an explicit revision may need the disk. So it gets an empty placeholder here, and the
                 // caller performs the read afterwards.
                 Some(PlanOperation::Select(selection)) if selection.revision != 0 => {
@@ -261,7 +267,7 @@ impl RevisionWriter<'_> {
         Ok(v1::PlanReply { succeeded: chosen.succeeded, results })
     }
 
-    fn put_planned(&mut self, put: &v1::PlanPut, budget: &mut EtcdTxnBudget) -> Result<v1::PlanPutResult, KvError> {
+    fn execute_put(&mut self, put: &v1::PlanPut, budget: &mut EtcdTxnBudget) -> Result<v1::PlanPutResult, KvError> {
         let existing = self.store.keys.get(&put.key).cloned();
         let previous = existing.as_ref().filter(|_| put.return_previous);
         previous.map_or(Ok(()), |existing| budget.charge(existing, WITH_VALUE))?;
@@ -288,7 +294,7 @@ impl RevisionWriter<'_> {
         }
     }
 
-    fn delete_planned(
+    fn execute_delete(
         &mut self,
         deletion: &v1::PlanDeletion,
         budget: &mut EtcdTxnBudget,

@@ -82,6 +82,7 @@ impl PastStore {
     /// # Errors
     /// If the history cannot be read, or the revision has been compacted.
     pub fn hash_keys(&self) -> Result<u32, ReadError> {
+        // The closure captures any error of the scan, so that `Compacted` replaces it if a compaction ran meanwhile.
         self.fail_if_compacted_meanwhile((|| {
             let mut cursor = self.scan(&KeyInterval { start: Bytes::new(), end: None })?;
             let mut hash = 0;

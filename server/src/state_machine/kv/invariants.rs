@@ -19,7 +19,8 @@ pub(super) enum InvariantViolation {
     /// A lease, session, user or role breaks a rule, or its on-disk record cannot be decoded.
     #[error("{key:?} breaks the rule: {message}")]
     Record { key: RecordKey, message: String },
-    /// An expiry deadline or an attached key refers to a lease that does not exist.
+    /// The leases disagree with their indexes or totals: for example, an expiry deadline or an attached key refers to a
+    /// lease that does not exist.
     #[error("a lease is missing to which a key or a deadline belongs")]
     LeaseMissing,
     /// An expiry deadline refers to a session that does not exist, or there are too many sessions.

@@ -143,7 +143,8 @@ impl Leases {
         self.deadlines.get_min().copied()
     }
 
-    /// The number of keys that the next entry deletes by expiring their leases, if its store time is `now`.
+    /// The number of keys that the next entry deletes by expiring their leases, if its store time is `now`. One entry
+    /// expires at most `EXPIRIES_PER_ENTRY_MAX` leases, and leaves the rest to later entries.
     pub(super) fn count_keys_expiring_by(&self, now: StoreTime) -> u64 {
         if self.next_to_expire().is_none_or(|(deadline, _)| deadline > now) {
             return 0;

@@ -68,7 +68,7 @@ pub struct KvStateMachine {
     path: PathBuf,
     /// The most recent changes to `current`, for watches and for reads at a past revision.
     change_cache: Arc<ChangeCache>,
-    /// The memory limit under which the store was loaded.
+    /// The memory limit under which the store was loaded. Mass deletions and history reads are checked against it too.
     memory: MemoryLimit,
     /// Publishes the revision of `current`.
     revision: watch::Sender<Revision>,
@@ -213,7 +213,8 @@ impl KvStateMachine {
         } else if revision < minimum {
             Err(KvError::Compacted { requested: revision, minimum })
         } else {
-            // Load the history after the store, so that it is not older than the store.
+            // Take the history's handle only after the store. If a snapshot is installed in between, the opposite order
+            // would pair the new store with the replaced history, which lacks the new store's changes.
             let (versions, change_cache, current) =
                 (self.history(), Arc::clone(&self.change_cache), Arc::clone(&self.current));
             Ok(ReadPoint::Past(PastRevision { revision, newer_store: store, change_cache, versions, current }))
@@ -401,6 +402,7 @@ impl StateMachine for KvStateMachine {
     }
 
     fn applied(&self) -> AppliedState {
+        // This mark lets the default `state_machine_name` detect an application's state machine that wraps this store.
         name::mark_kv_store_applied_called();
         applied_state(self.with_store(|store| store.state().clone()))
     }
@@ -532,6 +534,7 @@ impl StateMachine for KvStateMachine {
         self.replaced_bytes.store(0, Ordering::Relaxed);
         self.publish_auth_state(auth_state);
         // Removing the old history and freeing the old store are slow, so both happen after the lock is released.
+        // `retire` marks the old history's directory for removal when its last reader drops it.
         old_versions.retire();
         drop((old_versions, old));
         self.change_cache.reset(revision);
