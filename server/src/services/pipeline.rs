@@ -68,6 +68,7 @@ pub(super) fn grpc_response(body: impl Body<Data = Bytes, Error = Status> + Send
 /// The response body of one pipeline, which also reads the requests. Dropping it cancels the operations that can still
 /// be cancelled.
 struct PipelineStream {
+    /// Acts with the permissions of the stream's caller.
     engine: Engine,
     pipeline: Pipeline,
     deadlines: DeadlinePolicy,
@@ -143,6 +144,8 @@ impl PipelineStream {
                 Poll::Ready(Some(Ok(message))) => {
                     messages_read += 1;
                     self.message = message;
+                    // `check_credentials` uses this node's state, which may lack a user that was just added.
+                    // `authenticate` catches up with the leader before it rejects the credentials.
                     self.authentication = self.engine.check_credentials().is_err().then(|| {
                         let engine = self.engine.clone();
                         maybe_done(async move { engine.authenticate().await }.boxed())
@@ -183,6 +186,8 @@ impl PipelineStream {
                 denial = Pin::new(authentication).output_mut().and_then(|result| result.clone().err());
             }
         }
+        // `reject` queues an error response for this operation only. `started` is an error only after a protocol
+        // violation, such as an operation without an ID, which ends the stream.
         let started = if let Some(denial) = denial {
             self.pipeline.reject(without_payload(operation)?, denial)
         } else if let Some((id, timeout_us, get)) = fast_decode_get(&self.message, operation) {
@@ -201,7 +206,7 @@ impl PipelineStream {
             }
         };
         self.message.advance(length);
-        Poll::Ready(started.map_err(|misuse| protocol_error(misuse.to_string())))
+        Poll::Ready(started.map_err(|violation| protocol_error(violation.to_string())))
     }
 
     /// Takes the next message of responses, if any are ready, and records their metrics.

@@ -61,7 +61,8 @@ impl StateMachine for ContractChecked {
         let found = self.applied();
         // A state machine that never records the store time is accepted, because existing applications that do not use
         // the store time work that way.
-        if [time_before, found.store_time] == [StoreTime::default(); 2] {
+        let ignores_store_time = [time_before, found.store_time] == [StoreTime::default(); 2];
+        if ignores_store_time {
             expected.store_time = found.store_time;
         }
         check_applied_state("StateMachine::apply", &found, &expected).map(|()| responses)
@@ -138,8 +139,8 @@ pub(crate) fn check_applied_state(
 pub(crate) fn check_applied_state_after_open(applied: &AppliedState) -> Result<(), StorageError> {
     let (Some(position), None) = (applied.position, &applied.membership) else { return Ok(()) };
     let mistake = format!(
-        "it reports log entry {} but no membership; store the last `EntryContent::Membership` with the state, then move \
-         the state machine's own files away, so that the node rebuilds them from its snapshot and log",
+        "it reports log entry {} but no membership; store the last `EntryContent::Membership` with the state, then \
+         move the state machine's own files away, so that the node rebuilds them from its snapshot and log",
         position.index
     );
     Err(StorageError::BrokenContract { method: "StateMachine::applied", mistake })

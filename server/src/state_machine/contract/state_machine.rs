@@ -68,6 +68,7 @@ pub fn check_state_machine<S: StateMachine>(
 
 /// A log with every kind of entry, and batches of 0, 1 and 2 commands.
 fn log_of(commands: &[Bytes]) -> Vec<CommittedEntry> {
+    // A state machine must treat a membership as opaque bytes, so any bytes will do.
     let mut contents = vec![EntryContent::Membership(Bytes::from_static(b"\xff\0first")), EntryContent::Blank];
     let mut store_time = StoreTime::from_nanos(1);
     // Every three commands become a batch of one and a batch of two. An empty batch comes last.
@@ -148,7 +149,7 @@ impl<S: StateMachine> Check<'_, S> {
         Ok(())
     }
 
-    /// How many entries a state machine claims to have applied.
+    /// How many entries a state machine claims to have applied; 0 if the reference never had its position.
     fn applied_count(&self, machine: &S) -> usize {
         let position = machine.applied().position;
         self.states.iter().position(|state| state.applied.position == position).unwrap_or(0)

@@ -140,7 +140,7 @@ impl Store {
             }
             // Without a new deadline, the lease has expired.
             match new_deadline {
-                Some(deadline) => self.leases.extend(lease, deadline, now),
+                Some(new_deadline) => self.leases.extend(lease, new_deadline, now),
                 None => {
                     drop(self.at_next_revision(changes, |writer| writer.end_lease_and_delete_keys(lease)));
                     self.expired_in_entry += 1;
@@ -187,7 +187,7 @@ impl Store {
                 let user = self.session_user(author);
                 let may_return_key_values =
                     matches!(command, Command::Write(_) | Command::CompareAndSwap(_) | Command::Txn(_));
-                let compares = match &command {
+                let has_comparison = match &command {
                     Command::CompareAndSwap(_) => true,
                     Command::Txn(txn) => !txn.compare.is_empty(),
                     _ => false,
@@ -198,11 +198,14 @@ impl Store {
                     store.encode_reply(reply, buffer)
                 };
                 // A retry fails with `AnswerNotKept` if the first response was too large to cache. That error says that
-                // the write was applied, which is unknown if the write depended on a comparison.
+                // the write was applied, which is unknown if the write depended on a comparison. Such a retry fails
+                // with `ComparisonNotKept` instead.
                 let mut response =
                     self.apply_exactly_once(session_request, user, buffer, apply).unwrap_or_else(|rejection| {
                         let rejection = match rejection {
-                            KvError::AnswerNotKept { sequence } if compares => KvError::ComparisonNotKept { sequence },
+                            KvError::AnswerNotKept { sequence } if has_comparison => {
+                                KvError::ComparisonNotKept { sequence }
+                            }
                             rejection => rejection,
                         };
                         self.encode_reply(Err(rejection), buffer)
@@ -313,6 +316,7 @@ impl Store {
             return response;
         }
         let changed_nothing = self.revision() == before;
+        // `AnswersTooLarge` is an ordinary rejection. `AnswerLeftOut` says that the write was applied nevertheless.
         let reason = if changed_nothing { KvError::AnswersTooLarge } else { KvError::AnswerLeftOut { bytes } };
         self.encode_reply(Err(reason), buffer)
     }
@@ -445,6 +449,7 @@ impl Store {
         Reply::Compact(v1::CompactResponse { header: None, compacted_revision: self.compacted().get() })
     }
 
+    /// Makes `oldest` the oldest revision that can still be read, which `compacted()` then returns.
     fn compact(&mut self, oldest: Revision) -> Result<(), KvError> {
         let (minimum, current) = (self.compacted(), self.revision());
         if oldest < minimum {

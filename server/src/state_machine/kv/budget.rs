@@ -27,8 +27,8 @@ pub(super) struct ResponseBudget {
 }
 
 const _: () = {
-    // A key-value pair of any size fits into a response together with the start key of the next page, so no get, single
-    // write or single range is rejected.
+    // Any key-value pair within `REQUEST_BYTES_MAX` fits into a response together with the start key of the next page,
+    // so no get, single write or single range of such pairs is rejected. For larger pairs, see `check_response_size`.
     assert!(2 * limits::REQUEST_BYTES_MAX < limits::ANSWER_BYTES_MAX);
     assert!(limits::RANGE_PAGE_BYTES_MAX <= limits::REQUEST_BYTES_MAX);
     // The overhead of a response (a header, and a few dozen bytes for each operation) fits into the rest of the 4 MiB

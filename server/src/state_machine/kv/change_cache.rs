@@ -147,7 +147,7 @@ impl ChangeCache {
     }
 
     /// The entries with changes after `revision`. The first entry may also have earlier changes. `None` if some were
-    /// evicted.
+    /// evicted, or if one of the entries is oversized and has been freed.
     pub(super) fn changes_after(&self, revision: Revision) -> Option<Vec<Arc<Vec<Change>>>> {
         self.changes_after_up_to_bytes(revision, usize::MAX)
     }
@@ -166,9 +166,9 @@ impl ChangeCache {
         let first = state.entries.partition_point(|entry| entry.last_revision <= revision);
         let mut bytes = 0;
         let is_within_limit = |entry: &&Entry| {
-            let more = bytes < bytes_max;
+            let had_room = bytes < bytes_max;
             bytes += entry.bytes;
-            more
+            had_room
         };
         let found = state.entries.range(first..).take_while(is_within_limit).map(Entry::changes).collect();
         state.busy_bytes = state.busy_bytes.saturating_add(bytes);
@@ -187,6 +187,7 @@ impl ChangeCache {
             state.entries.get(state.entries.partition_point(|entry| entry.last_revision < version.mod_revision))?;
         let changes = entry.changes()?;
         drop(state);
+        // The changes of an entry are sorted by revision and then by key.
         let index = changes.binary_search_by(|change| (change.revision(), change.key()).cmp(&revision_and_key)).ok()?;
         changes[index].before.clone()
     }

@@ -185,8 +185,9 @@ impl AuthStore {
         let user = self.user(&request.user).cloned().ok_or(AccessError::UserNotFound)?;
         let password = stored_password(request.password.as_ref())?;
         let password = password.map(|password| v1::StoredPassword { number: self.next_id(), ..password });
-        let old = user.passwords.iter().filter(|_| request.keep_old).cloned();
-        let passwords = password.into_iter().chain(old).take(PASSWORDS_MAX).collect();
+        // Passwords are ordered newest first, so `take` drops the oldest.
+        let kept_passwords = user.passwords.iter().filter(|_| request.keep_old).cloned();
+        let passwords = password.into_iter().chain(kept_passwords).take(PASSWORDS_MAX).collect();
         // The auth revision of this change: `apply_change` increments it afterwards.
         let password_revision = self.revision + 1;
         self.replace_user(&user, |changed| {
@@ -225,6 +226,7 @@ impl AuthStore {
         if self.roles.contains_key(name) {
             return Err(AccessError::RoleExists);
         }
+        // `USERS_MAX` also limits the number of roles, which are counted separately.
         if self.roles.len() as u64 >= limits::USERS_MAX {
             return Err(AccessError::Limit("users_max"));
         }
@@ -248,10 +250,12 @@ impl AuthStore {
     fn grant(&mut self, name: &str, grant: Option<&v1::Grant>) -> Result<bool, AccessError> {
         let grant = grant.filter(|grant| grant.read || grant.write).ok_or(AccessError::NothingGranted)?;
         let range = grant.range.clone().unwrap_or_default();
+        // An empty `end` means that the range is unbounded.
         if !range.end.is_empty() && range.end <= range.start {
             return Err(AccessError::Invalid);
         }
         let longest = range.start.len().max(range.end.len()) as u64;
+        // The range of a single key ends at that key plus a zero byte, so a bound may be one byte longer than a key.
         if longest > limits::KEY_BYTES_MAX + 1 {
             return Err(AccessError::Limit("key_bytes_max"));
         }
@@ -302,6 +306,7 @@ impl AuthStore {
         self.insert_user(user);
     }
 
+    /// Removes the user first, so that the ID of a password that `change` drops no longer identifies the user.
     fn replace_user(&mut self, user: &User, change: impl FnOnce(&mut User)) {
         self.remove_user(user);
         self.put_user(user.changed(change));

@@ -136,7 +136,7 @@ impl AuthStore {
     }
 
     /// Lists all users and roles, or `only` one user and its roles. With a `range`, lists only the users who may read
-    /// or write the whole range.
+    /// or write the whole range. A listed user's `reads` and `writes` refer to that range, and are false without one.
     pub(crate) fn list_users_and_roles(
         &self,
         only: Option<&User>,
@@ -259,9 +259,11 @@ impl AuthStore {
     pub(super) fn validate(&self) -> Result<(), InvariantViolation> {
         let ids = self.by_id.keys().copied().chain(self.roles.values().map(|role| role.id));
         let is_assigned = |id: u64| id > Principal::LAST_RESERVED && id <= self.last_number;
-        let id_count: usize =
+        // `by_id` must have exactly one entry for each user and one for each password.
+        let expected_id_count: usize =
             self.users.values().filter_map(|id| self.by_id.get(id)).map(|user| 1 + user.passwords.len()).sum();
-        let is_valid = ids.into_iter().all(is_assigned) && id_count == self.by_id.len() && self.dirty.is_empty();
+        let is_valid =
+            ids.into_iter().all(is_assigned) && expected_id_count == self.by_id.len() && self.dirty.is_empty();
         let message = "users, passwords and roles have numbers that were given, and each user is there once";
         if is_valid {
             Ok(())
