@@ -6,8 +6,11 @@
 //! | consistency | barrier |
 //! | --- | --- |
 //! | linearizable | a quorum confirms the leader, after the read arrived |
-//! | lease | the leader lease is valid, and each commit index sent to a peer is applied; else as linearizable |
+//! | lease | the leader lease is valid; else as linearizable |
 //! | eventual | none |
+//!
+//! A lease read also waits until the leader has applied up to the highest commit index that it has sent to a follower,
+//! because that follower may already have shown those entries to a reader.
 //!
 //! Writes, linearizable reads and lease reads then wait until every overdue client lease has expired: see
 //! `lease::expiry`.
@@ -172,8 +175,8 @@ struct Inner {
     range_slots: Arc<Semaphore>,
     /// Limits the concurrent reads at past revisions, which may wait for the disk.
     past_range_slots: Arc<Semaphore>,
-    /// Limits the concurrent plans (etcd transactions) that read past revisions: they hold a part of their response
-    /// between two reads.
+    /// Limits the concurrent plans (etcd transactions) that read past revisions: such a plan keeps its partial response
+    /// in memory from one of its reads to the next.
     past_txn_slots: Semaphore,
     /// Bounds the memory of responses that are not sent yet.
     responses: ResponsePools,

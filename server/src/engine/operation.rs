@@ -199,7 +199,7 @@ macro_rules! operations {
             }
         }
 
-        /// The unary method that a command came from, or an equivalent one.
+        /// The unary method that a command came from, or an equivalent one; empty for any other command.
         pub(super) fn method_of_command(command: &Command) -> &'static str {
             match command {
                 $(Command::$command(_) => $command_method,)+
@@ -345,8 +345,9 @@ impl Engine {
             // Permissions on this member may be stale. This arm catches up with the leader before it decides; the arms
             // below catch up after a denial, and then decide again.
             Request::ChangeAccess(_) => self.authorize_admin_linearizably(deadline).await,
-            // These requests may never be authorized again when a log entry is applied, so this check must see current
-            // permissions. Only a leader that is confirmed by its leader lease or by a quorum may permit them.
+            // A write is authorized again when its log entry is applied. These requests may get no such second check,
+            // so this one must see current permissions. Only a leader that is confirmed by its leader lease or by a
+            // quorum may permit them.
             Request::ChangeMember(_) | Request::TransferLeadership(_) | Request::Compact(_) => {
                 self.retry_denial_after_catch_up(deadline, || {
                     self.authorize_as_confirmed_leader(deadline, || self.authorize_admin())

@@ -68,7 +68,7 @@ impl Headroom {
             // A process that has run out of file descriptors cannot measure, and keeps its previous capacity.
             let capacity = capacity_by_limit.min().or(self.local_store_capacity()).unwrap_or(u64::MAX);
             let headroom_bytes = capacity.saturating_sub(bytes);
-            // Deleted keys are normally freed by the next write, which may never be admitted now.
+            // The memory of deleted keys is normally freed by the next write, but without headroom none may come.
             if headroom_bytes == 0
                 && let Some(kv) = self.kv.upgrade()
             {

@@ -57,7 +57,7 @@ pub(super) use report::DISK_FULL;
 const FILL_BYTES_PER_SECOND: u64 = 4 << 30;
 const MEASURE_PAUSE_MIN: Duration = Duration::from_millis(100);
 const MEASURE_PAUSE_MAX: Duration = Duration::from_secs(5);
-/// A follower with less headroom reports each measurement to the leader.
+/// A follower with less disk or memory headroom than this reports each measurement to the leader.
 const REPORT_BELOW_BYTES: u64 = 2 << 30;
 /// Pause after an attempt to reclaim space has failed.
 const RECLAIM_RETRY_PAUSE: Duration = Duration::from_secs(10);
@@ -96,7 +96,9 @@ pub(super) struct Headroom {
 
 #[derive(Clone, Copy)]
 struct Measurement {
+    /// The headroom, and whether it is low or used up. With several disks, the worst of their values.
     space: SpaceBudget,
+    /// The disk space that the history takes.
     history: HistoryUsage,
     /// Whether the disk that holds the history is low. A smaller history does not help any other disk.
     is_history_low: bool,
@@ -104,6 +106,7 @@ struct Measurement {
 
 impl Measurement {
     /// Combines the disks of a node, each with whether it holds the history. Returns `None` if there is no disk.
+    /// `was_full` is the previous result: a full disk needs some extra headroom to recover, so the alarm does not flap.
     fn of(disks: impl Iterator<Item = (DiskSpace, bool)>, history: HistoryUsage, was_full: bool) -> Option<Self> {
         let each = disks.map(|(disk, holds_history)| {
             let space =
@@ -206,6 +209,7 @@ impl Headroom {
             self.budget.set_local_report(report, applied_bytes);
             self.record_compaction_request(report);
             self.metrics.set_disk_headroom(measurement.space.headroom_bytes);
+            // A healthy leader does not transfer leadership to a node with a full disk because of its priority.
             self.consensus.set_disk_full(measurement.space.is_full());
             log_if_newly_low(before, measurement.space);
             self.last_measurement.send_replace(Some(measurement));
@@ -304,11 +308,13 @@ impl Headroom {
             };
             let compacted = kv.with_store(Store::compacted);
             drop(kv);
-            // The log comes first, because that is quick, and a merge needs space.
+            // The log comes first, because that is quick, and a merge needs space. `reclaim_bytes_min` is the smallest
+            // gain that justifies the work.
             let mut result = self.reclaim_log(space.reclaim_bytes_min).await;
             let attempt = Some((compacted, space.is_full()));
-            let is_due = attempted != attempt || retry_at.is_some_and(|at| Moment::now() >= at);
-            if result.is_ok() && is_history_low && is_due {
+            // A merge rewrites the whole history, so it is repeated only if `attempt` differs, or after a failure.
+            let is_merge_due = attempted != attempt || retry_at.is_some_and(|at| Moment::now() >= at);
+            if result.is_ok() && is_history_low && is_merge_due {
                 (attempted, retry_at) = (attempt, None);
                 if let Err(error) = self.reclaim_history(space.garbage_bytes_min(history)).await {
                     tracing::warn!(%error, "cannot free the disk space of compacted revisions");
@@ -331,13 +337,15 @@ impl Headroom {
         }
     }
 
-    /// Frees the space of compacted revisions, if that is at least `bytes_min`, except what the last snapshot links.
+    /// Merges the history's tables, if that frees at least `bytes_min` of compacted revisions. The old tables keep
+    /// their space for as long as the last snapshot has hard links to them.
     async fn reclaim_history(&self, bytes_min: u64) -> Result<(), EngineError> {
         let completion = self.kv.upgrade().ok_or(EngineError::Stopped)?.history().reclaim(bytes_min);
         let result: Result<(), StorageError> = completion.await.map_err(|_| EngineError::Stopped)?;
         result.map_err(|error| EngineError::Storage(Arc::new(error)))
     }
 
+    /// Takes a new snapshot and purges the log, if that frees enough space (`bytes_min`).
     async fn reclaim_log(&self, bytes_min: u64) -> Result<(), EngineError> {
         let is_full = self.last_measurement.borrow().is_some_and(|measurement| measurement.space.is_full());
         self.consensus.compact_log_to_free_space(bytes_min, is_full).await.map_err(|error| match error {
@@ -364,7 +372,8 @@ impl Headroom {
             }
             let recent =
                 self.consensus.store_time().and_then(|now| self.revision_times.revision_before(now, RECENT_HISTORY));
-            // A limit of 0 compacts nothing: no revision is known to be older than `RECENT_HISTORY`.
+            // `limit` is the revision up to which this compaction may go: any if the disk is full, and otherwise one
+            // that is `RECENT_HISTORY` old. If no revision is known to be that old, the limit of 0 compacts nothing.
             let limit = if report::is_full(&request) { revision } else { recent.map_or(0, Revision::get) };
             // `oldest` is the oldest revision that the compaction retains.
             let (oldest, compact) = match halfway(compacted, revision, limit) {

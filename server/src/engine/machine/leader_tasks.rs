@@ -54,6 +54,7 @@ impl<M: Machine> LeaderTasks<M> {
             if agreed >= M::VERSION {
                 return;
             }
+            // `agreed + 1` is only the minimum: this commits the highest version that all members support.
             if let Err(error) = raise_agreed_version(&self.consensus, agreed + 1, self.deadline()).await {
                 tracing::debug!(%error, "the machine keeps its version");
             }
@@ -67,8 +68,9 @@ impl<M: Machine> LeaderTasks<M> {
             self.until_leading().await;
             sleep(PERIOD).await;
             let timer = self.adapter.read(|machine| Submission::of::<M>(&machine.next_timer()?.1).ok()).await;
-            // The log format has no real no-op, so `no_op` wraps a command that every member decodes and then rejects.
-            // The timer's own command serves, unless it needs a version that is not agreed yet.
+            // The log format has no real no-op, so `no_op` puts a command into a session that does not exist: every
+            // member decodes the command, and then rejects it. The timer's own command is used for that, unless it
+            // needs a version that is not agreed yet, which some member might be unable to decode.
             let supported_timer = timer.filter(|timer| timer.version <= self.consensus.machine_versions().agreed);
             if let Some(request) = supported_timer.map(|timer| Request::no_op(timer.command).to_bytes())
                 && let Err(error) = propose_locally(&self.consensus, request, ANY_TERM, self.deadline()).await
@@ -104,6 +106,7 @@ impl<M: Machine> LeaderTasks<M> {
                         sleep(PERIOD).await;
                     }
                 }
+                // No timer is set, or it is not due yet.
                 timer => {
                     // Sleep until the timer is due or an entry is applied. A new leader's store time may differ, but
                     // its first entry ends this sleep too.

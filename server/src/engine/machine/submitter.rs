@@ -59,7 +59,7 @@ pub(crate) struct Submitter {
     consensus: Consensus,
     read_policy: ReadPolicy,
     in_flight: Semaphore,
-    /// Locked while a session is opened.
+    /// The session that all commands of this process share; `None` before the first. Locked while one is opened.
     session: tokio::sync::Mutex<Option<Arc<Session>>>,
 }
 
@@ -132,6 +132,8 @@ impl Submitter {
         }
     }
 
+    /// Sends the command once, under the sequence number in `in_doubt` or else a new one. If this or an earlier attempt
+    /// may have been applied although it failed, the number is left in `in_doubt` for the retry.
     async fn attempt(
         &self,
         Submission { command, version, term }: &Submission,
@@ -249,7 +251,8 @@ impl Submitter {
         match self.read_policy.choose(consistency) {
             // A new member is readable once it has applied everything that was committed when it joined.
             Ok(Consistency::Eventual) => self.consensus.has_joined(),
-            // `read_by_lease` returns `Some` if this node may serve a read under its leader lease right now.
+            // `read_by_lease` returns `Some` if the leader lease is valid, and this node has applied up to the commit
+            // index that it has sent to its followers.
             Ok(Consistency::Lease) => self.consensus.read_by_lease().is_some(),
             _ => false,
         }
@@ -287,6 +290,7 @@ impl Submitter {
         }
     }
 
+    /// Waits until the node fails or shuts down: `failure` reports a normal shutdown too.
     pub(super) async fn until_node_stops(&self) {
         let _ = self.consensus.failure().wait_for(Option::is_some).await;
     }

@@ -27,6 +27,7 @@ impl Engine {
             v1::Consistency::Eventual => None,
             v1::Consistency::Lease => match self.consensus().read_by_lease() {
                 Some(now) => Some(now),
+                // This node has no valid leader lease, or has yet to apply entries that a follower may have shown.
                 None => return Ok(None),
             },
             _ => return Ok(None),

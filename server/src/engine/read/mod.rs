@@ -42,7 +42,7 @@ const ABORTED: &str = "the read was aborted";
 const WAITING_FOR_HISTORY: &str = "the history to be read";
 
 impl Engine {
-    /// Reads a range. While there is no leader, retries until the deadline.
+    /// Reads a range with the functions in `read`. While there is no leader, retries until the deadline.
     pub(super) async fn read_with_retry<Request, Response, T>(
         &self,
         consistency: v1::Consistency,
@@ -278,7 +278,7 @@ impl<Request, Response, T> Clone for RangeRead<Request, Response, T> {
 }
 
 /// The read barrier: waits until a read with this consistency may access the store, and returns the store time of the
-/// read.
+/// read, which must show nothing that had expired by then. An eventual read does not promise that, and gets `None`.
 pub(super) async fn read_barrier(
     consensus: &Consensus,
     consistency: v1::Consistency,
@@ -288,6 +288,7 @@ pub(super) async fn read_barrier(
         if consistency == v1::Consistency::Eventual {
             return Ok(None);
         }
+        // Without a valid leader lease, `confirm_read_by_lease` returns `None`, and the read falls back to `ReadIndex`.
         if consistency == v1::Consistency::Lease
             && let Some(now) = consensus.confirm_read_by_lease().await?
         {

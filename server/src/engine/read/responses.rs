@@ -32,6 +32,7 @@ use crate::state_machine::kv::KvError;
 pub(crate) const SMALL_RESPONSE_BYTES_MAX: usize = 64 << 10;
 /// Bytes of each pool. A pool grants permits while it has any bytes left, so it may exceed this by one response.
 const POOL_BYTES: u64 = WHOLE_POOL_COST.own_bytes as u64;
+/// The cost of a permit that exhausts the pool for ranges by itself. A read of unknown size reserves it.
 pub(in crate::engine) const WHOLE_POOL_COST: ResponseMemory = ResponseMemory { own_bytes: 64 << 20, shared_bytes: 0 };
 /// A pool that holds this many bytes besides its largest response aborts stalled responses although no request waits.
 const OVERFULL_BYTES: u64 = 2 * POOL_BYTES;
@@ -314,7 +315,8 @@ impl Pool {
 }
 
 impl Holder {
-    /// The remaining cost. A range that shares its keys and values keeps its own buffers until the end.
+    /// The memory that the response still holds. If it shares keys and values with the store, sending releases only
+    /// those: its own buffers stay until all of it is sent.
     fn held(&self) -> ResponseMemory {
         let ResponseMemory { own_bytes, shared_bytes } = self.cost;
         if shared_bytes == 0 {
@@ -338,6 +340,8 @@ impl State {
         self.holders.remove(&number)
     }
 
+    /// Whether the responses hold at least `POOL_BYTES`. `replaced` is the store's running count of overwritten or
+    /// deleted bytes, which bounds how many shared bytes only the responses keep alive.
     fn is_exhausted(&self, replaced: u64) -> bool {
         // The count restarts when a snapshot is installed, which replaces everything. If the count is then below
         // `replaced_at_start`, the difference wraps to a huge number, so all shared bytes count as replaced.

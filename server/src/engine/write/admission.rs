@@ -56,7 +56,8 @@ impl Engine {
         mut write: v1::Command,
         source: WriteSource<'_>,
     ) -> Result<AdmittedWrite, EngineError> {
-        // The audit log and the settings are those of the member that has received the write.
+        // Only the member that received the write from the client audits it and applies its own settings. The leader
+        // skips this block for a forwarded write.
         if let (WriteSource::Caller { audit, .. }, Some(command)) = (&source, &mut write.command) {
             self.begin_audit(command, audit);
             if !self.inner.config.leases_enabled && creates_lease(command) {
@@ -77,6 +78,7 @@ impl Engine {
         // forwards gets the denial itself, so that the calling code can catch up and try again.
         if source.forwards() { permitted } else { self.redirect_to_leader_if_denied(permitted) }?;
         let command = write.command.as_ref().ok_or_else(|| EngineError::internal("a valid write has no command"))?;
+        // The leader enforces the quota and the headroom, and only it knows the other members' headroom.
         if self.is_near_storage_limit() {
             if self.consensus().role() == Role::Leader {
                 self.check_quota_and_headroom(Some(command))?;

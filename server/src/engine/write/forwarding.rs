@@ -151,7 +151,8 @@ impl Engine {
         // Without an author, the request comes from an older member, which has authorized it. It then runs with all
         // permissions.
         let has_author = (names_caller && !without!("forwarded-author")) || matches!(call, Call::Operation(_));
-        self.on_behalf_of(has_author.then(|| Caller::forwarded(author, names_caller)))
+        let is_audited_by_forwarder = names_caller;
+        self.on_behalf_of(has_author.then(|| Caller::forwarded(author, is_audited_by_forwarder)))
             .serve_locally(call, deadline)
             .await
     }
@@ -184,8 +185,8 @@ impl Engine {
         Ok(reply)
     }
 
-    /// Proposes a write on the leader, whichever member that is. On return its effects can be read here, unless that
-    /// takes too long.
+    /// Proposes a write on the leader, whichever member that is. Then waits until this node has applied the write too,
+    /// so that a local read sees it. If that wait reaches the deadline, the write still succeeds.
     pub(super) async fn commit_on_leader(
         &self,
         write: &AdmittedWrite,
@@ -538,6 +539,7 @@ impl Engine {
         }
         let author = self.caller.as_ref().map_or(Principal::TRUSTED, |caller| caller.forwarded_author());
         let flow = if is_renewal(&call) { ProposalFlow::Leases } else { self.fair_queue_flow() };
+        // The leader parses `client` back into the flow. An empty string stands for `ProposalFlow::Local`.
         let client = if let ProposalFlow::Connection(address) = flow { address.to_string() } else { String::new() };
         let call = v1::ForwardedCall { call: Some(call), author: author.0, client, names_caller: true }.encode_to_vec();
         let answer = match self.inner.consensus.forward_in_flow(flow, call.into(), timeout).await {
@@ -584,7 +586,7 @@ impl Engine {
                 let results = self.renew_and_check_lock_holders(request.renewals, deadline).await?;
                 Answer::HoldersRenewed(v1::ControlResponse { results, ..Default::default() })
             }
-            // Only clients of etcd's API send this, and they accept responses as large as those to plans.
+            // Only clients of etcd's API send this, and they accept responses as large as those to their transactions.
             Call::TimeToLive(request) => {
                 Answer::TimeToLive(self.time_to_live(request, PLAN_ANSWER_BYTES_MAX, deadline).await?)
             }
