@@ -164,7 +164,9 @@ pub(crate) fn take_armed_fault(point: &str, method: &str) -> Option<BoxFuture<'s
     let Injector { engine, on_reached } = INJECTOR.get()?;
     let point = format!("{point}/{}", method.strip_prefix("Kv/")?);
     on_reached(&point);
-    Some(Box::pin(apply_action(engine, fail::eval(&point, |action| action?.parse().ok())??)))
+    // `fail::eval` returns `None` unless the point is armed. Otherwise it passes the text from `arm` to the closure.
+    let action = fail::eval(&point, |text| text?.parse().ok())??;
+    Some(Box::pin(apply_action(engine, action)))
 }
 
 async fn apply_action(engine: &Engine, Action { step_down, effect }: Action) -> Result<(), EngineError> {

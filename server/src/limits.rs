@@ -154,8 +154,8 @@ pub const APPEND_ENTRIES_MAX: u64 = 4096;
 /// long.
 pub const COMMITS_WAITING_MAX: u64 = 65_536;
 
-/// How long a leader may lag behind its quorum before it transfers leadership, and after how long a disk or a state
-/// machine counts as hung. Busy disks stall for a second or two.
+/// After how long a disk or a state machine counts as hung. Busy disks stall for a second or two. Also the accumulated
+/// time for which a leader may apply entries much later than another voter, before it transfers leadership.
 pub const LOG_STALL_MAX: Duration = Duration::from_secs(5);
 
 /// Heartbeats in flight to one peer. At the default heartbeat interval, this covers a round trip of more than two
@@ -386,8 +386,8 @@ pub const PIPELINE_CALLS_MAX: usize = 64;
 /// this bounds how many of them share a log entry.
 pub const IN_PROCESS_CALLS_MAX: usize = PIPELINE_RETURNING_MAX;
 
-/// Rounds in progress on one pipeline. A *round* is a batch of reads that need a leadership confirmation, one for each
-/// message with such reads. Waiting rounds share a confirmation. At this limit, new reads join the next round.
+/// Rounds in progress on one pipeline. A *round* is the reads of one client message that need a leadership confirmation
+/// (`ReadIndex`). Waiting rounds share a confirmation. At this limit, new reads join the next round.
 pub const PIPELINE_ROUNDS_MAX: usize = 16;
 
 /// Messages that a pipeline reads before it yields to the other streams of its connection.
@@ -416,23 +416,26 @@ pub const SNAPSHOT_CHECK_PERIOD: Duration = Duration::from_millis(250);
 /// Backoff after a snapshot could not be built.
 pub const SNAPSHOT_RETRY_PAUSE: Duration = Duration::from_secs(10);
 
-/// How often a node checks whether the last snapshot pins disk space that the state has freed. After a burst of writes,
-/// the next regular snapshot may be far off.
+/// How often a node checks the last snapshot against [`SNAPSHOT_STALE_BYTES_MAX`]. After a burst of writes, the next
+/// regular snapshot may be far off.
 pub const SNAPSHOT_REVIEW_PERIOD: Duration = Duration::from_secs(10);
 
-/// Bytes of disk space that the last snapshot may pin after the state has freed them.
+/// Bytes of disk space that the last snapshot may pin after the state machine has freed them. With more, a new
+/// snapshot is due.
 pub const SNAPSHOT_STALE_BYTES_MAX: u64 = 16 << 20;
 
 /// How long the interrupted transfer of a snapshot may take to resume. Until then, no other snapshot replaces it.
 pub const SNAPSHOT_TRANSFER_PAUSE_MAX: Duration = Duration::from_secs(10);
 
 /// While a member catches up from a snapshot, the next snapshot is postponed and the log grows. If disk space is low,
-/// the log may grow only to this multiple of its usual size; the snapshot is then *overdue*.
+/// the log may grow only to this multiple of the snapshot threshold (the entries or bytes at which a snapshot is
+/// normally due). The snapshot is then *overdue*.
 pub const SNAPSHOT_OVERDUE_FACTOR: u64 = 4;
 
-/// The factor by which the log may exceed its usual size while it is retained for a slow member, before that member
-/// gets a snapshot instead. A member that has just installed a snapshot lacks the writes since then, and needs time to
-/// catch up.
+/// While a slow member keeps the log from being purged, the log may grow by this multiple of the snapshot threshold.
+/// After that, and after [`HELD_LOG_TIME_MIN`], it is purged anyway, and the member gets a snapshot. This exceeds
+/// [`SNAPSHOT_OVERDUE_FACTOR`], because a member that has just installed a snapshot lacks the writes since then, and
+/// needs time to catch up.
 pub const HELD_LOG_FACTOR: u64 = 2 * SNAPSHOT_OVERDUE_FACTOR;
 
 /// The minimum time for which the log is retained for a member, however frequent snapshots are, so that a briefly
@@ -553,7 +556,8 @@ pub const fn election_timeout_max_ms_above(lease_ms: u64) -> u64 {
     (lease_ms * (100 + CLOCK_DRIFT_PERCENT_MAX)).div_ceil(100)
 }
 
-/// The longest lease that is safe with a maximum election timeout: the inverse of [`election_timeout_max_ms_above`].
+/// The longest leader lease that ends before a voter with this maximum election timeout may vote again: the timeout
+/// minus the margin for clock drift. This is the inverse of [`election_timeout_max_ms_above`].
 #[must_use]
 pub const fn lease_ms_below(election_timeout_max_ms: u64) -> u64 {
     election_timeout_max_ms.saturating_sub(1).saturating_mul(100) / (100 + CLOCK_DRIFT_PERCENT_MAX)

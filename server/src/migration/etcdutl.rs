@@ -83,24 +83,23 @@ impl EtcdutlRestore {
         })?;
         // Uses ctime, because a copy of the directory that is restored a second time would keep its mtime.
         let ctime_seconds = file.metadata().map_err(io_error("read", file))?.ctime();
-        // Node IDs follow the order of the names, as in `d-engine etcd`.
+        // Node IDs count from 1 in the order of the member names, as the command `d-engine etcd` assigns them.
         let with_node_ids = || (1..).map(NodeId).zip(members.values());
         let this_member = with_node_ids().find(|(_, (id, _))| *id == metadata.member_id);
         // etcd has not run if the snapshot record has the index of the last entry, and every entry adds a member.
-        Ok(this_member.filter(|_| entry_count == snapshot_index && entry_count == members.len() as u64).map(
-            |(node_id, _)| Self {
-                database: member_directory.join("snap/db"),
-                node_id,
-                peer_addresses: with_node_ids().map(|(id, (_, address))| (id, address.clone())).collect(),
-                names: (1..).map(NodeId).zip(members.keys().cloned()).collect(),
-                restored_at: Term(ctime_seconds.unsigned_abs()),
-                cluster_id: metadata.cluster_id,
-            },
-        ))
+        let is_as_restored = entry_count == snapshot_index && entry_count == members.len() as u64;
+        Ok(this_member.filter(|_| is_as_restored).map(|(node_id, _)| Self {
+            database: member_directory.join("snap/db"),
+            node_id,
+            peer_addresses: with_node_ids().map(|(id, (_, address))| (id, address.clone())).collect(),
+            names: (1..).map(NodeId).zip(members.keys().cloned()).collect(),
+            restored_at: Term(ctime_seconds.unsigned_abs()),
+            cluster_id: metadata.cluster_id,
+        }))
     }
 
-    /// Creates this member's node in the new directory `into`, as [`EtcdData::restore`] does. The revision continues
-    /// where etcd's would.
+    /// Creates this member's node in the new directory `into`, as [`EtcdData::restore`] does. The revision is not
+    /// bumped: the operator has already chosen it with `etcdutl`.
     pub(crate) fn convert(self, into: &Path, log_engine: LogEngine) -> Result<Migrated, MigrationError> {
         let file = File::open(&self.database).map_err(io_error("open", &self.database))?;
         let verify_checksum = true;

@@ -99,7 +99,8 @@ fn write(
         writer.put(revision_key(last_revision, sub_revision, change.is_deletion), value).map_err(write_error)
     })?;
     // etcdutl takes the store's revision from the last entry of this bucket, even with `--bump-revision`. So if the
-    // current revision is greater than that of the last change, an empty tombstone records it.
+    // current revision is greater than that of the last change, an empty tombstone records it. Revision 1 needs
+    // none, because an empty etcd store starts there.
     if state.revision > last_revision.max(Revision(1)) {
         let (sub_revision, is_deletion) = (0, true);
         writer.put(revision_key(state.revision, sub_revision, is_deletion), Vec::new()).map_err(write_error)?;
@@ -111,6 +112,8 @@ fn write(
     let (mut fingerprint, mut auth_records) = (Fingerprint::new(change_count, last_revision), BTreeMap::new());
     checkpoint.for_each_record(|key, record| match key {
         RecordKey::Lease(id) => {
+            // etcd reads only `id` and `ttl`, in seconds. `ttl_ms` and `of_one_key` (whether a put with a TTL created
+            // the lease) are d-engine's additions.
             let v1::StoredLease { ttl_ms, of_one_key, .. } = v1::StoredLease::decode(record).map_err(invalid)?;
             let (id, ttl) = (id.get().cast_signed(), ttl_ms.div_ceil(1000).cast_signed());
             let (key, value) = (id.to_be_bytes().to_vec(), EtcdLease { id, ttl, ttl_ms, of_one_key }.encode_to_vec());
@@ -139,6 +142,7 @@ fn write(
         access: auth_records,
     };
     buckets.push((extension::BUCKET, [(extension::KEY, extension.encode_to_vec())].into()));
+    // etcd records the last compaction that it began and the last that it finished. Equal values mean none is pending.
     let (sub_revision, is_deletion) = (0, false);
     let compactions = ["finishedCompactRev", "scheduledCompactRev"]
         .map(|key| (key, revision_key(state.compacted, sub_revision, is_deletion)));
@@ -180,6 +184,7 @@ fn write_error(error: io::Error) -> BackupError {
 struct Sha256Writer<W> {
     out: W,
     digest: Context,
+    /// The size of the database without its checksum, as `export` announces it through `set_size`.
     bytes: u64,
 }
 

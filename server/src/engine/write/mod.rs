@@ -45,7 +45,8 @@ pub(super) enum OnFollower {
     Redirect,
     /// The follower forwards the write once, and the client retries.
     Forward,
-    /// The follower forwards the write, and retries while it was certainly not applied, as etcd's clients expect.
+    /// The follower forwards the write, and retries as long as each failure proves that the write was not applied.
+    /// etcd's clients expect that.
     ForwardAndRetry,
 }
 
@@ -76,11 +77,11 @@ impl Engine {
         // Admission stores the audit event here, so that a write gets one audit line however many attempts it takes.
         let audit = OnceLock::new();
         let replied = match on_follower {
-            OnFollower::Redirect => self.attempt(command, on_follower, &audit, deadline).await,
+            OnFollower::Redirect => self.admit_and_commit(command, on_follower, &audit, deadline).await,
             _ => {
                 // This member's permissions may be stale. After a denial it passes a read barrier, and tries once more.
                 self.retry_denial_after_catch_up(deadline, || {
-                    self.attempt(command.clone(), on_follower, &audit, deadline)
+                    self.admit_and_commit(command.clone(), on_follower, &audit, deadline)
                 })
                 .await
             }
@@ -93,7 +94,8 @@ impl Engine {
         })
     }
 
-    async fn attempt(
+    /// Admits the command, and then proposes it here, or forwards it to the leader if `on_follower` allows that.
+    async fn admit_and_commit(
         &self,
         command: Command,
         on_follower: OnFollower,

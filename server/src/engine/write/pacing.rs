@@ -28,8 +28,8 @@ const EXTRA_LAG_MAX: Duration = Duration::from_millis(10);
 /// The cost that a connection may always have in flight: about a hundred small puts.
 const LIMIT_MIN: usize = 64 << 10;
 
-/// The initial limit: one full log entry. Lag is measured only when a write ends, so the first writes of a burst must
-/// not be a backlog by themselves.
+/// The initial limit: one full log entry. Lag is measured only when a write ends, so the window cannot shrink before
+/// then, and must be small enough that the first writes of a burst create no backlog.
 const LIMIT_INITIAL: usize = BATCH_BYTES_MAX;
 
 /// Above this many waiting bytes, writes are not paced. They go to the leader, which rejects those that it has no
@@ -135,6 +135,7 @@ impl FlowWindow {
         self.in_flight < LIMIT_MIN || self.in_flight + cost <= self.limit
     }
 
+    /// Records a write that was on time. A whole window of such writes grows the limit by a quarter.
     fn count_on_time(&mut self, cost: usize) {
         self.late_cost = 0;
         // Grow the limit only if at least half of it has been used. A steady trickle of writes says nothing about what
@@ -144,6 +145,8 @@ impl FlowWindow {
         }
     }
 
+    /// Records a late write. The window is measured by `peak_in_flight`, because halving a limit that the connection
+    /// has not reached might not slow it down.
     fn count_late(&mut self, cost: usize) {
         self.late_cost += cost;
         if self.late_cost > self.peak_in_flight / 2 {
@@ -172,7 +175,7 @@ impl PacingPermit<'_> {
         let State { flows, usual_lag, .. } = &mut *state;
         let Some(window) = flows.get_mut(&self.flow) else { return };
         let (cost, is_current_generation) = (self.load.cost, self.generation == Some(window.generation));
-        // The window cannot shrink any further.
+        // The window cannot shrink any further: it is at its minimum, or holds only one write of this cost.
         let is_minimal = window.limit <= LIMIT_MIN.max(cost);
         // The usual lag is a moving average. It rises only while the window is minimal, because only then is the lag
         // not caused by this connection's own backlog.
@@ -181,7 +184,8 @@ impl PacingPermit<'_> {
         } else if is_current_generation && is_minimal {
             *usual_lag += (lag - *usual_lag) / 8;
         }
-        if lag <= *usual_lag + EXTRA_LAG_MAX.max(*usual_lag / 2) {
+        let is_on_time = lag <= *usual_lag + EXTRA_LAG_MAX.max(*usual_lag / 2);
+        if is_on_time {
             window.count_on_time(cost);
         } else if is_current_generation && !is_minimal {
             window.count_late(cost);

@@ -4,7 +4,7 @@
 //! Commands are rejected before they are proposed, not when they are applied: members need not agree on the quota, and
 //! every command in the log is applied, even one that was in flight when the store reached the quota.
 //!
-//! The same check rejects commands for which a member has no disk space or memory left. That remaining space is called
+//! The same check rejects commands for which a voter has no disk space or memory left. That remaining space is called
 //! *headroom*.
 
 use std::sync::atomic::Ordering;
@@ -49,7 +49,7 @@ impl Engine {
         self.is_quota_alarm_raised() && !self.inner.alarm_disarmed.swap(true, Ordering::Relaxed)
     }
 
-    /// Rejects a command that would grow a store at its quota, or for which a member has no disk space or memory.
+    /// Rejects a command that would grow a store at its quota, or for which a voter has no disk space or memory.
     /// Accepts a write without a command (`None`).
     pub(in crate::engine) fn check_quota_and_headroom(&self, command: Option<&Command>) -> Result<(), EngineError> {
         let Some(command) = command else { return Ok(()) };

@@ -33,7 +33,8 @@ pub(in crate::engine) fn encode(mut command: v1::Command, buffer: &mut BytesMut)
     command.encode_raw(buffer);
     // The buffer now holds only the payload. Append the other fields: in protobuf, the concatenated encodings of two
     // parts of a message are an encoding of the whole.
-    // `session_owner` is already in the buffer, and protobuf does not encode the 0 below.
+    // The command's `session_owner` (the owner of a session that it opens) was encoded with the payload. The 0 below
+    // does not overwrite it, because protobuf does not encode a 0.
     if session.is_some() {
         let payload_hash = payload_hash(buffer);
         v1::Command { command: None, session, payload_hash, trace, author, session_owner: 0 }.encode_raw(buffer);

@@ -56,6 +56,7 @@ pub(in crate::migration) struct BoltWriter<W> {
     pages_written: u64,
     /// The unfinished node at each level of the current bucket, from the leaf upwards.
     levels: Vec<Node>,
+    /// The name and header of each finished bucket.
     buckets: Vec<Element>,
 }
 
@@ -91,6 +92,7 @@ impl<W: Write> BoltWriter<W> {
             let elements = mem::take(&mut self.levels[level]).elements;
             if level + 1 == self.levels.len() {
                 break match &elements[..] {
+                    // A top branch with a single child is not written: that child becomes the root.
                     [(_, only_child)] if level > 0 => only_child.clone(),
                     _ => self.write_node(level, 0, &elements)?.to_le_bytes().to_vec(),
                 };
