@@ -6,8 +6,12 @@
 //! *promotable*: the leader makes it a voter without a further request. The member list nevertheless shows the role
 //! that the client requested. Apart from that, the members and their roles are those of d-engine's own API.
 //!
-//! A member that is configured as in etcd, with `cluster.name`, has an `EtcdMemberInfo`: its name and client URLs,
-//! which the membership stores in the free-form field `application_address`.
+//! A member with the setting `cluster.name` has an `EtcdMemberInfo`: its name and client URLs, which the membership
+//! stores in the free-form field `application_address`.
+//!
+//! Members announce their own addresses, and the leader records them in the membership. After `MemberUpdate`, a member
+//! still announces its old peer address until it restarts with the new one. So the leader saves the old address in the
+//! member's `EtcdMemberInfo` when it makes the update, and then ignores that address in the member's announcements.
 
 use d_engine_common::quorum::Quorum;
 use d_engine_proto::etcd::cluster_server::Cluster;
@@ -114,8 +118,8 @@ impl Cluster for EtcdService {
         let (id, ReportedMember { member, .. }) = find_member(&membership, request.get_ref().id)?;
         if member.peer_address != peer_address {
             check_peer_address_unused(&membership, &peer_address)?;
-            // A started member keeps announcing its old address until it restarts. The leader ignores that only if the
-            // old address is recorded in the member's `EtcdMemberInfo`. Without one, the update would be undone.
+            // Without an `EtcdMemberInfo`, the leader has nowhere to save the old address, so the member's next
+            // announcement of that address would undo the update.
             if member.has_started() && EtcdMemberInfo::parse(&member.application_address).is_none() {
                 return Err(Status::failed_precondition(
                     "etcdserver: a member without cluster.name reports its own address: restart it with the new address \
@@ -200,8 +204,8 @@ impl EtcdService {
         let transferred = engine.transfer_leadership(v1::TransferLeadershipRequest { to }, deadline).await;
         match engine.audit_result(TRANSFER_AUDIT_METHOD, transferred) {
             Ok(response) => Ok(etcd::MoveLeaderResponse { header: to_etcd_header(response.header) }),
-            // `MembersForbid` means that the cluster's state did not allow the transfer. If the term has risen, an
-            // election has taken place meanwhile.
+            // `MembersForbid` is the engine's general error for a request that the cluster's state does not allow. If
+            // the term has risen, an election has taken place during the transfer.
             Err(EngineError::MembersForbid { .. }) if engine.consensus().term() > term => {
                 Err(etcd_status((Code::Unavailable, "leader changed")))
             }
@@ -226,6 +230,8 @@ impl EtcdService {
     }
 
     /// Rejects a change within `etcd.member_change_delay_ms` of this node's start, unless there is only one voter.
+    /// This imitates etcd's `--strict-reconfig-check`, which considers a cluster unhealthy until the member has been
+    /// connected to its peers for some time. A member that has just started cannot meet that condition.
     fn check_startup_delay(&self, membership: &ReportedMembers) -> Result<(), Status> {
         let is_early = self.started.elapsed() < self.settings.config.member_change_delay;
         if is_early && count_voters(membership) > 1 { Err(etcd_status(UNHEALTHY)) } else { Ok(()) }
@@ -272,20 +278,22 @@ impl EtcdService {
             "" => Vec::new(),
             _ => vec![MemberUrl { is_tls, address: address.to_owned() }.to_string()],
         };
+        // The command `d-engine etcd` starts a node with etcd's flags, and only that command sets `mode`.
+        let is_started_by_etcd_command = self.settings.config.mode.is_some();
         let to_etcd = |(id, ReportedMember { member, is_voter, .. }): (&NodeId, &ReportedMember)| {
             let member_info = EtcdMemberInfo::parse(&member.application_address);
-            // The member is configured with `cluster.name`, or was added before its node started, as etcd's API does.
-            let is_managed_as_in_etcd = member_info.is_some() || !member.has_started();
+            // etcd's members have these traits: each has a name (`cluster.name`), and is added before it starts.
+            let is_named_or_unstarted = member_info.is_some() || !member.has_started();
             let (name, client_ur_ls) = match member_info {
                 // Tools recognize a member that has not started by its empty name.
                 _ if !member.has_started() => (String::new(), Vec::new()),
                 Some(EtcdMemberInfo { name, client_urls, .. }) if !client_urls.is_empty() => {
                     (name.to_owned(), client_urls.into_iter().map(str::to_owned).collect())
                 }
-                // In etcd mode (`mode` is set by `d-engine etcd`), a restore records the peer address as a placeholder
-                // for the client address. No client URL is shown until the member has reported the real one.
+                // A restore records the peer address as a placeholder for the client address. A node started with
+                // `d-engine etcd` shows no client URL until the member has announced the real one.
                 Some(EtcdMemberInfo { name, .. })
-                    if self.settings.config.mode.is_some() && member.client_address == member.peer_address =>
+                    if is_started_by_etcd_command && member.client_address == member.peer_address =>
                 {
                     (name.to_owned(), Vec::new())
                 }
@@ -297,8 +305,9 @@ impl EtcdService {
                 name,
                 peer_ur_ls: url(self.settings.peer_port_has_tls.unwrap_or(uses_tls), &member.peer_address),
                 client_ur_ls,
-                // A promotable learner is shown as a voter if it is managed as in etcd, where it would be one already.
-                is_learner: !(*is_voter || member.promotable && is_managed_as_in_etcd),
+                // In etcd, a member that was not added as a learner is a voter at once. So a promotable learner is
+                // shown as a voter, unless it runs without `cluster.name`.
+                is_learner: !(*is_voter || member.promotable && is_named_or_unstarted),
             }
         };
         membership.iter().map(to_etcd).collect()

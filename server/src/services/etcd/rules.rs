@@ -38,8 +38,10 @@ pub(super) fn check_delete(delete: &etcd::DeleteRangeRequest) -> Result<(), Etcd
     check_key(&delete.key)
 }
 
-/// The most entries in all lists of a transaction, including nested transactions: enough to fill its three lists (the
-/// comparisons and both branches). etcd has no such total, and bounds only the nesting depth.
+/// The limit on the total number of comparisons and operations in a request, including its nested transactions. etcd
+/// has no such limit. A transaction has three lists (the comparisons and both branches) of up to `operations_max`
+/// entries each, and the total allows all three to be full. Configuring `operations_max` below its default does not
+/// lower the total.
 pub(super) fn txn_entries_max(operations_max: usize) -> usize {
     3 * operations_max.max(ETCD_TXN_OPERATIONS_DEFAULT)
 }
