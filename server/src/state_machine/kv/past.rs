@@ -246,7 +246,7 @@ impl PastStore {
             let until = if were_evicted { cache_start.min(last) } else { last };
             self.wait_for_history(until)?.for_each_index_entry(visited_through.next()..=until, |entry| {
                 self.check_cancelled()?;
-                visit(entry.key, entry.deletes, entry.before.map(Replaced::OnDisk))
+                visit(entry.key, entry.deletes, entry.prev_revision.map(Replaced::OnDisk))
             })?;
             visited_through = until;
         }

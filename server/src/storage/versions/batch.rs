@@ -16,7 +16,7 @@ use d_engine_proto::{Epoch, SessionId};
 use rocksdb::WriteBatch;
 
 use super::cleaner::GarbageChunk;
-use super::encoding::{self, EPOCH_KEY, INDEX_RECORD_CHANGES_MAX, IndexEntry, NEWER_COMMANDS_KEY, STATE_KEY};
+use super::encoding::{self, EPOCH_KEY, ETCD_LEVEL_KEY, INDEX_RECORD_CHANGES_MAX, IndexEntry, STATE_KEY};
 use super::write_behind::Watermark;
 use super::{Change, KeyVersion, RecordKey, RecordValue, StoreState, Submission, prefix, split_by_revision};
 
@@ -326,10 +326,10 @@ fn write_state(state: &StoreState, sink: &mut impl BatchSink) -> Result<(), rock
         sink.put(EPOCH_KEY, &encoding::encode_epoch(state.epoch))?;
     }
     if state.newer_commands {
-        sink.put(NEWER_COMMANDS_KEY, &encoding::encode_newer_commands(state.knows_users))?;
+        sink.put(ETCD_LEVEL_KEY, &encoding::encode_etcd_level_marker(state.knows_users))?;
     }
     if state.knows_counters {
-        sink.put(encoding::COUNTERS_KEY, &encoding::encode_counters_flag())?;
+        sink.put(encoding::INCREMENT_USED_KEY, &encoding::encode_increment_marker())?;
     }
     Ok(())
 }

@@ -121,7 +121,7 @@ impl GarbageCollector {
                 entries.split_at(entries.partition_point(|entry| entry.revision < self.compacted));
             for entry in collectable {
                 // Remove the version that the change replaced and, if the change is a deletion, its tombstone.
-                for revision in entry.before.into_iter().chain(entry.deletes.then_some(entry.revision)) {
+                for revision in entry.prev_revision.into_iter().chain(entry.deletes.then_some(entry.revision)) {
                     let mut key = Vec::with_capacity(entry.key.len() + encoding::VERSION_KEY_OVERHEAD_BYTES);
                     encoding::put_version_key(&mut key, entry.key, revision);
                     removals.key_bytes += key.len();

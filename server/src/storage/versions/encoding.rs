@@ -13,16 +13,20 @@
 //! l <lease id>                         checksum, the lease
 //! m                                    checksum, the store's state: revision, applied log position, membership, etc.
 //! n                                    checksum, the epoch, which each restore from a backup raises; 0 if missing
-//! o                                    checksum [, 1 if users or roles were ever changed]; exists once a command was
-//!                                      applied that d-engine's first release does not support
-//! p                                    checksum; exists once a command that increments a counter was applied
+//! o                                    checksum [, 1 if users or roles were ever changed]; a marker that exists once
+//!                                      an etcd transaction, an etcd compaction or such a change was applied
+//! p                                    checksum; a marker that exists once an `Increment` command was applied
 //! s <session id>                       checksum, the session
-//! t <number>                           checksum, a user, a role, or the authentication mode
+//! t <user or role id>                  checksum, the user or the role; ID 0 holds the authentication mode
 //! v <escaped key> 00 01 <revision>     checksum, put or delete [, create revision, puts since creation, lease, value]
 //! ```
 //!
 //! A zero byte inside a key becomes `00 ff`, and `00 01` ends the key. So no encoded key is a prefix of another, and
 //! the order `"a" < "a\0" < "ab"` is preserved.
+//!
+//! The markers `o` and `p` persist the cluster's *feature level*: the newest set of commands that its log has used, and
+//! that every member must therefore support. Opening the store reads them into the flags of [`StoreState`]. The level
+//! sets the directory's format version, so that an older release cannot open it, and keeps older nodes from joining.
 
 use std::time::Duration;
 
@@ -39,12 +43,13 @@ pub(super) const STATE_KEY: &[u8] = b"m";
 /// each restore from a backup.
 pub(super) const EPOCH_KEY: &[u8] = b"n";
 
-/// Key of the record that exists once a command was applied that the first release does not support, such as an etcd
-/// transaction.
-pub(super) const NEWER_COMMANDS_KEY: &[u8] = b"o";
+/// Key of the marker for the feature level of etcd's transactions and compactions. Its value also marks the next level,
+/// users and roles.
+pub(super) const ETCD_LEVEL_KEY: &[u8] = b"o";
 
-/// Key of the record that exists once a command that increments a counter was applied.
-pub(super) const COUNTERS_KEY: &[u8] = b"p";
+/// Key of the marker for the feature level of `Increment`, the command that atomically adds to a key's integer value (a
+/// *counter*). Releases before 0.4.0 cannot apply that command.
+pub(super) const INCREMENT_USED_KEY: &[u8] = b"p";
 
 const INDEX_TAG: u8 = b'e';
 /// First byte string after every key of the index.
@@ -254,7 +259,7 @@ pub(crate) struct IndexEntry<'a> {
     /// Whether the revision deleted the key, so that the version of that revision is a tombstone.
     pub(crate) deletes: bool,
     /// The revision of the version that the change replaced; `None` if the key did not exist.
-    pub(crate) before: Option<Revision>,
+    pub(crate) prev_revision: Option<Revision>,
     /// The length of the value that the change replaced.
     pub(super) prev_value_bytes: u32,
 }
@@ -267,7 +272,7 @@ impl<'a> IndexEntry<'a> {
             revision: change.revision(),
             key: change.key(),
             deletes: change.after().is_none(),
-            before: change.before.as_ref().map(|before| before.mod_revision),
+            prev_revision: change.before.as_ref().map(|before| before.mod_revision),
             prev_value_bytes: u32::try_from(prev_value_bytes).unwrap_or(u32::MAX),
         }
     }
@@ -275,7 +280,7 @@ impl<'a> IndexEntry<'a> {
     fn put_details(&self, out: &mut Vec<u8>) {
         out.put_u8(if self.deletes { KIND_DELETE } else { KIND_PUT });
         // No change has revision 0, so 0 can mean that the key did not exist.
-        out.put_u64(self.before.map_or(0, Revision::get));
+        out.put_u64(self.prev_revision.map_or(0, Revision::get));
         out.put_u32(self.prev_value_bytes);
     }
 
@@ -285,8 +290,8 @@ impl<'a> IndexEntry<'a> {
             KIND_PUT => false,
             unknown => return Err(DecodeError::Kind(unknown)),
         };
-        let before = Some(Revision(record.try_get_u64()?)).filter(|revision| *revision != Revision(0));
-        Ok(Self { revision, key, deletes, before, prev_value_bytes: record.try_get_u32()? })
+        let prev_revision = Some(Revision(record.try_get_u64()?)).filter(|revision| *revision != Revision(0));
+        Ok(Self { revision, key, deletes, prev_revision, prev_value_bytes: record.try_get_u32()? })
     }
 }
 
@@ -301,7 +306,7 @@ pub(super) fn record_key(key: RecordKey) -> [u8; 1 + ID_BYTES] {
     match key {
         RecordKey::Lease(lease) => tagged(LEASE_TAG, lease.get()),
         RecordKey::Session(session) => tagged(SESSION_TAG, session.get()),
-        RecordKey::Access(number) => tagged(AUTH_TAG, number),
+        RecordKey::Access(user_or_role_id) => tagged(AUTH_TAG, user_or_role_id),
     }
 }
 
@@ -387,6 +392,7 @@ pub(super) fn decode_state(mut record: &[u8]) -> Result<StoreState, DecodeError>
         compacted,
         last_lease,
         last_session,
+        // The caller fills these in from the epoch record and the feature level markers.
         epoch: Epoch(0),
         newer_commands: false,
         knows_users: false,
@@ -411,21 +417,22 @@ pub(super) fn decode_epoch(mut record: &[u8]) -> Result<Epoch, DecodeError> {
     Ok(Epoch(record.try_get_u64()?))
 }
 
-/// The record under [`NEWER_COMMANDS_KEY`]. `knows_users` says that users or roles were ever changed, which shows that
-/// every member supports them.
-pub(super) fn encode_newer_commands(knows_users: bool) -> Vec<u8> {
-    encode_record(NEWER_COMMANDS_KEY, if knows_users { &[1] } else { &[] })
+/// The marker under [`ETCD_LEVEL_KEY`]. `auth_ever_changed` says that users or roles were ever changed, which shows
+/// that every member supports them.
+pub(super) fn encode_etcd_level_marker(auth_ever_changed: bool) -> Vec<u8> {
+    encode_record(ETCD_LEVEL_KEY, if auth_ever_changed { &[1] } else { &[] })
 }
 
-/// Decodes `knows_users` from a record from [`encode_newer_commands`].
-pub(super) fn decode_newer_commands(record: &[u8]) -> Result<bool, DecodeError> {
-    let mut matching = [false, true].into_iter().filter(|knows_users| record == encode_newer_commands(*knows_users));
+/// Decodes `auth_ever_changed` from a record from [`encode_etcd_level_marker`].
+pub(super) fn decode_etcd_level_marker(record: &[u8]) -> Result<bool, DecodeError> {
+    // Only two records are valid, so comparing with both also verifies the checksum.
+    let mut matching = [false, true].into_iter().filter(|changed| record == encode_etcd_level_marker(*changed));
     matching.next().ok_or(DecodeError::Checksum)
 }
 
-/// The record under [`COUNTERS_KEY`].
-pub(super) fn encode_counters_flag() -> Vec<u8> {
-    encode_record(COUNTERS_KEY, &[])
+/// The marker under [`INCREMENT_USED_KEY`].
+pub(super) fn encode_increment_marker() -> Vec<u8> {
+    encode_record(INCREMENT_USED_KEY, &[])
 }
 
 fn put_position(out: &mut Vec<u8>, position: Option<LogPosition>) {
@@ -556,8 +563,9 @@ mod tests {
     fn index_records_round_trip_and_damage_is_detected() {
         let (_, put) = sample_put();
         let delete = Change::deletion(put.key(), Revision(10), put.after().cloned());
-        assert_eq!(IndexEntry::of(&put).before, None);
-        assert_eq!((IndexEntry::of(&delete).before, IndexEntry::of(&delete).prev_value_bytes), (Some(Revision(9)), 5));
+        assert_eq!(IndexEntry::of(&put).prev_revision, None);
+        let delete_entry = IndexEntry::of(&delete);
+        assert_eq!((delete_entry.prev_revision, delete_entry.prev_value_bytes), (Some(Revision(9)), 5));
         let (mut key, mut record) = (Vec::new(), Vec::new());
         let changes = [put, delete, Change::deletion(b"", Revision(11), None)];
         for listed in [&changes[..1], &changes[1..2], &changes[..2], &changes] {
@@ -588,10 +596,10 @@ mod tests {
         let position = |index| LogPosition { term: Term(4), index: LogIndex(index) };
         assert_eq!(decode_epoch(&encode_epoch(Epoch(7))), Ok(Epoch(7)));
         assert_damage_is_detected(&[], &encode_epoch(Epoch(7)), |_, record| decode_epoch(record).is_err());
-        for knows_users in [false, true] {
-            let record = encode_newer_commands(knows_users);
-            assert_eq!(decode_newer_commands(&record), Ok(knows_users));
-            assert_damage_is_detected(&[], &record, |_, record| decode_newer_commands(record).is_err());
+        for auth_ever_changed in [false, true] {
+            let record = encode_etcd_level_marker(auth_ever_changed);
+            assert_eq!(decode_etcd_level_marker(&record), Ok(auth_ever_changed));
+            assert_damage_is_detected(&[], &record, |_, record| decode_etcd_level_marker(record).is_err());
         }
         let full = StoreState {
             epoch: Epoch(0),

@@ -89,7 +89,7 @@ impl ChangesQuery<'_> {
                 }
                 scanned_bytes += ENTRY_OVERHEAD_BYTES + entry.key.len();
                 if entry.key >= self.start && self.end.is_none_or(|end| entry.key < end) {
-                    let previous_revision = entry.before.filter(|_| self.includes_previous);
+                    let previous_revision = entry.prev_revision.filter(|_| self.includes_previous);
                     let before = previous_revision.map(|revision| version(entry.key, revision)).transpose()?;
                     let change = if entry.deletes {
                         Change::deletion(entry.key, entry.revision, before)

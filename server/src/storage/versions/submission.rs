@@ -78,7 +78,8 @@ pub struct StoreState {
     pub newer_commands: bool,
     /// Whether users or roles were ever changed. If so, every member supports them.
     pub knows_users: bool,
-    /// Whether a command that increments a counter was applied. If so, every member can apply increments.
+    /// Whether an `Increment` command, which atomically adds to a key's integer value (a *counter*), was ever applied.
+    /// If so, every member can apply increments.
     pub knows_counters: bool,
 }
 
