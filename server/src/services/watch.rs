@@ -286,6 +286,8 @@ impl WatchStream {
             let rejected = self.engine.authorize_watch(group.lock().range.as_ref());
             rejected.err().map(|error| (Arc::clone(group), error))
         })?;
+        // No events may follow the final response.
+        self.merge_candidate.take_if(|candidate| Arc::ptr_eq(&candidate.group, &group));
         let mut group = group.lock();
         let ids = std::mem::take(&mut group.ids);
         ids.iter().for_each(|id| drop(self.group_by_id.remove(id)));

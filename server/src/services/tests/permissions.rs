@@ -313,3 +313,29 @@ async fn roles_permit_nothing_through_a_member_that_has_not_applied_auth_disable
     assert_eq!(behind, denied(&cluster.leader).await);
     assert_eq!(cluster.leader.kv.current().revision(), before);
 }
+
+/// When a response is sent, the stream already holds the next one, in case another watch can share it.
+#[tokio::test(flavor = "multi_thread")]
+async fn watch_sends_no_events_after_it_has_ended_for_a_revoked_permission() {
+    use v1::watch_response::Kind;
+
+    let cluster = TestCluster::start().await;
+    let (leader, mut creates) = (&cluster.leader, Vec::new());
+    for (watch_id, key) in [(1, "team/a"), (2, "team/b")] {
+        // So large that tonic takes one response at a time.
+        let put = v1::PutRequest { key: key.into(), value: vec![0; 64 << 10].into(), ..Default::default() };
+        leader.engine.put(put, soon()).await.unwrap();
+        let range = Some(v1::KeyRange { start: key.into(), end: format!("{key}0").into() });
+        let create = v1::WatchCreate { range, from_revision: leader.engine.revision().get(), ..Default::default() };
+        let action = Some(v1::watch_request::Action::Create(create));
+        creates.push(v1::WatchRequest { watch_id, action }.encode_to_vec());
+    }
+    let requests = ("/d_engine.v1.Watch/Watch", stream::iter(creates));
+    let responses = leader.open_stream(cluster.client("team"), new_address(), requests, TEST_TIMEOUT).await.unwrap();
+    let mut kinds = responses.map(|bytes| v1::WatchResponse::decode(bytes.unwrap()).unwrap().kind);
+    while !matches!(kinds.next().await.unwrap(), Some(Kind::Events(_))) {}
+
+    leader.change(Change::TakeRole(v1::UserRole { user: "team".to_owned(), role: "team".to_owned() })).await;
+    let is_ended: Vec<bool> = kinds.map(|kind| matches!(kind, Some(Kind::Ended(_)))).collect().await;
+    assert_eq!(is_ended.into_iter().skip_while(|is_ended| !is_ended).collect::<Vec<_>>(), [true, true]);
+}
