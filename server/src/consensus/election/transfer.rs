@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use d_engine_common::without;
+use d_engine_common::{reached, without};
 use d_engine_proto::NodeId;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::raft::VoteRequest;
@@ -253,7 +253,11 @@ impl LeadershipTransfer {
             // The transfer must not continue in a later term, because it has given up only the lease of `term`.
             let voters = self.voters().filter(|voters| voters.term == term).ok_or(TransferError::NotLeader)?;
             // A lag of 0 entries: the successor has the whole log.
-            if voters.responding.contains(&(0, successor)) || Moment::now() >= deadline {
+            if voters.responding.contains(&(0, successor)) {
+                reached!("transfer/successor-caught-up");
+                return Ok(());
+            }
+            if Moment::now() >= deadline {
                 return Ok(());
             }
             tokio::time::sleep(self.timings.heartbeat).await;
@@ -303,7 +307,7 @@ mod tests {
             term: 1,
             ids: [1, 2, 3].into(),
             responding: responding.into(),
-            priorities: priorities.iter().copied().collect()
+            priorities: priorities.iter().copied().collect(),
         }
     }
 

@@ -98,9 +98,11 @@ pub(super) async fn unreachable_leader_waits_for_a_slow_successor(cluster: &'sta
     };
     tokio::select! {
         biased;
-        _ = elect(&followers, 30 * SECOND) => Ok(()),
-        failed = write => failed,
+        _ = elect(&followers, 30 * SECOND) => {}
+        failed = write => return failed,
     }
+    assert_reached("transfer/successor-caught-up");
+    Ok(())
 }
 
 /// The leader's disk hangs while it saves a member's new feature level. Only its hellos tell it that it is unreachable.

@@ -74,7 +74,7 @@ pub(crate) const SCENARIOS: &[Scenario] = scenarios! {
     links::shorter_promise_keeps_a_lease_over_slow_links, DEFAULT,   ["shorter-interval"];
     links::extended_lease_outlasts_restarts,             DEFAULT,    ["extended-promise"];
     links::unreachable_leader_is_replaced,               DEFAULT,    ["unreachable-leader"];
-    links::unreachable_leader_waits_for_a_slow_successor, DEFAULT,   [];
+    links::unreachable_leader_waits_for_a_slow_successor, DEFAULT,  ["transfer-drain"];
     links::hellos_continue_while_a_save_hangs,           DEFAULT,    ["background-save"];
     reads::quickest_quorum_confirms_reads,               DEFAULT,    ["quickest-quorum"];
     reads::lease_reads_cover_sent_commits,               DEFAULT,    ["announced-commit"];
