@@ -114,8 +114,8 @@ impl WriteBudget {
         let (mut members, now) = (self.members.lock(), Moment::now());
         members.retain(|_, member| member.expires.is_none_or(|expires| now < expires));
         let result = action(&mut members);
-        // Above this threshold, a follower does not report each measurement, so the headroom counts as plenty and sets
-        // no limit.
+        // With at least `REPORT_BELOW_BYTES` of headroom, a follower does not report each measurement, so that much
+        // counts as plenty and sets no limit.
         let tight = members.values().filter(|member| member.report.headroom_bytes < REPORT_BELOW_BYTES);
         let adds_data = true;
         self.limit.store(tight.map(|member| member.limit(adds_data)).min().unwrap_or(u64::MAX), Ordering::Relaxed);

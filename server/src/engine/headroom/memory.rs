@@ -29,7 +29,8 @@ const COST_PER_PENDING_BYTE: u64 = 2;
 const PENDING_COST_MIN: u64 = 8 << 20;
 
 impl Engine {
-    /// The bytes that one response may take. Measures again: the allocator may still hold the previous response.
+    /// The bytes that one response may take. Each call measures the memory anew, because the allocator may still hold
+    /// the previous response.
     pub(crate) fn response_memory_limit(&self) -> usize {
         let measured = self.inner.headroom.memory_limit.get().map(|limit| limit.measure()).unwrap_or_default();
         let capacity = measured.iter().map(|usage| usage.response_capacity()).min();
@@ -79,7 +80,7 @@ impl Headroom {
             self.store_capacity.store(if is_low { capacity } else { u64::MAX }, Ordering::Relaxed);
             self.metrics.set_memory_headroom(headroom_bytes);
             // A node that is low on disk space already sends the leader regular reports, which include the capacity.
-            if is_low && !self.is_disk_reported() && self.consensus.role() != Role::Leader {
+            if is_low && !self.should_report_disk() && self.consensus.role() != Role::Leader {
                 self.report_to_leader().await;
             }
             let interval = Duration::from_millis(headroom_bytes / GROWTH_BYTES_PER_MS);

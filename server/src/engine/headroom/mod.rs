@@ -209,7 +209,8 @@ impl Headroom {
             self.budget.set_local_report(report, applied_bytes);
             self.record_compaction_request(report);
             self.metrics.set_disk_headroom(measurement.space.headroom_bytes);
-            // A healthy leader does not transfer leadership to a node with a full disk because of its priority.
+            // A leader normally transfers leadership to a voter that is configured with a higher *leader priority*.
+            // While this node's disk is full, a healthy leader does not choose this node for such a transfer.
             self.consensus.set_disk_full(measurement.space.is_full());
             log_if_newly_low(before, measurement.space);
             self.last_measurement.send_replace(Some(measurement));
@@ -259,8 +260,9 @@ impl Headroom {
         // Ask for a compaction only if the history is large enough to matter. If other files fill the disk, watchers
         // would lose their history for nothing.
         let store_bytes = self.kv.upgrade().map_or(u64::MAX, |kv| kv.bytes());
-        let has_history = history.bytes().saturating_sub(store_bytes) >= space.reclaim_bytes_min;
-        let reclaimed = self.reclaimed_revision.borrow().filter(|_| self.may_compact && is_history_low && has_history);
+        let is_history_large = history.bytes().saturating_sub(store_bytes) >= space.reclaim_bytes_min;
+        let should_ask_to_compact = self.may_compact && is_history_low && is_history_large;
+        let reclaimed = self.reclaimed_revision.borrow().filter(|_| should_ask_to_compact);
         DiskReport {
             node: self.consensus.node_id().get(),
             free_bytes: space.free_bytes,
@@ -279,14 +281,14 @@ impl Headroom {
     }
 
     /// Whether this node's disk headroom is so small that it reports each measurement to the leader.
-    fn is_disk_reported(&self) -> bool {
+    fn should_report_disk(&self) -> bool {
         self.last_measurement.borrow().is_some_and(|measurement| measurement.space.headroom_bytes < REPORT_BELOW_BYTES)
     }
 
     async fn keep_reporting(&self) {
         let mut measurements = self.last_measurement.subscribe();
         while measurements.changed().await.is_ok() {
-            if self.is_disk_reported() && self.consensus.role() != Role::Leader {
+            if self.should_report_disk() && self.consensus.role() != Role::Leader {
                 self.report_to_leader().await;
             }
         }
@@ -312,11 +314,15 @@ impl Headroom {
             // gain that justifies the work.
             let mut result = self.reclaim_log(space.reclaim_bytes_min).await;
             let attempt = Some((compacted, space.is_full()));
-            // A merge rewrites the whole history, so it is repeated only if `attempt` differs, or after a failure.
+            // A merge rewrites the whole history, so it is repeated only after a failure, or if the compacted revision
+            // or whether the disk is full has changed.
             let is_merge_due = attempted != attempt || retry_at.is_some_and(|at| Moment::now() >= at);
             if result.is_ok() && is_history_low && is_merge_due {
                 (attempted, retry_at) = (attempt, None);
-                if let Err(error) = self.reclaim_history(space.garbage_bytes_min(history)).await {
+                // The cost of a merge grows with the history, so a merge has its own threshold: besides
+                // `reclaim_bytes_min`, it must free an eighth of the tables' size, unless the disk is full.
+                let merge_gain_bytes_min = space.garbage_bytes_min(history);
+                if let Err(error) = self.reclaim_history(merge_gain_bytes_min).await {
                     tracing::warn!(%error, "cannot free the disk space of compacted revisions");
                     retry_at = Some(Moment::now() + RECLAIM_RETRY_PAUSE);
                 }
@@ -357,14 +363,15 @@ impl Headroom {
     /// Halves the history whenever a member has freed all that the last compaction allows, and is still low.
     async fn keep_compacting(&self) {
         let mut requests = self.compaction_request.subscribe();
-        // This task may *bump* the store's revision without changing a key, only to compact at the new revision.
-        // `bumped_to` is the last revision created that way: there is no second bump until a client has written again.
-        let mut bumped_to = None;
+        // This task may *raise* the store's revision without changing a key, only to compact at the new revision.
+        // `raised_to` is the last revision created that way: there is no second raise until a client has written again.
+        let mut raised_to = None;
         while requests.changed().await.is_ok() {
             let (Some(request), Some(kv)) = (*requests.borrow(), self.kv.upgrade()) else { continue };
             let (compacted, revision) = kv.with_store(|store| (store.compacted().get(), store.revision().get()));
-            // Only `Forget`, a command of the feature level `Etcd`, can bump the revision.
-            let may_bump = bumped_to != Some(revision) && kv.with_store(Store::feature_level) >= FeatureLevel::Etcd;
+            // Only the compaction command `Forget` can raise the revision, and it may be proposed only once all members
+            // support it. They do if the store's feature level (the newest command set in use) is at least `Etcd`.
+            let may_raise = raised_to != Some(revision) && kv.with_store(Store::feature_level) >= FeatureLevel::Etcd;
             drop(kv);
             // Ignore a request from a member that has not yet freed the space of the latest compaction.
             if request.compact_beyond < Some(compacted) || self.consensus.role() != Role::Leader {
@@ -383,7 +390,7 @@ impl Headroom {
                 // The keys that the last revision deleted are freed only by compacting at a later revision, and a full
                 // cluster admits no put that would create one. With `raise`, the compaction creates that revision
                 // itself.
-                None if may_bump && report::is_full(&request) => {
+                None if may_raise && report::is_full(&request) => {
                     (revision + 1, Command::Forget(v1::Forget { before: revision + 1, raise: true }))
                 }
                 None => continue,
@@ -391,7 +398,7 @@ impl Headroom {
             // `Principal::TRUSTED` is a caller with every permission: here, this member.
             let command = v1::Command { author: Principal::TRUSTED.0, ..v1::Command::from(compact) };
             if self.consensus.propose(Bytes::from(command.encode_to_vec())).await.is_ok() {
-                bumped_to = (oldest > revision).then_some(oldest);
+                raised_to = (oldest > revision).then_some(oldest);
                 self.metrics.count_early_compaction();
                 tracing::warn!(
                     node = request.node,
