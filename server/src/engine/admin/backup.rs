@@ -123,6 +123,7 @@ impl Backups {
         copy: impl FnOnce(&Path, Origin) -> Result<Backup, crate::backup::BackupError> + Send + 'static,
         format: WriteBackupFn,
     ) -> Result<BackupChunkStream, EngineError> {
+        // Set once the node has failed or has been told to stop.
         let failed = consensus.failure().borrow().as_ref().map(ToString::to_string);
         if let Some(failure) = failed {
             return Err(unavailable(consensus, failure));
@@ -186,6 +187,7 @@ fn send(backup: &Backup, format: WriteBackupFn, mut sender: Sender, metrics: &Me
     // Reserves space in the channel for an error, which must not wait for the receiver.
     let Ok(error_slot) = sender.chunks.clone().try_reserve_owned() else { return };
     match backup.write_as(format, &mut sender) {
+        // The metrics call a backup a snapshot.
         Ok(()) => metrics.snapshot_saved(start_unix_time),
         Err(_) if sender.stopped.is_cancelled() => drop(error_slot.send(Err(EngineError::Stopped))),
         // A receiver that is gone is no failure.

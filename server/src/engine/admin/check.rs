@@ -94,9 +94,9 @@ impl ConsistencyChecker {
         propose: impl Future<Output = Result<(Option<v1::ResponseHeader>, LogIndex), EngineError>>,
         deadline: Deadline,
     ) -> Result<v1::CheckResponse, EngineError> {
-        let _running = tokio::time::timeout_at(deadline, self.running.lock())
-            .await
-            .map_err(|_| deadline_exceeded("another consistency check to finish"))?;
+        let waiting_for = "another consistency check to finish";
+        let _running =
+            tokio::time::timeout_at(deadline, self.running.lock()).await.map_err(|_| deadline_exceeded(waiting_for))?;
         let consensus = &self.consensus;
         let (term, members) = (consensus.term(), consensus.membership());
         let (header, index) = propose.await?;
@@ -106,6 +106,7 @@ impl ConsistencyChecker {
         let is_quorum = |holders: &[NodeId]| consensus.is_quorum(holders);
         let result = CheckResult::of(&hashes, consensus.node_id(), &consensus.snapshot_recipients(), is_quorum);
         let different = result.members_with(CheckFinding::Different);
+        // Records the check in the metrics.
         self.metrics.state_checked(result.outcome(), different.len());
         let response = v1::CheckResponse { header, index: index.get(), members: result.to_member_checks(&hashes) };
         if different.is_empty() {

@@ -86,7 +86,7 @@ impl CustomAdmin {
     }
 
     /// A node that is not a member rejects the request, so that the client asks another one. It is a member only if
-    /// its ID is listed with its own incarnation.
+    /// its ID is listed with its own incarnation, which identifies this node's data directory.
     pub(crate) fn members(&self) -> Result<v1::MembersResponse, EngineError> {
         let consensus = &self.consensus;
         let listed_incarnation =
@@ -105,10 +105,12 @@ impl CustomAdmin {
         let report = move || {
             let Self { consensus, config, metrics, started, .. } = &*admin;
             let alarms = alarms::active_alarms(CUSTOM_CONDITIONS, &*admin);
-            // The empty lists are the key-value methods to count as reads and as writes, which this node lacks. A
-            // custom state machine's commands may have to wait while a backup is saved.
-            let load =
-                v1::NodeLoad { alarms, backup_may_pause_writes: true, ..metrics.load(&consensus.figures(), &[], &[]) };
+            // `Metrics::load` reports the node's load: its resource usage, and the count and total latency of the
+            // requests to the named key-value RPC methods. This node has no such methods.
+            let (read_method_names, write_method_names) = (&[], &[]);
+            let measured_load = metrics.load(&consensus.figures(), read_method_names, write_method_names);
+            // A custom state machine's commands may have to wait while a backup is saved.
+            let load = v1::NodeLoad { alarms, backup_may_pause_writes: true, ..measured_load };
             let status = status::common_status(consensus, config, *started, readiness_problem(consensus), load);
             v1::StatusResponse { header: admin.header(), ..status }
         };
@@ -156,7 +158,8 @@ impl CustomAdmin {
         };
         let propose = async {
             let applied = tokio::time::timeout_at(deadline, self.consensus.propose_consistency_check()).await;
-            let index = applied.map_err(|_| deadline_exceeded("the leader to hash its state"))?;
+            let waiting_for = "the leader to hash its state";
+            let index = applied.map_err(|_| deadline_exceeded(waiting_for))?;
             Ok((self.header(), index.ok_or_else(|| not_confirmed_leader_error(&self.consensus))?))
         };
         consistency_checker.run(propose, deadline).await

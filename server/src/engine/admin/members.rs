@@ -13,7 +13,8 @@ impl Engine {
         // A read barrier: waits until this node has applied every entry that is committed now.
         self.catch_up(deadline).await?;
         let members = self.inner.consensus.reported_members_as_applied();
-        tokio::time::timeout_at(deadline, members).await.map_err(|_| deadline_exceeded("the member list"))
+        let waiting_for = "the member list";
+        tokio::time::timeout_at(deadline, members).await.map_err(|_| deadline_exceeded(waiting_for))
     }
 
     /// Adds, promotes, demotes or removes a member. A change that has begun continues after the deadline.
@@ -72,6 +73,7 @@ pub(super) async fn change_membership(
     // The ID 0 means that the field is not set.
     let change = match request.change {
         Some(Change::Add(v1::AddMember { peer_address, stays_learner })) if !peer_address.is_empty() => {
+            // The member joins as a learner. If `promotable`, the leader makes it a voter once it has caught up.
             MemberChange::Add { peer_address, promotable: !stays_learner }
         }
         Some(Change::Promote(v1::PromoteMember { id })) if id != 0 => MemberChange::Promote(NodeId(id)),

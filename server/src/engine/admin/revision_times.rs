@@ -1,5 +1,8 @@
 //! The age of revisions: samples of store time and revision, and the time-based compaction that uses them.
 //!
+//! Store time is the cluster's own clock: the leader stamps it on log entries, and only the leader knows its current
+//! value.
+//!
 //! Every node takes its own samples, from the entries that it applies, so that a leader change loses none. They are
 //! kept in memory only: a node does not know the age of revisions from before its start.
 

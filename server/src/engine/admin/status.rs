@@ -41,14 +41,16 @@ impl Engine {
     pub fn status(&self) -> v1::StatusResponse {
         let Inner { consensus, kv, config, metrics, started, .. } = &*self.inner;
         let store = kv.current();
-        let (reads, writes) = read_and_write_methods();
+        let (read_method_names, write_method_names) = read_and_write_methods();
+        // `Metrics::load` reports the node's load: its memory and disk usage, and the count and total latency of the
+        // completed reads and writes. It sums those over the named RPC methods and their etcd counterparts.
         let load = v1::NodeLoad {
             history_retention_ms: config.history_retention.map_or(0, milliseconds),
             alarms: self.alarms(),
             // A feature level is a set of commands. `feature_level` is the cluster's; this node may support more.
             feature_level: self.feature_level().number(),
             supported_feature_level: FeatureLevel::advertised().number(),
-            ..metrics.load(&self.figures(), &reads, &writes)
+            ..metrics.load(&self.figures(), &read_method_names, &write_method_names)
         };
         v1::StatusResponse {
             header: self.header(store.revision()),
@@ -57,7 +59,8 @@ impl Engine {
         }
     }
 
-    /// As [`status`](Self::status), with the optional parts that the request asks for.
+    /// As [`status`](Self::status), but if the request sets `revision_times`, adds this node's samples of which
+    /// revision was current at which time. A client can estimate the age of a revision from them.
     #[must_use]
     pub fn status_with(&self, request: v1::StatusRequest) -> v1::StatusResponse {
         let mut status = self.status();
@@ -99,7 +102,8 @@ impl Engine {
         availability::staleness_reason(&self.inner.consensus)
     }
 
-    /// The values for a scrape of the metrics. Also updates the etcd-compatible metrics, which `Figures` does not hold.
+    /// The current values of the metrics that are sampled at each scrape. Also updates the etcd-compatible metrics,
+    /// which `Figures` does not hold.
     #[must_use]
     #[doc(hidden)]
     pub fn figures(&self) -> Figures {
@@ -115,6 +119,7 @@ impl Engine {
             store_bytes_max: self.store_bytes_max(),
             leases: store.lease_count(),
             sessions: store.session_count(),
+            // The number of leases and sessions that have expired since this node started.
             expired: self.inner.kv.expired(),
             ..self.inner.consensus.figures()
         }
@@ -132,13 +137,15 @@ pub(super) fn members_response(consensus: &Consensus, header: Option<v1::Respons
             peer_address: member.peer_address.clone(),
             client_address: member.client_address.clone(),
             application_address: member.application_address.clone(),
+            // In the API, `promotable` marks a learner that will become a voter without a further request.
             promotable: *awaits_promotion,
         })
         .collect();
     v1::MembersResponse { header, members, leader: availability::leader_hint(consensus), unix_time_ms: None }
 }
 
-/// The part of [`Engine::status`] that is the same for every state machine. Blocks.
+/// The part of [`Engine::status`] that is the same for every state machine. Blocks on disk I/O.
+/// `problem` is the reason why the node is not ready, if any.
 pub(super) fn common_status(
     consensus: &Consensus,
     config: &EngineConfig,
@@ -148,16 +155,16 @@ pub(super) fn common_status(
 ) -> v1::StatusResponse {
     let progress = consensus.progress();
     let leader = availability::leader_hint(consensus);
-    let leads = leader.as_ref().is_some_and(|leader| leader.node_id == consensus.node_id().get());
+    let is_reported_leader = leader.as_ref().is_some_and(|leader| leader.node_id == consensus.node_id().get());
     let sizes = config.data_directories.iter().map(|directory| disk_bytes(directory));
     let alarm_messages = load.alarms.iter().filter(|alarm| !alarm.is_warning).map(|alarm| alarm.message.as_str());
     let alarm = alarm_messages.collect::<Vec<_>>().join("; ");
     v1::StatusResponse {
         role: match consensus.role() {
-            _ if leads => v1::NodeRole::Leader,
+            _ if is_reported_leader => v1::NodeRole::Leader,
             Role::Learner => v1::NodeRole::Learner,
             Role::Candidate => v1::NodeRole::Candidate,
-            // `Role::Leader` without `leads` is a leader to which no quorum responds. It is reported as a follower.
+            // A `Role::Leader` that gets here is a leader to which no quorum responds. It is reported as a follower.
             Role::Follower | Role::Leader => v1::NodeRole::Follower,
         } as i32,
         leader,
@@ -190,6 +197,9 @@ pub(super) async fn status_on_blocking_thread(
     match tokio::time::timeout_at(deadline, crate::work::spawn_blocking(status)).await {
         Ok(Ok(response)) => Ok(response),
         Ok(Err(_)) => Err(availability::unavailable(consensus, "it is stopping")),
-        Err(_) => Err(deadline_exceeded("the size of the data directories")),
+        Err(_) => {
+            let waiting_for = "the size of the data directories";
+            Err(deadline_exceeded(waiting_for))
+        }
     }
 }
