@@ -165,7 +165,7 @@ struct LeaderView {
     configurations: Vec<BTreeSet<u32>>,
 }
 
-/// What the stalled members mean for this leader.
+/// The effect of the stalled members on this leader.
 #[derive(Debug, PartialEq, Eq)]
 enum Verdict {
     /// Entries reach a quorum, or no quorum responds at all, which the expired leader lease already reports.

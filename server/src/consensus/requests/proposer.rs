@@ -44,7 +44,7 @@ pub(crate) struct PendingProposal {
     pub(crate) answer: oneshot::Receiver<Answer>,
 }
 
-/// What the proposer, its batcher and the entries in flight share.
+/// The state that the proposer, its batcher and the entries in flight share.
 struct Shared {
     state: Mutex<State>,
     /// Wakes the batcher when there are new commands, when an entry is no longer in flight, or when the proposer
