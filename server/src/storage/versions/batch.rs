@@ -48,8 +48,8 @@ impl IndexRecord {
 /// A part of the index that waits to be written.
 pub(super) enum IndexPart {
     Encoded(IndexRecord),
-    /// The changes of a log entry, shared with watches. Their index and their versions are encoded while they are
-    /// written.
+    /// A reference to the log entry's own list of changes, which watches read too. The index records and the tombstones
+    /// of these changes are encoded only while they are written.
     MassDeletion(Arc<Vec<Change>>),
 }
 
@@ -234,8 +234,8 @@ impl BatchEncoder {
     }
 }
 
-/// Merges the changes of ascending revisions, sorted by key and then by revision. Each revision is already sorted, so
-/// this needs no memory for each change.
+/// Merges `revisions`, one slice of changes for each revision in ascending order, into one stream that is sorted by key
+/// and then by revision. Each slice is already sorted by key, so this needs no memory for each change.
 fn merge_by_key(mut revisions: Vec<&[Change]>) -> impl Iterator<Item = &Change> {
     fn heap_entry((position, changes): (usize, &[Change])) -> Option<Reverse<(&[u8], usize)>> {
         Some(Reverse((changes.first()?.key(), position)))

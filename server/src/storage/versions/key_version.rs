@@ -160,8 +160,8 @@ pub fn prefix(key: &[u8]) -> u64 {
 /// A put or a deletion of one key at one revision. A revision changes a key at most once.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Change {
-    /// The version that the change wrote. For a deletion, a tombstone with only the revision and the key. The tombstone
-    /// of a [shared deletion](Self::shared_deletion) has no key.
+    /// The version that the change wrote. For a deletion, a tombstone with only the revision and the key. A
+    /// [shared deletion](Self::shared_deletion) uses the same tombstone as other keys, so the tombstone has no key.
     written: KeyVersion,
     /// The key's previous version, which has a smaller revision; `None` if the key did not exist.
     pub before: Option<KeyVersion>,
@@ -180,9 +180,11 @@ impl Change {
         Self { written: KeyVersion::tombstone(key, revision), before }
     }
 
-    /// A deletion that allocates nothing: it takes its key from `before`, and shares `tombstone`, which has an empty
-    /// key, with all deletions of its revision. It must be [unshared](Self::unshared) before it leaves this crate,
-    /// because [`left`](Self::left) returns that keyless tombstone, and before it loses `before`, which has the key.
+    /// A *shared deletion*, which allocates nothing. All keys that one range deletion or the end of one lease deletes,
+    /// however few, use the same `tombstone`. That tombstone has an empty key, so the change reads its key in `before`.
+    ///
+    /// The change must get its own tombstone ([unshared](Self::unshared)) before it leaves this crate, because
+    /// [`left`](Self::left) would return the keyless one. It also needs its own tombstone before `before` is cleared.
     pub(crate) fn shared_deletion(tombstone: &KeyVersion, before: KeyVersion) -> Self {
         Self { written: tombstone.clone(), before: Some(before) }
     }
@@ -249,8 +251,11 @@ impl Change {
     }
 }
 
-/// Whether the changes of a log entry delete so much that they must be shared instead of copied: they may be the whole
-/// store, on a node whose memory is full.
+/// Whether the changes of a log entry are a *mass deletion*: the deleted versions take more than `MASS_DELETION_BYTES`.
+///
+/// For any other entry, the history's write buffer copies the changed keys, and watches copy the changes that match
+/// them. A mass deletion may cover every key, on a node whose memory is already full, so such copies might not fit.
+/// The write buffer, and any watch that matches many of the keys, keep a reference to the entry's own list instead.
 pub(crate) fn is_mass_deletion(changes: &[Change]) -> bool {
     let mut bytes = 0;
     changes.iter().filter(|change| change.written.is_deletion()).any(|change| {

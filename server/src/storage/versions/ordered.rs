@@ -70,7 +70,7 @@ impl<'a> SortedVersion<'a> {
 }
 
 impl CheckpointReader {
-    /// Opens `checkpoint`, a copy of the store in `source`.
+    /// Opens `checkpoint`, a copy of the history directory `source`. `source` is not read: it only appears in errors.
     pub(crate) fn open(checkpoint: &Path, source: &Path) -> Result<Self, StorageError> {
         let mut options = rocksdb_options::defaults();
         options.set_block_based_table_factory(&table_options());

@@ -46,7 +46,7 @@ pub trait RecordValue: Send + Sync {
 /// The effects of one log entry.
 #[derive(Debug, Default)]
 pub struct Submission {
-    /// Sorted by revision and then by key. Shared with watches.
+    /// Sorted by revision and then by key. In an `Arc`, because watches read the same list.
     pub changes: Arc<Vec<Change>>,
     /// Each record at most once.
     pub records: Vec<Record>,
