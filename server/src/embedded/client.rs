@@ -1,4 +1,5 @@
-//! The client of an embedded engine.
+//! The client of an embedded engine. `EmbeddedEngine` starts and stops the node; the client passes requests to the
+//! node's request engine, the inner layer that executes them on the key-value store or on a custom state machine.
 
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -246,7 +247,8 @@ impl EmbeddedClient {
                 && let Some(request_engine @ RequestEngine::Kv(engine)) = self.request_engine.load().as_deref()
             {
                 match engine.try_get_value(key, consistency) {
-                    // `found` is `None` for a missing key. No yield is needed while the task has Tokio budget left.
+                    // `found` is `None` for a missing key. No yield is needed while the task has Tokio budget left,
+                    // unless the caller runs inside `while_leader` and leadership has ended: the yield then stops it.
                     Ok(Some(found)) if read_may_skip_yield() => return Ok(found),
                     Ok(Some(found)) => break 'read Ok(found),
                     // The read has to wait, so it takes the slow path below.

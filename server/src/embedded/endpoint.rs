@@ -17,6 +17,7 @@ use crate::services::{InProcessRequest, InProcessResponse, InProcessServices};
 /// Serves gRPC requests as function calls, with the permissions of the embedding application.
 #[derive(Debug)]
 pub struct InProcessEndpoint {
+    /// Gives access to the node's layer that executes requests, until the node stops or fails.
     client: Arc<EmbeddedClient>,
     services: InProcessServices,
     stopped: CancellationToken,

@@ -3,6 +3,9 @@
 //! `while_leader` runs the application's work in an `exclusive::scope`, so that it continues only while this node
 //! leads. Async methods call `cooperative_yield` or `return_after_yield`. These yield to the runtime if the task has
 //! run for too long, and never return to such work once its leadership has ended.
+//!
+//! The engine's `client` holds the node's request engine, the inner layer that executes requests and owns the handle to
+//! consensus. `client.running_engine()` returns that request engine, or an error once the node has stopped or failed.
 
 use std::fmt;
 use std::future::poll_fn;
@@ -385,9 +388,11 @@ impl EmbeddedEngine {
     }
 
     /// Waits until this node is the leader, and runs `work` for as long as it stays the leader in that term. Returns
-    /// the output of `work`, or `None` if leadership ended first; `work` is then dropped, as it is with this future.
+    /// the output of `work`, or `None` if leadership ended first; `work` is then dropped. Dropping the returned future
+    /// drops `work` too.
     ///
-    /// Once leadership has ended, by the clock, `work` stops at the first of these:
+    /// Leadership also ends when the leader lease expires, even if no other leader is known yet. Once it has ended,
+    /// `work` stops at the first of these:
     ///
     /// - It awaits a request or a watch event of the engine or of a d-engine client, even one that is ready at once. A
     ///   write at which it stops may have been applied.
@@ -626,6 +631,7 @@ impl fmt::Debug for EmbeddedEngine {
 impl Inner {
     fn begin_stop(&self) {
         self.stopping.send_replace(true);
+        // This only makes further requests fail. The node's own task sees `stopping`, and shuts the node down.
         self.client.stop();
         self.stopped.cancel();
     }

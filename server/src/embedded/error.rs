@@ -187,7 +187,8 @@ impl LocalClientError {
     }
 
     /// Converts an error of the engine into the error for an embedded client. A fatal error of the node takes the place
-    /// of `NotLeader` and `Unavailable`.
+    /// of `NotLeader` and `Unavailable`. `request_engine`, the node's layer that executes requests, is only consulted
+    /// for the node's state and the leader's address.
     pub(super) fn from_engine_error(error: EngineError, request_engine: &RequestEngine) -> Self {
         let has_cluster_formed = request_engine.consensus().cluster_id().is_some();
         match error {

@@ -1,7 +1,11 @@
 //! An embedded node that replicates a [`Machine`], the application's own state machine, with typed commands and reads.
 //!
-//! `running_engine()` fails once the node has stopped or failed. `return_after_yield` returns its argument, but first
-//! lets other tasks run if this task has used up its scheduling budget.
+//! `EmbeddedEngine` starts and stops the node, and its `client()` holds the node's request engine, the inner layer that
+//! executes requests and owns the handle to consensus. `client().running_engine()` returns that request engine, or an
+//! error once the node has stopped or failed, so it also serves as the check that the node still runs.
+//!
+//! `return_after_yield` returns its argument, but first lets other tasks run if this task has used up its scheduling
+//! budget. Inside the work of `while_leader`, it never returns once leadership has ended.
 
 use std::convert::Infallible;
 use std::fmt;
@@ -117,7 +121,9 @@ impl<M: Machine> Replica<M> {
         // through a weak reference.
         submitter
             .install_forward_handler::<M>(move || Some(client.upgrade()?.running_engine().ok()?.consensus().clone()));
-        // The background work that this node does while it leads, such as firing the machine's timers.
+        // While this node leads, these tasks fire the machine's timers. A timer is a command that the machine asks to
+        // have proposed at a given store time (`Machine::next_timer`), for example to expire an entry. The tasks also
+        // raise the cluster's version of the machine once every member supports a higher one.
         let leader_tasks = LeaderTasks {
             consensus: consensus.clone(),
             adapter: adapter.clone(),
@@ -146,14 +152,18 @@ impl<M: Machine> Replica<M> {
     ///
     /// # Errors
     /// [`LocalClientError::outcome`] tells whether the command was applied. Calling `execute` again makes a new
-    /// command, which is safe only after [`Outcome::NotApplied`]. A command whose [version](Machine::required_version)
-    /// some member lacks fails with the code `Unsupported`, and is not applied.
+    /// command, which is safe only after [`Outcome::NotApplied`].
+    ///
+    /// During a rolling upgrade, a command may need a newer [version](Machine::required_version) of the application's
+    /// state machine than some member runs (its `Machine::VERSION`). Such a command fails with the code `Unsupported`,
+    /// and is not applied.
     pub async fn execute(&self, command: M::Command) -> Result<M::Response, LocalClientError> {
         let any_term = None;
         self.execute_in_term(any_term, command).await
     }
 
-    /// As `execute`. With a `term`, the command is applied in that term or never.
+    /// As `execute`. With a `term`, the command is never forwarded: it is applied only if this node appends it to the
+    /// Raft log as the leader of that term.
     pub(super) async fn execute_in_term(
         &self,
         term: Option<u64>,
@@ -172,6 +182,8 @@ impl<M: Machine> Replica<M> {
         });
         let response = return_after_yield(submitted.await).await?;
         codec::read_response(&response[..]).map_err(|error| {
+            // A member that cannot encode the result of `Machine::apply` returns an empty response, and reports the
+            // cause with `tracing`. "The log" in the message is that diagnostic output, not the Raft log.
             let message = match response.is_empty() {
                 true => "the command was applied, but its response cannot be encoded: see the log".to_owned(),
                 false => format!("the command was applied, but its response cannot be decoded: {error}"),
@@ -187,6 +199,8 @@ impl<M: Machine> Replica<M> {
         request: impl FnOnce(Arc<Submitter>, Deadline) -> F + Send + 'static,
     ) -> Result<T, LocalClientError> {
         let (client, submitter) = (self.engine.client(), self.submitter.clone());
+        // `engine_for_errors` is the request engine. It does not run the request: `convert_error` only looks up details
+        // in it, such as the node's fatal error or the leader's address. The `JoinSet` aborts its task when dropped.
         let (engine_for_errors, mut task) = (client.running_engine()?, JoinSet::new());
         let client_for_deadline = client.clone();
         task.spawn_on(async move { request(submitter, client_for_deadline.deadline()).await }, self.engine.runtime());
@@ -298,8 +312,16 @@ impl<M: Machine> Replica<M> {
         }
     }
 
-    /// Like [`EmbeddedEngine::while_leader`], but `work` gets a [`Leader`], whose commands are applied in this term or
-    /// never. A command from [`execute`](Self::execute) may still be applied after those of the next leader.
+    /// Waits until this node is the leader, and runs `work` for as long as it stays the leader in that term. Returns
+    /// `Ok(Some(output))` if `work` completes, and `Ok(None)` if leadership ends first, which includes an expired
+    /// leader lease and a node that stops. Call it again to wait until this node leads again.
+    ///
+    /// When leadership ends, `work` is cancelled: its future is dropped at an await point, and a command that it was
+    /// awaiting may still be applied. Code between two awaits, and tasks that `work` has spawned, are not interrupted.
+    /// [`EmbeddedEngine::while_leader`] lists the await points at which `work` stops.
+    ///
+    /// `work` gets a [`Leader`], whose commands are applied in this term or never. In contrast, a command from
+    /// [`execute`](Self::execute) may be forwarded to the next leader, and applied after that leader's own commands.
     ///
     /// # Errors
     /// If the node stops or fails before `work` has begun.
