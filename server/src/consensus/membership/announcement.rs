@@ -1,5 +1,8 @@
 //! Verifies what a node announces in a hello request: that it has *moved* (restarted at a new address), or that it asks
 //! to join. A seeming move may come from a *clone*, a second process on a copy of the member's data directory.
+//!
+//! A hello may also announce the *first start* of a member that an operator has added before its node existed. The
+//! leader then has to record that node's incarnation.
 
 use d_engine_common::reached;
 use d_engine_proto::v1;
@@ -135,6 +138,7 @@ impl MembershipTask {
             // request must not add it again.
             return None;
         } else if let Err(unfit) = self.check_compatibility(address, &hello) {
+            // The node has another cluster's data, or an incompatible peer protocol, state machine or version.
             tracing::warn!(node = announced.id, %unfit, "rejected a node's request to join");
             return None;
         }

@@ -84,7 +84,8 @@ pub(crate) struct Bootstrap {
     pub(crate) client_address: String,
     pub(crate) application_address: String,
     pub(crate) timings: Timings,
-    /// Whether this node has checked for a running clone of its data directory since it started, and found none.
+    /// Whether this node has checked for a running clone of its data directory since it started, and found none. Until
+    /// then, a node that is not at its recorded peer address does not campaign.
     pub(crate) clone_check_passed: watch::Sender<bool>,
     /// The header of the first message for another incarnation at this address. It shows that a cluster exists already.
     pub(crate) route_to_old_incarnation: OnceLock<v1::Route>,
@@ -159,6 +160,7 @@ impl Bootstrap {
                     id: *id,
                     address: member.peer_address.clone(),
                     learner: !committed.voter_ids().any(|voter| voter == *id),
+                    // Here, `joining` marks a member that an operator has added, and whose node has never started.
                     joining: !member.has_started(),
                 })
                 .collect(),

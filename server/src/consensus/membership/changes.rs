@@ -69,6 +69,7 @@ impl MembershipTask {
                     .hello(&self.peers, any_node_id, &peer_address)
                     .await
                     .map_err(|reason| ChangeError::Unreachable { address: peer_address.clone(), reason })?;
+                // The operator gives only the peer address. The node reports its ID and its other addresses.
                 let id = hello.node_id;
                 let addresses = v1::Addresses {
                     peer: peer_address,
@@ -93,8 +94,9 @@ impl MembershipTask {
         }
     }
 
-    /// Checks that a node can join this cluster. It must have no data, or this cluster's data: a leader that was adding
-    /// the node may have failed before the addition was committed.
+    /// Checks that a node can join this cluster. It needs the same peer protocol, a compatible state machine, and at
+    /// least the cluster's feature level and state machine version. It must have no data, or this cluster's data: a
+    /// leader that was adding the node may have failed before the addition was committed.
     pub(super) fn check_compatibility(&self, address: &str, hello: &v1::HelloResponse) -> Result<(), ChangeError> {
         // The version of the application's state machine that all members have agreed to use.
         let agreed = self.state_machine.machine_versions().agreed;

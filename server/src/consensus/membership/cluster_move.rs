@@ -35,6 +35,7 @@ impl MembershipTask {
 
     /// The member's record with its new addresses. If the member does not respond, its old addresses are erased.
     async fn record_after_move(&self, id: u32, member: &Member) -> (u32, Member) {
+        // An address that the log lacks: one that this node has accepted for the member, or else its configured one.
         let new_address = self.peers.addresses.current().unrecorded_new_address(id).map(str::to_owned);
         let peer = new_address.as_ref().unwrap_or(&member.peer_address).clone();
         let addresses = match self.peers.probe_address(id, &peer).await {

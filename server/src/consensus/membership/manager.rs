@@ -88,11 +88,14 @@ impl MembershipManager {
 pub(crate) struct MembershipTask {
     pub(crate) raft: Raft,
     pub(crate) peers: Peers,
+    /// This node's identity (`local`), configured addresses and `initial_cluster`, and its self-replacement state.
     pub(crate) bootstrap: Arc<Bootstrap>,
     pub(crate) leadership: Arc<Leadership>,
     /// Tracks whether this node's disk was rolled back, and so lacks entries that the node has acknowledged.
     pub(crate) rollback: Arc<DiskRollbackTracker>,
+    /// Transfers leadership. It also holds the Raft timeouts (`timings`) and the members' response times (`latency`).
     pub(crate) transfer: LeadershipTransfer,
+    /// Provides the cluster's feature level, which a new member must support.
     pub(crate) forwarding: Arc<Forwarding>,
     pub(crate) state_machine: Arc<dyn StateMachine>,
     pub(crate) metrics: Arc<Metrics>,
@@ -222,6 +225,8 @@ impl MembershipTask {
                     })));
                 }
                 Some(announcement) = incoming_announcements.recv() => {
+                    // A member's ID with another incarnation may be a successor. The leader asks that node later
+                    // whether it requests a replacement.
                     if self.may_request_replacement(&announcement) {
                         successors.push(announcement);
                     } else if let Some(accepted) = self.verify_announcement(announcement, &unreachable_warning).await
@@ -328,6 +333,7 @@ impl MembershipTask {
                         Action::MoveVoter(id, member)
                     });
                 }
+                // The first start of a member that an operator has added before its node existed.
                 (Some(member), _) if is_unstarted_member_at(member, &addresses) => {
                     let member = Member { incarnation, ..member_with_addresses(member, addresses) };
                     return Some(Action::UpdateAddresses(id, member));

@@ -30,6 +30,7 @@ impl MembershipTask {
         placement: v1::MemberPlacement,
     ) -> Result<(), ChangeError> {
         let v1::MemberPlacement { id, peer_address, is_new, promotable } = placement;
+        // `is_new` is true for `MemberAdd`, and false for `MemberUpdate`.
         let unfit = |reason: String| ChangeError::Unfit { address: peer_address.clone(), reason };
         match view.members.iter().find(|(_, member)| member.peer_address == peer_address) {
             Some((owner, _)) if *owner == id => return Ok(()),

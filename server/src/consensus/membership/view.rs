@@ -33,7 +33,8 @@ pub(super) struct LeaderView {
     /// runs at the recorded address on a copy of this data directory, the new voters could commit entries with this
     /// process, and also elect a second leader with the other process.
     pub(super) unrecorded_own_move: Option<Member>,
-    /// The members that respond, each with how many log entries it lacks.
+    /// This leader and the members that have responded to it within the liveness timeout (twice the maximum election
+    /// timeout), each with how many log entries it lacks.
     pub(super) responsive_member_lags: BTreeMap<u32, u64>,
 }
 

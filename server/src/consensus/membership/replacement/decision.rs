@@ -66,7 +66,8 @@ pub(super) enum Rejection {
         SELF_REPLACEMENT_WINDOW.as_secs() / 60
     )]
     TooOften,
-    /// The successor is incompatible with the cluster; the text says why.
+    /// The successor's peer protocol, state machine or version is incompatible with the cluster; the text says how. The
+    /// module `leader` checks this after `decide` has granted the request.
     #[error("{0}")]
     Unfit(String),
 }
@@ -74,6 +75,7 @@ pub(super) enum Rejection {
 /// Grants the replacement, or says why not.
 pub(super) fn decide(evidence: &ReplacementEvidence<'_>) -> Result<(), Rejection> {
     let ReplacementEvidence { id, view, successor, .. } = *evidence;
+    // A member that an operator has added, but whose node has never started, has no data to lose.
     let member = view.members.get(&id).filter(|member| member.has_started()).ok_or(Rejection::NotRequested)?;
     // An empty node has cluster ID 0. But the successor already has this cluster's ID if an earlier leader began the
     // replacement, and was deposed before its membership entry was committed.

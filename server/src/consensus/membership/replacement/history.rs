@@ -1,7 +1,7 @@
 //! Limits the rate of self-replacement, in which an empty node takes the place of a member that has lost its data.
 //!
-//! Every member counts the replacements that it sees, and the leader asks the voters before it replaces a member. So
-//! the count is lost only if all voters that respond have restarted since.
+//! Every member counts the replacements that it sees, in memory. Before the leader replaces a member, it asks the
+//! voters which members have reached the limit. So the count is lost only if all voters that respond have restarted.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -15,6 +15,7 @@ use crate::limits::{SELF_REPLACEMENT_WINDOW, SELF_REPLACEMENTS_MAX};
 impl MembershipTask {
     /// Watches the committed membership, and counts the replacements. Runs until openraft stops.
     pub(crate) async fn count_replacements(self) {
+        // `local` is this node's identity. `self_replacement` holds its history, and its reasons for rejected requests.
         let (local, self_replacement) = (&self.bootstrap.local, &self.bootstrap.self_replacement);
         let incarnation = |members: &BTreeMap<u32, Member>, id| members.get(&id).map(|member| member.incarnation);
         // A watch channel with openraft's state, which includes the committed membership.

@@ -1,8 +1,20 @@
 //! The leader's side of self-replacement, in which an empty node (the *successor*) replaces the member that has its ID
-//! and has lost its data. The leader queues the nodes that may ask for a replacement. For each, it sends a hello to
-//! that node, to the member's known address and to the other voters; the responses are the *evidence*. `decide` grants
-//! the request if the successor is at the member's address, the old process is silent, the other voters form a quorum,
-//! no other change is in progress, and the member was not replaced too often. The leader then changes the membership.
+//! and has lost its data.
+//!
+//! 1. A node sends a hello request with a member's ID and another incarnation, and the leader queues that node. This
+//!    hello does not ask for a replacement: it may be late or duplicated, and it names no incarnation to replace.
+//! 2. The leader sends its own hellos to that node, to the address at which it contacts the member (the *known
+//!    address*), and to the other voters. The responses are the *evidence*. The node asks for the replacement in its
+//!    response, by setting `replaces` to the member's incarnation. So the request is current, and comes from the
+//!    process that runs at the node's address.
+//! 3. `decide` grants the request if the successor is at the member's address, the old process is silent, the other
+//!    voters form a quorum, no other change is in progress, and the member was not replaced too often.
+//! 4. The successor must also be compatible with the cluster, like any node that joins. It needs the same peer protocol
+//!    and a compatible state machine, and at least the cluster's feature level and state machine version.
+//! 5. The leader demotes the member if it is a voter, and then records the successor's incarnation.
+//!
+//! `MembershipTask` makes all membership changes, one at a time. Its `bootstrap` field holds this node's identity
+//! (`local`), its configured `initial_cluster`, and its self-replacement setting and state.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -26,6 +38,7 @@ use crate::metrics::self_replacement::ReplacementStep;
 /// The nodes that have sent a hello with a member's ID and a different data directory.
 #[derive(Default)]
 pub(crate) struct ReplacementQueue {
+    /// The node ID, incarnation and addresses that each node has announced in its hello request, oldest first.
     waiting: VecDeque<Announcement>,
     /// The Raft vote (term and node ID) with which this node leads, and when `pop` was first called with it.
     leading_since: Option<(RaftVote, Moment)>,
@@ -51,7 +64,9 @@ impl ReplacementQueue {
 }
 
 impl MembershipTask {
-    /// Whether this node leads, and has to find out whether `node` asks to replace a member.
+    /// Whether to queue `node` (step 1): this node leads with self-replacement enabled, and `node` has a member's ID
+    /// but another incarnation. A member that an operator has added and that has never run (`has_started` is false) has
+    /// no data to lose, so a hello with its ID is treated as its first start.
     pub(crate) fn may_request_replacement(&self, node: &Announcement) -> bool {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -103,6 +118,7 @@ impl MembershipTask {
         node: &Announcement,
         led_for: Duration,
     ) -> Result<(LeaderView, v1::HelloResponse), Rejection> {
+        // `address` is the peer address that the node has announced. It may differ from the member's known address.
         let (id, address, leader_id) = (node.id, &node.addresses.peer, self.bootstrap.local.node_id);
         let known_address = |id: u32| before.members.get(&id).map(|member| self.peers.address_of(id, member));
         let hello = async |id: u32, address: Option<String>| self.peers.probe_address(id, &address?).await.ok();
@@ -116,6 +132,7 @@ impl MembershipTask {
         let (successor, hello_at_known_address, voter_responses) =
             tokio::join!(hello(id, Some(address.clone())), hello(id, known_address(id)), join_all(voter_hellos));
         let successor = successor.ok_or_else(|| Rejection::Unreachable(address.clone()))?;
+        // The evidence counts only if this node still leads in the term in which it sent the hellos.
         let view = self.leader_view().await.filter(|view| view.vote == before.vote).ok_or(Rejection::NewLeader)?;
         decide(&ReplacementEvidence {
             id,
@@ -133,6 +150,7 @@ impl MembershipTask {
             // The IDs of the members that have reached the limit on replacements.
             replaced_too_often: &self.bootstrap.self_replacement.replaced_too_often(),
         })?;
+        // Step 4. `Unfit` carries the reason why the successor is incompatible with the cluster.
         self.check_compatibility(address, &successor).map_err(|unfit| Rejection::Unfit(unfit.to_string()))?;
         Ok((view, successor))
     }

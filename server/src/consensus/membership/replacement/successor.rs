@@ -1,5 +1,8 @@
 //! The successor's side of self-replacement, in which an empty node (the *successor*) replaces the member that has its
 //! ID and has lost its data. The successor finds out which incarnation it has to replace, and logs why it waits.
+//!
+//! The request is not a message of its own. This node puts `incarnation_to_replace` into its hello responses, and the
+//! leader fetches such a response once this node's hello requests have shown it a new incarnation under a member's ID.
 
 use d_engine_proto::v1;
 
