@@ -22,7 +22,14 @@ use crate::storage::{StorageEngine, StorageError, StorageState, is_log_directory
 /// custom state machine has run in `root` but there is no log. Blocks.
 ///
 /// `log` is `None` only if both hold: the application supplied no log, and the built-in log does not exist yet.
-/// `machine` is the state machine that the application supplied; with `None`, the built-in key-value store is opened.
+/// Otherwise the log is already open. `machine` is the state machine that the application supplied:
+///
+/// - `None`: it supplied none. The node opens the built-in key-value store in `state` after this check.
+/// - `Custom`: the application's own implementation.
+/// - `Kv`: the built-in key-value store, which the application has already opened in a directory of its choice.
+///
+/// An open log or key-value store holds the lock on its directory, and the search passes over locked directories. So
+/// the log and the store that this start has opened are never reported as overlooked, wherever they are.
 pub(super) fn reject_overlooked_data(
     root: &Path,
     log: Option<&dyn StorageEngine>,
@@ -37,10 +44,12 @@ pub(super) fn reject_overlooked_data(
     let may_ignore_restored_store = owner.is_none() && matches!(machine, Some(StateMachineKind::Custom(_)));
     let found = if log_is_empty {
         // The built-in store will open `state`, or a numbered directory such as `state.2` after a snapshot was
-        // installed. Neither is overlooked, so both are skipped.
+        // installed. Neither is overlooked, but they are not locked yet, so both are skipped by name. If the
+        // application supplied a state machine, the node does not open `state`, so it is searched like any other.
         let will_be_opened = |path: &Path| machine.is_none() && path.with_extension("") == root.join(STATE_DIRECTORY);
         find_unopened_data(root, will_be_opened)
     } else {
+        // The log belongs to a cluster, so the node does not start empty. Only the restored store is left to check.
         Some(root.join(STATE_DIRECTORY)).filter(|state| may_ignore_restored_store && has_unopened_data(state))
     };
     let problem = match (found, owner) {

@@ -28,6 +28,8 @@ pub(super) enum RecoveryAction {
 impl RecoveryAction {
     fn remedy(self) -> &'static str {
         match self {
+            // A "drill" is a test of disaster recovery while the real cluster keeps running. To "force a copy" is to
+            // start a node with `--force-new-cluster` on a copy of the data directory.
             Self::ForceNewCluster => {
                 "the data is unchanged: to run as that member, remove --force-new-cluster; for a drill, force a copy \
                  that neither advertises nor listens at a member's peer URL; to replace that cluster, stop all of its \
@@ -43,7 +45,11 @@ impl RecoveryAction {
 
 /// Fails if both hold for some former cluster: this node is about to use the peer address of one of its members, and
 /// its other members still have a quorum. The former clusters are those from which the data in `directory` was
-/// recovered.
+/// recovered. `directory` depends on `action`:
+///
+/// - `ForceNewCluster`: the staging directory with the newly recovered data. It replaces the node's data only after
+///   this check has passed, so a failure leaves the node's data unchanged.
+/// - `Start`: the node's data directory.
 pub(super) async fn reject_if_former_cluster_runs(
     config: &RaftNodeConfig,
     directory: &Path,
@@ -52,12 +58,15 @@ pub(super) async fn reject_if_former_cluster_runs(
 ) -> Result<(), NodeError> {
     let cluster = &config.cluster;
     let this_member = cluster.initial_cluster.iter().find(|member| member.id == cluster.node_id);
+    // `without!` is false except in a simulation that disables this check on purpose.
     let Some(this_member) = this_member.filter(|_| !without!("former-quorum")) else { return Ok(()) };
     for former in FormerCluster::read_all(directory) {
         let has_survivor_address = this_member.address == former.survivor_address;
-        // With `--force-new-cluster`, the configured address is checked even if it is not the survivor's recorded one,
-        // which may be outdated. For example, `etcdctl member update` gives a member a new address, and the member
-        // restarts with a leftover flag before that change has reached its log.
+        // With `--force-new-cluster`, the configured address is checked even if it is not `survivor_address`. That
+        // address comes from the survivor's own copy of the membership, which may lag behind the cluster's. For
+        // example, `etcdctl member update` gives a member a new address. Before that change has reached its log, the
+        // member restarts at the new address, with `--force-new-cluster` left in its configuration by mistake. Its
+        // data then has the old address, while the other members know it by the new one.
         if action == RecoveryAction::ForceNewCluster || has_survivor_address {
             reject_address_in_use(config, &former, &this_member.address, tls.clone(), action).await?;
         }

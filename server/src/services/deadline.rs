@@ -37,6 +37,7 @@ impl DeadlinePolicy {
                 detailed_status(ErrorCode::InvalidArgument, Outcome::NotApplied, message)
             })?,
         };
+        // `Deadline` is an alias of Tokio's `Instant`, so `Deadline::now()` is the current time.
         Ok(Deadline::now() + minus_margin(timeout))
     }
 

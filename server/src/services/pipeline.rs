@@ -53,6 +53,7 @@ pub(super) fn serve(dispatcher: &Dispatcher, request: Request) -> Response {
     let connection = request.extensions().get::<ConnectionInfo>().cloned();
     let engine = dispatcher.authenticator.engine_for_caller_from_parts(request.headers(), request.extensions());
     let no_compression = None;
+    // `EncodedCodec` decodes nothing: it yields each gRPC message as its raw protobuf bytes.
     let requests =
         Streaming::new_request(EncodedCodec, request.into_body(), no_compression, Some(CLIENT_MESSAGE_BYTES_MAX));
     grpc_response(PipelineStream::new(dispatcher, engine, connection, requests))
@@ -123,7 +124,8 @@ impl PipelineStream {
         }
     }
 
-    /// Reads and starts operations until the pipeline's in-flight limit is reached.
+    /// Reads and starts operations while the pipeline has room. It has room if both hold: the operations in flight are
+    /// below their limits (on count and bytes), and the unsent responses do not yet fill a message.
     fn start_operations(&mut self, context: &mut Context<'_>) -> Result<(), Status> {
         let mut messages_read = 0;
         while self.pipeline.has_room() {
@@ -186,8 +188,12 @@ impl PipelineStream {
                 denial = Pin::new(authentication).output_mut().and_then(|result| result.clone().err());
             }
         }
-        // `reject` queues an error response for this operation only. `started` is an error only after a protocol
-        // violation, such as an operation without an ID, which ends the stream.
+        // `begin` starts any kind of operation, and `get` is its fast path for a get. Neither returns the result: the
+        // pipeline queues the response, at once or in a later `poll`. Their size argument counts toward the limit on
+        // bytes in flight. `reject` queues an error response for this operation only.
+        //
+        // `started` is an error only after a protocol violation, such as an operation without an ID, which ends the
+        // stream.
         let started = if let Some(denial) = denial {
             self.pipeline.reject(without_payload(operation)?, denial)
         } else if let Some((id, timeout_us, get)) = fast_decode_get(&self.message, operation) {
@@ -212,6 +218,7 @@ impl PipelineStream {
     /// Takes the next message of responses, if any are ready, and records their metrics.
     fn next_response_batch(&mut self) -> Option<Vec<u8>> {
         let ResponseBatch { bytes, counts } = self.pipeline.take_response_batch()?;
+        // `Deadline` is an alias of Tokio's `Instant`, so this is simply the current time.
         let now = Deadline::now();
         for ResponseCount { method, code, began, count } in counts {
             let elapsed = now.duration_since(began);
@@ -236,13 +243,15 @@ impl PipelineStream {
             let message = v1::AnswerBatch { answers: Vec::new(), draining: true };
             return Poll::Ready(Ok([vec![0; GRPC_ENVELOPE_BYTES], message.encode_to_vec()].concat()));
         }
-        // If a full message of responses is ready, it is sent before any further work is done.
+        // `is_full` is about the output only, not the operations in flight: the unsent responses fill a message. That
+        // message is then sent before any further work is done.
         if !self.pipeline.is_full() {
             if self.fatal_error.is_none()
                 && let Err(status) = self.start_operations(context)
             {
                 self.fatal_error = Some(status);
             }
+            // Advances the operations in flight, and queues the responses of those that have completed.
             self.pipeline.poll(context);
         }
         match (self.next_response_batch(), self.fatal_error.take()) {
@@ -333,6 +342,8 @@ pub(super) fn fast_decode_put(message: &Bytes, operation: &[u8]) -> Option<v1::O
             (1, Field::Number(number)) => put.id = number,
             (2, Field::Number(number)) => put.timeout_us = number,
             (5, Field::Bytes(request)) if put.request.is_none() => {
+                // `puts::request` is the hand-written decoder of a `PutRequest`. It returns `None` if the request is
+                // malformed or has an option, such as a lease. The caller then falls back to the generated decoder.
                 put.request = Some(v1::operation::Request::Put(puts::request(message, request)?));
             }
             _ => return None,
