@@ -1,21 +1,11 @@
-//! The server binary of a release, which `make upgrade` builds.
+//! The server binary of the last release, which `make upgrade` builds.
 
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use d_engine_tests::cluster::{Cluster, Shape};
 
-use super::folder::run;
-
 pub(crate) fn released() -> PathBuf {
     std::env::var_os("RELEASED_D_ENGINE").expect("the server of a release").into()
-}
-
-/// The major and minor version that it prints. 0.6.0 prints 0.5.0.
-pub(crate) fn printed_version() -> (u32, u32) {
-    let printed = run(Command::new(released()).arg("--version"));
-    let mut numbers = printed.split([' ', '.']).filter_map(|word| word.parse().ok());
-    numbers.next().zip(numbers.next()).expect(&printed)
 }
 
 /// Starts a cluster whose members all run the release.

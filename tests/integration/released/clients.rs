@@ -182,23 +182,20 @@ fn results(results: &[TxnResult]) -> String {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_answers_released_clients_as_before() {
-    for release in Release::all() {
-        for (_, said, _) in KINDS {
-            let conversation = Conversation::read(&release, said);
-            let (cluster, _) = node(&release, async |_| conversation.at).await;
-            ask_again(&Schema::of(&release), &conversation, cluster.node(1).address).await;
-        }
+    let release = Release::last();
+    for (_, said, _) in KINDS {
+        let conversation = Conversation::read(&release, said);
+        let (cluster, _) = node(&release, async |_| conversation.at).await;
+        ask_again(&Schema::released(), &conversation, cluster.node(1).address).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_client_understands_released_nodes_as_before() {
-    for release in Release::all() {
-        for (pipelined, said, seen) in KINDS {
-            let (at, _) = StandIn::start(&Schema::of(&release), Conversation::read(&release, said), ANYWHERE).await;
-            let seen: String =
-                release.text(seen).split_inclusive('\n').filter(|line| !line.starts_with("lock:")).collect();
-            same_text(&seen, &converse(&client(pipelined, at), at, Node::Replayed).await, said);
-        }
+    let release = Release::last();
+    for (pipelined, said, seen) in KINDS {
+        let (at, _) = StandIn::start(&Schema::released(), Conversation::read(&release, said), ANYWHERE).await;
+        let seen: String = release.text(seen).split_inclusive('\n').filter(|line| !line.starts_with("lock:")).collect();
+        same_text(&seen, &converse(&client(pipelined, at), at, Node::Replayed).await, said);
     }
 }

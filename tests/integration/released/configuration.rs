@@ -1,4 +1,4 @@
-//! Configuration that was written for a release is read as before: every key, in a file and in the environment, and the
+//! Configuration that was written for the last release is read as before: every key, in a file and in the environment, and the
 //! files that came with it still start the nodes they were written for.
 
 use std::collections::BTreeSet;
@@ -12,7 +12,7 @@ use d_engine_tests::wait;
 
 use super::folder::{Release, files_below, lists, promised, repository, run};
 
-/// Every key with a value, those of all releases.
+/// Every key with a value.
 const KEYS: &str = "configuration.toml";
 const EXAMPLES: &str = "configuration/examples";
 /// How the container starts a node.
@@ -30,6 +30,7 @@ const SAMPLES: &[(&str, &str)] = &[
     ("raft.election.election_timeout_min", "300"),
     ("raft.election.election_timeout_max", "450"),
     ("raft.election.heartbeat_interval", "80"),
+    ("raft.election.leader_timeout", "900"),
     ("tls.enabled", "false"),
     ("tls.cert_file", "\"node.pem\""),
     ("tls.key_file", "\"node.key\""),
@@ -78,15 +79,11 @@ Sz5CGe64Dep9t8yaAO8J1jhun50JIX5bLy+C85gAws+Hi8QmEO1P7o4Avw==
 ";
 
 pub(crate) fn record(release: &Release) {
-    let known = fs::read_to_string(lists().join(KEYS)).unwrap();
     let table = fs::read_to_string(repository().join("docs/reference/configuration.md")).unwrap();
     let mut keys = BTreeSet::new();
     for row in table.lines().filter(|row| row.starts_with("| `") && row.contains('.')) {
         let mut cells = row.trim_matches('|').split(" | ").map(str::trim);
         let (key, default) = (cells.next().unwrap().trim_matches('`'), cells.next().unwrap());
-        if known.lines().any(|line| line.starts_with(&format!("{key} = "))) {
-            continue;
-        }
         let sample = SAMPLES.iter().find(|(name, _)| *name == key).map(|(_, value)| *value);
         let value = sample.or_else(|| default.strip_prefix('`')?.strip_suffix('`'));
         keys.insert(format!("{key} = {}", value.unwrap_or_else(|| panic!("{key} needs a sample"))));
@@ -102,12 +99,8 @@ pub(crate) fn record(release: &Release) {
             release.write(&format!("{EXAMPLES}/{example}/{name}"), fs::read(&file).unwrap());
         }
     }
-    for example in fs::read_dir(release.path(EXAMPLES)).unwrap() {
-        release.drop_if_known(&format!("{EXAMPLES}/{}", example.unwrap().file_name().to_str().unwrap()));
-    }
     let container = fs::read_to_string(repository().join("deploy/container/Containerfile")).unwrap();
     release.write(CONTAINER, container.lines().find_map(|line| line.strip_prefix("CMD ")).unwrap());
-    release.drop_if_known(CONTAINER);
 }
 
 fn server(directory: &Path, name: &str, arguments: &[&str], environment: &[(String, String)]) -> Process {
@@ -172,25 +165,17 @@ fn every_key_is_read_from_a_file_and_from_the_environment() {
 #[test]
 fn the_files_of_examples_and_the_container_start_their_nodes() {
     network::inside(async || {
-        // A release has recorded only those that are not as they were before.
-        for release in Release::all() {
-            for example in fs::read_dir(release.path(EXAMPLES)).into_iter().flatten() {
-                starts(&example.unwrap().path()).await;
-            }
+        let release = Release::last();
+        for example in fs::read_dir(release.path(EXAMPLES)).unwrap() {
+            starts(&example.unwrap().path()).await;
         }
-        let commands: Vec<_> =
-            Release::all().iter().filter_map(|it| fs::read_to_string(it.path(CONTAINER)).ok()).collect();
-        assert!(!commands.is_empty());
-        for command in commands {
-            let directory = tempfile::tempdir().unwrap();
-            let command: Vec<String> = serde_json::from_str(&command).unwrap();
-            let home = directory.path().to_str().unwrap();
-            let arguments: Vec<String> =
-                command[1..].iter().map(|word| word.replace("/var/lib/d-engine", home)).collect();
-            let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
-            let mut node = server(directory.path(), "container", &arguments, &[]);
-            serves("127.0.0.1:9081", directory.path(), &mut node).await;
-        }
+        let directory = tempfile::tempdir().unwrap();
+        let command: Vec<String> = serde_json::from_str(&release.text(CONTAINER)).unwrap();
+        let home = directory.path().to_str().unwrap();
+        let arguments: Vec<String> = command[1..].iter().map(|word| word.replace("/var/lib/d-engine", home)).collect();
+        let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
+        let mut node = server(directory.path(), "container", &arguments, &[]);
+        serves("127.0.0.1:9081", directory.path(), &mut node).await;
     });
 }
 

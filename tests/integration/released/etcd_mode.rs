@@ -1,17 +1,15 @@
 //! The data directory of `d-engine etcd`, between the releases and this version.
 
 use std::net::Ipv4Addr;
-use std::path::Path;
-use std::process::Command;
 
 use d_engine_client::Client;
 use d_engine_tests::cluster::process::{Process, bound_to_this_thread, d_engine};
 use d_engine_tests::cluster::{Cluster, Node, Shape, free_loopback, network};
 use d_engine_tests::wait::TIMEOUT;
 
-use super::binary::{printed_version, released};
+use super::binary::released;
 use super::contents::{add_users, client, describe, fill};
-use super::folder::{Release, run, same_text};
+use super::folder::{Release, same_text};
 use super::stored::write_as_etcd;
 
 const DIRECTORY: &str = "store/etcd-mode.tar.gz";
@@ -51,6 +49,7 @@ pub(crate) async fn record(release: &Release) {
     release.pack(&node.data(), DIRECTORY);
 }
 
+/// The directory of 0.5.0 has its data beside `member`, and the first start moves it.
 #[test]
 fn a_released_member_directory_opens_whole() {
     network::inside(async || {
@@ -77,9 +76,6 @@ fn a_released_member_directory_opens_whole() {
 #[tokio::test]
 #[ignore = "needs the server of a release: make upgrade"]
 async fn data_survives_an_upgrade_and_a_rollback() {
-    if printed_version() < (0, 5) {
-        return eprintln!("not run: releases before 0.5.0 do not know the directory `member`");
-    }
     let released = released();
     let (directory, host) = (tempfile::tempdir().unwrap(), free_loopback(0));
     let data = directory.path().join("data");
@@ -87,41 +83,12 @@ async fn data_survives_an_upgrade_and_a_rollback() {
         "etcd --listen-client-urls http://{host}:2379 --advertise-client-urls http://{host}:2379 \
          --listen-peer-urls http://{host}:2380 --initial-advertise-peer-urls http://{host}:2380"
     );
-    let start = |binary: &Path, line: &str| {
-        let (mut command, log) = (bound_to_this_thread(binary), directory.path().join("output"));
-        command.args(line.split(' ')).arg("--data-dir").arg(&data);
-        std::fs::write(&log, "").unwrap();
-        Process::start(command, &log)
-    };
-    let count_start = async |binary: &Path| {
-        let _running = start(binary, &etcd);
+    for (starts, binary) in (1..).zip([&released, &d_engine(), &released, &d_engine()]) {
+        let mut command = bound_to_this_thread(binary);
+        command.args(etcd.split(' ')).arg("--data-dir").arg(&data);
+        let _running = Process::start(command, &directory.path().join("output"));
         let client = Client::builder().endpoints([format!("{host}:2379")]).call_timeout(TIMEOUT).build().unwrap();
         client.put("starts", "").await.unwrap();
-        client.get("starts").await.unwrap().kv.unwrap().version
-    };
-    let shell = |script: &str| run(Command::new("sh").current_dir(&data).args(["-ec", script]));
-
-    assert_eq!(count_start(&released).await, 1);
-    // 0.5.0 and 0.6.0 print the same version, so only the layout tells them apart.
-    let is_nested = data.join("member/d-engine").exists();
-    assert_eq!(count_start(&d_engine()).await, 2);
-    if is_nested {
-        assert_eq!(count_start(&released).await, 3);
-        assert_eq!(count_start(&d_engine()).await, 4);
-        return;
+        assert_eq!(client.get("starts").await.unwrap().kv.unwrap().version, starts);
     }
-    // The upgrade has moved the data into `member`, and 0.5.0 must never start without it.
-    for line in [&etcd, &format!("{etcd} --force-new-cluster"), &format!("server --listen-address {host}:2379")] {
-        let mut rejected = start(&released, line);
-        assert!(!rejected.exit(TIMEOUT).await.success() && rejected.output().contains("is an etcd data directory"));
-        assert_eq!(data.read_dir().unwrap().count(), 1);
-    }
-    // As a crash before the last step of the upgrade leaves it.
-    shell("mv member/d-engine replacement.moving");
-    assert_eq!(count_start(&released).await, 3);
-    assert_eq!(count_start(&d_engine()).await, 4);
-    // The downgrade of docs/guides/etcd-binary.md.
-    shell("mv member/d-engine/* . && rm -r member");
-    assert_eq!(count_start(&released).await, 5);
-    assert_eq!(count_start(&d_engine()).await, 6);
 }

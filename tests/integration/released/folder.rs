@@ -1,4 +1,4 @@
-//! Where the recordings of a release lie, and how they are packed; and the lists of what all releases have promised.
+//! Where the recordings of a release lie, and how they are packed; and the lists of what the last release has promised.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -8,6 +8,10 @@ use std::process::Command;
 
 /// The environment variable that names the release that is being recorded.
 pub(crate) const RECORD: &str = "D_ENGINE_RECORD";
+
+/// The recordings that only the last release keeps. The others are stored data, which stays.
+const PROGRAMS: [&str; 6] =
+    ["client", "configuration", "programs.rs", "peers/to-1.txt", "peers/to-2.txt", "peers/to-3.txt"];
 
 /// The recordings of one release: `tests/released/<name>`, named by its commit or version.
 #[derive(Clone, Debug)]
@@ -38,22 +42,21 @@ impl Release {
         Self::all().into_iter().chain(unreleased).collect()
     }
 
-    /// All but this one.
-    pub(crate) fn others(&self) -> impl Iterator<Item = Self> {
-        Self::all().into_iter().filter(|release| release.root != self.root)
+    /// The only release whose programs, configurations and conversations are recorded.
+    pub(crate) fn last() -> Self {
+        let found: Vec<_> =
+            Self::all().into_iter().filter(|it| PROGRAMS.iter().any(|at| it.path(at).exists())).collect();
+        let [last] = found.try_into().expect("exactly one release has recorded programs");
+        last
+    }
+
+    pub(crate) fn remove_programs(&self) {
+        run(Command::new("rm").args(["--recursive", "--force"]).args(PROGRAMS.map(|at| self.path(at))));
     }
 
     /// The release of this commit or version, which may still have to be recorded.
     pub(crate) fn named(name: &str) -> Self {
         Self { root: home().join(name) }
-    }
-
-    /// The lines of a [list](promised) up to this release.
-    pub(crate) fn promised(&self, list: &str) -> BTreeSet<String> {
-        let text = fs::read_to_string(lists().join(list)).unwrap();
-        let own = format!("# {}\n", self.root.file_name().unwrap().to_str().unwrap());
-        let (older, rest) = text.split_once(&own).unwrap_or_else(|| panic!("{list} has no line {own}"));
-        older.lines().chain(rest.lines().take_while(|line| !line.starts_with("# "))).map(str::to_owned).collect()
     }
 
     pub(crate) fn path(&self, file: &str) -> PathBuf {
@@ -69,23 +72,6 @@ impl Release {
         let path = self.path(file);
         fs::create_dir_all(path.parent().unwrap()).unwrap();
         fs::write(path, content).unwrap();
-    }
-
-    /// Removes what an earlier release has recorded in the same words: a file, or a directory with all that is in it.
-    pub(crate) fn drop_if_known(&self, path: &str) {
-        let is_same = |other: Self| {
-            let mut diff = Command::new("diff");
-            diff.args(["--recursive", "--brief"])
-                .arg(other.path(path))
-                .arg(self.path(path))
-                .output()
-                .unwrap()
-                .status
-                .success()
-        };
-        if self.others().any(is_same) {
-            run(Command::new("rm").arg("--recursive").arg(self.path(path)));
-        }
     }
 
     /// Keeps a directory, without the messages that RocksDB writes for people.
@@ -122,13 +108,13 @@ fn home() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("released")
 }
 
-/// The folder with a list of each kind, for all releases.
+/// The directory with the API lists of the last release.
 pub(crate) fn lists() -> PathBuf {
     home().join("api")
 }
 
-/// Panics when a line of the list `tests/released/api/<name>`, which some release has promised, is not among those of
-/// `today`. While a release is recorded, adds those that are new instead.
+/// Panics if a line of the list `tests/released/api/<name>` is neither among those of `today` nor an intended break.
+/// While a release is recorded, writes the list instead.
 pub(crate) fn promised(name: &str, today: &BTreeSet<String>) {
     let mut lines = tempfile::tempfile().unwrap();
     for line in today {

@@ -1,13 +1,6 @@
-//! What was released keeps working: the recordings of each release, in `tests/released/`, are opened, restored, replayed
-//! and compiled against the code of today. `tests/released/README.md` says what each recording stands for.
-//!
-//! A new release adds a folder, and its new lines to the lists in `api/`. In the released checkout, built, in a
-//! network of its own:
-//! `D_ENGINE_RECORD=<commit> unshare --net --uts sh -c 'hostname recorder; scripts/cargo test --offline --workspace --test released --test embedded record -- --ignored'`
-//! Then the lists of the other languages: `D_ENGINE_RECORD=<commit> scripts/test go_client c_client python kotlin swift`
-//! Then add the commit to the README's table, `released_programs.rs` and `tests/simulation/src/released.rs`, set
-//! `LAST_RELEASE` in `xtask/src/compatibility.rs`, and delete the lines of `exceptions.txt` that the new
-//! release's tests do not need: all `corrected` ones, and `internal` ones whose test is gone.
+//! The data of every release still opens, and the programs of the last release still work. The recordings in
+//! `tests/released/` are opened, restored and replayed with today's code. Its README describes them, and how to record a
+//! new release.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "a failed step ends the test")]
 
 mod api;
@@ -35,6 +28,7 @@ mod upgrade;
 async fn record() {
     let name = std::env::var(folder::RECORD).expect("it names the folder, by the commit");
     let release = folder::Release::named(&name);
+    folder::Release::last().remove_programs();
     folder::run(std::process::Command::new("ip").args(["link", "set", "lo", "up"]));
     schema::the_protocol_has_everything_it_had();
     api::every_released_function_and_type_is_there();

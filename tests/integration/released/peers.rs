@@ -145,11 +145,11 @@ fn among_peers(conversation: &Conversation) -> Conversation {
 
 #[test]
 fn a_member_follows_released_leaders() {
-    network::inside_each(Release::all().len(), async |part| {
-        let release = Release::all().remove(part);
+    network::inside(async || {
+        let release = Release::last();
         for id in [2, 3] {
             let mut cluster = prepared().await;
-            let schema = Schema::of(&release);
+            let schema = Schema::released();
             // A voter checks that a candidate is the process which answers at its address.
             let mut others = Vec::new();
             for other in MEMBERS.into_iter().filter(|other| *other != id) {
@@ -207,9 +207,9 @@ fn asked_by(id: u32, schema: &Schema, conversation: &Conversation) -> Conversati
 
 #[test]
 fn released_members_follow_a_leader_of_today() {
-    network::inside_each(Release::all().len(), async |part| {
-        let release = Release::all().remove(part);
-        let schema = Schema::of(&release);
+    network::inside(async || {
+        let release = Release::last();
+        let schema = Schema::released();
         let mut cluster = prepared().await;
         let mut others = Vec::new();
         for id in [2, 3] {

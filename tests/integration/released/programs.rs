@@ -10,17 +10,15 @@ const FILE: &str = "programs.rs";
 /// Where the documentation of the crates that users depend on lies.
 const SOURCES: [&str; 3] = ["src", "client-rust/src", "server/src"];
 
-/// Copies every example out of the documentation of this checkout that is not as it was in an earlier release.
+/// Copies every example out of the documentation of this checkout.
 pub(crate) fn record(release: &Release) {
-    let known: Vec<String> = release.others().filter_map(|it| fs::read_to_string(it.path(FILE)).ok()).collect();
     let (mut text, mut all) = (String::new(), String::new());
     writeln!(text, "// Examples of a release's documentation. tidy: long because they are kept as they were").unwrap();
     for source in SOURCES {
         let files = files_below(&repository().join(source)).into_iter();
         for file in files.filter(|file| file.extension().is_some_and(|found| found == "rs")) {
             let path = file.strip_prefix(repository()).unwrap().to_str().unwrap().to_owned();
-            let programs = examples(&fs::read_to_string(&file).unwrap()).into_iter();
-            for (line, runs, code) in programs.filter(|(_, _, code)| !known.iter().any(|known| known.contains(code))) {
+            for (line, runs, code) in examples(&fs::read_to_string(&file).unwrap()) {
                 let name = format!("{}_{line}", path.trim_end_matches(".rs").replace(['/', '-'], "_"));
                 writeln!(text, "\n// {path}:{line}\npub mod {name} {{\n{code}}}").unwrap();
                 if runs {

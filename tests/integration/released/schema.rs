@@ -1,4 +1,4 @@
-//! The protocol as a release knew it: what it would have read in a message of today.
+//! The protocol as the last release knew it: what it would have read in a message of today.
 
 use std::collections::BTreeSet;
 
@@ -6,7 +6,7 @@ use prost_reflect::prost::Message as _;
 use prost_reflect::prost_types::{DescriptorProto, FileDescriptorSet};
 use prost_reflect::{DescriptorPool, DynamicMessage, FieldDescriptor, MethodDescriptor, ReflectMessage as _, Value};
 
-use super::folder::{Release, promised};
+use super::folder::{lists, promised};
 
 const LIST: &str = "protocol.txt";
 /// What differs between two runs of one and the same program.
@@ -31,7 +31,7 @@ const OF_THE_MOMENT: [&str; 18] = [
     ".HelloResponse.connected",
     // Follows from the latencies that a member has measured.
     ".HelloResponse.has_fast_quorum",
-    // A member's current health and progress. Up to 0.7.0, a member with leader priority 0 reports none.
+    // A member's current health and progress.
     ".HelloResponse.candidacy",
 ];
 
@@ -39,10 +39,10 @@ const OF_THE_MOMENT: [&str; 18] = [
 pub(crate) struct Schema(DescriptorPool);
 
 impl Schema {
-    /// Today's, without the fields and methods that `release` did not have.
-    pub(crate) fn of(release: &Release) -> Self {
-        let known = release.promised(LIST);
-        let known: BTreeSet<&str> = known.iter().filter_map(|line| line.split([' ', '(']).next()).collect();
+    /// Today's, without the fields and methods that the last release did not have.
+    pub(crate) fn released() -> Self {
+        let known = std::fs::read_to_string(lists().join(LIST)).unwrap();
+        let known: BTreeSet<&str> = known.lines().filter_map(|line| line.split([' ', '(']).next()).collect();
         let mut set = FileDescriptorSet::decode(d_engine_proto::FILE_DESCRIPTOR_SET).unwrap();
         for file in &mut set.file {
             let package = file.package().to_owned();

@@ -1,28 +1,33 @@
-//! A cluster of a release's own servers is upgraded node by node, rolled back and upgraded again, while clients write,
-//! watch and hold a lock: none of them notices, and nothing is lost. `make upgrade` builds the release.
+//! A cluster of the last release's own servers is upgraded node by node, rolled back and upgraded again, while clients
+//! write, watch and hold a lock: none of them notices, and nothing is lost. `make upgrade` builds the release.
 
 use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use d_engine_client::{Client, WatchEvent};
-use d_engine_proto::etcd;
-use d_engine_proto::etcd::auth_client::AuthClient;
+use d_engine_client::{
+    Client, ClientBuilder, Consistency, Error, KeyRange, KeyValue, LeaseId, NodeId, Revision, WatchEvent, WatchStream,
+};
 use d_engine_proto::etcd::kv_client::KvClient;
+use d_engine_proto::v1::{self, AccessMode, access_change::Change};
 use d_engine_tests::cluster::process::d_engine;
 use d_engine_tests::cluster::{Cluster, Shape};
 use d_engine_tests::wait;
 use tonic::transport::{Channel, Endpoint};
-use tonic::{Response, Status};
 
 use super::binary::{released, released_cluster, restart_with};
 use super::contents::{HISTORY_FOR_EVER, SNAPSHOTS_SOON, fill};
 use super::folder::run;
+use super::passwords::user;
 
-const WRITTEN: &str = "written";
+const WRITTEN: &str = "app/written";
 /// Writes that show that the cluster goes on as before.
 const GOING_ON: u64 = 50;
+const PASSWORD: &str = "of every user";
+/// [`fill`] has attached keys outside `app/` to it.
+const FOREIGN_LEASE: LeaseId = LeaseId(7001);
+const TTL: Duration = Duration::from_secs(30);
 
 /// Writes the numbers from 1 on until it is told to stop, and answers the last one.
 async fn write(client: Client, stop: Arc<AtomicBool>) -> u64 {
@@ -35,8 +40,7 @@ async fn write(client: Client, stop: Arc<AtomicBool>) -> u64 {
 }
 
 /// Follows the numbers up to the one that is written with the word that it is the last.
-async fn follow(client: Client) -> u64 {
-    let mut watch = client.watch(WRITTEN).await.unwrap();
+async fn follow(mut watch: WatchStream) -> u64 {
     let mut seen = 0;
     loop {
         let update = watch.next().await.unwrap().expect("no watch fails");
@@ -51,103 +55,129 @@ async fn follow(client: Client) -> u64 {
     }
 }
 
+async fn written(client: &Client) -> u64 {
+    let found = client.get(WRITTEN).await.unwrap().kv;
+    found.map_or(0, |kv| std::str::from_utf8(&kv.value).unwrap().parse().unwrap())
+}
+
 pub(crate) fn etcd_client(cluster: &Cluster, id: u32) -> KvClient<Channel> {
     let address = cluster.node(id).address;
     KvClient::new(Endpoint::from_shared(format!("http://{address}")).unwrap().connect_lazy())
 }
 
-/// Deletes nothing, as a client of etcd, which only members that serve these can apply.
-async fn delete_as_etcd(cluster: &Cluster, id: u32) -> Result<Response<etcd::DeleteRangeResponse>, Status> {
-    let delete = etcd::DeleteRangeRequest { key: "gone".into(), ..Default::default() };
-    etcd_client(cluster, id).delete_range(delete).await
+fn as_user(name: &str) -> ClientBuilder {
+    Client::builder().user(name).password(PASSWORD)
 }
 
-/// Creates a role, which only members that know users can apply.
-async fn add_role(cluster: &Cluster, id: u32, name: &str) -> Result<(), Status> {
-    let address = cluster.node(id).address;
-    let mut client = AuthClient::new(Endpoint::from_shared(format!("http://{address}")).unwrap().connect_lazy());
-    client.role_add(etcd::AuthRoleAddRequest { name: name.to_owned() }).await.map(|_| ())
+/// A client that talks only to this member, which forwards to the leader.
+fn through(builder: ClientBuilder, cluster: &Cluster, id: u32) -> Client {
+    let builder = builder.endpoints([cluster.node(id).address.to_string()]).only_endpoints(true);
+    builder.call_timeout(wait::TIMEOUT).build().unwrap()
+}
+
+/// Adds `root`, and `app`, which may use the prefix `app/`.
+async fn add_users(root: &Client, mode: AccessMode) {
+    let role = |name: &str| Change::GiveRole(v1::UserRole { user: name.to_owned(), role: name.to_owned() });
+    let range = Some(v1::KeyRange { start: "app/".into(), end: "app0".into() });
+    let grant = Some(v1::Grant { range, read: true, write: true });
+    for change in [
+        Change::AddUser(user("root", PASSWORD)),
+        role("root"),
+        Change::AddUser(user("app", PASSWORD)),
+        Change::AddRole("app".to_owned()),
+        Change::Grant(v1::RoleGrant { role: "app".to_owned(), grant }),
+        role("app"),
+        Change::SetMode(mode.into()),
+    ] {
+        root.change_access(change).await.unwrap();
+    }
+}
+
+/// What one member has stored as of a revision.
+async fn stored(cluster: &Cluster, id: u32, revision: Revision) -> Vec<KeyValue> {
+    let root = through(as_user("root"), cluster, id);
+    let range = root.range(KeyRange::all()).consistency(Consistency::Eventual).min_revision(revision);
+    range.revision(revision).all().await.unwrap()
+}
+
+/// A member forwards a user's requests with that user's permissions, whichever versions the member and the leader have.
+async fn assert_forwards(cluster: &Cluster, id: u32, mode: AccessMode) {
+    let app = through(as_user("app"), cluster, id);
+    let lease = app.grant_lease(TTL).await.unwrap().lease;
+    app.put("app/forwarded", "").lease(lease).await.unwrap();
+    app.renew_lease(lease).await.unwrap();
+    assert_eq!(app.lease_time_to_live(lease).keys().await.unwrap().keys.len(), 1);
+    assert_eq!(app.revoke_lease(lease).await.unwrap().deleted, 1);
+    if mode != AccessMode::On {
+        return;
+    }
+    let denied = |result: Result<(), Error>| assert!(result.unwrap_err().is_permission_denied(), "node {id}");
+    denied(app.put("foreign", "").await.map(drop));
+    denied(app.renew_lease(FOREIGN_LEASE).await.map(drop));
+    denied(app.lease_time_to_live(FOREIGN_LEASE).keys().await.map(drop));
+    denied(app.revoke_lease(FOREIGN_LEASE).await.map(drop));
+    assert!(through(Client::builder(), cluster, id).put("app/anonymous", "").await.is_err(), "node {id}");
+}
+
+fn check(cluster: &Cluster) {
+    let mut command = Command::new(d_engine());
+    command.env("D_ENGINE_USER", "root").env("D_ENGINE_PASSWORD", PASSWORD);
+    run(command.args(["--endpoints", &cluster.addresses().join(","), "check"]));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs the server of a release: make upgrade"]
 async fn a_cluster_is_upgraded_and_rolled_back_node_by_node() {
+    upgrade_and_roll_back(AccessMode::Off).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs the server of a release: make upgrade"]
+async fn a_cluster_with_authentication_is_upgraded_and_rolled_back_node_by_node() {
+    upgrade_and_roll_back(AccessMode::On).await;
+}
+
+async fn upgrade_and_roll_back(mode: AccessMode) {
     let extra = format!("{HISTORY_FOR_EVER}{SNAPSHOTS_SOON}");
     let mut cluster = released_cluster(Shape { extra, ..Shape::default() }).await;
     let leader = cluster.leader(&[]).await;
     fill(cluster.node(leader)).await;
-    let client = Client::builder().endpoints(cluster.addresses()).build().unwrap();
-    let filled = client.get("last").await.unwrap().header.revision.get();
-    let before = cluster.node(leader).direct(wait::TIMEOUT).at(filled).await.unwrap();
+    let root = as_user("root").endpoints(cluster.addresses()).call_timeout(wait::TIMEOUT).build().unwrap();
+    add_users(&root, mode).await;
+    let filled = root.get("last").await.unwrap().header.revision;
+    let before = stored(&cluster, leader, filled).await;
 
-    let keeper = client.keep_lease(Duration::from_secs(30)).await.unwrap();
-    client.put("kept", "alive").lease(keeper.id()).await.unwrap();
-    client.lock("held").acquire().await.unwrap().release().await.unwrap();
-    let lock = client.lock("held").ttl(Duration::from_secs(30)).acquire().await.unwrap();
-    let served_etcd = delete_as_etcd(&cluster, leader).await.is_ok();
-    let knew_users = add_role(&cluster, leader, "before").await.is_ok();
+    let client = as_user("app").endpoints(cluster.addresses()).build().unwrap();
+    let keeper = client.keep_lease(TTL).await.unwrap();
+    client.put("app/kept", "alive").lease(keeper.id()).await.unwrap();
+    let lock = client.lock("app/held").ttl(TTL).acquire().await.unwrap();
     let stop = Arc::new(AtomicBool::new(false));
-    let follower = tokio::spawn(follow(client.clone()));
+    let follower = tokio::spawn(follow(client.watch(WRITTEN).await.unwrap()));
     let writer = tokio::spawn(write(client.clone(), Arc::clone(&stop)));
-    let written = async || -> u64 {
-        let found = client.get(WRITTEN).await.unwrap().kv;
-        found.map_or(0, |kv| std::str::from_utf8(&kv.value).unwrap().parse().unwrap())
-    };
 
-    let followers = (1..=3).filter(|id| *id != leader);
-    for id in followers.chain([leader]) {
-        restart_with(&mut cluster, id, &d_engine()).await;
-        if id != leader {
-            // Older members follow it as well as it follows them.
-            let addresses = cluster.addresses().join(",");
-            run(Command::new(d_engine()).args(["--endpoints", &addresses, "member", "transfer", &id.to_string()]));
-        }
-        let reached = written().await + GOING_ON;
-        wait::until("writing to go on", wait::TIMEOUT, || async { (written().await >= reached).then_some(()) }).await;
-
-        // A command that a member of the first release cannot apply is not proposed until the last member is upgraded.
-        match delete_as_etcd(&cluster, id).await {
-            Ok(_) => assert!(served_etcd || id == leader, "there are older members"),
-            Err(refused) => {
-                assert!(!served_etcd && id != leader, "{refused:?}");
-                assert_eq!(refused.message(), "etcdserver: no leader");
-            }
-        }
-        let added = add_role(&cluster, id, &format!("added-by-{id}")).await;
-        assert_eq!(added.is_ok(), knew_users || id == leader, "roles need members that know users: {added:?}");
-    }
-
-    // A release without users cannot return, because a role has raised the feature level.
-    for binary in [&released(), &d_engine()].into_iter().filter(|_| knew_users) {
+    for binary in [&d_engine(), &released(), &d_engine()] {
         for id in 1..=3 {
             restart_with(&mut cluster, id, binary).await;
-            assert_eq!(cluster.node(id).direct(wait::TIMEOUT).at(filled).await.unwrap(), before, "node {id}");
-            let reached = written().await + GOING_ON;
-            wait::until("writing to go on", wait::TIMEOUT, || async { (written().await >= reached).then_some(()) })
-                .await;
-            run(Command::new(d_engine()).args(["--endpoints", &cluster.addresses().join(","), "check"]));
+            // So each version leads the other.
+            root.transfer_leadership().to(NodeId(id)).await.unwrap();
+            let reached = written(&client).await + GOING_ON;
+            let goes_on = || async { (written(&client).await >= reached).then_some(()) };
+            wait::until("writing to go on", wait::TIMEOUT, goes_on).await;
+            for member in 1..=3 {
+                assert_forwards(&cluster, member, mode).await;
+            }
+            assert_eq!(stored(&cluster, id, filled).await, before, "node {id}");
+            check(&cluster);
         }
     }
 
     stop.store(true, Ordering::Relaxed);
     let last = writer.await.unwrap();
-    assert_eq!(written().await, last);
+    assert_eq!(written(&client).await, last);
     client.put(WRITTEN, "last").await.unwrap();
     assert_eq!(follower.await.unwrap(), last);
-    for node in cluster.nodes() {
-        assert_eq!(node.direct(wait::TIMEOUT).at(filled).await.unwrap(), before, "node {}", node.id);
-    }
-    run(Command::new(d_engine()).args(["--endpoints", &cluster.addresses().join(","), "check"]));
-    assert!(keeper.is_alive() && client.get("kept").await.unwrap().kv.is_some(), "the lease was kept");
+    check(&cluster);
+    assert!(client.get("app/kept").await.unwrap().kv.is_some(), "the lease was kept");
+    keeper.revoke().await.expect("the lease was alive throughout");
     lock.release().await.expect("the lock was held throughout");
-
-    // The role that was added is on every member once the leader has it: from then on, a release without users stops.
-    if !knew_users {
-        let downgraded = cluster.node_mut(leader);
-        downgraded.stop().await;
-        downgraded.runs_from_now_on(&released());
-        downgraded.start();
-        let (succeeded, output) = downgraded.exit().await;
-        assert!(!succeeded && output.contains("start the newer version again"), "{output}");
-    }
 }

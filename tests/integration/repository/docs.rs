@@ -34,6 +34,29 @@ fn the_newest_release_in_the_changelog_is_the_last_recorded_one() {
     assert_eq!(newest, Some(last_recorded_release().as_str()));
 }
 
+/// The titles of the upgrade steps that excuse a break of what the last release promised.
+fn cited_upgrade_steps() -> Vec<String> {
+    let (lists, tests) = (read("tests/released/api/changed.txt"), read("tests/released/exceptions.txt"));
+    assert!(lists.lines().next().is_none_or(|line| line.starts_with("# ")), "changed.txt must begin with a title");
+    let releases = root().join("tests/released").read_dir().unwrap().map(Result::unwrap);
+    let programs: String =
+        releases.filter_map(|it| std::fs::read_to_string(it.path().join("programs.rs")).ok()).collect();
+    let of_lists = lists.lines().filter_map(|line| line.strip_prefix("# "));
+    let of_tests = tests.lines().filter_map(|line| line.strip_prefix("changed | ")?.splitn(3, " | ").nth(2));
+    let of_programs = programs.lines().filter_map(|line| Some(line.split_once("// Upgrade step: ")?.1));
+    of_lists.chain(of_tests).chain(of_programs).map(str::to_owned).collect()
+}
+
+#[test]
+fn every_intended_break_has_its_upgrade_step_in_the_changelog() {
+    let changelog = read("CHANGELOG.md");
+    let (since_release, _) = changelog.split_once(&format!("\n## {}\n", last_recorded_release())).unwrap();
+    let steps = since_release.split("\n**").find(|section| section.starts_with("Upgrade steps**")).unwrap_or_default();
+    for title in cited_upgrade_steps() {
+        assert!(steps.contains(&format!("\n- **{title}**")), "the changelog has no upgrade step `{title}`");
+    }
+}
+
 #[test]
 fn every_program_shown_is_compiled() {
     let compiled = ["src/lib.rs", "client-rust/src/lib.rs"].map(read).concat();

@@ -120,7 +120,7 @@ fn common_code_is_not_imported_through_the_protocol() {
     is_refused("cli/src/main.rs", "use d_engine_proto::clock::Moment;", "import `clock` from `d_engine_common`");
     is_refused("cli/src/main.rs", "use d_engine_proto::{Revision, text, v1};", "import `text` from `d_engine_common`");
     is_accepted("cli/src/main.rs", "use d_engine_common::text;\nuse d_engine_proto::{Revision, v1};");
-    is_accepted("tests/released/f600031/programs.rs", "use d_engine_proto::text;");
+    is_accepted("tests/released/fa5d64f0/programs.rs", "use d_engine_proto::text;");
 }
 
 #[test]

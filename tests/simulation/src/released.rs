@@ -21,7 +21,7 @@ macro_rules! release {
     };
 }
 
-pub(crate) const RELEASES: [Release; 7] = [
+pub(crate) const RELEASES: [Release; 8] = [
     release!("f600031"),
     release!("dd2df5d3"),
     release!("c2d6f1e9"),
@@ -29,6 +29,7 @@ pub(crate) const RELEASES: [Release; 7] = [
     release!("7b35e835"),
     release!("4c327bcb"),
     release!("28c08c4a"),
+    release!("fa5d64f0"),
 ];
 
 impl Release {

@@ -20,9 +20,10 @@ const ENGINES: [(LogEngine, &str); 2] = [(LogEngine::Segments, "segments"), (Log
 /// It has the state of the first engine's directory.
 const BACKUP: &str = "backup.snapshot";
 
-/// Keeps every command with its time. The recordings contain these types, so only add variants.
+/// Keeps every command with its time. The recordings contain these types, so only add variants. Version 0 is stored in
+/// format 1, and any other in format 2.
 #[derive(Debug, Default, Serialize, Deserialize)]
-struct Journal {
+struct Journal<const VERSION: u32> {
     entries: Vec<(u64, Entry)>,
 }
 
@@ -35,12 +36,20 @@ enum Entry {
     Host { address: IpAddr, owner: Option<String>, ports: BTreeMap<u16, bool>, key: Vec<u8> },
 }
 
-impl Machine for Journal {
+impl<const VERSION: u32> Journal<VERSION> {
+    /// Where a release's recording is.
+    const DIRECTORY: &str = if VERSION == 0 { "machine" } else { "versioned-machine" };
+}
+
+impl<const VERSION: u32> Machine for Journal<VERSION> {
     const NAME: &'static str = "journal";
+    const VERSION: u32 = VERSION;
     type Command = Entry;
     type Response = usize;
 
     fn apply(&mut self, entry: Entry, context: &Context) -> usize {
+        // A replay that lost the version would apply other rules.
+        assert_eq!(context.version, VERSION);
         self.entries.push((context.time.as_nanos(), entry));
         self.entries.len()
     }
@@ -56,7 +65,7 @@ fn entries(note: &str) -> [Entry; 5] {
     [Entry::Note(note.to_owned()), Entry::Mark, Entry::Measure(i64::MIN, 0.1), host(None), host(Some("Zoë".into()))]
 }
 
-async fn describe(replica: &Replica<Journal>) -> String {
+async fn describe<const VERSION: u32>(replica: &Replica<Journal<VERSION>>) -> String {
     let line = |(time, entry): &(u64, Entry)| format!("{time} {entry:?}\n");
     replica.read(|journal| journal.entries.iter().map(line).collect()).await.unwrap()
 }
@@ -70,7 +79,7 @@ fn first(fleet: &Fleet) -> RaftNodeConfig {
     config
 }
 
-async fn start(config: RaftNodeConfig) -> Replica<Journal> {
+async fn start<const VERSION: u32>(config: RaftNodeConfig) -> Replica<Journal<VERSION>> {
     Replica::start(config, Journal::default()).await.unwrap()
 }
 
@@ -89,14 +98,20 @@ fn unpack(recording: &Path, name: &str, directory: &Path) {
 #[ignore = "makes the recordings of a release"]
 async fn record() {
     let commit = std::env::var("D_ENGINE_RECORD").expect("it names the directory, by the commit");
-    let recording = root().join("tests/released").join(commit).join("machine");
-    fs::create_dir_all(&recording).unwrap();
+    let release = root().join("tests/released").join(commit);
     assert!(Command::new("ip").args(["link", "set", "lo", "up"]).status().unwrap().success());
+    record_version::<0>(&release).await;
+    record_version::<1>(&release).await;
+}
+
+async fn record_version<const VERSION: u32>(release: &Path) {
+    let recording = release.join(Journal::<VERSION>::DIRECTORY);
+    fs::create_dir_all(&recording).unwrap();
     for (engine, name) in ENGINES {
         let fleet = Fleet::prepared(2);
         let mut config = first(&fleet);
         config.raft.persistence.engine = Some(engine);
-        let replica = start(config.clone()).await;
+        let replica = start::<VERSION>(config.clone()).await;
         for entry in entries("in the snapshot") {
             replica.execute(entry).await.unwrap();
         }
@@ -115,26 +130,27 @@ async fn record() {
     }
 }
 
-/// The directory `machine` of each release that has one.
-fn recordings() -> Vec<PathBuf> {
+/// The recordings of this version, of each release that has one.
+fn recordings<const VERSION: u32>() -> Vec<PathBuf> {
     let releases = root().join("tests/released").read_dir().unwrap();
-    let found: Vec<_> = releases.map(|it| it.unwrap().path().join("machine")).filter(|it| it.exists()).collect();
+    let directories = releases.map(|it| it.unwrap().path().join(Journal::<VERSION>::DIRECTORY));
+    let found: Vec<_> = directories.filter(|it| it.exists()).collect();
     assert!(!found.is_empty());
     found
 }
 
 /// Node 1 has the recorded state, adds to it, and keeps it across a restart. A new member gets the same state.
-async fn continues(fleet: &Fleet, recording: &Path, name: &str) {
+async fn continues<const VERSION: u32>(fleet: &Fleet, recording: &Path, name: &str) {
     let contents = recording.join(format!("{name}.txt"));
     let recorded = fs::read_to_string(&contents).unwrap();
-    let old = start(first(fleet)).await;
+    let old = start::<VERSION>(first(fleet)).await;
     assert_eq!(describe(&old).await, recorded, "{}", contents.display());
     assert_eq!(old.execute(Entry::Mark).await.unwrap(), recorded.lines().count() + 1);
     assert!(old.read(|journal| journal.entries.is_sorted_by_key(|(time, _)| time)).await.unwrap(), "time went back");
     let written = describe(&old).await;
     old.engine().stop().await.unwrap();
 
-    let (old, new) = (start(first(fleet)).await, start(list::config(fleet, 2)).await);
+    let (old, new) = (start::<VERSION>(first(fleet)).await, start::<VERSION>(list::config(fleet, 2)).await);
     assert_eq!(describe(&old).await, written, "{}", contents.display());
     operator(old.engine()).add_member(&address(new.engine())).await.unwrap();
     assert_eq!(describe(&new).await, written, "{}", contents.display());
@@ -145,32 +161,49 @@ async fn continues(fleet: &Fleet, recording: &Path, name: &str) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn released_directory_opens_with_its_snapshot_and_log() {
-    for recording in recordings() {
+    open_directories::<0>().await;
+    open_directories::<1>().await;
+}
+
+async fn open_directories<const VERSION: u32>() {
+    for recording in recordings::<VERSION>() {
         for (_, name) in ENGINES {
             let fleet = Fleet::prepared(2);
             unpack(&recording, name, &first(&fleet).cluster.db_root_dir);
-            continues(&fleet, &recording, name).await;
+            continues::<VERSION>(&fleet, &recording, name).await;
         }
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn released_survivor_is_recovered() {
-    for recording in recordings() {
+    recover_survivors::<0>().await;
+    recover_survivors::<1>().await;
+}
+
+async fn recover_survivors<const VERSION: u32>() {
+    for recording in recordings::<VERSION>() {
         for (_, name) in ENGINES {
             let (fleet, survivor) = (Fleet::prepared(2), tempfile::tempdir().unwrap());
             unpack(&recording, name, survivor.path());
-            Replica::restore(Restore::from_survivor(survivor.path()), first(&fleet), Journal::default()).await.unwrap();
-            continues(&fleet, &recording, name).await;
+            Replica::restore(Restore::from_survivor(survivor.path()), first(&fleet), Journal::<VERSION>::default())
+                .await
+                .unwrap();
+            continues::<VERSION>(&fleet, &recording, name).await;
         }
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn released_backup_is_restored() {
-    for recording in recordings() {
+    restore_backups::<0>().await;
+    restore_backups::<1>().await;
+}
+
+async fn restore_backups<const VERSION: u32>() {
+    for recording in recordings::<VERSION>() {
         let (fleet, backup) = (Fleet::prepared(2), Restore::from_backup(recording.join(BACKUP)));
-        Replica::restore(backup, first(&fleet), Journal::default()).await.unwrap();
-        continues(&fleet, &recording, ENGINES[0].1).await;
+        Replica::restore(backup, first(&fleet), Journal::<VERSION>::default()).await.unwrap();
+        continues::<VERSION>(&fleet, &recording, ENGINES[0].1).await;
     }
 }

@@ -1,4 +1,4 @@
-//! Programs that a release showed its users, the examples of its documentation, compile as they are and do what they did.
+//! Programs that the last release showed its users, the examples of its documentation, compile as they are and do what they did.
 
 use std::process::Command;
 
@@ -6,9 +6,6 @@ use d_engine_tests::cluster::{Cluster, network};
 
 /// Names the servers to the programs.
 const ENDPOINTS: &str = "D_ENGINE_ENDPOINTS";
-
-/// A program's name tells where it stood, as file and line.
-type Program = (&'static str, fn());
 
 include!("../../../../client-rust/tests/support/example.rs");
 
@@ -29,27 +26,11 @@ impl<E: std::fmt::Debug> Ended for Result<(), E> {
     }
 }
 
-macro_rules! releases {
-    ($($name:ident = $commit:literal),*) => {
-        $(
-            #[allow(unused, unreachable_pub, clippy::all, clippy::pedantic, reason = "kept as they were")]
-            mod $name {
-                use super::{Ended, run};
-                include!(concat!("../../../released/", $commit, "/programs.rs"));
-            }
-        )*
-        const ALL: &[&[Program]] = &[$($name::ALL),*];
-    };
+#[allow(unused, unreachable_pub, clippy::all, clippy::pedantic, reason = "kept as they were")]
+mod released {
+    use super::{Ended, run};
+    include!("../../../released/fa5d64f0/programs.rs");
 }
-releases!(
-    v0_1 = "f600031",
-    v0_2 = "dd2df5d3",
-    v0_3 = "c2d6f1e9",
-    v0_4 = "795dfbb8",
-    v0_5 = "7b35e835",
-    v0_6 = "4c327bcb",
-    v0_7 = "28c08c4a"
-);
 
 #[test]
 fn programs_of_released_documentation_do_what_they_did() {
@@ -68,7 +49,7 @@ fn programs_of_released_documentation_do_what_they_did() {
 #[test]
 #[ignore = "started by the test above, which has the servers for it"]
 fn every_program() {
-    for (name, program) in ALL.iter().copied().flatten() {
+    for (name, program) in released::ALL {
         println!("{name}");
         program();
     }

@@ -11,7 +11,7 @@ class ReleasedTest {
     @Test
     fun `everything released is there`() {
         val directory = File(Client::class.java.protectionDomain.codeSource.location.toURI())
-        val classes = directory.walk().filter { it.extension == "class" }.asIterable()
+        val classes = directory.walk().filter { it.extension == "class" && "/dengine/internal/" !in it.path }.asIterable()
         val dump = StringBuilder()
         AbiTools.getInstance().printJvmDump(dump, classes, AbiFilters.EMPTY)
         // The members of a class stand in its braces, and what it extends behind a colon.
