@@ -26,7 +26,7 @@ check: setup-check ## Runs the unit tests and in-process clusters of the server 
 test: setup-test ## Tests the server, the CLI and the Rust client, with real clusters
 	@$(XTASK) test
 
-test-all: setup-all ## Runs every stage of CI, and skips none: also the other clients, the linters and the simulation
+test-all: setup-all ## Runs every stage of CI, skips none, and adds the long ones that CI leaves out
 	@$(XTASK) test --all
 
 install: setup-demo ## Installs `d-engine` into /usr/local/bin, or ~/.local/bin unless you are root; PREFIX=..., PGO=1: faster
@@ -50,7 +50,7 @@ fmt: setup-format ## Formats the sources in Rust, Go, Python, TypeScript and Kot
 	@$(XTASK) fmt
 
 lint: setup-lint ## Runs the linters and type checkers of all languages
-	@$(XTASK) test build lint client_lint
+	@$(XTASK) test format build lint simulation_lint client_lint
 
 generate: setup-generate ## Regenerates the checked-in code and reference pages
 	@$(XTASK) generate
@@ -123,9 +123,9 @@ arm64: setup-arm64 ## Runs the tests of server, client and clusters on ARM64, un
 	@$(XTASK) arm64 nextest run $(addprefix --package d-engine-,server client cli tests embedded-tests) --lib \
 		$(addprefix --test ,client commands calls cluster embedded faults) $(ARGS)
 
-upgrade: setup-test ## Upgrades a cluster of the last release, and runs that release's tests; RELEASED=f600031 only upgrades from that one
-	@$(XTASK) upgrade $(RELEASED)
-	@$(if $(RELEASED),,$(XTASK) setup go node python && $(XTASK) released-tests)
+upgrade: setup-test setup-go setup-node setup-python ## Upgrades a cluster of the last release, and runs that release's tests
+	@$(XTASK) upgrade
+	@$(XTASK) released-tests
 
 etcd: setup-faults ## Runs etcd's own tests and recovery procedures on d-engine; WHAT=common, e2e, robustness or recovery: only that suite
 	@$(XTASK) etcd $(WHAT)

@@ -1,4 +1,4 @@
-//! Tests against other software: earlier releases, etcd's tests and Kubernetes.
+//! Tests against other software: the last release, etcd's tests and Kubernetes.
 //!
 //! etcd and Kubernetes are built from Go modules, in the versions that the `go.mod` files name, and kept in the cache
 //! directory. GO_JOBS limits the number of compilers.
@@ -18,7 +18,7 @@ use crate::languages::rust;
 use crate::setup;
 
 /// The release that the next one has to work with.
-pub const LAST_RELEASE: &str = "28c08c4a";
+const LAST_RELEASE: &str = "fa5d64f0";
 
 /// The path in a variable, or else one in the cache directory.
 fn cached(x: &Checkout, variable: &str, default: &str) -> PathBuf {
@@ -73,10 +73,10 @@ pub fn kubernetes_binaries(x: &Checkout) -> Result<PathBuf> {
     Ok(directory)
 }
 
-/// Writes the files of the release in a commit into a directory.
-pub fn extract(x: &Checkout, commit: &str, directory: &Path) -> Result<()> {
+/// Writes the files of the last release into a directory.
+pub fn extract(x: &Checkout, directory: &Path) -> Result<()> {
     let archive = directory.join("source.tar");
-    cmd!(x, "git archive --output {archive} {commit}")
+    cmd!(x, "git archive --output {archive} {LAST_RELEASE}")
         .run()
         .context("the release must be in this clone's history: run `git fetch --unshallow`")?;
     // With their old modification times, cargo would take the build of another release for theirs.
@@ -84,13 +84,13 @@ pub fn extract(x: &Checkout, commit: &str, directory: &Path) -> Result<()> {
     Ok(x.remove_path(archive)?)
 }
 
-/// The binary in RELEASED_D_ENGINE, or else the server of the release in a commit, which is built once.
-pub fn released_server(x: &Checkout, commit: &str) -> Result<PathBuf> {
-    let released = cached(x, "RELEASED_D_ENGINE", &format!("released/{commit}/d-engine"));
+/// The binary in RELEASED_D_ENGINE, or else the server of the last release, which is built once.
+pub fn released_server(x: &Checkout) -> Result<PathBuf> {
+    let released = cached(x, "RELEASED_D_ENGINE", &format!("released/{LAST_RELEASE}/d-engine"));
     if !released.exists() {
         let work = tempfile::tempdir()?;
         let source = work.path();
-        extract(x, commit, source)?;
+        extract(x, source)?;
         // The release needs the version of RocksDB that this checkout has. It is built in its own directory, because
         // cargo would otherwise read the configuration of this checkout.
         let release = cargo::prepare(x, Rocksdb::Prebuilt)?.at(source).with_target(&source.join("target"));
@@ -104,9 +104,9 @@ pub fn released_server(x: &Checkout, commit: &str) -> Result<PathBuf> {
     Ok(released)
 }
 
-/// Upgrades a cluster from the release in a commit.
-pub fn upgrade(x: &Checkout, commit: &str) -> Result<()> {
-    let released = released_server(x, commit)?;
+/// Upgrades a cluster from the last release.
+pub fn upgrade(x: &Checkout) -> Result<()> {
+    let released = released_server(x)?;
     rust::build_binaries(x, &["d-engine"])?;
     let tests = ["--package=d-engine-tests", "--test=released", "--run-ignored=only"];
     rust::nextest(&x.with("RELEASED_D_ENGINE", released), tests, "test(upgrade)")

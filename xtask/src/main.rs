@@ -124,11 +124,8 @@ enum Task {
     Programs { languages: Vec<Language> },
     /// Runs clippy for other platforms, as `rustup target list` names them
     Targets { targets: Vec<String> },
-    /// Upgrades three servers of a release to this checkout while clients work
-    Upgrade {
-        #[arg(default_value = compatibility::LAST_RELEASE)]
-        commit: String,
-    },
+    /// Upgrades three servers of the last release to this checkout while clients work
+    Upgrade,
     /// Runs the last release's own tests against today's CLI and clients
     ReleasedTests {
         /// By default, all of them
@@ -233,7 +230,7 @@ fn run(x: &Checkout, task: Task) -> Result<()> {
         Task::Models(options) => models::run(x, &options),
         Task::Programs { languages } => languages.into_iter().try_for_each(|language| language.check_program(x)),
         Task::Targets { targets } => rust::check_targets(x, &targets),
-        Task::Upgrade { commit } => compatibility::upgrade(x, &commit),
+        Task::Upgrade => compatibility::upgrade(x),
         Task::ReleasedTests { suites } => compatibility::released_tests::run(x, &suites),
         Task::Fuzz { seconds, targets } => fuzz::run(x, seconds, &targets),
         Task::Etcd { suites } => compatibility::etcd::run(x, &suites),

@@ -293,27 +293,27 @@ fn started(output: &str, stages: &str) -> String {
 }
 
 #[test]
-fn late_ci_checks_the_guarantees_and_names_the_suites_that_it_leaves_out() {
+fn late_ci_runs_the_linters_and_names_the_stages_that_it_leaves_out() {
     let output = ci(&ci_machine(), 0);
-    let stages = "simulation models upgrade conformance python swift guard";
-    assert_eq!(started(&output, stages), "simulation models upgrade conformance");
-    assert!(output.contains("python: not run: the time was up"), "{output}");
+    let stages = "format build lint simulation_lint client_lint rustdoc upgrade simulation python";
+    assert_eq!(started(&output, stages), "format build lint simulation_lint client_lint rustdoc");
+    for stage in ["upgrade", "simulation", "python"] {
+        assert!(output.contains(&format!("\n{stage}: not run: the time was up")), "{output}");
+    }
 }
 
 #[test]
 fn only_ci_skips_a_stage_and_only_if_it_has_passed_with_the_same_inputs() {
     let machine = ci_machine();
-    assert!(machine.run("test uniffi targets").status.success());
+    assert!(machine.run("test uniffi").status.success());
     let output = ci(&machine, 3600);
     assert!(output.contains("uniffi: not run: its inputs have not changed"), "{output}");
-    assert!(output.contains("etcd: not run: its tests need"), "{output}");
-    assert_eq!(started(&output, "uniffi targets"), "targets", "it had skipped its work");
+    assert!(output.contains("Swift: not run: there is no compiler"), "{output}");
+    assert_eq!(started(&ci(&machine, 3600), "uniffi swift"), "swift", "it had skipped its work");
 
     let all = String::from_utf8(machine.run("test --all").stdout).unwrap();
-    assert!(
-        started(&all, "uniffi") == "uniffi" && !all.contains("etcd: not run") && !all.contains("left out"),
-        "{all}"
-    );
+    assert_eq!(started(&all, "uniffi guard"), "uniffi guard");
+    assert!(!all.contains("Swift: not run") && !all.contains("left out"), "{all}");
 
     machine.write("checkout/kotlin/src/Client.kt", "changed");
     assert_eq!(started(&ci(&machine, 3600), "uniffi"), "uniffi");
@@ -323,12 +323,8 @@ fn only_ci_skips_a_stage_and_only_if_it_has_passed_with_the_same_inputs() {
 }
 
 #[test]
-fn rotating_stages_go_last_and_the_oldest_pass_first() {
-    let machine = ci_machine();
-    machine.write("cache/passed/etcd", "other inputs");
-    machine.write("cache/passed/guard", "other inputs");
-    age(&machine.at("cache/passed/guard"));
-    assert_eq!(started(&ci(&machine, 3600), "etcd guard fuzz python upgrade"), "upgrade python fuzz guard etcd");
+fn ci_runs_no_stage_because_time_is_left() {
+    assert_eq!(started(&ci(&ci_machine(), 3600), "upgrade python exhaustive etcd guard fuzz"), "upgrade python");
 }
 
 #[test]

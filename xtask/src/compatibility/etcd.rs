@@ -125,7 +125,7 @@ fn run_suite(x: &Checkout, suite: Suite, directory: &Path) -> Result<Vec<String>
 }
 
 /// Whether this machine can isolate the tests.
-pub fn has_namespaces(x: &Checkout) -> bool {
+fn has_namespaces(x: &Checkout) -> bool {
     isolated(x).arg("true").status().is_ok_and(|status| status.success())
 }
 

@@ -221,7 +221,7 @@ pub fn check_licences(x: &Checkout, file: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Fails if an item that a release has promised in `tests/released/api/LIST` is not among today's, one per line.
+/// Fails if an item that the last release has promised in `tests/released/api/LIST` is not among today's, one per line.
 pub fn check_released_api(x: &Checkout, list: &str, today: &str) -> Result<()> {
     let root = &x.root;
     Ok(cmd!(x, "{root}/tests/released/check {list}").stdin(format!("{today}\n")).run()?)

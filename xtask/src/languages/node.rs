@@ -129,7 +129,8 @@ pub fn format(x: &Checkout) -> Result<()> {
 }
 
 pub fn lint(x: &Checkout) -> Result<()> {
-    tool(x, "biome", &[&["ci", "--config-path", ".", "--error-on-warnings"][..], &SOURCES].concat())
+    tool(x, "biome", &[&["ci", "--config-path", ".", "--error-on-warnings"][..], &SOURCES].concat())?;
+    tool(x, "tsc", &["--noEmit"])
 }
 
 /// Compiles the package with the addon of the stage `build`, the tests, the example and the programs of the guide.

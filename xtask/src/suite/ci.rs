@@ -1,7 +1,8 @@
-//! Runs the stages that are due within the time limit of continuous integration.
+//! Runs the stages that are due in continuous integration.
 //!
-//! Nothing estimates how long a stage takes. The stages run in the order of their importance, and one that may be left
-//! out is terminated when the time is up. What it has compiled until then shortens its next run.
+//! The changed files decide which stages run, not the time that is left. The time limit is only a net for a slow machine:
+//! the stages run in the order of their importance, and one that may be left out is terminated when the time is up. It stays
+//! due, and what it has compiled until then shortens its next run.
 
 use std::time::{Duration, Instant};
 
@@ -24,27 +25,21 @@ pub fn run(x: &Checkout, stages: &[&'static Stage], options: &Options) -> Result
     let limit = Duration::from_mins(minutes.context("LIMIT_MINUTES must be a number of minutes")?.into());
     let end = Instant::now() + limit.saturating_sub(SPARE + Duration::from_secs(options.elapsed_seconds.into()));
 
-    let rotates = |stage: &Stage| matches!(stage.set, Set::Rotating(_));
-    let mut queue: Vec<_> = stages.iter().map(|&stage| (stage, LastPass::of(x, stage))).collect();
-    queue.sort_by_key(|(stage, pass)| rotates(stage).then(|| pass.time()));
-    let (mut outcomes, mut has_rotated) = (Vec::new(), false);
-    for (stage, pass) in queue {
-        let end = matches!(stage.set, Set::OnChange(_) | Set::Rotating(_)).then_some(end);
+    let mut outcomes = Vec::new();
+    for &stage in stages {
+        let pass = LastPass::of(x, stage);
+        let end = matches!(stage.set, Set::OnChange(_)).then_some(end);
         if has_no_build(&outcomes) {
             break;
         } else if pass.had_these_inputs() {
             outcomes.push(Outcome::left_out(stage.name, "its inputs have not changed since it passed"));
         } else if end.is_some_and(|end| Instant::now() >= end) {
-            outcomes.push(Outcome::left_out(stage.name, "the time was up"));
+            outcomes.push(Outcome::left_out(stage.name, "the time was up, so it stays due"));
         } else {
             for outcome in schedule(x, vec![stage], end, options.verbose)? {
-                // A stage that got only what another left of the time keeps its turn.
-                if outcome.has_run() || !has_rotated {
-                    pass.record(x, &outcome)?;
-                }
+                pass.record(x, &outcome)?;
                 outcomes.push(outcome);
             }
-            has_rotated |= rotates(stage);
         }
     }
     Ok(outcomes)

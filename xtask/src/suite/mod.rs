@@ -69,7 +69,8 @@ impl Options {
             _ if !self.stages.is_empty() => self.stages.iter().any(|name| name == stage.name),
             Set::Check => self.check,
             Set::Test => !self.remaining && !self.check,
-            Set::Always | Set::Guarantee(_) | Set::OnChange(_) | Set::Rotating(_) => self.all || self.remaining,
+            Set::Always | Set::OnChange(_) => self.all || self.remaining,
+            Set::Full => self.all,
             Set::ByName => false,
         }
     }

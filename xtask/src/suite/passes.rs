@@ -1,8 +1,7 @@
-//! Remembers when each stage last passed on this machine, and with which inputs.
+//! Remembers with which inputs each stage last passed on this machine.
 
 use std::fs;
 use std::path::PathBuf;
-use std::time::SystemTime;
 
 use anyhow::Result;
 use xshell::cmd;
@@ -11,7 +10,7 @@ use super::report::Outcome;
 use super::stages::{Set, Stage};
 use crate::checkout::Checkout;
 
-/// The record of one stage: a file with the checksum of the inputs, modified at the time of the pass.
+/// The record of one stage: a file with the checksum of the inputs.
 pub struct LastPass {
     file: PathBuf,
     /// The checksum of the inputs when this was created. None if the stage always runs, or outside a git repository.
@@ -21,10 +20,8 @@ pub struct LastPass {
 impl LastPass {
     pub fn of(x: &Checkout, stage: &Stage) -> Self {
         let inputs = match stage.set {
-            Set::Guarantee(inputs) | Set::OnChange(inputs) | Set::Rotating(inputs) => {
-                checksum(x, &inputs.concat()).ok()
-            }
-            Set::Check | Set::Test | Set::Always | Set::ByName => None,
+            Set::OnChange(inputs) => checksum(x, &inputs.concat()).ok(),
+            Set::Check | Set::Test | Set::Always | Set::Full | Set::ByName => None,
         };
         Self { file: x.cache.join("passed").join(stage.name), inputs }
     }
@@ -33,18 +30,12 @@ impl LastPass {
         self.inputs.is_some() && self.inputs == fs::read_to_string(&self.file).ok()
     }
 
-    /// None if the stage has never passed, or has failed since.
-    pub fn time(&self) -> Option<SystemTime> {
-        self.file.metadata().and_then(|file| file.modified()).ok()
-    }
-
-    /// A stage that could not do all its work stays due, but goes behind the others, so that it cannot starve them.
+    /// A stage that has failed, or could not do all its work, stays due.
     pub fn record(&self, x: &Checkout, outcome: &Outcome) -> Result<()> {
-        let Some(inputs) = &self.inputs else { return Ok(()) };
-        if outcome.failed() {
-            return Ok(x.remove_path(&self.file)?);
+        match &self.inputs {
+            Some(inputs) if outcome.passed_in_full() => Ok(x.write_file(&self.file, inputs)?),
+            _ => Ok(x.remove_path(&self.file)?),
         }
-        Ok(x.write_file(&self.file, if outcome.passed_in_full() { inputs } else { "" })?)
     }
 }
 

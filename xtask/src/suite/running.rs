@@ -12,13 +12,13 @@ use anyhow::Result;
 use rustix::process::{self, Pid, Signal, WaitId, WaitIdOptions};
 
 use super::report::{self, Outcome};
-use super::stages::{Set, Stage};
+use super::stages::Stage;
 use crate::checkout::Checkout;
 
 /// How long processes get to end after SIGTERM. Nextest gives its own tests ten seconds.
 const GRACE_PERIOD: Duration = Duration::from_secs(20);
 
-/// A suite or linter that has run for this long when the time is up has hung, and is not merely left out.
+/// A stage that has run for this long when the time is up has hung, and is not merely left out.
 const HUNG_SUITE: Duration = Duration::from_mins(30);
 
 pub struct Running {
@@ -68,11 +68,12 @@ impl Running {
         let passed = self.end() && !is_unfinished;
         let is_progress = |line: &str| line.trim_start().starts_with("PASS [");
         let mut output: String = self.output().split_inclusive('\n').filter(|line| !is_progress(line)).collect();
-        // The rotating stages may take longer, and some of them expect failures.
-        let is_healthy =
-            matches!(self.stage.set, Set::Rotating(_)) || (seconds < HUNG_SUITE.as_secs() && !has_failed_test);
+        let is_healthy = seconds < HUNG_SUITE.as_secs() && !has_failed_test;
         if is_unfinished && self.is_out_of_time() && is_healthy {
-            return (Outcome::left_out(self.stage.name, &format!("the time was up after {seconds} s")), output);
+            return (
+                Outcome::left_out(self.stage.name, &format!("the time was up after {seconds} s, so it stays due")),
+                output,
+            );
         }
         if is_unfinished {
             output += &format!("\nxtask: the stage was terminated at its deadline, after {seconds} s\n");

@@ -4,9 +4,8 @@ use std::time::Duration;
 
 use anyhow::Result;
 
-use super::MAY_SKIP;
 use crate::checkout::Checkout;
-use crate::compatibility::{LAST_RELEASE, released_tests};
+use crate::compatibility::released_tests;
 use crate::languages::{self, c, go, kotlin, node, python, rust, swift};
 use crate::{adapters, compatibility, conformance, faults, fuzz, models, package, simulation, sources, vm};
 
@@ -20,14 +19,13 @@ pub enum Set {
     Check,
     /// `make test`, with which CI begins.
     Test,
-    /// Every run of CI.
+    /// CI, however little time is left. With `make test`, these must take at most 32 minutes on two cores from empty
+    /// caches, so that a machine that is 2.5 times slower still ends in time.
     Always,
-    /// CI, whenever the inputs have changed, and however long it takes.
-    Guarantee(Inputs),
-    /// CI, whenever the inputs have changed, until its time is up.
+    /// CI, if the inputs have changed since the stage last passed, unless the time is up.
     OnChange(Inputs),
-    /// CI, if the inputs have changed, in the time that is left. The stage whose last pass is oldest goes first.
-    Rotating(Inputs),
+    /// Only `make test-all`.
+    Full,
     /// None. Run it before a release, and after work on what it tests.
     ByName,
 }
@@ -55,53 +53,84 @@ impl Stage {
     }
 }
 
-use Set::{Always, ByName, Check, Guarantee, OnChange, Rotating, Test};
+use Set::{Always, ByName, Check, Full, OnChange, Test};
 use Start::{After, Alone};
 
 /// If this stage fails, those below it are skipped.
 pub const BUILD: &str = "build";
 
-const COMMON: &[&str] = &[".cargo", "Cargo.lock", "Cargo.toml", "common", "proto", "xtask/src"];
-const SERVER: &[&str] = &["server", "cli", "client-rust", "src"];
-const HARNESS: &[&str] = &[".config", "tests/Cargo.toml", "tests/embedded", "tests/harness", "tests/support"];
-const RELEASES: &[&str] = &["tests/released", "tests/integration/released"];
-const SIMULATED: Inputs = &[COMMON, SERVER, HARNESS, RELEASES, &["tests/simulation", "tests/linearizability"]];
-/// What all clients share. The server is not among it: `conformance` tests the clients against each new server.
-const CLIENT: &[&str] = &["client-rust", "bindings", "docs/guides/clients.md", "tests/released"];
-const C: &[&str] = &["docs/guides/c.md"];
-const GO: &[&str] = &["go", "examples/*-go/*", "docs/guides/go.md"];
-/// With the pages whose tables the benchmarks write.
-const BENCHMARKS: &[&str] = &["bench/compare", "bench/report.json", "README.md", "docs/reference/performance.md"];
+/// What every build depends on.
+const COMMON: &[&str] = &[
+    ".cargo",
+    "Cargo.lock",
+    "Cargo.toml",
+    "common",
+    "proto",
+    "client-rust/Cargo.toml",
+    "client-rust/src",
+    "xtask/src/cargo.rs",
+    "xtask/src/checkout.rs",
+    "xtask/src/process.rs",
+    "xtask/src/setup",
+];
+/// The binary `d-engine`, without its console, which only `make test` and `integrations` open.
+const BINARY: &[&str] = &["server", "cli/Cargo.toml", "cli/common", "cli/src"];
+const HARNESS: &[&str] = &[".config", "tests/Cargo.toml", "tests/harness", "tests/support"];
+const SIMULATED: Inputs = &[
+    COMMON,
+    HARNESS,
+    &["server", "tests/simulation", "tests/linearizability", "tests/released/*/peers/*.gz", "xtask/src/simulation.rs"],
+];
+const UPGRADED: Inputs = &[COMMON, BINARY, HARNESS, &["tests/integration/released", "xtask/src/compatibility.rs"]];
+/// What the clients in other languages share. The server is not among it: `conformance` tests them against each new server.
+const CLIENT: &[&str] = &[
+    "bindings/bridge",
+    "docs/guides/clients.md",
+    "tests/released/api/changed.txt",
+    "tests/released/check",
+    "xtask/src/languages/mod.rs",
+];
+const C: &[&str] = &["bindings/c", "docs/guides/c.md", "tests/released/api/c.txt", "xtask/src/languages/c.rs"];
+const GO: &[&str] = &["bindings/c", "go", "examples/*-go/*", "*/go.md", "*/go.rs", "*/go.txt"];
 const PYTHON: &[&str] = &["*python*"];
-const NODE: &[&str] = &["node", "package.json", "examples/*-typescript/*", "docs/guides/node.md"];
-const KOTLIN: &[&str] = &["*kotlin*", "*java*", "docs/guides/kotlin.md", "docs/guides/java.md"];
-const SWIFT: &[&str] = &["*swift*", "docs/guides/swift.md", "tests/conformance"];
-const ADAPTERS: Inputs = &[COMMON, CLIENT, GO, PYTHON, NODE, KOTLIN, &["tests/external/adapters", "docs/guides"]];
-const LINTED: Inputs = &[COMMON, CLIENT, GO, PYTHON, NODE, KOTLIN, &["*.go", "*.mjs", "*.py", "scripts/docs"]];
+const NODE: &[&str] = &[
+    "bindings/node",
+    "node",
+    "package.json",
+    "examples/*-typescript/*",
+    "docs/guides/node.md",
+    "tests/released/api/node.txt",
+    "xtask/src/languages/node.rs",
+];
+const KOTLIN: &[&str] = &["bindings/uniffi", "*kotlin*", "*java*", "examples/*-spring/*"];
+const SWIFT: &[&str] = &["bindings/c", "bindings/uniffi", "*swift*", "tests/conformance"];
+const CONFORMING: Inputs =
+    &[COMMON, BINARY, HARNESS, CLIENT, C, GO, PYTHON, NODE, KOTLIN, &["tests/conformance", "xtask/src/conformance.rs"]];
+const ADAPTERS: Inputs = &[COMMON, CLIENT, GO, PYTHON, NODE, KOTLIN, &["*adapters*", "docs/guides"]];
 
-/// The stages, in the order in which they start. So when CI runs out of time, it leaves out those at the end. Only two
-/// clients are tested at a time, because each compiler uses the whole machine.
+/// The stages, in the order in which they start. Those that CI may leave out are in the order of their importance, because
+/// it leaves out the last ones. Only two clients are tested at a time, because each compiler uses the whole machine.
 pub const STAGES: &[Stage] = &[
     alone("quick_tests", Check, rust::test_quickly),
     alone("quick_simulation", Check, simulation::test_if_built),
     alone("format", Always, sources::check_format),
     alone(BUILD, Always, rust::build),
+    alone("lint", Always, lint),
+    alone("simulation_lint", Always, simulation::lint),
+    alone("client_lint", Always, languages::lint),
     alone("tests", Test, rust::test),
+    alone("dependencies", Always, sources::check_dependencies),
+    alone("model_guards", Always, models::check_guards),
     alone("rustdoc", Always, rust::test_with_rustdoc),
     alone("go_checker", Always, go::test_checker),
     // Its unoptimised servers have production timeouts, and keep no leader if other stages take the processors.
     alone("faults", Always, faults::test),
-    alone("simulation", Guarantee(SIMULATED), simulation::test),
-    alone("models", Guarantee(&[&["tests/models", "xtask/src/models.rs"]]), |x| models::run(x, &Default::default())),
-    alone("upgrade", Guarantee(&[COMMON, SERVER, HARNESS, RELEASES]), |x| compatibility::upgrade(x, LAST_RELEASE)),
-    alone("model_guards", Always, models::check_guards),
-    alone("conformance", Always, conformance::test),
-    alone("dependencies", Always, sources::check_dependencies),
-    alone("lint", OnChange(&[&[":!*.md"]]), lint),
-    alone("simulation_lint", OnChange(SIMULATED), simulation::lint),
-    alone("xtask", OnChange(&[&["xtask", "scripts", "Cargo.toml"]]), sources::test_xtask),
+    alone("upgrade", OnChange(UPGRADED), compatibility::upgrade),
+    alone("simulation", OnChange(SIMULATED), simulation::test),
+    alone("conformance", OnChange(CONFORMING), conformance::test),
     alone("integrations", OnChange(&[&["."]]), rust::test_integrations),
-    alone("client_lint", OnChange(LINTED), languages::lint),
+    alone("models", OnChange(&[&["tests/models", "xtask/src/models.rs"]]), |x| models::run(x, &Default::default())),
+    alone("xtask", OnChange(&[&["xtask", "scripts", "Cargo.toml"]]), sources::test_xtask),
     alone("uniffi", OnChange(&[COMMON, &["bindings/uniffi", "kotlin/src", "swift"]]), kotlin::check_generated),
     Stage { name: "go_client", set: OnChange(&[COMMON, CLIENT, GO]), start: After(&[]), run: go::test },
     Stage { name: "c_client", set: OnChange(&[COMMON, CLIENT, C]), start: After(&["go_client"]), run: c::test },
@@ -115,16 +144,14 @@ pub const STAGES: &[Stage] = &[
     },
     alone("swift", OnChange(&[COMMON, CLIENT, SWIFT]), swift::test),
     alone("adapters", OnChange(ADAPTERS), adapters::test),
-    alone("exhaustive", Rotating(&[COMMON, SERVER, HARNESS, &["tests/integration"]]), rust::test_exhaustively),
-    alone("python_free_threaded", Rotating(&[COMMON, CLIENT, PYTHON]), python::test_free_threaded),
-    alone("go_benchmarks", Rotating(&[COMMON, SERVER, GO, BENCHMARKS]), go::test_benchmarks),
-    alone("released_tests", Rotating(&[COMMON, SERVER, HARNESS, CLIENT, GO, NODE, PYTHON]), |x| {
-        released_tests::run(x, &[])
-    }),
-    alone("etcd", Rotating(&[COMMON, SERVER, &["tests/external/etcd"]]), etcd),
-    alone("guard", Rotating(&[COMMON, SERVER, HARNESS, &["bench"]]), |x| rust::guard(x, &[])),
-    alone("targets", Rotating(&[COMMON, CLIENT, SERVER, &["lead"]]), |x| rust::check_targets(x, &[])),
-    alone("fuzz", Rotating(&[COMMON, SERVER, &["tests/fuzz"]]), |x| fuzz::run(x, 10, &[])),
+    alone("exhaustive", Full, rust::test_exhaustively),
+    alone("python_free_threaded", Full, python::test_free_threaded),
+    alone("go_benchmarks", Full, go::test_benchmarks),
+    alone("released_tests", Full, |x| released_tests::run(x, &[])),
+    alone("etcd", Full, |x| compatibility::etcd::run(x, &[])),
+    alone("guard", Full, |x| rust::guard(x, &[])),
+    alone("targets", Full, |x| rust::check_targets(x, &[])),
+    alone("fuzz", Full, |x| fuzz::run(x, 10, &[])),
     alone("packages", ByName, |x| package::release(x, None)),
     alone("release", ByName, rust::test_release),
     alone("systemd", ByName, |x| vm::run(x, "systemd")),
@@ -135,14 +162,6 @@ const fn alone(name: &'static str, set: Set, run: fn(&Checkout) -> Result<()>) -
     Stage { name, set, start: Alone, run }
 }
 
-fn etcd(x: &Checkout) -> Result<()> {
-    if x.setting(MAY_SKIP).is_some() && !compatibility::etcd::has_namespaces(x) {
-        println!("etcd: not run: its tests need network and process namespaces");
-        return Ok(());
-    }
-    compatibility::etcd::run(x, &[])
-}
-
 fn lint(x: &Checkout) -> Result<()> {
     sources::lint_shell(x)?;
     rust::lint(x)?;
@@ -151,7 +170,48 @@ fn lint(x: &Checkout) -> Result<()> {
 
 #[cfg(test)]
 mod tests {
+    use std::process::Command;
+
     use super::*;
+
+    fn files(paths: &[&str]) -> String {
+        let root = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
+        let listed = Command::new("git").args(["-C", root, "ls-files", "--"]).args(paths).output().unwrap();
+        String::from_utf8(listed.stdout).unwrap()
+    }
+
+    fn stages_with_inputs() -> impl Iterator<Item = (&'static str, Vec<&'static str>)> {
+        STAGES
+            .iter()
+            .filter_map(|it| if let OnChange(inputs) = it.set { Some((it.name, inputs.concat())) } else { None })
+    }
+
+    /// The stages that an edit of a file makes due.
+    fn due_after(file: &str) -> Vec<&'static str> {
+        let due = stages_with_inputs().filter(|(_, inputs)| files(inputs).lines().any(|input| input == file));
+        due.map(|(name, _)| name).collect()
+    }
+
+    #[test]
+    fn an_edit_runs_only_the_stages_that_it_can_break() {
+        assert_eq!(due_after("server/src/lib.rs"), ["upgrade", "simulation", "conformance", "integrations"]);
+        assert_eq!(due_after("cli/console/src/lib.rs"), ["integrations"]);
+        assert_eq!(due_after("bindings/node/src/lib.rs"), ["conformance", "integrations", "node", "adapters"]);
+    }
+
+    /// After a rename, a stage would silently stop running.
+    #[test]
+    fn every_input_exists() {
+        for (name, inputs) in stages_with_inputs() {
+            inputs.into_iter().for_each(|input| assert_ne!(files(&[input]), "", "{name} depends on {input}"));
+        }
+    }
+
+    #[test]
+    fn stages_that_ci_may_leave_out_come_last() {
+        let mut rest = STAGES.iter().skip_while(|stage| !matches!(stage.set, OnChange(_)));
+        assert!(rest.all(|stage| !matches!(stage.set, Test | Always)));
+    }
 
     #[test]
     fn stages_wait_only_for_stages_above_them() {

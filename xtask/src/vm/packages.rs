@@ -13,7 +13,7 @@ use anyhow::{Result, bail};
 use xshell::cmd;
 
 use crate::checkout::{Checkout, file_name};
-use crate::compatibility::{self, LAST_RELEASE};
+use crate::compatibility;
 use crate::package::server::{self, BINARIES, Binary};
 
 const TARGET: &str = "x86_64-unknown-linux-musl";
@@ -34,8 +34,8 @@ pub fn build(x: &Checkout, work: &Path) -> Result<()> {
     };
     x.link(on_host, work.join("bin/d-engine"))?;
     let sources = x.create_dir(work.join("released"))?;
-    compatibility::extract(x, LAST_RELEASE, &sources)?;
-    pack(&x.with_root(&sources), work, "released", server, &compatibility::released_server(x, LAST_RELEASE)?)
+    compatibility::extract(x, &sources)?;
+    pack(&x.with_root(&sources), work, "released", server, &compatibility::released_server(x)?)
 }
 
 /// Packs an existing binary. Its copy loads this machine's libraries from /payload, because the guest's may be too old.

@@ -25,7 +25,7 @@ const SETUP: Section = Section("docs/operating/systemd.md", "Setting up a node b
 const TLS: Section = Section("docs/operating/tls.md", "Configuring a node");
 const AUDIT: Section = Section("docs/operating/audit-log.md", "Enabling it");
 const RESTART: Section = Section("docs/operating/upgrading.md", "Rolling restart");
-const OLDER_RELEASES: Section = Section(RESTART.0, "Notes for older releases");
+const OLD_UNIT: Section = Section(RESTART.0, "Moving the disk of an old systemd unit");
 const BACKUPS: Section = Section("docs/operating/backups.md", "Scheduling backups");
 const RECOVERY: Section = Section("docs/operating/disaster-recovery.md", "Recovering from quorum loss");
 const AGENT: Section = Section("docs/guides/lead-agent.md", "As a service");
@@ -78,9 +78,9 @@ fn upgrade_with_private_disk(m: &Machine) -> Result<()> {
         m.guest.run(&format!("umount /dev/vdb; mount --mkdir /dev/vdb {mount_point}"))?;
         m.guest.fails("systemctl start d-engine", "Assertion failed")?;
     }
-    follow(m, OLDER_RELEASES, &["disable --now", "rm /var"])?;
+    follow(m, OLD_UNIT, &["disable --now", "rm /var"])?;
     m.guest.run("umount /dev/vdb; mount --mkdir /dev/vdb /var/lib/d-engine")?;
-    follow(m, OLDER_RELEASES, &["enable --now"])?;
+    follow(m, OLD_UNIT, &["enable --now"])?;
     m.host.prints(&format!("{PLAIN_CLIENT} kv get --raw kept"), "yes")?;
 
     m.guest.run(

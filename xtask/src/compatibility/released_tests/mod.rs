@@ -6,7 +6,6 @@
 mod results;
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, ensure};
@@ -33,7 +32,7 @@ pub enum Suite {
 pub fn run(x: &Checkout, suites: &[Suite]) -> Result<()> {
     let list = x.read_file(EXCEPTIONS)?;
     let exceptions = Exception::parse_all(&list).context(EXCEPTIONS)?;
-    let release = &sources(x)?;
+    let release = &sources(x, &exceptions)?;
     let mut problems = Vec::new();
     for &suite in if suites.is_empty() { Suite::value_variants() } else { suites } {
         let tests = match suite {
@@ -57,23 +56,29 @@ pub fn run(x: &Checkout, suites: &[Suite]) -> Result<()> {
     Ok(())
 }
 
-/// The release's files. They are kept, so that compilers can reuse their work and a failed test can be read.
-fn sources(x: &Checkout) -> Result<PathBuf> {
-    let parent = x.create_dir(x.target.join("released"))?;
-    let release = parent.join(LAST_RELEASE);
-    if !release.exists() {
-        let work = tempfile::tempdir_in(parent)?;
-        extract(x, LAST_RELEASE, work.path())?;
-        let x = x.at(work.path());
-        // No test may reach the released package by accident.
-        x.remove_path("python/d_engine")?;
-        // `include!` accepts no inner attributes.
-        let main = x.read_file("cli/tests/commands/main.rs")?;
-        let items: Vec<&str> =
-            main.lines().filter(|line| !line.starts_with("//!") && !line.starts_with("#![")).collect();
-        x.write_file("cli/tests/commands/main.rs", items.join("\n"))?;
-        fs::rename(work.path(), &release)?;
+/// The release's files, with today's in place of those that the exceptions name. They are kept, so that a failed test can
+/// be read.
+fn sources(x: &Checkout, exceptions: &[Exception]) -> Result<PathBuf> {
+    let release = x.target.join("released").join(LAST_RELEASE);
+    x.remove_path(&release)?;
+    extract(x, &x.create_dir(&release)?)?;
+    let (today, x) = (&x.root, x.at(&release));
+    // No test may reach the released package by accident.
+    x.remove_path("python/d_engine")?;
+    // Its own API lists are those of the release before it.
+    x.remove_path("tests/released")?;
+    x.link(today.join("tests/released"), "tests/released")?;
+    for file in exceptions.iter().filter_map(Exception::file) {
+        ensure!(x.path(file).exists() || today.join(file).exists(), "{EXCEPTIONS} names {file}, which does not exist");
+        x.remove_path(file)?;
+        if today.join(file).exists() {
+            x.copy_file(today.join(file), file)?;
+        }
     }
+    // `include!` accepts no inner attributes.
+    let main = x.read_file("cli/tests/commands/main.rs")?;
+    let items: Vec<&str> = main.lines().filter(|line| !line.starts_with("//!") && !line.starts_with("#![")).collect();
+    x.write_file("cli/tests/commands/main.rs", items.join("\n"))?;
     Ok(release)
 }
 

@@ -1,5 +1,7 @@
 //! Reads the reports of test runners, and compares them with the list of exceptions.
 
+use std::path::Path;
+
 use anyhow::{Context as _, Result, ensure};
 use clap::ValueEnum as _;
 use roxmltree::{Document, Node};
@@ -15,25 +17,33 @@ pub struct Test {
     pub has_passed: bool,
 }
 
-/// A released test that need not pass.
+/// A released test that need not pass, or a file of the release that today's replaces.
 pub struct Exception<'a> {
     suite: Suite,
     name: &'a str,
-    /// Whether it expects a wrong result. Otherwise it uses a private item, and its result does not count.
+    /// Whether it expects what was changed on purpose. Otherwise it relies on something undocumented, and its result does
+    /// not count.
     must_fail: bool,
 }
 
 impl<'a> Exception<'a> {
     pub fn parse_all(list: &'a str) -> Result<Vec<Self>> {
         let lines = list.lines().filter(|line| !line.is_empty() && !line.starts_with('#'));
-        let expected = "expected `corrected` or `internal`, a suite, a test and a reason, separated by ` | `";
+        let expected =
+            "expected `changed`, `corrected` or `undocumented`, a suite, a test and a reason, separated by ` | `";
         lines.map(|line| Self::parse(line).with_context(|| format!("{expected}: {line}"))).collect()
     }
 
     fn parse(line: &'a str) -> Option<Self> {
         let fields: Vec<&str> = line.trim().splitn(4, " | ").collect();
-        let [kind @ ("corrected" | "internal"), suite, name, _reason] = fields[..] else { return None };
-        Some(Self { suite: Suite::from_str(suite, true).ok()?, name, must_fail: kind == "corrected" })
+        let [kind @ ("changed" | "corrected" | "undocumented"), suite, name, _reason] = fields[..] else { return None };
+        Some(Self { suite: Suite::from_str(suite, true).ok()?, name, must_fail: kind != "undocumented" })
+    }
+
+    /// The path of the file that it names instead of a test. A test that does not compile cannot fail on its own.
+    pub fn file(&self) -> Option<&'a str> {
+        let extension = Path::new(self.name).extension()?;
+        ["go", "md", "mts", "py", "rs", "ts"].iter().any(|known| extension == *known).then_some(self.name)
     }
 
     /// A name without pytest's `[parameters]` covers all of them.
@@ -44,11 +54,11 @@ impl<'a> Exception<'a> {
 
 /// Describes each result of a suite that the exceptions do not allow.
 pub fn compare(suite: Suite, tests: &[Test], exceptions: &[Exception]) -> Vec<String> {
-    let exceptions = || exceptions.iter().filter(|exception| exception.suite == suite);
+    let exceptions = || exceptions.iter().filter(|exception| exception.suite == suite && exception.file().is_none());
     let wrong = tests.iter().filter_map(|test| {
         let problem = match exceptions().find(|exception| exception.covers(test)) {
-            None if !test.has_passed => "fails: restore the released behaviour, unless it was a wrong result",
-            Some(exception) if exception.must_fail && test.has_passed => "passes, but is listed as corrected",
+            None if !test.has_passed => "fails: restore the released behaviour, or list the intended break",
+            Some(exception) if exception.must_fail && test.has_passed => "passes, but is listed as a break",
             _ => return None,
         };
         Some(format!("`{}` {problem}", test.name))
@@ -97,17 +107,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_listed_tests_may_fail_and_corrected_ones_must() {
-        let list = "corrected | cli | fixed | why\ncorrected | cli | passes | why\ncorrected | cli | skipped | why\n\
-            internal | cli | private | why\ninternal | go | fixed_not | why";
+    fn only_listed_tests_may_fail_and_intended_breaks_must() {
+        let list = "corrected | cli | fixed | why\nchanged | cli | passes | why\ncorrected | cli | skipped | why\n\
+            undocumented | cli | private | why\nundocumented | go | fixed_not | why\nchanged | cli | cli/a.rs | why";
         let xml = r#"<testsuite>
             <testcase name="good"/><testcase name="passes"/><testcase name="skipped"><skipped/></testcase>
             <testcase name="fixed"><failure/></testcase><testcase name="fixed_not"><error/></testcase>
             <testcase name="private[a]"/><testcase name="private[b]"><failure/></testcase>
         </testsuite>"#;
         let expected = [
-            "`passes` passes, but is listed as corrected",
-            "`fixed_not` fails: restore the released behaviour, unless it was a wrong result",
+            "`passes` passes, but is listed as a break",
+            "`fixed_not` fails: restore the released behaviour, or list the intended break",
             "`skipped` is listed, but did not run",
         ];
         assert_eq!(compare(Suite::Cli, &from_junit(xml).unwrap(), &Exception::parse_all(list).unwrap()), expected);
@@ -116,7 +126,7 @@ mod tests {
 
     #[test]
     fn an_exception_needs_a_kind_a_suite_and_a_reason() {
-        for line in ["corrected | go | a", "corrected | go | a |  ", "flaky | go | a | why", "internal | c | a | why"] {
+        for line in ["corrected | go | a", "corrected | go | a |  ", "flaky | go | a | why", "changed | c | a | why"] {
             assert!(Exception::parse_all(line).is_err(), "{line}");
         }
     }
