@@ -50,7 +50,6 @@
 // FormerCluster             a cluster from which a data directory was recovered
 // begin_alone               the initial state of a new cluster with this node as its only voter
 // replay                    applies the rest of a stopped node's log, committed or not
-// ExtraConsensusConfig      settings kept out of `ConsensusConfig`, where a new field would break applications
 
 mod cluster_time;
 mod disk_space;
@@ -111,7 +110,6 @@ pub(crate) use roles::{ReportedMember, ReportedMembers};
 pub(crate) use snapshots::{has_interrupted_snapshot_installation, newest_intact_snapshot};
 #[doc(hidden)]
 pub use start::ConsensusConfig;
-pub(crate) use start::ExtraConsensusConfig;
 pub use types::{Member, Membership};
 
 #[doc(hidden)]

@@ -208,6 +208,7 @@ impl Node {
         let address = listener.local_addr().unwrap().to_string();
         let config = ConsensusConfig {
             timings,
+            leader_timeout: timings.leader_timeout_min(),
             persistence,
             pending_bytes_max: 1 << 20,
             ..consensus_config(id, members, &RaftNodeConfig::default(), snapshots.path())

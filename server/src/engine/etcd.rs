@@ -227,24 +227,12 @@ impl Engine {
         permitted.inspect_err(|error| self.audit_permission_check("Kv/Txn", Some(plan), Err(error)))
     }
 
-    /// Evaluates a read-only plan against a single state: linearizably, or from this node's own state.
+    /// Evaluates a read-only plan against a single state: linearizably, or from this node's own state. The plan is
+    /// shared, so that a caller can read again without copying it.
     ///
     /// # Errors
     /// As [`get`](Self::get).
-    pub async fn read_plan(
-        &self,
-        plan: v1::Plan,
-        linearizable: bool,
-        deadline: Deadline,
-    ) -> Result<(Option<v1::ResponseHeader>, v1::PlanReply), EngineError> {
-        return_after_yield(
-            self.read_shared_etcd_txn(Arc::new(plan), linearizable, deadline, MemoryAllowance::UNLIMITED).await,
-        )
-        .await
-    }
-
-    /// As [`read_plan`](Self::read_plan), for a caller that may read again: no attempt copies the plan.
-    pub(crate) async fn read_shared_etcd_txn(
+    pub(crate) async fn read_plan(
         &self,
         plan: Arc<v1::Plan>,
         linearizable: bool,
@@ -254,7 +242,7 @@ impl Engine {
         self.check_request_size(prost::Message::encoded_len(&*plan))?;
         let plan_copy = reads_past_revision(&plan).then(|| Arc::clone(&plan));
         let read = RangeRead::<Arc<v1::Plan>, _, _> {
-            evaluate_current: |store, plan, allowance| store.read_plan_with_memory_limit(plan, allowance.bytes_max),
+            evaluate_current: |store, plan, allowance| store.read_plan(plan, allowance.bytes_max),
             // Never runs: the default `options` below read the current state.
             evaluate_past: |_, _, _| Err(KvError::NotReadOnly.into()),
             allowance: allowance.clone(),
@@ -344,7 +332,7 @@ impl Engine {
         let accepts_large_entries = |(member, _is_voter): &(Member, bool)| {
             !member.has_started() || EtcdMemberInfo::parse(&member.application_address).is_some()
         };
-        let mut max = self.inner.extra_config.request_bytes_max;
+        let mut max = self.inner.config.request_bytes_max;
         if bytes > REQUEST_BYTES_MAX && !self.consensus().membership().members.values().all(accepts_large_entries) {
             max = max.min(REQUEST_BYTES_MAX);
         }

@@ -127,11 +127,6 @@ pub struct EngineConfig {
     /// Directories whose size is part of the status. If a consistency check finds that this node's state has diverged
     /// from the others', that is recorded in the first directory.
     pub data_directories: Vec<PathBuf>,
-}
-
-/// Settings beyond [`EngineConfig`], which cannot gain fields because applications may list them all.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct ExtraEngineConfig {
     /// `etcd.request_bytes_max`
     pub(crate) request_bytes_max: usize,
     /// `raft.state_machine.history.retained_revisions`
@@ -160,7 +155,6 @@ struct Inner {
     /// `None`: watches are disabled.
     watches: Option<Hub>,
     config: EngineConfig,
-    extra_config: ExtraEngineConfig,
     /// The storage quota; 0: there is none.
     store_bytes_max: AtomicU64,
     /// Proposes the log entries that expire leases and client sessions when no other entries flow.
@@ -214,19 +208,6 @@ impl Engine {
     #[must_use]
     #[doc(hidden)]
     pub fn new(consensus: Consensus, kv: Arc<KvStateMachine>, config: EngineConfig, metrics: Arc<Metrics>) -> Self {
-        let extra_config =
-            ExtraEngineConfig { request_bytes_max: crate::limits::REQUEST_BYTES_MAX, ..ExtraEngineConfig::default() };
-        Self::with_extra_config(consensus, kv, config, extra_config, metrics)
-    }
-
-    /// As [`new`](Self::new), with further settings.
-    pub(crate) fn with_extra_config(
-        consensus: Consensus,
-        kv: Arc<KvStateMachine>,
-        config: EngineConfig,
-        extra_config: ExtraEngineConfig,
-        metrics: Arc<Metrics>,
-    ) -> Self {
         let build_inner = |engine: &Weak<Inner>| {
             // `poison` holds the node's fatal error. Its `guard` turns a panic of the named task into that error.
             let poison = consensus.poison();
@@ -239,7 +220,7 @@ impl Engine {
             let revision_times = RevisionTimes::start(kv.clone(), poison, &mut tasks);
             if let Some(retention) = config.history_retention {
                 let (consensus, kv, revision_times) = (consensus.clone(), kv.clone(), revision_times.clone());
-                let retained_revisions = extra_config.retained_revisions;
+                let retained_revisions = config.retained_revisions;
                 let compactor = Compactor { consensus, kv, revision_times, retention, retained_revisions };
                 tasks.spawn(poison.guard("history compaction", compactor.run()));
             }
@@ -265,12 +246,12 @@ impl Engine {
             let backups = Backups::new(metrics.clone(), config.data_directories.first());
             tasks.spawn(poison.guard("freeing recent changes", free_idle_changes(Arc::downgrade(&kv))));
             tasks.spawn(fail_on_write_error(Arc::downgrade(&kv), poison.clone()));
+            let password_auth = PasswordAuth::new(&config);
             Inner {
                 consensus,
                 kv,
                 watches,
                 config,
-                extra_config,
                 store_bytes_max: AtomicU64::new(0),
                 expirer,
                 lessor,
@@ -285,7 +266,7 @@ impl Engine {
                 revision_times,
                 consistency_checker,
                 backups,
-                password_auth: PasswordAuth::new(&extra_config),
+                password_auth,
                 dry_run_logged_at: AtomicU64::new(0),
                 audit_log: OnceLock::new(),
                 jwt_verifier: OnceLock::new(),

@@ -252,6 +252,25 @@ async fn time_to_live_and_list_show_what_was_granted() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn incomplete_requests_and_lease_reads_at_a_past_revision_are_rejected() {
+    let cluster = Cluster::start(1).await;
+    let (leader, _) = cluster.roles().await;
+    let (engine, lease) = (&leader.engine, leader.grant(LONG_MS).await.get());
+    leader.put("k").await;
+    for (revision, expected) in [(0, None), (1, Some(ErrorCode::InvalidArgument))] {
+        let read = Some(v1::ReadOptions { revision, ..Default::default() });
+        let one = engine.lease_time_to_live(v1::LeaseTimeToLiveRequest { lease, keys: true, read }, soon()).await;
+        let all = engine.leases(v1::LeaseListRequest { read, ..Default::default() }, soon()).await;
+        assert_eq!((code(one), code(all)), (expected, expected), "revision {revision}");
+    }
+    let renewed = engine.renew_lease(v1::LeaseRenewRequest::default(), soon()).await;
+    assert_eq!(code(renewed), Some(ErrorCode::InvalidArgument));
+    let read = engine.lease_time_to_live(v1::LeaseTimeToLiveRequest::default(), soon()).await;
+    assert_eq!(code(read), Some(ErrorCode::LeaseNotFound));
+    assert_eq!(code(engine.compact(v1::CompactRequest::default(), soon()).await), Some(ErrorCode::InvalidArgument));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn clients_of_etcd_are_shown_more_keys_of_a_lease_than_fit_in_other_answers() {
     let cluster = Cluster::start(3).await;
     let (leader, followers) = cluster.roles().await;

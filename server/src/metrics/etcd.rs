@@ -14,7 +14,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::Histogram;
 use prost_reflect::{DescriptorPool, MethodDescriptor};
 
-use super::{Metrics, add, add_with};
+use super::{Figures, Metrics, add, add_with};
 use crate::config::{ETCD_VERSION, RaftNodeConfig};
 
 /// gRPC's status codes as Go names them, in the order of their numbers.
@@ -185,14 +185,12 @@ impl EtcdMetrics {
         }
     }
 
-    /// Sets the values that are read at a scrape. `puts` and `deletes` are running totals. These values are not in
-    /// `Figures`, which holds the other gauges of a scrape, because adding a field to that public struct would break
-    /// its users.
-    pub(crate) fn set_scrape_values(&self, is_learner: bool, (puts, deletes): (u64, u64)) {
-        self.is_learner.set(i64::from(is_learner));
+    /// Takes the values that are read at a scrape.
+    pub(super) fn update(&self, figures: &Figures) {
+        self.is_learner.set(i64::from(figures.is_learner));
         // A counter cannot be set, so it is raised to the total.
-        self.puts.inner().fetch_max(puts, Ordering::Relaxed);
-        self.deletes.inner().fetch_max(deletes, Ordering::Relaxed);
+        self.puts.inner().fetch_max(figures.puts, Ordering::Relaxed);
+        self.deletes.inner().fetch_max(figures.deletes, Ordering::Relaxed);
     }
 
     pub(crate) fn record_rpc_start(&self, method: GrpcMethod) {
@@ -219,7 +217,6 @@ mod tests {
     use std::collections::BTreeSet;
 
     use super::*;
-    use crate::metrics::Figures;
 
     /// The metrics of a node that exports etcd's names if `etcd_names` is true. A `quota` of 0 means no storage quota.
     fn metrics(etcd_names: bool, quota: u64) -> Metrics {

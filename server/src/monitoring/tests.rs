@@ -27,7 +27,7 @@ impl Server {
             let _ = stopped.await;
         };
         let node = MonitoredNode::from_state_fn(move || observed.lock().clone());
-        let serving = tokio::spawn(serve_node(listener, node, Arc::new(Metrics::new()), shutdown));
+        let serving = tokio::spawn(serve(listener, node, Arc::new(Metrics::new()), shutdown));
         Self { address, state, stop, serving }
     }
 

@@ -69,7 +69,7 @@ impl Ports {
         stop_flag: &watch::Receiver<bool>,
     ) -> Option<ServeFuture> {
         let serve = |listener| {
-            monitoring::serve_node(listener, monitored.clone(), metrics.clone(), stop_signal(stop_flag.clone())).boxed()
+            monitoring::serve(listener, monitored.clone(), metrics.clone(), stop_signal(stop_flag.clone())).boxed()
         };
         serve_all(self.monitoring.drain(..).map(serve).collect(), self.shutdown_guard.clone())
     }

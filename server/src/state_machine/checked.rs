@@ -17,8 +17,6 @@ use crate::storage::{LogPosition, StorageError};
 /// A wrapper whose methods fail with [`StorageError::BrokenContract`] at the state machine's first contract violation.
 pub(crate) struct ContractChecked {
     machine: Arc<dyn StateMachine>,
-    /// The position of the last snapshot that was restored.
-    restored_position: Mutex<Option<LogPosition>>,
     /// Serializes `save`: a snapshot and a backup may be due at once, and the trait does not require support for
     /// concurrent calls.
     saving: Mutex<()>,
@@ -26,7 +24,7 @@ pub(crate) struct ContractChecked {
 
 impl ContractChecked {
     pub(crate) fn new(machine: Arc<dyn StateMachine>) -> Self {
-        Self { machine, restored_position: Mutex::default(), saving: Mutex::default() }
+        Self { machine, saving: Mutex::default() }
     }
 }
 
@@ -39,14 +37,8 @@ impl StateMachine for ContractChecked {
         self.machine.applied()
     }
 
-    /// The last log position that the state machine has stored durably; `None` if it keeps its state only in memory.
-    ///
-    /// The position of the restored snapshot is also reported as `None`. Releases up to 0.6.0 required even an
-    /// in-memory state machine to report a restored snapshot as durable. Such a state machine never reports a later
-    /// position, so the log would never be purged beyond that snapshot. With `None`, it is purged up to each new
-    /// snapshot, from which the node would restart.
     fn durable(&self) -> Option<LogPosition> {
-        self.machine.durable().filter(|durable| Some(*durable) != *self.restored_position.lock())
+        self.machine.durable()
     }
 
     fn apply(&self, entry: &CommittedEntry) -> Result<Vec<Bytes>, StorageError> {
@@ -97,9 +89,7 @@ impl StateMachine for ContractChecked {
 
     fn restore(&self, directory: &Path) -> Result<(), StorageError> {
         self.machine.restore(directory)?;
-        let applied = self.applied();
-        *self.restored_position.lock() = applied.position;
-        let missing = match applied {
+        let missing = match self.applied() {
             AppliedState { position: None, .. } => "position",
             AppliedState { membership: None, .. } => "membership",
             _ => return Ok(()),

@@ -16,7 +16,7 @@ use crate::consensus::{ConsensusConfig, SnapshotPolicy};
 use crate::engine::{EngineConfig, ReadPolicy};
 use crate::state_machine::kv::KvStateMachine;
 use crate::state_machine::{AppliedState, CommittedEntry, StateMachine};
-use crate::storage::{LogPosition, StorageError};
+use crate::storage::{FileIoGate, LogPosition, StorageError};
 
 /// How long a test waits for an event that normally comes at once.
 pub(crate) const TEST_TIMEOUT: Duration = Duration::from_secs(60);
@@ -71,6 +71,10 @@ pub(crate) fn engine_config() -> EngineConfig {
         history_retention: None,
         check_interval: None,
         data_directories: Vec::new(),
+        request_bytes_max: crate::limits::REQUEST_BYTES_MAX,
+        retained_revisions: 0,
+        token_ttl: Duration::ZERO,
+        token_idle_timeout: Duration::ZERO,
     }
 }
 
@@ -106,6 +110,9 @@ pub(crate) fn consensus_config(
         pending_bytes_max: config.raft.backpressure.max_pending_bytes,
         snapshot_directory: directory.join("snapshots"),
         snapshot_policy: SnapshotPolicy::OFF,
+        self_replacement: false,
+        leader_timeout: config.raft.timings().leader_timeout_min(),
+        file_io_gate: FileIoGate::default(),
     }
 }
 

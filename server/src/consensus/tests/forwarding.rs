@@ -34,7 +34,7 @@ impl Leader {
                 call
             })
         };
-        cluster.nodes[0].consensus.handle_forwarded(Arc::new(handler), || false);
+        cluster.nodes[0].consensus.set_forward_handler(Arc::new(handler), || FeatureLevel::Base);
         let identity = cluster.engines[0].state().unwrap().identity.unwrap();
         let route = v1::Route {
             cluster_id: identity.cluster_id.unwrap(),

@@ -12,6 +12,10 @@ fn group(commands: &[(u64, &'static [u8])]) -> VecDeque<(Ticket, Bytes)> {
         .collect()
 }
 
+fn propose_all(node: &Node, commands: VecDeque<(Ticket, Bytes)>, gathering: &Gathering) {
+    node.consensus.propose_all(ProposalFlow::Local, commands, EntryRequirements::NONE, gathering);
+}
+
 /// The next answers, by the serials of their proposals.
 async fn answers(gathering: &Gathering, count: usize) -> Vec<(u64, Answer)> {
     let mut all = Vec::new();
@@ -31,8 +35,8 @@ async fn a_group_is_applied_in_its_order_and_each_command_has_its_own_answer() {
     let cluster = Cluster::start_stable(1).await;
     let leader = cluster.leader().await;
     let gathering = Gathering::default();
-    leader.consensus.propose_all(group(&[(1, b"a"), (2, b"b")]), &gathering);
-    leader.consensus.propose_all(group(&[(3, b"c")]), &gathering);
+    propose_all(leader, group(&[(1, b"a"), (2, b"b")]), &gathering);
+    propose_all(leader, group(&[(3, b"c")]), &gathering);
     let expected = [(1, Ok("1".into())), (2, Ok("2".into())), (3, Ok("3".into()))];
     assert_eq!(answers(&gathering, 3).await, expected);
     assert_eq!(leader.list.commands(), ["a", "b", "c"]);
@@ -44,7 +48,7 @@ async fn only_a_queued_proposal_can_be_withdrawn() {
     let cluster = Cluster::start_stable(1).await;
     let leader = cluster.leader().await;
     let gathering = Gathering::default();
-    leader.consensus.propose_all(group(&[(1, b"a"), (2, b"b"), (3, b"c")]), &gathering);
+    propose_all(leader, group(&[(1, b"a"), (2, b"b"), (3, b"c")]), &gathering);
     assert!(gathering.withdraw(2));
     assert_eq!(answers(&gathering, 2).await, [(1, Ok("1".into())), (3, Ok("2".into()))]);
     assert_eq!(leader.list.commands(), ["a", "c"]);
@@ -58,7 +62,7 @@ async fn nothing_is_proposed_for_a_caller_that_is_gone() {
     let cluster = Cluster::start_stable(1).await;
     let leader = cluster.leader().await;
     let gathering = Gathering::default();
-    leader.consensus.propose_all(group(&[(1, b"a"), (2, b"b")]), &gathering);
+    propose_all(leader, group(&[(1, b"a"), (2, b"b")]), &gathering);
     drop(gathering);
     leader.consensus.propose(Bytes::from_static(b"c")).await.unwrap();
     assert_eq!(leader.list.commands(), ["c"]);
@@ -70,8 +74,8 @@ async fn the_answers_to_a_caller_that_is_gone_are_given_to_no_other_caller() {
     let cluster = Cluster::start_stable(1).await;
     let leader = cluster.leader().await;
     let (gone, other) = (Gathering::default(), Gathering::default());
-    leader.consensus.propose_all(group(&[(1, b"a"), (2, b"b")]), &gone);
-    leader.consensus.propose_all(group(&[(1, b"c")]), &other);
+    propose_all(leader, group(&[(1, b"a"), (2, b"b")]), &gone);
+    propose_all(leader, group(&[(1, b"c")]), &other);
     // One log entry has all commands as soon as the first commands have been dequeued.
     while gone.withdraw(0) {
         tokio::task::yield_now().await;
@@ -88,7 +92,7 @@ async fn a_refused_command_does_not_affect_the_others_of_its_group() {
     let leader = cluster.leader().await;
     let gathering = Gathering::default();
     let commands = group(&[(1, &TOO_LARGE), (2, &LARGE), (3, b"small"), (4, &LARGE), (5, &LARGE), (6, b"small")]);
-    leader.consensus.propose_all(commands, &gathering);
+    propose_all(leader, commands, &gathering);
     let mut answers = answers(&gathering, 6).await;
     answers.sort_by_key(|(serial, _)| *serial);
     let overloaded = Err(ProposeError::Overloaded { pending_bytes_max: 1 << 20 });
@@ -110,7 +114,7 @@ async fn a_group_is_refused_by_a_node_that_does_not_lead() {
     let leader = cluster.leader().await.consensus.node_id();
     for node in cluster.nodes.iter().filter(|node| node.consensus.node_id() != leader) {
         let gathering = Gathering::default();
-        node.consensus.propose_all(group(&[(1, b"a"), (2, b"b")]), &gathering);
+        propose_all(node, group(&[(1, b"a"), (2, b"b")]), &gathering);
         let rejected = Err(ProposeError::NotLeader);
         assert_eq!(answers(&gathering, 2).await, [(1, rejected.clone()), (2, rejected)]);
     }
@@ -122,7 +126,7 @@ async fn a_group_that_a_node_took_before_it_stopped_is_answered() {
     let leader = cluster.leader().await;
     let gathering = Gathering::default();
     leader.consensus.stop().await;
-    leader.consensus.propose_all(group(&[(1, b"a"), (2, b"b")]), &gathering);
+    propose_all(leader, group(&[(1, b"a"), (2, b"b")]), &gathering);
     for (serial, answer) in answers(&gathering, 2).await {
         assert!(answer.is_err(), "{serial}: {answer:?}");
     }

@@ -102,14 +102,11 @@ impl Engine {
         availability::staleness_reason(&self.inner.consensus)
     }
 
-    /// The current values of the metrics that are sampled at each scrape. Also updates the etcd-compatible metrics,
-    /// which `Figures` does not hold.
+    /// The current values of the metrics that are sampled at each scrape.
     #[must_use]
     #[doc(hidden)]
     pub fn figures(&self) -> Figures {
-        if let Some(etcd) = self.inner.metrics.etcd() {
-            etcd.set_scrape_values(self.inner.consensus.role() == Role::Learner, self.inner.kv.put_and_delete_counts());
-        }
+        let (puts, deletes) = self.inner.kv.put_and_delete_counts();
         let store = self.inner.kv.current();
         Figures {
             revision: store.revision(),
@@ -121,6 +118,9 @@ impl Engine {
             sessions: store.session_count(),
             // The number of leases and sessions that have expired since this node started.
             expired: self.inner.kv.expired(),
+            is_learner: self.inner.consensus.role() == Role::Learner,
+            puts,
+            deletes,
             ..self.inner.consensus.figures()
         }
     }

@@ -8,6 +8,7 @@ use futures_util::FutureExt;
 use prost::Message;
 
 use super::*;
+use crate::consensus::FeatureLevel;
 use crate::services::serve_peers;
 
 /// The engine of a learner. Its leader responds to each forwarded change or renewal with the next of these errors.
@@ -33,7 +34,7 @@ async fn learner_with_responses(errors: Vec<v1::ErrorDetail>) -> (Engine, [tempf
         let answer = Some(Answer::Error(v1::ForwardedError { detail, message: "as the test wants it".to_owned() }));
         std::future::ready(bytes::Bytes::from(v1::ForwardedAnswer { answer }.encode_to_vec())).boxed()
     };
-    nodes[0].0.handle_forwarded(Arc::new(respond), || false);
+    nodes[0].0.set_forward_handler(Arc::new(respond), || FeatureLevel::Base);
     let (consensus, kv, metrics) = nodes[1].clone();
     within(consensus.leader_changes().wait_for(Option::is_some)).await.unwrap();
     // Keeps the leader running.

@@ -5,6 +5,7 @@ use d_engine_proto::v1::answer::Reply;
 use super::pipeline::{ask, get};
 use super::*;
 use crate::engine::Pipeline;
+use crate::engine::read::responses::MemoryAllowance;
 
 fn fixed(default: Consistency) -> EngineConfig {
     EngineConfig { read_policy: ReadPolicy { default, allow_client_override: false }, ..config() }
@@ -43,7 +44,7 @@ async fn serializable_reads_of_etcd_promise_no_less_than_the_server() {
         let engine = &cluster.0[0].engine;
         let deadline = if is_served { soon() } else { Deadline::now() + Duration::from_millis(50) };
         let range = engine.select(v1::Selection::default(), false, deadline, |_, selected| selected).await;
-        let txn = engine.read_plan(v1::Plan::default(), false, deadline).await;
+        let txn = engine.read_plan(Arc::default(), false, deadline, MemoryAllowance::UNLIMITED).await;
         assert_eq!((range.is_ok(), txn.is_ok()), (is_served, is_served), "{:?}", config.read_policy);
     }
 }

@@ -4,6 +4,8 @@ use std::sync::mpsc::SyncSender;
 
 use super::behind::{ApplyGate, pause_apply};
 use super::*;
+use crate::engine::lease::holders::renewal_without_holder;
+use crate::engine::write::OnFollower;
 use crate::limits::ENTRIES_IN_FLIGHT_MAX;
 
 /// A leader whose state machine can be paused, and a learner.
@@ -135,10 +137,12 @@ async fn a_first_renewal_does_not_wait_for_an_overdue_lease_in_its_batch() {
     let release = stall(&cluster, &gate).await;
     until("it is overdue", || leader.now() > due).await;
     let engine = leader.engine.clone();
-    let renewed = tokio::spawn(async move { engine.renew_anywhere(vec![overdue.get(), lease.get()], soon()).await });
+    let renewals = [overdue.get(), lease.get()].map(renewal_without_holder).to_vec();
+    let renewed = tokio::spawn(async move { engine.renew(renewals, OnFollower::ForwardAndRetry, soon()).await });
     until("the learner has the renewal", || cluster.0[1].kv.current().lease(lease).unwrap().kept).await;
     drop(release);
-    assert_eq!(renewed.await.unwrap().unwrap(), [0, LONG_MS]);
+    let ttls: Vec<_> = renewed.await.unwrap().unwrap().iter().map(|result| result.ttl_ms).collect();
+    assert_eq!(ttls, [0, LONG_MS]);
 }
 
 #[tokio::test(flavor = "multi_thread")]

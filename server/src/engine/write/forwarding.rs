@@ -40,7 +40,7 @@ use crate::consensus::{
     Consensus, FeatureLevel, FeatureLevelError, ForwardError, ForwardHandler, ProposalFlow, ProposalLoad, Role,
 };
 use crate::engine::auth::caller::Caller;
-use crate::engine::lease::holders::{leases_of, renewal_without_holder};
+use crate::engine::lease::holders::leases_of;
 use crate::engine::operation::method_of;
 use crate::engine::write::pacing::PacingPermit;
 use crate::engine::{Deadline, Engine, EngineError, Inner, WAITING_IN_QUEUE, availability, deadline_exceeded};
@@ -314,18 +314,6 @@ impl Engine {
             answer::Reply::LeaseRevoke(response) => Ok(response),
             _ => Err(EngineError::unexpected_reply()),
         }
-    }
-
-    /// Renews leases, at most [`RENEWALS_PER_COMMAND_MAX`](crate::limits::RENEWALS_PER_COMMAND_MAX), and returns their
-    /// TTLs in milliseconds; 0: there is no such lease.
-    ///
-    /// # Errors
-    /// As [`put`](Self::put), but any member accepts the request.
-    pub async fn renew_anywhere(&self, leases: Vec<u64>, deadline: Deadline) -> Result<Vec<u64>, EngineError> {
-        // Plain renewals, which do not check that the client still holds a lock.
-        let renewals = leases.into_iter().map(renewal_without_holder).collect();
-        let results = self.renew(renewals, OnFollower::ForwardAndRetry, deadline).await?;
-        Ok(results.iter().map(|result| result.ttl_ms).collect())
     }
 
     /// As [`lease_time_to_live`](Self::lease_time_to_live), but served by the leader, and with a higher limit on the

@@ -76,7 +76,7 @@ impl Engine {
             (ticket, write.encoded)
         });
         let commands: VecDeque<_> = encoded.collect();
-        self.consensus().propose_all_in_flow(
+        self.consensus().propose_all(
             self.fair_queue_flow(),
             commands,
             EntryRequirements { level, ..EntryRequirements::NONE },

@@ -110,7 +110,7 @@ impl Kv for EtcdService {
         // A read-only transaction needs no log entry. `allowance` is the most memory that the read may use. If that is
         // too little, `read_any_size` runs the read again with more.
         let plan = Arc::new(plan);
-        let read = |allowance| engine.read_shared_etcd_txn(Arc::clone(&plan), linearizable, deadline, allowance);
+        let read = |allowance| engine.read_plan(Arc::clone(&plan), linearizable, deadline, allowance);
         let cost = |(_, reply): &(_, v1::PlanReply)| memory_cost(reply, copies);
         let ((header, reply), permit) =
             engine.response_pools().read_any_size(deadline, read, cost).await.map_err(to_status)?;

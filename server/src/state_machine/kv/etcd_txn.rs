@@ -34,18 +34,9 @@ impl Store {
     /// Executes a read-only plan.
     ///
     /// # Errors
-    /// The first validation error; [`KvError::NotReadOnly`].
-    pub fn read_plan(&self, plan: &v1::Plan) -> Result<v1::PlanReply, KvError> {
-        self.read_plan_with_memory_limit(plan, usize::MAX)
-    }
-
-    /// As [`read_plan`](Self::read_plan). Fails with [`KvError::AnswerTooLarge`] if it may need more than `bytes_max`
-    /// of memory.
-    pub(crate) fn read_plan_with_memory_limit(
-        &self,
-        plan: &v1::Plan,
-        bytes_max: usize,
-    ) -> Result<v1::PlanReply, KvError> {
+    /// The first validation error; [`KvError::NotReadOnly`]; [`KvError::AnswerTooLarge`] if it may need more than
+    /// `bytes_max` of memory.
+    pub(crate) fn read_plan(&self, plan: &v1::Plan, bytes_max: usize) -> Result<v1::PlanReply, KvError> {
         validate(plan)?;
         if may_write(plan) {
             return Err(KvError::NotReadOnly);

@@ -228,15 +228,10 @@ impl KvStateMachine {
         self.change_cache.changes_after(revision).map(unshare_deletions)
     }
 
-    /// As [`changes_after`](Self::changes_after), but only as many entries as it takes to reach `bytes_max`, and at
-    /// least one if there is one.
-    #[must_use]
-    pub fn changes_after_within(&self, revision: Revision, bytes_max: usize) -> Option<Vec<Arc<Vec<Change>>>> {
-        self.cached_changes_after(revision, bytes_max).map(unshare_deletions)
-    }
-
-    /// As [`changes_after_within`](Self::changes_after_within), but without copying: the deletions of one revision may
-    /// still [share a tombstone](Change::shared_deletion).
+    /// The cached changes after `revision`: one vector for each log entry that changed a key, in revision order. Returns
+    /// as many entries as it takes to reach `bytes_max`, and at least one if there is one. `None` if some of them were
+    /// evicted from memory, and have to be read from the history. The deletions of one revision may
+    /// [share a tombstone](Change::shared_deletion).
     pub(crate) fn cached_changes_after(&self, revision: Revision, bytes_max: usize) -> Option<Vec<Arc<Vec<Change>>>> {
         self.change_cache.changes_after_up_to_bytes(revision, bytes_max.max(1))
     }

@@ -132,39 +132,6 @@ pub(super) fn validate_simple_put(put: &Put<'_>) -> Result<(), KvError> {
     validate_key(put.key, "key")
 }
 
-/// Checks the renewal of one lease.
-///
-/// # Errors
-/// The first validation error.
-pub fn validate_lease_renew(renew: &v1::LeaseRenewRequest) -> Result<(), KvError> {
-    validate_id(renew.lease, "lease")
-}
-
-/// Checks a read of one lease.
-///
-/// # Errors
-/// The first validation error.
-pub fn validate_lease_time_to_live(request: &v1::LeaseTimeToLiveRequest) -> Result<(), KvError> {
-    validate_id(request.lease, "lease")?;
-    validate_lease_read(request.read.as_ref())
-}
-
-/// Checks a listing of leases.
-///
-/// # Errors
-/// The first validation error.
-pub fn validate_lease_list(request: &v1::LeaseListRequest) -> Result<(), KvError> {
-    validate_lease_read(request.read.as_ref())
-}
-
-/// Checks a compaction request. The request may give an age, although the log accepts only revisions.
-///
-/// # Errors
-/// The first validation error.
-pub fn validate_compact(request: &v1::CompactRequest) -> Result<(), KvError> {
-    require_field(request.target.as_ref(), "target").map(drop)
-}
-
 /// Checks a read of one key.
 ///
 /// # Errors
@@ -287,14 +254,6 @@ fn validate_session(session: Option<&v1::SessionCall>, in_request: Option<v1::Se
 
 fn reject_session(session: Option<&v1::SessionCall>) -> Result<(), KvError> {
     if session.is_some() { Err(KvError::MisplacedSession) } else { Ok(()) }
-}
-
-/// Rejects a past revision, because the history does not keep old versions of leases.
-fn validate_lease_read(read: Option<&v1::ReadOptions>) -> Result<(), KvError> {
-    if read.is_some_and(|read| read.revision != 0) {
-        return Err(KvError::PastLeases);
-    }
-    validate_read(read)
 }
 
 /// Requires an explicit range, even for all keys, so that a forgotten field cannot delete the store. The bounds may be

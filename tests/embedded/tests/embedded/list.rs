@@ -24,7 +24,6 @@ pub(super) struct List {
     /// Added to its hash.
     pub(super) skew: u64,
     pub(super) digest_version: u32,
-    pub(super) restored: Arc<std::sync::Mutex<Option<LogPosition>>>,
 }
 
 impl List {
@@ -55,9 +54,8 @@ impl StateMachine for List {
         applied
     }
 
-    /// As releases up to 0.6.0 have asked.
     fn durable(&self) -> Option<LogPosition> {
-        *self.restored.lock().unwrap()
+        None
     }
 
     fn apply(&self, entry: &CommittedEntry) -> Result<Vec<Bytes>, StorageError> {
@@ -78,9 +76,7 @@ impl StateMachine for List {
     }
 
     fn restore(&self, directory: &Path) -> Result<(), StorageError> {
-        self.parts.restore(&directory.join(SAVED))?;
-        *self.restored.lock().unwrap() = self.parts.applied().position;
-        Ok(())
+        self.parts.restore(&directory.join(SAVED))
     }
 
     fn state_digest(&self) -> Option<StateDigest> {

@@ -34,7 +34,7 @@ use d_engine_proto::v1::{self, AccessMode};
 
 pub(super) use token::Token;
 
-use crate::engine::{Deadline, Engine, EngineError, ExtraEngineConfig, WAITING_IN_QUEUE, deadline_exceeded};
+use crate::engine::{Deadline, Engine, EngineConfig, EngineError, WAITING_IN_QUEUE, deadline_exceeded};
 use crate::limits::{CALL_TIMEOUT_DEFAULT, LOGIN_FAILURE_PAUSE, LOGIN_QUORUM_TIMEOUT};
 use expiry::TokenExpiry;
 use provisional::AuthFreshness;
@@ -53,8 +53,8 @@ pub(in crate::engine) struct PasswordAuth {
 }
 
 impl PasswordAuth {
-    pub(in crate::engine) fn new(extra_config: &ExtraEngineConfig) -> Self {
-        let expiry = TokenExpiry::new(extra_config.token_ttl, extra_config.token_idle_timeout);
+    pub(in crate::engine) fn new(config: &EngineConfig) -> Self {
+        let expiry = TokenExpiry::new(config.token_ttl, config.token_idle_timeout);
         Self {
             throttle: LoginThrottle::default(),
             verifier: PasswordVerifier::new(),

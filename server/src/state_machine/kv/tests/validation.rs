@@ -6,8 +6,7 @@ use d_engine_proto::{ErrorCode, LeaseId, limits};
 
 use super::{delete, delete_range, get, operations, put, range, txn};
 use crate::state_machine::kv::{
-    KvError, is_read_only, validate, validate_compact, validate_get, validate_get_many, validate_lease_list,
-    validate_lease_renew, validate_lease_time_to_live, validate_range, validate_txn,
+    KvError, is_read_only, validate, validate_get, validate_get_many, validate_range, validate_txn,
 };
 
 fn check(command: Command) -> Result<(), KvError> {
@@ -239,19 +238,9 @@ fn a_key_is_attached_to_one_lease_and_times_to_live_have_bounds() {
 fn leases_and_sessions_are_named() {
     let missing = |field| Err(KvError::Missing { field });
     assert_eq!(check(Command::LeaseRevoke(v1::LeaseRevokeRequest::default())), missing("lease"));
-    assert_eq!(validate_lease_renew(&v1::LeaseRenewRequest::default()), missing("lease"));
-    assert_eq!(validate_lease_time_to_live(&v1::LeaseTimeToLiveRequest::default()), missing("lease"));
     assert_eq!(check(Command::SessionRenew(v1::SessionRenewRequest::default())), missing("session"));
     assert_eq!(check(Command::SessionClose(v1::SessionCloseRequest::default())), missing("session"));
-    assert_eq!(validate_compact(&v1::CompactRequest::default()), missing("target"));
-}
-
-#[test]
-fn leases_are_read_as_of_now() {
-    let time_to_live = |read| validate_lease_time_to_live(&v1::LeaseTimeToLiveRequest { lease: 1, keys: true, read });
-    let list = |read| validate_lease_list(&v1::LeaseListRequest { read, ..Default::default() });
-    assert_eq!((time_to_live(read_at(1)), list(read_at(1))), (Err(KvError::PastLeases), Err(KvError::PastLeases)));
-    assert_eq!((time_to_live(read_at(0)), list(None)), (Ok(()), Ok(())));
+    assert_eq!(check(Command::Compact(v1::CompactRequest::default())), missing("target"));
 }
 
 #[test]
