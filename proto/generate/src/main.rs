@@ -10,10 +10,12 @@
     reason = "a developer's tool: a panic is its error message"
 )]
 
+use std::collections::BTreeSet;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
+use protox::prost_reflect::prost_types::FileDescriptorSet;
 use vocabulary::Vocabulary;
 
 mod grpc;
@@ -24,6 +26,9 @@ mod rust;
 mod vocabulary;
 
 const NOTICE: &str = "// Generated from proto/vocabulary.toml by `make generate`; change it there.\n";
+
+/// The `.proto` files of the protocol between members and of the stored formats, which no client uses.
+const INTERNAL_FILES: [&str; 8] = ["archive", "command", "forward", "log", "peer", "plan", "snapshot", "stored"];
 
 fn main() {
     for (path, bytes) in generated_files() {
@@ -105,7 +110,7 @@ fn compiled_protos(proto: &Path) -> Vec<(PathBuf, Vec<u8>)> {
     });
     let generated = proto.join("src/generated");
     vec![
-        (generated.join("d_engine.v1.rs"), code),
+        (generated.join("d_engine.v1.rs"), hide_internals(&code, &descriptors).into_bytes()),
         (generated.join("descriptors.bin"), prost::Message::encode_to_vec(&descriptors)),
     ]
 }
@@ -124,42 +129,42 @@ fn etcd_protos(proto: &Path) -> Vec<(PathBuf, Vec<u8>)> {
             let builder = builder.skip_debug(secret.map(|name| format!(".etcdserverpb.{name}")));
             builder.server_mod_attribute(".", servers).compile_fds(descriptors.clone()).unwrap();
         });
-        (generated.join(format!("{package}.rs")), code)
+        (generated.join(format!("{package}.rs")), code.into_bytes())
     });
     let descriptors = (generated.join("etcd_descriptors.bin"), prost::Message::encode_to_vec(&descriptors));
     compiled.into_iter().chain([descriptors]).collect()
 }
 
 /// The formatted code of a package, written by what `compile` makes of a builder.
-fn stubs(package: &str, compile: impl FnOnce(tonic_prost_build::Builder)) -> Vec<u8> {
+fn stubs(package: &str, compile: impl FnOnce(tonic_prost_build::Builder)) -> String {
     let out = tempfile::tempdir().unwrap();
     compile(tonic_prost_build::configure().out_dir(out.path()).bytes("."));
-    let code = rustfmt(&std::fs::read_to_string(out.path().join(format!("{package}.rs"))).unwrap());
-    rustfmt(&with_default_methods(code)).into_bytes()
+    rustfmt(&std::fs::read_to_string(out.path().join(format!("{package}.rs"))).unwrap())
 }
 
-/// Gives a body to each method that a released server trait did not have, so that its implementations still compile.
-/// tonic's own default stubs would remove the traits' associated types.
-fn with_default_methods(code: String) -> String {
-    const METHODS: [&str; 7] =
-        ["Downgrade", "Hash", "Increment", "MemberAdd", "MemberPromote", "MemberUpdate", "MoveLeader"];
-    const BODY: &str = "{ drop(request); Err(tonic::Status::unimplemented(\"this server lacks the method\")) }";
-    METHODS.into_iter().fold(code, |code, method| {
-        let signature = format!("tonic::Response<super::{method}Response>, tonic::Status>");
-        code.replace(&format!("{signature};"), &format!("{signature} {BODY}"))
-    })
+/// Hides the types and services of the [`INTERNAL_FILES`] from rustdoc, with the modules that belong to them. This
+/// edits the code, because prost has no attributes for the module of a message's nested types.
+fn hide_internals(code: &str, descriptors: &FileDescriptorSet) -> String {
+    // In lower case and without underscores, a message and the module of its nested types have the same name.
+    let normalized = |name: &str| name.replace('_', "").to_lowercase();
+    let is_internal = |path: &str| INTERNAL_FILES.iter().any(|name| path == format!("d_engine/v1/{name}.proto"));
+    let mut hidden = BTreeSet::new();
+    for file in descriptors.file.iter().filter(|file| is_internal(file.name())) {
+        hidden.extend(file.message_type.iter().map(|message| normalized(message.name())));
+        hidden.extend(file.enum_type.iter().map(|enumeration| normalized(enumeration.name())));
+        for service in &file.service {
+            hidden.extend(["client", "server"].map(|side| normalized(service.name()) + side));
+        }
+    }
+    let is_hidden = |line: &str| match line.split(' ').collect::<Vec<_>>()[..] {
+        ["pub", "struct" | "enum" | "mod", name, ..] => hidden.contains(&normalized(name)),
+        _ => false,
+    };
+    code.lines().flat_map(|line| [if is_hidden(line) { "#[doc(hidden)]\n" } else { "" }, line, "\n"]).collect()
 }
 
 #[cfg(test)]
 mod tests {
-    #[test]
-    fn server_traits_require_only_the_released_methods() {
-        let code: Vec<u8> = super::generated_files().into_iter().flat_map(|(_, code)| code).collect();
-        let has_no_body = |line: &&str| line.ends_with("tonic::Status>;") && !line.contains("type Future");
-        let required = String::from_utf8_lossy(&code).lines().filter(has_no_body).count();
-        assert_eq!(required, 85, "add the new method to `with_default_methods`");
-    }
-
     #[test]
     fn generated_files_are_up_to_date() {
         for (path, expected) in super::generated_files() {

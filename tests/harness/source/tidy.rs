@@ -255,7 +255,6 @@ pub fn check(files: &[SourceFile]) -> Vec<Violation> {
     for file in files {
         edges(file, &mut violations);
         parts(file, &mut violations);
-        common_imports(file, &mut violations);
         foreign_modules(file, &mut violations);
         left_overs(file, &mut violations);
         length(file, &mut violations);
@@ -302,20 +301,6 @@ fn edges(file: &SourceFile, violations: &mut Vec<Violation>) {
                 let rule = format!("`{name}` belongs to {} only", edge.allowed.join(" and "));
                 violations.push(Violation { path: file.path.clone(), line, rule });
             }
-        }
-    }
-}
-
-/// `d_engine_proto` re-exports these modules only for applications that were written against a release.
-fn common_imports(file: &SourceFile, violations: &mut Vec<Violation>) {
-    const COMMON: [&str; 6] = ["clock", "net", "program_log", "secret", "text", "variables"];
-    if !has_extension(file, "rs") || quotes_violations(file) || file.path.starts_with("tests/released/") {
-        return;
-    }
-    for (line, text) in code(file) {
-        for module in named_after(text, "d_engine_proto::").into_iter().filter(|named| COMMON.contains(named)) {
-            let rule = format!("import `{module}` from `d_engine_common`");
-            violations.push(Violation { path: file.path.clone(), line, rule });
         }
     }
 }

@@ -59,22 +59,3 @@ fn client_libraries_have_no_signal_driver() {
     let has = |name: &str| found.iter().any(|line| line.split(' ').next() == Some(name));
     assert!(has("tokio") && !has("signal-hook-registry"), "{found:?}");
 }
-
-/// The embedding guide up to 0.4.0 shows this manifest.
-#[test]
-fn a_manifest_with_the_released_patch_resolves_to_the_real_crate() {
-    let (program, root) = (tempfile::tempdir().unwrap(), root());
-    let manifest = format!(
-        "[package]\nname = \"program\"\nedition = \"2024\"\n[lib]\npath = \"lib.rs\"\n\
-         [dependencies]\nd-engine = {{ path = {root:?} }}\n\
-         [patch.crates-io]\nbase2histogram = {{ path = {:?} }}\n",
-        root.join("server/base2histogram")
-    );
-    std::fs::write(program.path().join("Cargo.toml"), manifest).unwrap();
-    std::fs::write(program.path().join("lib.rs"), "").unwrap();
-    // The versions that are already downloaded.
-    std::fs::copy(root.join("Cargo.lock"), program.path().join("Cargo.lock")).unwrap();
-    let arguments = ["tree", "--offline", "--invert", "base2histogram", "--depth", "0"];
-    let output = cargo().args(arguments).current_dir(program.path()).output().expect("cargo runs");
-    assert!(output.stdout.starts_with(b"base2histogram v0.2."), "{output:?}");
-}

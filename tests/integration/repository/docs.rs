@@ -88,23 +88,11 @@ fn every_link_leads_to_a_file_and_a_heading_that_are_there() {
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 
-/// Released binaries, alerts and systemd units print these paths. Each is a short page that points to the current one.
-const POINTER_PAGES: [&str; 4] = ["lead-agent.md", "membership.md", "operations.md", "tls.md"];
-
-#[test]
-fn paths_that_releases_print_still_lead_to_the_documentation() {
-    for page in POINTER_PAGES {
-        assert!(read(&format!("docs/{page}")).contains("]("), "docs/{page} links to no page");
-    }
-}
-
 #[test]
 fn every_page_is_in_the_table_of_contents() {
     let summary = read("docs/SUMMARY.md");
     let pages = documents().into_iter().filter_map(|(path, _)| path.strip_prefix("docs/").map(str::to_owned));
-    let missing: Vec<String> = pages
-        .filter(|page| page != "SUMMARY.md" && !POINTER_PAGES.contains(&page.as_str()))
-        .filter(|page| !summary.contains(&format!("]({page})")))
-        .collect();
+    let missing: Vec<String> =
+        pages.filter(|page| page != "SUMMARY.md" && !summary.contains(&format!("]({page})"))).collect();
     assert!(missing.is_empty(), "docs/SUMMARY.md does not list {missing:?}");
 }

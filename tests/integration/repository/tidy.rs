@@ -116,14 +116,6 @@ fn prose_and_the_rightful_owner_may_name_it() {
 }
 
 #[test]
-fn common_code_is_not_imported_through_the_protocol() {
-    is_refused("cli/src/main.rs", "use d_engine_proto::clock::Moment;", "import `clock` from `d_engine_common`");
-    is_refused("cli/src/main.rs", "use d_engine_proto::{Revision, text, v1};", "import `text` from `d_engine_common`");
-    is_accepted("cli/src/main.rs", "use d_engine_common::text;\nuse d_engine_proto::{Revision, v1};");
-    is_accepted("tests/released/f600031/programs.rs", "use d_engine_proto::text;");
-}
-
-#[test]
 fn a_module_from_another_directory_is_seen() {
     is_refused("cli/tests/a.rs", "#[path = \"../../lead/tests/b.rs\"]\nmod b;", "leaves its directory");
     is_refused("cli/tests/a.rs", "#[cfg_attr(unix, path = \"a/../../b.rs\")]\nmod b;", "leaves its directory");
