@@ -206,7 +206,7 @@ pub(crate) fn serve(config: &RaftNodeConfig, startup: &Startup, format: OutputFo
     // Measured: with as many workers as cores, workers and storage threads get in each other's way.
     let workers = std::thread::available_parallelism().map_or(1, |cores| cores.get().div_ceil(2));
     let runtime = tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(config.worker_threads.unwrap_or(workers))
+        .worker_threads(config.runtime.worker_threads.unwrap_or(workers))
         .enable_all()
         .build()
         .map_err(Failure::io("cannot start the runtime"))?;
@@ -436,7 +436,7 @@ mod tests {
 
     #[test]
     fn leader_priority_is_a_whole_number_from_0() {
-        assert_eq!(configuration("d-engine server --leader-priority 7").unwrap().leader_priority, 7);
+        assert_eq!(configuration("d-engine server --leader-priority 7").unwrap().cluster.leader_priority, 7);
         for wrong in ["-1", "high", "1.5"] {
             let error = configuration(&format!("d-engine server --leader-priority {wrong}")).unwrap_err();
             assert!(error.to_string().contains("--leader-priority"), "{error}");

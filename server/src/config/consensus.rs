@@ -92,6 +92,6 @@ impl RaftNodeConfig {
         let is_tuned = election.timeout_min.or(election.timeout_max).is_some()
             || milliseconds(timings.lease) < limits::LEASE_MS_DEFAULT;
         let floor = Duration::from_millis(if is_tuned { 0 } else { limits::LEADER_TIMEOUT_MS_DEFAULT });
-        self.leader_timeout.unwrap_or(floor.max(timings.leader_timeout_min()))
+        election.leader_timeout.unwrap_or(floor.max(timings.leader_timeout_min()))
     }
 }

@@ -46,11 +46,11 @@ impl RaftNodeConfig {
     pub fn settings(&self) -> Vec<Setting> {
         let mut config = self.clone();
         let timings = config.raft.timings();
-        config.leader_timeout = Some(self.effective_leader_timeout());
         config.raft.election = ElectionConfig {
             timeout_min: Some(timings.election_min),
             timeout_max: Some(timings.election_max),
             heartbeat_interval: Some(timings.heartbeat),
+            leader_timeout: Some(self.effective_leader_timeout()),
         };
         config.tls.enabled = Some(self.tls.is_on());
         config.tls.client_auth = Some(self.tls.client_auth());
@@ -67,7 +67,7 @@ impl RaftNodeConfig {
             // The node takes the membership from its data, not from `initial_cluster`.
             _ if has_log(&data_dir) => "resumes".to_owned(),
             // With `cluster.auto_node_id`, a node that joins gets its ID from the existing members.
-            _ if self.member.auto_id && cluster.initial_cluster_state == InitialClusterState::Existing => {
+            _ if cluster.auto_node_id && cluster.initial_cluster_state == InitialClusterState::Existing => {
                 "joins an existing cluster".to_owned()
             }
             1 => "starts as a single-node cluster".to_owned(),
@@ -84,7 +84,7 @@ impl RaftNodeConfig {
         if sources.is_empty() {
             sources.push("defaults only".to_owned());
         }
-        let node = self.member.name.as_ref().map_or_else(|| cluster.node_id.to_string(), |name| text::visible(name));
+        let node = cluster.name.as_ref().map_or_else(|| cluster.node_id.to_string(), |name| text::visible(name));
         let peers = match self.peer.is_separate() {
             true => format!(", for peers on {}", self.peer.listen_addresses.join(" and ")),
             false => String::new(),

@@ -16,25 +16,7 @@ pub(crate) const ETCD_VERSION: &str = "3.7.4";
 /// The peer address of an etcd member for which none is configured.
 pub const ETCD_PEER_ADDRESS_DEFAULT: &str = "localhost:2380";
 
-/// The keys of `[cluster]` that identify this member (its name, URLs and ID, as in etcd) and control its replacement.
-#[derive(Clone, Debug, Default)]
-#[non_exhaustive]
-pub struct MemberConfig {
-    /// `name`: the member's name in etcd's member list. Unset: `node-ID`.
-    pub name: Option<String>,
-    /// `advertise_urls`: the member's client URLs in etcd's member list; requires `name`. Empty:
-    /// `cluster.advertise_address`.
-    pub client_urls: Vec<String>,
-    /// `auto_node_id`: whether the node finds its own ID, as an etcd member does. A node with data reads the ID from
-    /// its data directory, and a node that joins an existing cluster asks the members for it. The configured `node_id`
-    /// and the IDs in `initial_cluster` become member IDs only when a new cluster is bootstrapped.
-    pub auto_id: bool,
-    /// `self_replacement`: whether a node whose data is lost or corrupt asks the leader to let it rejoin with an empty
-    /// data directory, and whether this node grants such requests as the leader. Cannot be combined with `auto_id`.
-    pub self_replacement: bool,
-}
-
-/// Limits of etcd's API, the expiry of authentication tokens, and the settings of `d-engine etcd`.
+/// Limits of etcd's API, and the settings of `d-engine etcd`.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct EtcdConfig {
@@ -53,10 +35,6 @@ pub struct EtcdConfig {
     pub member_change_delay: Duration,
     /// Whether `/metrics` on the client port needs no permission.
     pub public_metrics: bool,
-    /// `access.token_ttl_ms`: a token expires this long after it was issued. Zero: never.
-    pub token_ttl: Duration,
-    /// `access.token_idle_timeout_ms`: a token expires on a member that has not seen it for this long. Zero: never.
-    pub token_idle_timeout: Duration,
     /// Set only by `d-engine etcd`. It has no configuration key.
     pub mode: Option<EtcdMode>,
 }
@@ -87,8 +65,6 @@ impl Default for EtcdConfig {
             progress_interval: limits::ETCD_PROGRESS_INTERVAL_DEFAULT,
             member_change_delay: Duration::ZERO,
             public_metrics: false,
-            token_ttl: Duration::ZERO,
-            token_idle_timeout: Duration::ZERO,
             mode: None,
         }
     }
@@ -165,34 +141,34 @@ impl RaftNodeConfig {
     /// The text for this node's application address field in the membership: its `EtcdMemberInfo` if it has a name, and
     /// otherwise `cluster.application_address`.
     pub(crate) fn application_address_for_membership(&self) -> String {
-        let Some(name) = &self.member.name else { return self.cluster.application_address.clone() };
-        let client_urls = self.member.client_urls.iter().map(String::as_str).collect();
+        let Some(name) = &self.cluster.name else { return self.cluster.application_address.clone() };
+        let client_urls = self.cluster.advertise_urls.iter().map(String::as_str).collect();
         EtcdMemberInfo { name, client_urls, moved_from: None }.to_string()
     }
 }
 
-/// Checks the keys of `MemberConfig` and the ranges of `EtcdConfig`.
+/// Checks the member's name and URLs, and the ranges of `EtcdConfig`.
 pub(super) fn validate(config: &RaftNodeConfig) -> Result<(), ConfigError> {
     // The keys that errors name.
     const NAME: &str = "cluster.name";
     const URLS: &str = "cluster.advertise_urls";
     const REQUEST_SIZE: &str = "etcd.request_bytes_max";
-    let RaftNodeConfig { member, etcd, .. } = config;
-    for url in &member.client_urls {
+    let RaftNodeConfig { cluster, etcd, .. } = config;
+    for url in &cluster.advertise_urls {
         MemberUrl::parse(url)
             .map_err(|problem| invalid_setting(config, URLS, problem, "write http://host:port or https://host:port"))?;
     }
-    if member.self_replacement && member.auto_id {
+    if cluster.self_replacement && cluster.auto_node_id {
         let problem = "it cannot be combined with cluster.auto_node_id, which `d-engine etcd` sets".to_owned();
         let remedy = "remove the setting, and replace members with `etcdctl member remove` and `etcdctl member add`";
         return Err(invalid_setting(config, "cluster.self_replacement", problem, remedy));
     }
-    match &member.name {
+    match &cluster.name {
         Some(name) if name.is_empty() || name.contains(['=', ',']) || name.contains(char::is_control) => {
             let remedy = "choose a name that is not empty and contains no `=`, `,` or control character";
             return Err(invalid_setting(config, NAME, format!("{name:?} is not a valid name"), remedy));
         }
-        Some(_) if !config.cluster.application_address.is_empty() => {
+        Some(_) if !cluster.application_address.is_empty() => {
             let problem = "a member has either a name or cluster.application_address".to_owned();
             return Err(invalid_setting(config, NAME, problem, "remove one of the two"));
         }
@@ -202,8 +178,8 @@ pub(super) fn validate(config: &RaftNodeConfig) -> Result<(), ConfigError> {
             // that it runs a newer release, so a higher limit needs a name.
             let is_raised = etcd.request_bytes_max > limits::REQUEST_BYTES_MAX;
             let needs_name = [
-                (URLS, !member.client_urls.is_empty()),
-                ("cluster.auto_node_id", member.auto_id),
+                (URLS, !cluster.advertise_urls.is_empty()),
+                ("cluster.auto_node_id", cluster.auto_node_id),
                 (REQUEST_SIZE, is_raised),
             ];
             if let Some((key, _)) = needs_name.into_iter().find(|(_, is_set)| *is_set) {

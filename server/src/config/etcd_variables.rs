@@ -139,7 +139,7 @@ impl Requirement {
 
     fn is_met_by(self, config: &RaftNodeConfig) -> bool {
         let RaftNodeConfig { cluster, tls, peer, .. } = config;
-        let accepts_plain_text = tls.allow_plain || !config.extra_addresses.plain.is_empty();
+        let accepts_plain_text = tls.allow_plain || !config.cluster.plain_listen_addresses.is_empty();
         // As in etcd, a node that has data takes the membership from its data.
         let has_cluster = || cluster.initial_cluster.len() > 1 || has_log(&cluster.db_root_dir);
         match self {
@@ -148,8 +148,8 @@ impl Requirement {
             Self::ClientCertificates => tls.is_on() && !accepts_plain_text && tls.client_auth() == ClientAuth::Required,
             Self::AllowedClients => tls.is_on() && tls.access_file.is_some(),
             Self::PeerRevocationList if peer.is_separate() => peer.crl_file.is_some(),
-            Self::RevocationList | Self::PeerRevocationList => tls.is_on() && config.tls_policy.crl_file.is_some(),
-            Self::Tls13Only => config.tls_policy.tls12_cipher_suites.as_ref().is_some_and(Vec::is_empty),
+            Self::RevocationList | Self::PeerRevocationList => tls.is_on() && config.tls.crl_file.is_some(),
+            Self::Tls13Only => config.tls.tls12_cipher_suites.as_ref().is_some_and(Vec::is_empty),
             Self::Cluster => has_cluster(),
             Self::ExistingCluster => has_cluster() || cluster.initial_cluster_state == InitialClusterState::Existing,
         }

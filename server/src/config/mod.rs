@@ -40,9 +40,9 @@ use serde::{Deserialize, Serialize};
 
 pub use effective::Setting;
 pub use error::ConfigError;
-pub use etcd::{ETCD_PEER_ADDRESS_DEFAULT, EtcdConfig, EtcdMode, MemberConfig, MemberUrl};
+pub use etcd::{ETCD_PEER_ADDRESS_DEFAULT, EtcdConfig, EtcdMode, MemberUrl};
 pub(crate) use etcd::{ETCD_VERSION, EtcdMemberInfo};
-pub use ports::{ClientIdentity, ExtraAddresses, PeerConfig, TLS12_CIPHER_SUITES, TlsPolicy};
+pub use ports::{ClientIdentity, PeerConfig, TLS12_CIPHER_SUITES};
 pub use source::Place;
 pub(crate) use source::parse_toml;
 
@@ -59,57 +59,31 @@ pub const CONFIG_PATH_VARIABLE: &str = "CONFIG_PATH";
 /// Prefix of the environment variables that override keys: `D_ENGINE__CLUSTER__NODE_ID` is `cluster.node_id`.
 pub const ENVIRONMENT_PREFIX: &str = "D_ENGINE__";
 
-/// The configuration of one node. A field's comment names the `[section]` or the keys that the field holds.
-#[derive(Clone, Debug)]
+/// The configuration of one node. Each `[section]` of a configuration file is the field of the same name.
+///
+/// `default()` has the defaults alone: one node, no file and no environment.
+#[derive(Clone, Debug, Default)]
 pub struct RaftNodeConfig {
     /// `[cluster]`
     pub cluster: ClusterConfig,
+    /// `[peer]`
+    pub peer: PeerConfig,
     /// `[raft.*]`
     pub raft: RaftConfig,
     /// `[store]`
     pub store: StoreConfig,
-    /// `store.memory_limit_bytes`: the memory that the whole process may use. Close to this limit, the cluster rejects
-    /// writes that grow the store, and a node whose store does not fit fails to start. `None`: the limit comes from the
-    /// cgroup, the process's resource limits and the machine's RAM. `Some(0)`: no limit. Has an effect only on Linux.
-    pub memory_limit_bytes: Option<u64>,
+    /// `[runtime]`
+    pub runtime: RuntimeConfig,
     /// `[network]`
     pub network: NetworkConfig,
+    /// `[etcd]`
+    pub etcd: EtcdConfig,
     /// `[tls]`
     pub tls: TlsConfig,
     /// `[access]`
     pub access: AccessConfig,
-    /// `access.jwt_audience` and `access.jwt_issuer`
-    // Not in `AccessConfig`: a new field there would break applications that build it with a struct expression.
-    pub jwt: JwtConfig,
     /// `[monitoring]`
     pub monitoring: MonitoringConfig,
-    /// `monitoring.etcd_metrics`
-    // Not in `MonitoringConfig`: a new field there would break applications that build it with a struct expression.
-    pub metrics: MetricsConfig,
-    /// `cluster.name`, `cluster.advertise_urls`, `cluster.auto_node_id` and `cluster.self_replacement`
-    pub member: MemberConfig,
-    /// `cluster.leader_priority`: leadership moves to the healthy voter with the highest priority. The default is 0.
-    pub leader_priority: u32,
-    /// `raft.election.leader_timeout`: how long a follower waits without a message from its leader before it campaigns.
-    /// It must be at least `timeout_min + timeout_max` of `raft.election`.
-    ///
-    /// `None`: that sum or one second, whichever is longer. The one-second minimum is dropped if the operator has tuned
-    /// failover, by setting `timeout_min`, `timeout_max`, or a leader lease shorter than the default of 250 ms.
-    pub leader_timeout: Option<Duration>,
-    /// The additional listen addresses in `[cluster]` and `[monitoring]`
-    pub extra_addresses: ExtraAddresses,
-    /// `[peer]`
-    pub peer: PeerConfig,
-    /// `tls.client_identity`, `tls.tls12_cipher_suites`, `tls.crl_file` and `tls.self_signed`
-    pub tls_policy: TlsPolicy,
-    /// `[etcd]`, `access.token_ttl_ms` and `access.token_idle_timeout_ms`
-    pub etcd: EtcdConfig,
-    /// `raft.state_machine.history.retained_revisions`: how many of the latest revisions automatic compaction keeps,
-    /// whatever their age.
-    pub retained_revisions: u64,
-    /// `runtime.worker_threads`, from 1 to 256: gives an embedded engine its own Tokio runtime with this many workers.
-    /// `None`: it shares the runtime that starts it, as a node from `NodeBuilder` always does.
-    pub worker_threads: Option<usize>,
     /// Warnings for the operator. [`validate`](Self::validate) fills them in, and the node logs them at startup.
     pub warnings: Vec<String>,
     /// Whether an embedded node opens a gRPC port; `None` until `validate` runs. The result depends on whether the user
@@ -125,6 +99,7 @@ pub struct RaftNodeConfig {
 
 /// The node's identity, addresses and directories.
 #[derive(Clone, Debug)]
+#[non_exhaustive]
 pub struct ClusterConfig {
     /// This node's ID; not 0.
     pub node_id: u32,
@@ -146,6 +121,23 @@ pub struct ClusterConfig {
     pub db_root_dir: PathBuf,
     /// Directory for log files; unset or empty: standard error only.
     pub log_dir: Option<PathBuf>,
+    /// Further host:port addresses, which are served like `listen_address`.
+    pub extra_listen_addresses: Vec<String>,
+    /// Further host:port addresses for clients, without TLS even if it is enabled.
+    pub plain_listen_addresses: Vec<String>,
+    /// Leadership moves to the healthy voter with the highest priority. The default is 0.
+    pub leader_priority: u32,
+    /// The member's name in etcd's member list. Unset: `node-ID`.
+    pub name: Option<String>,
+    /// The member's client URLs in etcd's member list; requires `name`. Empty: `advertise_address`.
+    pub advertise_urls: Vec<String>,
+    /// Whether the node finds its own ID, as an etcd member does. A node with data reads the ID from its data
+    /// directory, and a node that joins an existing cluster asks the members for it. The configured `node_id` and the
+    /// IDs in `initial_cluster` become member IDs only when a new cluster is bootstrapped.
+    pub auto_node_id: bool,
+    /// Whether a node whose data is lost or corrupt asks the leader to let it rejoin with an empty data directory, and
+    /// whether this node grants such requests as the leader. Cannot be combined with `auto_node_id`.
+    pub self_replacement: bool,
 }
 
 /// The default listen address.
@@ -199,6 +191,7 @@ pub enum MemberStatus {
 
 /// Settings for consensus, persistence and reads.
 #[derive(Clone, Debug, Default)]
+#[non_exhaustive]
 pub struct RaftConfig {
     /// `[raft.read_consistency]`
     pub read_consistency: ReadConsistencyConfig,
@@ -218,6 +211,7 @@ pub struct RaftConfig {
 
 /// When a node takes a snapshot and purges its Raft log.
 #[derive(Clone, Debug)]
+#[non_exhaustive]
 pub struct SnapshotConfig {
     /// `enable`: whether the node takes snapshots automatically.
     pub enabled: bool,
@@ -231,6 +225,7 @@ pub struct SnapshotConfig {
 
 /// Settings for client leases, history and corruption checks.
 #[derive(Clone, Debug)]
+#[non_exhaustive]
 pub struct StateMachineConfig {
     /// `[raft.state_machine.lease] enabled`: whether clients can create leases, and keys with a TTL, through this
     /// node.
@@ -238,6 +233,9 @@ pub struct StateMachineConfig {
     /// `[raft.state_machine.history] retention_ms`: how long past revisions are kept before automatic compaction,
     /// not counting time without a leader. Zero: until a client compacts them.
     pub history_retention: Duration,
+    /// `[raft.state_machine.history] retained_revisions`: how many of the latest revisions automatic compaction keeps,
+    /// whatever their age.
+    pub retained_revisions: u64,
     /// `[raft.state_machine] check_interval_ms`: how often the leader compares the members' state hashes to detect
     /// corruption. Zero: only on request.
     pub check_interval: Duration,
@@ -245,6 +243,7 @@ pub struct StateMachineConfig {
 
 /// Settings for watches.
 #[derive(Clone, Debug)]
+#[non_exhaustive]
 pub struct WatchConfig {
     /// Whether this node serves watches.
     pub enabled: bool,
@@ -252,6 +251,7 @@ pub struct WatchConfig {
 
 /// How reads are served unless the request says otherwise.
 #[derive(Clone, Debug)]
+#[non_exhaustive]
 pub struct ReadConsistencyConfig {
     /// The consistency of a read that does not specify one.
     pub default_policy: ReadPolicy,
@@ -285,6 +285,7 @@ impl From<ReadPolicy> for Consistency {
 
 /// The durability of acknowledged writes.
 #[derive(Clone, Debug, Default)]
+#[non_exhaustive]
 pub struct PersistenceConfig {
     /// Where a write is stored before it is acknowledged.
     pub strategy: PersistenceStrategy,
@@ -325,15 +326,16 @@ pub struct FlushBatch {
 }
 
 /// Raft's timeouts. Unset ones are derived from the duration of the leader lease,
-/// `ReadConsistencyConfig::lease_duration`; [`RaftConfig::timings`] returns the result.
+/// [`ReadConsistencyConfig::lease_duration`]. [`RaftNodeConfig::settings`] shows the result.
 ///
 /// A follower campaigns once it has not heard from its leader for:
-/// - `RaftNodeConfig::leader_timeout`, if the leader is still connected: it may be hung or partitioned.
+/// - `leader_timeout`, if the leader is still connected: it may be hung or partitioned.
 /// - only `timeout_max`, if the leader's connections have closed, as they do when its process exits.
 ///
 /// The followers campaign in turn, one heartbeat interval apart. If that elects no leader, they retry after random
 /// election timeouts between `timeout_min` and `timeout_max`.
 #[derive(Clone, Debug, Default)]
+#[non_exhaustive]
 pub struct ElectionConfig {
     /// The shortest election timeout. Unset: the duration of the leader lease.
     pub timeout_min: Option<Duration>,
@@ -342,10 +344,17 @@ pub struct ElectionConfig {
     pub timeout_max: Option<Duration>,
     /// Time between two heartbeats. Unset: a third of the leader lease or of `timeout_min`, whichever is shorter.
     pub heartbeat_interval: Option<Duration>,
+    /// How long a follower waits without a message from its leader before it campaigns. It must be at least
+    /// `timeout_min + timeout_max`.
+    ///
+    /// Unset: that sum or one second, whichever is longer. The one-second minimum is dropped if the operator has tuned
+    /// failover, by setting `timeout_min`, `timeout_max`, or a leader lease shorter than the default of 250 ms.
+    pub leader_timeout: Option<Duration>,
 }
 
 /// When new writes are rejected because of overload.
 #[derive(Clone, Debug)]
+#[non_exhaustive]
 pub struct BackpressureConfig {
     /// The maximum size of all in-flight proposals, in bytes.
     pub max_pending_bytes: usize,
@@ -353,14 +362,29 @@ pub struct BackpressureConfig {
 
 /// Limits of the key-value store, which every node holds in memory.
 #[derive(Clone, Debug, Default)]
+#[non_exhaustive]
 pub struct StoreConfig {
     /// The storage quota in bytes; zero: none. Once it is reached, writes that would grow the store are rejected. Each
     /// key counts with its length, its value's length, and 100 bytes of overhead.
     pub max_bytes: u64,
+    /// The memory that the whole process may use. Close to this limit, the cluster rejects writes that grow the store,
+    /// and a node whose store does not fit fails to start. `None`: the limit comes from the cgroup, the process's
+    /// resource limits and the machine's RAM. `Some(0)`: no limit. Has an effect only on Linux.
+    pub memory_limit_bytes: Option<u64>,
+}
+
+/// The threads on which a node runs.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct RuntimeConfig {
+    /// From 1 to 256: gives an embedded engine its own Tokio runtime with this many workers. `None`: it shares the
+    /// runtime that starts it, as a node from `NodeBuilder` always does.
+    pub worker_threads: Option<usize>,
 }
 
 /// Limits of the gRPC port.
 #[derive(Clone, Debug)]
+#[non_exhaustive]
 pub struct NetworkConfig {
     /// The timeout of a request without a deadline.
     pub call_timeout: Duration,
@@ -374,6 +398,7 @@ pub struct NetworkConfig {
 /// port, these settings apply only to clients, and `[peer]` has the peers' certificates. The monitoring port always
 /// uses plain HTTP.
 #[derive(Clone, Debug)]
+#[non_exhaustive]
 pub struct TlsConfig {
     /// Whether TLS is enabled. Unset: enabled if `cert_file` is set.
     pub enabled: Option<bool>,
@@ -396,6 +421,15 @@ pub struct TlsConfig {
     pub peer_name: Option<String>,
     /// How often the files are checked for changes.
     pub reload_interval: Duration,
+    /// Which names in a client's certificate identify the client.
+    pub client_identity: ClientIdentity,
+    /// The cipher suites that TLS 1.2 may use, by their IANA names. Unset: all that are implemented. Empty: only TLS
+    /// 1.3 is accepted. Also applies to a separate peer port.
+    pub tls12_cipher_suites: Option<Vec<String>>,
+    /// File with certificate revocation lists, in DER or PEM.
+    pub crl_file: Option<PathBuf>,
+    /// Whether `cert_file` and `key_file` are generated if they do not exist.
+    pub self_signed: bool,
 }
 
 /// Whether clients must present a certificate (mutual TLS).
@@ -427,9 +461,14 @@ impl TlsConfig {
 
 /// Monitoring of the node: the HTTP port for metrics and load balancers, and traces.
 #[derive(Clone, Debug, Default)]
+#[non_exhaustive]
 pub struct MonitoringConfig {
     /// host:port to listen on; port 0 picks a free port. Unset: no monitoring port.
     pub listen_address: Option<String>,
+    /// Further host:port addresses, which are served like `listen_address`.
+    pub extra_listen_addresses: Vec<String>,
+    /// Whether the metrics that have a counterpart in etcd are also exported under etcd's names.
+    pub etcd_metrics: bool,
     /// The OTLP collector for traces, as `http://host:port`; unset: none. An embedding application has to export the
     /// spans itself.
     pub otlp_endpoint: Option<String>,
@@ -437,44 +476,42 @@ pub struct MonitoringConfig {
     pub otlp_sample_ratio: f64,
 }
 
-/// Which metrics the node exports.
-#[derive(Clone, Debug, Default)]
-#[non_exhaustive]
-pub struct MetricsConfig {
-    /// Whether the metrics that have a counterpart in etcd are also exported under etcd's names.
-    pub etcd_names: bool,
-}
-
-/// Settings for the audit log and JWT authentication.
+/// Settings for the audit log, authentication tokens and JWT authentication.
 #[derive(Clone, Debug)]
+#[non_exhaustive]
 pub struct AccessConfig {
     /// The path of the audit log; unset: no audit log.
     pub audit_file: Option<PathBuf>,
     /// `audit`: which requests the audit log records.
     pub audit_scope: AuditScope,
+    /// `token_ttl_ms`: a token expires this long after it was issued. Zero: never.
+    pub token_ttl: Duration,
+    /// `token_idle_timeout_ms`: a token expires on a member that has not seen it for this long. Zero: never.
+    pub token_idle_timeout: Duration,
     /// PEM file with the public keys or certificates that verify JWTs, reloaded every second; unset: JWTs are rejected.
-    /// See also [`JwtConfig`].
+    /// Also set `jwt_audience` and `jwt_issuer`, or a token that was issued for another application is accepted.
     pub jwt_key_file: Option<PathBuf>,
     /// The JWT claim that contains the user name.
     pub jwt_user_claim: String,
+    /// The value that a JWT's `aud` claim must equal or contain. Unset: the audience is not checked.
+    pub jwt_audience: Option<String>,
+    /// The value that a JWT's `iss` claim must equal. Unset: the issuer is not checked.
+    pub jwt_issuer: Option<String>,
 }
 
 impl Default for AccessConfig {
     fn default() -> Self {
-        let (audit_file, audit_scope, jwt_key_file) = Default::default();
-        Self { audit_file, audit_scope, jwt_key_file, jwt_user_claim: "username".to_owned() }
+        Self {
+            audit_file: None,
+            audit_scope: AuditScope::default(),
+            token_ttl: Duration::ZERO,
+            token_idle_timeout: Duration::ZERO,
+            jwt_key_file: None,
+            jwt_user_claim: "username".to_owned(),
+            jwt_audience: None,
+            jwt_issuer: None,
+        }
     }
-}
-
-/// The claims that a JWT must have. Set both: otherwise a token that the same issuer made for another application is
-/// accepted.
-#[derive(Clone, Debug, Default)]
-#[non_exhaustive]
-pub struct JwtConfig {
-    /// The value that the `aud` claim must equal or contain. Unset: the audience is not checked.
-    pub audience: Option<String>,
-    /// The value that the `iss` claim must equal. Unset: the issuer is not checked.
-    pub issuer: Option<String>,
 }
 
 /// Which requests the audit log records. Denied requests and failed authentication attempts are always recorded.
@@ -501,6 +538,13 @@ impl Default for ClusterConfig {
             initial_cluster_state: InitialClusterState::default(),
             db_root_dir: PathBuf::from("./db"),
             log_dir: None,
+            extra_listen_addresses: Vec::new(),
+            plain_listen_addresses: Vec::new(),
+            leader_priority: 0,
+            name: None,
+            advertise_urls: Vec::new(),
+            auto_node_id: false,
+            self_replacement: false,
         }
     }
 }
@@ -525,7 +569,7 @@ impl Default for StateMachineConfig {
     fn default() -> Self {
         let history_retention = Duration::from_millis(limits::HISTORY_RETENTION_MS_DEFAULT);
         let check_interval = Duration::from_millis(limits::CHECK_INTERVAL_MS_DEFAULT);
-        Self { lease_enabled: true, history_retention, check_interval }
+        Self { lease_enabled: true, history_retention, retained_revisions: 0, check_interval }
     }
 }
 
@@ -569,38 +613,10 @@ impl Default for TlsConfig {
             peer_ca_file: None,
             peer_name: None,
             reload_interval: Duration::from_millis(limits::TLS_RELOAD_INTERVAL_MS_DEFAULT),
-        }
-    }
-}
-
-impl Default for RaftNodeConfig {
-    /// The defaults alone: one node, no file, no environment.
-    fn default() -> Self {
-        Self {
-            cluster: ClusterConfig::default(),
-            raft: RaftConfig::default(),
-            store: StoreConfig::default(),
-            memory_limit_bytes: None,
-            network: NetworkConfig::default(),
-            tls: TlsConfig::default(),
-            access: AccessConfig::default(),
-            jwt: JwtConfig::default(),
-            monitoring: MonitoringConfig::default(),
-            metrics: MetricsConfig::default(),
-            member: MemberConfig::default(),
-            extra_addresses: ExtraAddresses::default(),
-            peer: PeerConfig::default(),
-            leader_priority: 0,
-            leader_timeout: None,
-            worker_threads: None,
-            tls_policy: TlsPolicy::default(),
-            etcd: EtcdConfig::default(),
-            retained_revisions: 0,
-            warnings: Vec::new(),
-            embedded_opens_grpc_port: None,
-            environment: Vec::new(),
-            environment_warnings: Vec::new(),
-            sources: Vec::new(),
+            client_identity: ClientIdentity::default(),
+            tls12_cipher_suites: None,
+            crl_file: None,
+            self_signed: false,
         }
     }
 }

@@ -10,7 +10,7 @@ impl RaftNodeConfig {
     /// Makes every path that a running node uses absolute, because the embedding application may change the working
     /// directory later.
     pub(crate) fn make_paths_absolute(&mut self) {
-        let Self { cluster, tls, tls_policy, peer, access, .. } = self;
+        let Self { cluster, tls, peer, access, .. } = self;
         let files = [
             &mut tls.cert_file,
             &mut tls.key_file,
@@ -23,7 +23,7 @@ impl RaftNodeConfig {
             &mut peer.client_cert_file,
             &mut peer.client_key_file,
             &mut peer.crl_file,
-            &mut tls_policy.crl_file,
+            &mut tls.crl_file,
             &mut access.audit_file,
             &mut access.jwt_key_file,
         ];

@@ -1,5 +1,5 @@
 //! Configuration and validation of the listeners besides `cluster.listen_address`: a separate peer port with its own
-//! TLS settings, and additional client and monitoring addresses. Also defines the TLS policy of the client port.
+//! TLS settings, and additional client and monitoring addresses.
 
 use std::path::PathBuf;
 
@@ -66,33 +66,6 @@ impl PeerConfig {
     }
 }
 
-/// Further addresses to listen on, each host:port.
-#[derive(Clone, Debug, Default)]
-#[non_exhaustive]
-pub struct ExtraAddresses {
-    /// `cluster.extra_listen_addresses`: served like `cluster.listen_address`.
-    pub client: Vec<String>,
-    /// `cluster.plain_listen_addresses`: for clients, without TLS even if it is enabled.
-    pub plain: Vec<String>,
-    /// `monitoring.extra_listen_addresses`: served like `monitoring.listen_address`.
-    pub monitoring: Vec<String>,
-}
-
-/// Settings of `[tls]` that restrict what a handshake accepts and what a certificate proves.
-#[derive(Clone, Debug, Default)]
-#[non_exhaustive]
-pub struct TlsPolicy {
-    /// Which names in a client's certificate identify the client.
-    pub client_identity: ClientIdentity,
-    /// The cipher suites that TLS 1.2 may use, by their IANA names. Unset: all that are implemented. Empty: only TLS
-    /// 1.3 is accepted.
-    pub tls12_cipher_suites: Option<Vec<String>>,
-    /// File with certificate revocation lists, in DER or PEM.
-    pub crl_file: Option<PathBuf>,
-    /// Whether `tls.cert_file` and `tls.key_file` are generated if they do not exist.
-    pub self_signed: bool,
-}
-
 /// Which names in a client's certificate count as its user name.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(rename_all = "snake_case")]
@@ -121,10 +94,10 @@ impl RaftNodeConfig {
     /// The lists of addresses to listen on, each with the name of its setting.
     pub(crate) fn extra_listen_address_lists(&self) -> [(&'static str, &[String]); 4] {
         [
-            ("cluster.extra_listen_addresses", &self.extra_addresses.client),
-            ("cluster.plain_listen_addresses", &self.extra_addresses.plain),
+            ("cluster.extra_listen_addresses", &self.cluster.extra_listen_addresses),
+            ("cluster.plain_listen_addresses", &self.cluster.plain_listen_addresses),
             ("peer.listen_addresses", &self.peer.listen_addresses),
-            ("monitoring.extra_listen_addresses", &self.extra_addresses.monitoring),
+            ("monitoring.extra_listen_addresses", &self.monitoring.extra_listen_addresses),
         ]
     }
 }
@@ -145,7 +118,7 @@ pub(super) fn validate(config: &mut RaftNodeConfig) -> Result<(), ConfigError> {
             used_addresses.push(address);
         }
     }
-    let mut suites = config.tls_policy.tls12_cipher_suites.iter().flatten();
+    let mut suites = config.tls.tls12_cipher_suites.iter().flatten();
     if let Some(unknown) = suites.find(|suite| !TLS12_CIPHER_SUITES.contains(&suite.as_str())) {
         let remedy = format!("choose from {}", TLS12_CIPHER_SUITES.join(", "));
         return Err(invalid_setting(
@@ -158,7 +131,7 @@ pub(super) fn validate(config: &mut RaftNodeConfig) -> Result<(), ConfigError> {
     for (setting, is_set, risk) in [
         (
             "tls.self_signed",
-            config.tls_policy.self_signed && config.tls.is_on(),
+            config.tls.self_signed && config.tls.is_on(),
             "clients cannot tell this node from an impostor",
         ),
         (
@@ -199,7 +172,7 @@ fn check_peer_port(config: &RaftNodeConfig) -> Result<(), ConfigError> {
     ])
     .or(verification_setting);
     if !peer.is_separate() {
-        let plain = [("cluster.plain_listen_addresses", !config.extra_addresses.plain.is_empty())];
+        let plain = [("cluster.plain_listen_addresses", !config.cluster.plain_listen_addresses.is_empty())];
         return tls_setting.or(first_set(&plain)).map_or(Ok(()), |setting| {
             let problem = "this setting needs a separate port for peers".to_owned();
             Err(invalid_setting(config, setting, problem, "set peer.listen_addresses, or remove the setting"))

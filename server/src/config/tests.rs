@@ -168,7 +168,7 @@ fn the_sections_of_the_contract_are_accepted_and_mean_what_they_say() {
     .unwrap();
     assert_eq!(config.raft.read_consistency.default_policy, ReadPolicy::LeaseRead);
     assert!(!config.raft.read_consistency.allow_client_override);
-    let StateMachineConfig { lease_enabled, history_retention, check_interval } = config.raft.state_machine;
+    let StateMachineConfig { lease_enabled, history_retention, check_interval, .. } = config.raft.state_machine;
     assert_eq!(check_interval, Duration::from_secs(7));
     assert_eq!((lease_enabled, history_retention), (false, Duration::from_secs(5)));
     let batch = FlushBatch { threshold: 100, interval_ms: 20 };

@@ -65,7 +65,7 @@ fn check_node(config: &mut RaftNodeConfig) -> Result<(), ConfigError> {
         let remedy = "name this node's data directory";
         return Err(invalid_setting(config, "cluster.db_root_dir", "the path is empty".into(), remedy));
     }
-    if let Some(workers) = config.worker_threads.filter(|workers| !(1..=WORKER_THREADS_MAX).contains(workers)) {
+    if let Some(workers) = config.runtime.worker_threads.filter(|workers| !(1..=WORKER_THREADS_MAX).contains(workers)) {
         let remedy = format!("use 1 to {WORKER_THREADS_MAX} threads, or remove the setting");
         return Err(invalid_setting(config, "runtime.worker_threads", format!("{workers} is out of range"), remedy));
     }
@@ -332,8 +332,8 @@ fn check_tls(config: &RaftNodeConfig) -> Result<(), ConfigError> {
             ("tls.access_file", tls.access_file.is_some()),
             ("tls.peer_ca_file", tls.peer_ca_file.is_some()),
             ("tls.peer_name", tls.peer_name.is_some()),
-            ("tls.crl_file", config.tls_policy.crl_file.is_some()),
-            ("tls.self_signed", config.tls_policy.self_signed),
+            ("tls.crl_file", config.tls.crl_file.is_some()),
+            ("tls.self_signed", config.tls.self_signed),
         ];
         // TLS is off because `tls.enabled` is false, or because both it and `tls.cert_file` are unset. Leftover TLS
         // keys are an error only in the second case.
@@ -389,7 +389,7 @@ fn check_tls(config: &RaftNodeConfig) -> Result<(), ConfigError> {
         }
         _ => {}
     }
-    if config.tls_policy.crl_file.is_some() && tls.client_ca_file.is_none() && tls.peer_ca_file.is_none() {
+    if config.tls.crl_file.is_some() && tls.client_ca_file.is_none() && tls.peer_ca_file.is_none() {
         let remedy = "name the clients' CA, or remove the setting";
         return tls_error("tls.crl_file", "without a CA, clients are not asked for a certificate", remedy);
     }
@@ -432,7 +432,7 @@ fn check_tls(config: &RaftNodeConfig) -> Result<(), ConfigError> {
 }
 
 fn check_jwt(config: &mut RaftNodeConfig) -> Result<(), ConfigError> {
-    let (audience, issuer) = (config.jwt.audience.clone(), config.jwt.issuer.clone());
+    let (audience, issuer) = (config.access.jwt_audience.clone(), config.access.jwt_issuer.clone());
     for (key, value, claim, risk_if_unset) in [
         ("access.jwt_audience", audience, "aud", "a JWT that was issued for any other application is accepted"),
         ("access.jwt_issuer", issuer, "iss", "a JWT from any issuer that shares a signing key is accepted"),

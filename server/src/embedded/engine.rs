@@ -42,7 +42,7 @@ const MACHINE_WORKER_THREADS: usize = 2;
 /// a later start on the same directory in the same process waits for that shutdown.
 ///
 /// The engine is bound to the tokio runtime that started it. Once that runtime is dropped, every request fails with a
-/// stopped error and the data directory is released. With [`RaftNodeConfig::worker_threads`], the engine runs on
+/// stopped error and the data directory is released. With `runtime.worker_threads`, the engine runs on
 /// threads of its own until then, so that a task of the application that blocks cannot cause a failover.
 ///
 /// ```
@@ -200,7 +200,7 @@ impl EmbeddedEngine {
         mut config: RaftNodeConfig,
         state_machine: impl Into<StateMachineHandle>,
     ) -> Result<Self, EmbeddedError> {
-        config.worker_threads.get_or_insert(MACHINE_WORKER_THREADS);
+        config.runtime.worker_threads.get_or_insert(MACHINE_WORKER_THREADS);
         let built_in_storage = None;
         Self::launch(config, built_in_storage, Some(state_machine.into())).await
     }
@@ -222,7 +222,7 @@ impl EmbeddedEngine {
         let mut config = config.validate()?;
         config.warnings.extend(warnings);
         let (node_id, call_timeout) = (config.cluster.node_id, config.network.call_timeout);
-        let runtime = NodeRuntime::new(config.worker_threads).map_err(|error| {
+        let runtime = NodeRuntime::new(config.runtime.worker_threads).map_err(|error| {
             // `StartError::Raft` carries a free-form message, so it also serves for errors outside Raft.
             NodeError::from(StartError::Raft(format!("cannot start the engine's runtime: {error}")))
         })?;

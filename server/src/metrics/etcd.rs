@@ -112,7 +112,7 @@ impl Metrics {
     /// The metrics of a node with this configuration.
     pub(crate) fn for_config(config: &RaftNodeConfig) -> Self {
         let mut metrics = Self::new();
-        if config.metrics.etcd_names {
+        if config.monitoring.etcd_metrics {
             // A `max_bytes` of 0 means that there is no storage quota.
             metrics.add_etcd_names(config.store.max_bytes != 0);
         }
@@ -221,7 +221,7 @@ mod tests {
     /// The metrics of a node that exports etcd's names if `etcd_names` is true. A `quota` of 0 means no storage quota.
     fn metrics(etcd_names: bool, quota: u64) -> Metrics {
         let mut config = RaftNodeConfig::default();
-        (config.metrics.etcd_names, config.store.max_bytes) = (etcd_names, quota);
+        (config.monitoring.etcd_metrics, config.store.max_bytes) = (etcd_names, quota);
         Metrics::for_config(&config)
     }
 

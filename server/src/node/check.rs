@@ -86,7 +86,7 @@ pub fn check(config: &RaftNodeConfig) -> Result<Vec<String>, NodeError> {
 /// Reads the JWT keys, if JWT authentication is configured.
 pub(super) fn load_jwt_verifier(config: &RaftNodeConfig) -> Result<Option<JwtVerifier>, NodeError> {
     let Some(path) = &config.access.jwt_key_file else { return Ok(None) };
-    let verifier = JwtVerifier::load(path, &config.access.jwt_user_claim, &config.jwt);
+    let verifier = JwtVerifier::load(path, &config.access);
     verifier.map(Some).map_err(|problem| NodeError::Access {
         key: "access.jwt_key_file",
         path: path.clone(),

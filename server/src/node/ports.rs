@@ -50,14 +50,14 @@ impl Ports {
         let mut ports = Self { shutdown_guard, ..Self::default() };
         if let Some(address) = listen_address {
             ports.address = Some(bind(&mut ports.client, address).await?);
-            bind_all(&mut ports.client, &config.extra_addresses.client).await?;
-            bind_all(&mut ports.plain, &config.extra_addresses.plain).await?;
+            bind_all(&mut ports.client, &config.cluster.extra_listen_addresses).await?;
+            bind_all(&mut ports.plain, &config.cluster.plain_listen_addresses).await?;
             bind_all(&mut ports.peer, &config.peer.listen_addresses).await?;
         }
         if let Some(address) = &config.monitoring.listen_address {
             ports.monitoring_address = Some(bind(&mut ports.monitoring, address).await?);
         }
-        bind_all(&mut ports.monitoring, &config.extra_addresses.monitoring).await?;
+        bind_all(&mut ports.monitoring, &config.monitoring.extra_listen_addresses).await?;
         Ok(ports)
     }
 

@@ -84,7 +84,7 @@ pub(super) async fn reject_if_former_cluster_runs(
 async fn listens_at(config: &RaftNodeConfig, address: &str) -> bool {
     let listeners: Vec<String> = match config.peer.is_separate() {
         true => config.peer.listen_addresses.clone(),
-        false => config.cluster.listen_address.iter().chain(&config.extra_addresses.client).cloned().collect(),
+        false => config.cluster.listen_address.iter().chain(&config.cluster.extra_listen_addresses).cloned().collect(),
     };
     AddressBook::resolves_to_listener(address, &listeners).await
 }

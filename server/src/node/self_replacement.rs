@@ -51,7 +51,7 @@ pub fn recovers_by_restart(config: &RaftNodeConfig) -> bool {
 ///   new cluster once it is empty.
 pub(super) fn may_quarantine(config: &RaftNodeConfig) -> bool {
     let mut others = config.cluster.initial_cluster.iter().filter(|member| member.id != config.cluster.node_id);
-    config.member.self_replacement && others.any(|member| member.status != MemberStatus::Joining)
+    config.cluster.self_replacement && others.any(|member| member.status != MemberStatus::Joining)
 }
 
 /// Starts a node that keeps its log and its state in its data directory. The future is boxed, so that its code is not

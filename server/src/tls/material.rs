@@ -116,7 +116,7 @@ impl TlsFileContents {
             key: pem(KEY_FILE, &config.key_file)?.unwrap_or_default(),
             client_ca: pem(CLIENT_CA_FILE, &config.client_ca_file)?,
             peer_ca: pem(PEER_CA_FILE, &config.peer_ca_file)?,
-            crl: read(CRL_FILE, &options.policy.crl_file)?,
+            crl: read(CRL_FILE, &config.crl_file)?,
             peer_client: match &options.peer_port {
                 Some(peers) => pem(PEER_CLIENT_CERT_FILE, &peers.client_cert_file)?
                     .zip(pem(PEER_CLIENT_KEY_FILE, &peers.client_key_file)?),
@@ -140,7 +140,7 @@ impl TlsFileContents {
     /// As [`read`](Self::read), but if self-signed certificates are enabled, generates one when the file is missing. A
     /// certificate that etcd generated is replaced too, because a node cannot sign with its P-521 key.
     fn read_or_generate(config: &TlsConfig, options: &PortOptions, purpose: LoadPurpose) -> Result<Self, TlsError> {
-        let files = config.cert_file.as_ref().zip(config.key_file.as_ref()).filter(|_| options.policy.self_signed);
+        let files = config.cert_file.as_ref().zip(config.key_file.as_ref()).filter(|_| config.self_signed);
         let is_generated_by_etcd = files.is_some_and(|(file, _)| self_signed::is_generated_by_etcd(file));
         let Some((cert_file, key_file)) = files.filter(|(file, _)| is_generated_by_etcd || !file.exists()) else {
             return Self::read(config, options);
@@ -229,7 +229,7 @@ impl TlsMaterial {
     ) -> Result<Self, TlsError> {
         let mut provider = CRYPTO_PROVIDER.clone();
         let mut versions = vec![&TLS13, &TLS12];
-        if let Some(allowed) = &options.policy.tls12_cipher_suites {
+        if let Some(allowed) = &config.tls12_cipher_suites {
             provider.cipher_suites.retain(|suite| {
                 suite.tls13().is_some() || allowed.iter().any(|name| suite.suite().as_str() == Some(name))
             });
@@ -240,7 +240,7 @@ impl TlsMaterial {
         }
         let provider = Arc::new(provider);
         let cert_and_key = certified_key(&contents.certificate, &contents.key, config, &provider)?;
-        let verifiers = VerifierFactory::new(contents.crl.as_deref(), options, &provider)?;
+        let verifiers = VerifierFactory::new(contents.crl.as_deref(), config, &provider)?;
         let validity = validity(&cert_and_key, config)?;
         let client_roots = contents.client_ca.as_deref().map(|pem| roots(pem, CLIENT_CA_FILE, &config.client_ca_file));
         let client_roots = client_roots.transpose()?;
@@ -255,7 +255,7 @@ impl TlsMaterial {
                 let roots = roots(pem, PEER_CA_FILE, &config.peer_ca_file)?;
                 Some((shared_port_peer_tls(&roots, name, &cert_and_key, config, &verifiers)?, roots))
             }
-            (None, _, Some(_)) if options.policy.self_signed => {
+            (None, _, Some(_)) if config.self_signed => {
                 let outgoing = client_config(Arc::new(AcceptAnyServer), &cert_and_key, &provider).map_err(|error| {
                     tls_error(CERT_FILE, &config.cert_file, error.to_string(), REMEDY_NEW_CERTIFICATES)
                 })?;
@@ -288,7 +288,7 @@ impl TlsMaterial {
         server.session_storage = Arc::new(NoServerSessionStorage {});
         server.send_tls13_tickets = 0;
         let peer_tls = peer_tls.map(|(peer_tls, _)| peer_tls);
-        let warning = untrusted_crl_warning(&verifiers.lists, &contents, options);
+        let warning = untrusted_crl_warning(&verifiers.lists, &contents, config, options);
         let earliest_expiry =
             contents.earliest_expiry().unwrap_or((ChainExpiry { time: validity.not_after, ca: None }, None));
         Ok(Self { contents, server: Arc::new(server), verifier, peer_tls, validity, earliest_expiry, warning })
@@ -539,10 +539,10 @@ struct VerifierFactory {
 }
 
 impl VerifierFactory {
-    fn new(crl: Option<&[u8]>, options: &PortOptions, provider: &Arc<CryptoProvider>) -> Result<Self, TlsError> {
+    fn new(crl: Option<&[u8]>, config: &TlsConfig, provider: &Arc<CryptoProvider>) -> Result<Self, TlsError> {
         let lists = crl.map(RevocationLists::parse).transpose();
-        let lists = lists
-            .map_err(|error| tls_error(CRL_FILE, &options.policy.crl_file, error.to_string(), REMEDY_VALID_CRL))?;
+        let lists =
+            lists.map_err(|error| tls_error(CRL_FILE, &config.crl_file, error.to_string(), REMEDY_VALID_CRL))?;
         Ok(Self { provider: Arc::clone(provider), lists: Arc::new(lists.unwrap_or_default()) })
     }
 
@@ -574,6 +574,7 @@ impl VerifierFactory {
 fn untrusted_crl_warning(
     lists: &RevocationLists,
     contents: &TlsFileContents,
+    config: &TlsConfig,
     options: &PortOptions,
 ) -> Option<TlsError> {
     let files = contents.client_ca.iter().chain(&contents.peer_ca);
@@ -581,7 +582,7 @@ fn untrusted_crl_warning(
         lists.untrusted_issuer(files.flat_map(|pem| CertificateDer::pem_slice_iter(pem).map_while(Result::ok)))?;
     let problem = format!("the list of `{}` belongs to no CA that this port trusts", text::visible(&issuer));
     let remedy = "unless that is an intermediate CA, install the list of the CA that has issued the certificates";
-    Some(tls_error(CRL_FILE, &options.policy.crl_file, problem, remedy).with_setting_names_of_port(options))
+    Some(tls_error(CRL_FILE, &config.crl_file, problem, remedy).with_setting_names_of_port(options))
 }
 
 /// The configuration for outgoing connections to peers.

@@ -83,11 +83,10 @@ struct CertificateRequirements {
 
 impl CertificateRequirements {
     fn clients(config: &RaftNodeConfig) -> Self {
-        let urls = config.member.client_urls.iter().filter_map(|url| url.strip_prefix("https://"));
+        let urls = config.cluster.advertise_urls.iter().filter_map(|url| url.strip_prefix("https://"));
         let addresses = urls.chain(config.cluster.advertise_address.as_deref());
         // Callers usually do not verify a self-signed certificate, so it needs no hosts.
-        let hosts =
-            addresses.filter(|_| !config.tls_policy.self_signed).map(|address| host_of(address).to_owned()).collect();
+        let hosts = addresses.filter(|_| !config.tls.self_signed).map(|address| host_of(address).to_owned()).collect();
         Self { key: "tls.cert_file", callers: "clients", hosts }
     }
 

@@ -91,8 +91,8 @@ pub(super) fn own_hosts(node: &RaftNodeConfig) -> Vec<String> {
     let peer_address =
         cluster.initial_cluster.iter().filter(|member| member.id == cluster.node_id).map(|member| &member.address);
     let addresses = peer_address.chain(&cluster.listen_address).chain(&cluster.advertise_address);
-    let urls = node.member.client_urls.iter().filter_map(|url| Some(MemberUrl::parse(url).ok()?.address));
-    let addresses = addresses.chain(&node.extra_addresses.client).cloned().chain(urls);
+    let urls = node.cluster.advertise_urls.iter().filter_map(|url| Some(MemberUrl::parse(url).ok()?.address));
+    let addresses = addresses.chain(&node.cluster.extra_listen_addresses).cloned().chain(urls);
     let mut hosts: Vec<String> = addresses.map(|address| host_of(&address).to_owned()).collect();
     hosts.extend(["localhost", "127.0.0.1", "::1"].map(str::to_owned));
     hosts.sort_unstable();

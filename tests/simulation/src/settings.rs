@@ -145,7 +145,7 @@ impl Settings {
     pub(crate) fn config(self, id: u32, directory: PathBuf, placement: &Placement) -> RaftNodeConfig {
         let mut config = RaftNodeConfig::dev(directory);
         config.cluster.node_id = id;
-        config.etcd.token_ttl = self.token_ttl;
+        config.access.token_ttl = self.token_ttl;
         config.cluster.listen_address = Some(format!("0.0.0.0:{PORT}"));
         config.cluster.advertise_address = Some(placement.client_address.clone());
         let is_joining = |member| match placement.joining {
@@ -161,9 +161,9 @@ impl Settings {
         };
         config.cluster.initial_cluster = placement.peers.iter().map(member).collect();
         config.cluster.initial_cluster_state = placement.state;
-        config.member.self_replacement = self.has_self_replacement;
-        config.member.name = self.has_names.then(|| format!("member-{id}"));
-        config.leader_priority = self.priorities[id as usize - 1];
+        config.cluster.self_replacement = self.has_self_replacement;
+        config.cluster.name = self.has_names.then(|| format!("member-{id}"));
+        config.cluster.leader_priority = self.priorities[id as usize - 1];
         // So few that they do not depend on how many files this process may open.
         config.network.connections_max = 500;
         config.raft.read_consistency.lease_duration = self.lease;

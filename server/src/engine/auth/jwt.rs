@@ -18,7 +18,7 @@ use std::time::Duration;
 use serde_json::{Map, Value};
 
 use crate::clock::unix_time;
-use crate::config::JwtConfig;
+use crate::config::AccessConfig;
 use crate::engine::Engine;
 use crate::state_machine::kv::{AuthStore, Principal};
 use crate::storage::FileIoGate;
@@ -37,8 +37,10 @@ pub(crate) struct JwtVerifier {
     keys: Arc<KeyFile>,
     /// The claim that names the user.
     user_claim: String,
-    /// The issuer (`iss`) and the audience (`aud`) that a token must have, if they are configured.
-    expected: JwtConfig,
+    /// The issuer (`iss`) that a token must have, if one is configured.
+    issuer: Option<String>,
+    /// The audience (`aud`) that a token must have, if one is configured.
+    audience: Option<String>,
     /// Makes the node's shutdown wait while the key file is being read. `load` sets a placeholder, which the node
     /// replaces with its own `FileIoGate` when it begins to use this verifier.
     pub(in crate::engine) file_io_gate: FileIoGate,
@@ -67,9 +69,10 @@ impl JwtVerifier {
     ///
     /// # Errors
     /// If the file cannot be read or has no usable key.
-    pub(crate) fn load(file: &Path, user_claim: &str, expected: &JwtConfig) -> Result<Self, KeyFileError> {
+    pub(crate) fn load(file: &Path, config: &AccessConfig) -> Result<Self, KeyFileError> {
         let (keys, file_io_gate) = (Arc::new(KeyFile::load(file)?), FileIoGate::default());
-        Ok(Self { keys, user_claim: user_claim.to_owned(), expected: expected.clone(), file_io_gate })
+        let (issuer, audience) = (config.jwt_issuer.clone(), config.jwt_audience.clone());
+        Ok(Self { keys, user_claim: config.jwt_user_claim.clone(), issuer, audience, file_io_gate })
     }
 
     /// Reloads the key file whenever it changes. Never returns.
@@ -93,12 +96,12 @@ impl JwtVerifier {
             }
         }
         let (signed_by, claims) = verified?;
-        if let Some(issuer) = &self.expected.issuer
+        if let Some(issuer) = &self.issuer
             && claims.get("iss").and_then(Value::as_str) != Some(issuer.as_str())
         {
             return Err(JwtRejection::Issuer { found: for_log(claims.get("iss")) });
         }
-        if let Some(audience) = &self.expected.audience
+        if let Some(audience) = &self.audience
             && !has_audience(&claims, audience)
         {
             return Err(JwtRejection::Audience { found: for_log(claims.get("aud")) });

@@ -47,7 +47,7 @@ impl Signer {
     }
 
     fn jwt_verifier(&self) -> JwtVerifier {
-        JwtVerifier::load(&self.file(), "username", &JwtConfig::default()).unwrap()
+        JwtVerifier::load(&self.file(), &AccessConfig::default()).unwrap()
     }
 
     fn sign(&self, algorithm: &str, claims: &Value) -> String {
@@ -177,8 +177,9 @@ fn a_revision_may_be_written_as_a_float() {
 #[test]
 fn audience_and_issuer_must_match_if_they_are_configured() {
     let signer = Signer::new("ES256");
-    let expected = JwtConfig { audience: Some("d-engine".to_owned()), issuer: Some("idp".to_owned()) };
-    let (strict, lenient) = (JwtVerifier::load(&signer.file(), "username", &expected).unwrap(), signer.jwt_verifier());
+    let (jwt_audience, jwt_issuer) = (Some("d-engine".to_owned()), Some("idp".to_owned()));
+    let config = AccessConfig { jwt_audience, jwt_issuer, ..AccessConfig::default() };
+    let (strict, lenient) = (JwtVerifier::load(&signer.file(), &config).unwrap(), signer.jwt_verifier());
     let audience = |found: &str| Err(JwtRejection::Audience { found: found.to_owned() });
     let issuer = |found: &str| Err(JwtRejection::Issuer { found: found.to_owned() });
     for (mut claims, expected) in [
@@ -212,7 +213,7 @@ fn keys_are_read_in_every_usual_form_but_a_private_key_is_not() {
         std::fs::write(signer.file(), contents).unwrap();
         assert_eq!(check(&signer.jwt_verifier(), &token), Ok(()));
     }
-    let load = |path: &Path| JwtVerifier::load(path, "username", &JwtConfig::default()).err().unwrap();
+    let load = |path: &Path| JwtVerifier::load(path, &AccessConfig::default()).err().unwrap();
     assert!(matches!(load(&signer.0.path().join("key")), KeyFileError::NoKey));
     assert!(matches!(load(Path::new("/dev/zero")), KeyFileError::TooLarge));
 }
