@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-pub use d_engine_common::clock::Moment;
+pub(crate) use d_engine_common::clock::Moment;
 
 /// The wall clock, as the time since 1970. It can jump, so elections and leases must not be timed by it. It is used:
 /// - for displayed dates, such as that of a backup, and to limit the rate of a log message;

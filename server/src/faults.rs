@@ -28,20 +28,20 @@ use futures_util::future::BoxFuture;
 use crate::engine::{Engine, EngineError};
 
 /// The point that an operation reaches when it arrives.
-pub const RECEIVED: &str = "received";
+pub(crate) const RECEIVED: &str = "received";
 /// The point that a write reaches after all checks, before it is proposed.
-pub const BEFORE_PROPOSE: &str = "before-propose";
+pub(crate) const BEFORE_PROPOSE: &str = "before-propose";
 /// The point that a write reaches after it was applied, before its caller gets the result.
-pub const AFTER_COMMIT: &str = "after-commit";
+pub(crate) const AFTER_COMMIT: &str = "after-commit";
 /// The point that an operation reaches before any of its response is sent.
-pub const BEFORE_REPLY: &str = "before-reply";
+pub(crate) const BEFORE_REPLY: &str = "before-reply";
 
 /// The point that an essential task or thread reaches in every iteration of its loop.
-pub const IN_TASK: &str = "in-task";
+pub(crate) const IN_TASK: &str = "in-task";
 
 /// The prefixes, before a slash, of the *crash points*: the points in building, receiving and installing a snapshot,
 /// whose only action is `die`.
-pub const SNAPSHOT_CRASH_POINTS: [&str; 3] = ["build", "receive", "install"];
+pub(crate) const SNAPSHOT_CRASH_POINTS: [&str; 3] = ["build", "receive", "install"];
 
 const POINTS: [&str; 5] = [RECEIVED, BEFORE_PROPOSE, AFTER_COMMIT, BEFORE_REPLY, IN_TASK];
 
@@ -64,7 +64,7 @@ struct Injector {
 /// The fault at a point, written as `[step-down] [refuse CODE OUTCOME | silence | delay MS | die | snapshot]`, such as
 /// `step-down refuse Unavailable Unknown`. Codes and outcomes have the protocol's names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Action {
+pub(crate) struct Action {
     step_down: bool,
     effect: Effect,
 }

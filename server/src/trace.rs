@@ -45,7 +45,7 @@ macro_rules! call_span {
 /// The span of a request to `method`, such as `Kv/Put`, as a child of the caller's span `parent`. Pass it to [`ended`]
 /// when the response is ready. Each operation of a pipeline counts as a request.
 #[must_use]
-pub fn call(method: &'static str, parent: Option<&v1::TraceContext>) -> Span {
+pub(crate) fn call(method: &'static str, parent: Option<&v1::TraceContext>) -> Span {
     // If any crate of the application enables tracing's feature `log`, even a disabled span evaluates its fields.
     // Returning early avoids that cost.
     if LevelFilter::current() < LevelFilter::DEBUG {
@@ -61,7 +61,7 @@ pub fn call(method: &'static str, parent: Option<&v1::TraceContext>) -> Span {
 }
 
 /// Records the result of a request: `Ok` or the name of an error code.
-pub fn ended(request_span: &Span, code: &'static str) {
+pub(crate) fn ended(request_span: &Span, code: &'static str) {
     if code != "Ok" {
         request_span.record("error.type", code).record("otel.status_code", "ERROR");
     }
@@ -69,7 +69,7 @@ pub fn ended(request_span: &Span, code: &'static str) {
 
 /// The span of a proposal; disabled unless the current span is sampled.
 #[must_use]
-pub fn propose() -> Span {
+pub(crate) fn propose() -> Span {
     match context(&Span::current()) {
         Some(_) => tracing::debug_span!(target: TARGET, "propose"),
         None => Span::none(),
@@ -78,7 +78,7 @@ pub fn propose() -> Span {
 
 /// The span of applying a command that was proposed under `parent`.
 #[must_use]
-pub fn apply(parent: &v1::TraceContext, position: LogPosition, revision: Revision) -> Span {
+pub(crate) fn apply(parent: &v1::TraceContext, position: LogPosition, revision: Revision) -> Span {
     if !parent.is_sampled() {
         return Span::none();
     }
@@ -156,6 +156,6 @@ use bridge::with_remote_parent;
 
 /// The trace context of a span, for the command that is proposed under it. `None` unless the span is sampled.
 #[must_use]
-pub fn context(span: &Span) -> Option<v1::TraceContext> {
+pub(crate) fn context(span: &Span) -> Option<v1::TraceContext> {
     bridge::context(span)
 }

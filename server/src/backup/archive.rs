@@ -25,7 +25,7 @@ use super::{BackupError, io_error};
 const MAGIC: &[u8; 16] = b"d-engine archive";
 /// The newest known format, which a custom state machine's archive uses. Older releases reject it, instead of mistaking
 /// its files for the key-value store's.
-pub const FORMAT_VERSION: u32 = 2;
+pub(crate) const FORMAT_VERSION: u32 = 2;
 /// The format of the key-value store's archive.
 const KV_FORMAT_VERSION: u32 = 1;
 

@@ -29,12 +29,11 @@ use std::path::{Path, PathBuf};
 
 use d_engine_common::text;
 
-pub(crate) use archive::etcd_padding_bytes;
-pub use archive::{Archive, FORMAT_VERSION};
+pub use archive::Archive;
+pub(crate) use archive::{FORMAT_VERSION, etcd_padding_bytes};
 pub use restore::{NewNode, Restored, force_recover, forget_users, recover, restore, restore_archive};
 pub(crate) use restore::{create_data_directory, reject_unfinished_restore};
-pub use save::{Backup, Origin};
-pub(crate) use save::{BackupOutput, WriteBackupFn, remove_leftover_backup_copy};
+pub(crate) use save::{Backup, BackupOutput, Origin, WriteBackupFn, remove_leftover_backup_copy};
 pub use survivor::Survivor;
 
 use crate::consensus::ReplayError;

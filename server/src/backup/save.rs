@@ -35,13 +35,13 @@ pub(crate) trait BackupOutput: Write {
 
 /// Where a backup comes from.
 #[derive(Clone, Copy, Debug)]
-pub struct Origin {
+pub(crate) struct Origin {
     /// The cluster.
-    pub cluster_id: u64,
+    pub(crate) cluster_id: u64,
     /// The node.
-    pub node_id: NodeId,
+    pub(crate) node_id: NodeId,
     /// The wall-clock time, in milliseconds since 1970. Only for display: the engine never uses it.
-    pub unix_ms: u64,
+    pub(crate) unix_ms: u64,
 }
 
 impl Origin {
@@ -68,7 +68,7 @@ impl Origin {
 /// A copy of the state as of one log entry. For the key-value store, it consists of hard links. Dropping it removes the
 /// copy.
 #[derive(Debug)]
-pub struct Backup {
+pub(crate) struct Backup {
     directory: PathBuf,
     /// The directory of the live store.
     source: PathBuf,
@@ -88,7 +88,7 @@ impl Backup {
     ///
     /// # Errors
     /// [`BackupError`].
-    pub fn begin(kv: &KvStateMachine, into: &Path, origin: Origin) -> Result<Self, BackupError> {
+    pub(crate) fn begin(kv: &KvStateMachine, into: &Path, origin: Origin) -> Result<Self, BackupError> {
         // The counts in the manifest are approximate: the checkpoint may include a few later entries.
         let store_for_counts = kv.current();
         let history = kv.history();
@@ -155,7 +155,7 @@ impl Backup {
 
     /// Bytes of the archive.
     #[must_use]
-    pub fn archive_bytes(&self) -> u64 {
+    pub(crate) fn archive_bytes(&self) -> u64 {
         archive::encoded_length(&self.manifest, self.custom)
     }
 
@@ -163,7 +163,7 @@ impl Backup {
     ///
     /// # Errors
     /// [`BackupError::Io`], or [`BackupError::Storage`] if the store is corrupt.
-    pub fn write(&self, out: &mut impl Write) -> Result<(), BackupError> {
+    pub(crate) fn write(&self, out: &mut impl Write) -> Result<(), BackupError> {
         if self.custom.is_some() {
             // A custom state machine's files are not verified, so the closure accepts each one.
             return archive::write(&self.manifest, self.custom, &self.directory, out, |_, _, _| Ok(()));

@@ -9,17 +9,17 @@ use crate::limits;
 
 /// Raft's timeouts. Validation has checked that they are consistent with each other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Timings {
+pub(crate) struct Timings {
     /// The leader lease: how long the leader may serve reads on its own after a quorum has acknowledged it.
-    pub lease: Duration,
+    pub(crate) lease: Duration,
     /// The lower bound of the random election timeout. That timeout begins only once the voter has not heard from a
     /// leader for `election_max`.
-    pub election_min: Duration,
+    pub(crate) election_min: Duration,
     /// The upper bound of the random election timeout. A voter also grants no vote for this long after it has heard
     /// from a leader, so that no new leader is elected during the leader lease.
-    pub election_max: Duration,
+    pub(crate) election_max: Duration,
     /// Time between two heartbeats.
-    pub heartbeat: Duration,
+    pub(crate) heartbeat: Duration,
 }
 
 impl Timings {
@@ -36,7 +36,7 @@ impl Timings {
 
 /// The durability of an acknowledged write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Persistence {
+pub(crate) enum Persistence {
     /// Synced to disk on a quorum: survives power loss of every node.
     DiskFirst,
     /// In the page cache of a quorum: survives a crash of every process. Each node syncs its log when one of
@@ -52,8 +52,7 @@ pub enum Persistence {
 impl PersistenceConfig {
     /// The durability of an acknowledged write, and when the log is synced.
     #[must_use]
-    #[doc(hidden)]
-    pub fn promise(&self) -> Persistence {
+    pub(crate) fn promise(&self) -> Persistence {
         match (self.strategy, self.flush_policy) {
             (PersistenceStrategy::DiskFirst, _) => Persistence::DiskFirst,
             (PersistenceStrategy::MemFirst, FlushPolicy::Immediate) => {
@@ -69,8 +68,7 @@ impl PersistenceConfig {
 impl RaftConfig {
     /// Raft's timeouts: the configured ones, and the others derived from the duration of the leader lease.
     #[must_use]
-    #[doc(hidden)]
-    pub fn timings(&self) -> Timings {
+    pub(crate) fn timings(&self) -> Timings {
         let lease = self.read_consistency.lease_duration;
         let election_min = self.election.timeout_min.unwrap_or(lease);
         let election_max = self.election.timeout_max.unwrap_or_else(|| {

@@ -77,11 +77,8 @@ mod tests;
 mod types;
 
 pub(crate) use crate::feature_level::FeatureLevel;
-#[doc(hidden)]
-pub use election::Stamp;
-pub(crate) use election::publish_if_changed;
 pub use election::{LeaderInfo, Role, TransferError};
-pub(crate) use election::{RESTORED_POSITION, restore_term_from_clock};
+pub(crate) use election::{RESTORED_POSITION, Stamp, publish_if_changed, restore_term_from_clock};
 #[doc(hidden)]
 pub use failure::Poison;
 pub use failure::{MembershipRefused, StartError};
@@ -89,28 +86,26 @@ pub(crate) use failure::{StopReason, StopRecord};
 pub(crate) use handle::FeatureLevelError;
 pub use handle::{Consensus, RaftProgress};
 pub use log::SnapshotError;
-#[doc(hidden)]
-pub use log::SnapshotPolicy;
+pub(crate) use log::SnapshotPolicy;
 pub use membership::{ChangeError, MemberChange};
 pub(crate) use membership::{FormerCluster, record_recovery_source};
 #[doc(hidden)]
-pub use offline::{Beginning, ReplayError, begin_alone, replay};
+pub use offline::{Beginning, ReplayError, begin_alone};
 pub(crate) use offline::{
-    begin_single_node_cluster_with_snapshot, initial_state_of_new_cluster, latest_membership, replay_onto_snapshot,
+    begin_single_node_cluster_with_snapshot, initial_state_of_new_cluster, latest_membership, replay,
+    replay_onto_snapshot,
 };
+pub(crate) use peer_service::Server as PeerServer;
+pub(crate) use peers::{AddressBook, DiscoveryClient, ForwardError, StateHash};
 #[doc(hidden)]
-pub use peer_service::Server as PeerServer;
-pub(crate) use peers::{AddressBook, DiscoveryClient};
-#[doc(hidden)]
-pub use peers::{ForwardError, StateHash};
-#[doc(hidden)]
-pub use requests::{Answer, ForwardHandler, Gathering, ProposeError, ReadIndexError, Ticket};
-pub(crate) use requests::{EntryRequirements, PendingProposal, ProposalFlow, ProposalLoad};
+pub use requests::ReadIndexError;
+pub(crate) use requests::{
+    Answer, EntryRequirements, ForwardHandler, Gathering, PendingProposal, ProposalFlow, ProposalLoad, ProposeError,
+    Ticket,
+};
 pub(crate) use roles::{ReportedMember, ReportedMembers};
 pub(crate) use snapshots::{has_interrupted_snapshot_installation, newest_intact_snapshot};
-#[doc(hidden)]
-pub use start::ConsensusConfig;
+pub(crate) use start::ConsensusConfig;
 pub use types::{Member, Membership};
 
-#[doc(hidden)]
-pub use crate::config::consensus::{Persistence, Timings};
+pub(crate) use crate::config::consensus::{Persistence, Timings};

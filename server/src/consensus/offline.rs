@@ -137,7 +137,7 @@ pub enum ReplayError {
 ///
 /// # Errors
 /// [`ReplayError`], also when the log's first entry comes after the next entry to apply.
-pub fn replay(engine: &dyn StorageEngine, state_machine: &dyn StateMachine) -> Result<(), ReplayError> {
+pub(crate) fn replay(engine: &dyn StorageEngine, state_machine: &dyn StateMachine) -> Result<(), ReplayError> {
     let StorageState { last, purged, .. } = engine.state()?;
     let mut applied = state_machine.applied();
     let mut next = applied.position.map_or(LogIndex(0), |position| LogIndex(position.index.get() + 1));

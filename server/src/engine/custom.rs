@@ -16,7 +16,7 @@ use crate::state_machine::StateMachine;
 
 /// A running node with an application's state machine. Clones share it.
 #[derive(Clone)]
-pub struct CustomEngine {
+pub(crate) struct CustomEngine {
     consensus: Consensus,
     pub(super) state_machine: Arc<dyn StateMachine>,
     read_policy: ReadPolicy,
@@ -27,13 +27,13 @@ pub struct CustomEngine {
 impl CustomEngine {
     /// Connects a consensus node with its state machine.
     #[must_use]
-    pub fn new(consensus: Consensus, state_machine: Arc<dyn StateMachine>, read_policy: ReadPolicy) -> Self {
+    pub(crate) fn new(consensus: Consensus, state_machine: Arc<dyn StateMachine>, read_policy: ReadPolicy) -> Self {
         Self { consensus, state_machine, read_policy, admin: None }
     }
 
     /// The node's consensus layer.
     #[must_use]
-    pub fn consensus(&self) -> &Consensus {
+    pub(crate) fn consensus(&self) -> &Consensus {
         &self.consensus
     }
 
@@ -43,7 +43,7 @@ impl CustomEngine {
     /// # Errors
     /// See [`EngineError`]; its detail tells whether the command may have taken effect. Dropping the future does not
     /// withdraw the command.
-    pub async fn propose(&self, command: Bytes, deadline: Deadline) -> Result<Bytes, EngineError> {
+    pub(crate) async fn propose(&self, command: Bytes, deadline: Deadline) -> Result<Bytes, EngineError> {
         check_size(command.len())?;
         match tokio::time::timeout_at(deadline, self.consensus.propose(command)).await {
             Ok(answer) => answer.map_err(|error| availability::propose_error(&self.consensus, error)),
@@ -56,7 +56,7 @@ impl CustomEngine {
     ///
     /// # Errors
     /// See [`EngineError`]; a query is always safe to retry.
-    pub async fn query(
+    pub(crate) async fn query(
         &self,
         query: Bytes,
         consistency: v1::Consistency,
@@ -71,7 +71,7 @@ impl CustomEngine {
 
     /// The reason why this node is not ready; `None` if it is ready.
     #[must_use]
-    pub fn problem(&self) -> Option<String> {
+    pub(crate) fn problem(&self) -> Option<String> {
         availability::readiness_problem(&self.consensus)
     }
 }

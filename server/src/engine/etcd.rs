@@ -36,7 +36,6 @@ const DEFER_AFTER_BYTES: usize = 16 << 20;
 /// takes about as much at its limits on response bytes (`PLAN_ANSWER_BYTES_MAX`) and on keys read (`PLAN_KEYS_MAX`).
 const PLAN_PAST_BYTES_MAX: usize = 64 << 20;
 
-#[doc(hidden)]
 impl Engine {
     /// Ensures that the store's revision is at least 1, as it is in a new etcd cluster. If it is 0, an empty plan uses
     /// up the first revision, unless the caller may not even send an empty plan: that caller's request will be denied,
@@ -44,7 +43,7 @@ impl Engine {
     ///
     /// # Errors
     /// As [`plan`](Self::plan).
-    pub async fn have_revision(&self, deadline: Deadline) -> Result<(), EngineError> {
+    pub(crate) async fn have_revision(&self, deadline: Deadline) -> Result<(), EngineError> {
         cooperative_yield().await;
         if self.revision() > Revision(0) {
             return Ok(());
@@ -72,7 +71,7 @@ impl Engine {
     ///
     /// # Errors
     /// As [`get`](Self::get).
-    pub async fn catch_up(&self, deadline: Deadline) -> Result<(), EngineError> {
+    pub(crate) async fn catch_up(&self, deadline: Deadline) -> Result<(), EngineError> {
         cooperative_yield().await;
         self.check_running()?;
         self.retry_while_not_applied(deadline, || {
@@ -93,7 +92,7 @@ impl Engine {
     ///
     /// # Errors
     /// As [`get`](Self::get).
-    pub async fn select<T: Send + 'static>(
+    pub(crate) async fn select<T: Send + 'static>(
         &self,
         selection: v1::Selection,
         linearizable: bool,
@@ -167,7 +166,7 @@ impl Engine {
     ///
     /// # Errors
     /// As [`get`](Self::get).
-    pub async fn hash_keys(
+    pub(crate) async fn hash_keys(
         &self,
         revision: Revision,
         deadline: Deadline,
@@ -189,7 +188,7 @@ impl Engine {
     ///
     /// # Errors
     /// As [`put`](Self::put), but any member accepts the request; `Unavailable` while a member is too old to apply it.
-    pub async fn plan(
+    pub(crate) async fn plan(
         &self,
         plan: v1::Plan,
         deadline: Deadline,
@@ -265,7 +264,7 @@ impl Engine {
     ///
     /// # Errors
     /// As [`plan`](Self::plan); `Compacted` and `FutureRevision`.
-    pub async fn forget(
+    pub(crate) async fn forget(
         &self,
         before: Revision,
         deadline: Deadline,
@@ -281,7 +280,7 @@ impl Engine {
     ///
     /// # Errors
     /// As [`get`](Self::get).
-    pub async fn all_leases(
+    pub(crate) async fn all_leases(
         &self,
         deadline: Deadline,
     ) -> Result<(Option<v1::ResponseHeader>, Vec<LeaseId>), EngineError> {

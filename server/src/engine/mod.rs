@@ -59,8 +59,7 @@ pub(crate) use admin::custom::CustomAdmin;
 pub use admin::status::VERSION;
 pub(crate) use auth::caller::Caller;
 pub(crate) use auth::jwt::JwtVerifier;
-#[doc(hidden)]
-pub use custom::CustomEngine;
+pub(crate) use custom::CustomEngine;
 pub use error::EngineError;
 pub(crate) use lease::streams::KeepAliveApi;
 pub(crate) use machine::{LeaderTasks, Submission, Submitter};
@@ -92,11 +91,11 @@ pub type Deadline = tokio::time::Instant;
 
 /// The default read consistency, and whether a request may override it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ReadPolicy {
+pub(crate) struct ReadPolicy {
     /// The consistency of a request that names none.
-    pub default: v1::Consistency,
+    pub(crate) default: v1::Consistency,
     /// Whether a request may ask for another consistency.
-    pub allow_client_override: bool,
+    pub(crate) allow_client_override: bool,
 }
 
 impl ReadPolicy {
@@ -113,20 +112,20 @@ impl ReadPolicy {
 
 /// The settings of an engine: its background tasks, and the features that it offers to callers.
 #[derive(Clone, Debug)]
-pub struct EngineConfig {
+pub(crate) struct EngineConfig {
     /// How reads are served.
-    pub read_policy: ReadPolicy,
+    pub(crate) read_policy: ReadPolicy,
     /// Whether this node serves watches.
-    pub watches_enabled: bool,
+    pub(crate) watches_enabled: bool,
     /// Whether leases, and keys with a TTL, may be created through this node.
-    pub leases_enabled: bool,
+    pub(crate) leases_enabled: bool,
     /// How long past revisions are kept, in store time; `None`: until a client compacts them.
-    pub history_retention: Option<Duration>,
+    pub(crate) history_retention: Option<Duration>,
     /// How often the leader runs a consistency check of the members' states; `None`: only on request.
-    pub check_interval: Option<Duration>,
+    pub(crate) check_interval: Option<Duration>,
     /// Directories whose size is part of the status. If a consistency check finds that this node's state has diverged
     /// from the others', that is recorded in the first directory.
-    pub data_directories: Vec<PathBuf>,
+    pub(crate) data_directories: Vec<PathBuf>,
     /// `etcd.request_bytes_max`
     pub(crate) request_bytes_max: usize,
     /// `raft.state_machine.history.retained_revisions`
@@ -206,8 +205,12 @@ struct Inner {
 impl Engine {
     /// Connects a consensus node with its state machine. Must be called within a tokio runtime.
     #[must_use]
-    #[doc(hidden)]
-    pub fn new(consensus: Consensus, kv: Arc<KvStateMachine>, config: EngineConfig, metrics: Arc<Metrics>) -> Self {
+    pub(crate) fn new(
+        consensus: Consensus,
+        kv: Arc<KvStateMachine>,
+        config: EngineConfig,
+        metrics: Arc<Metrics>,
+    ) -> Self {
         let build_inner = |engine: &Weak<Inner>| {
             // `poison` holds the node's fatal error. Its `guard` turns a panic of the named task into that error.
             let poison = consensus.poison();
@@ -330,8 +333,7 @@ impl Engine {
 
     /// The watches of this node, unless they are disabled.
     #[must_use]
-    #[doc(hidden)]
-    pub fn watches(&self) -> Option<&Hub> {
+    pub(crate) fn watches(&self) -> Option<&Hub> {
         self.inner.watches.as_ref()
     }
 

@@ -58,8 +58,9 @@ mod watch;
 
 pub use error::ServeError;
 pub use etcd::VERSION as ETCD_VERSION;
-pub use listener::{bind, raise_open_files_limit};
-pub use server::{serve, serve_peers};
+pub(crate) use listener::bind;
+pub use listener::raise_open_files_limit;
+pub(crate) use server::{serve, serve_peers};
 
 pub(crate) use etcd::probes as etcd_probes;
 pub(crate) use in_process::{InProcessRequest, InProcessResponse, InProcessServices};

@@ -274,7 +274,7 @@ pub(super) fn copy_files(from: &Path, into: &Path) -> Result<(), StorageError> {
 
 /// The total size of all files below `path`. Files that vanish meanwhile or cannot be read are not counted.
 #[must_use]
-pub fn disk_bytes(path: &Path) -> u64 {
+pub(crate) fn disk_bytes(path: &Path) -> u64 {
     let Ok(entries) = fs::read_dir(path) else { return 0 };
     entries
         .filter_map(Result::ok)

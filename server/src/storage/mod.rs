@@ -49,10 +49,8 @@ use bytes::Bytes;
 use d_engine_common::text;
 use d_engine_proto::{LogIndex, NodeId, Term};
 
-#[doc(hidden)]
-pub use directory::disk_bytes;
 pub(crate) use directory::{
-    DirectoryLock, DiskSpace, create_dir_durably, disk_space, io_error, is_log_directory, lock_directory,
+    DirectoryLock, DiskSpace, create_dir_durably, disk_bytes, disk_space, io_error, is_log_directory, lock_directory,
 };
 pub(crate) use file_io_gate::FileIoGate;
 #[doc(hidden)]

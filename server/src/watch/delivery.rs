@@ -68,19 +68,19 @@ impl Delivery {
 
     /// Revision of the first event.
     #[must_use]
-    pub fn first_revision(&self) -> Revision {
+    pub(crate) fn first_revision(&self) -> Revision {
         self.first_revision
     }
 
     /// Revision of the last event. The delivery has all events of that revision.
     #[must_use]
-    pub fn last_revision(&self) -> Revision {
+    pub(crate) fn last_revision(&self) -> Revision {
         self.last_revision
     }
 
     /// Number of events.
     #[must_use]
-    pub fn event_count(&self) -> usize {
+    pub(crate) fn event_count(&self) -> usize {
         self.changes.len()
     }
 
@@ -91,7 +91,7 @@ impl Delivery {
     }
 
     /// The events, as protocol messages. Skipping events costs nothing.
-    pub fn events(&self) -> impl Iterator<Item = v1::WatchEvent> + '_ {
+    pub(crate) fn events(&self) -> impl Iterator<Item = v1::WatchEvent> + '_ {
         Events { delivery: self, indexes: 0..self.changes.len() }
     }
 

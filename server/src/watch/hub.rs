@@ -180,7 +180,7 @@ impl Hub {
     }
 
     /// Ends all watches with [`WatchError::Stopping`], and rejects new ones.
-    pub fn stop(&self) {
+    pub(crate) fn stop(&self) {
         self.shared.stop();
     }
 
@@ -205,12 +205,12 @@ impl Hub {
 
     /// Every change up to this revision was dispatched to the matching watches, which may not have delivered it yet.
     #[must_use]
-    pub fn dispatched(&self) -> Revision {
+    pub(crate) fn dispatched(&self) -> Revision {
         self.shared.dispatched()
     }
 
     /// Waits for [`stop`](Self::stop).
-    pub fn stopped(&self) -> impl Future<Output = ()> + Send + use<> {
+    pub(crate) fn stopped(&self) -> impl Future<Output = ()> + Send + use<> {
         let mut stopping = self.shared.stopping.subscribe();
         async move {
             // A hub that is gone has stopped.

@@ -102,7 +102,7 @@ impl WatchError {
 
     /// The code that callers act on.
     #[must_use]
-    pub fn code(&self) -> ErrorCode {
+    pub(crate) fn code(&self) -> ErrorCode {
         match self {
             Self::Refused(error) => error.code(),
             Self::NothingLeft => ErrorCode::InvalidArgument,

@@ -103,7 +103,7 @@ impl Watch {
 
     /// Merges another watch of the same keys, which has delivered the same events, into this one. From now on this
     /// watch delivers for both, and the other one delivers nothing more. `part` ends one of the merged watches.
-    pub fn join(&mut self, other: &mut Self) {
+    pub(crate) fn join(&mut self, other: &mut Self) {
         debug_assert!(Arc::ptr_eq(&self.group, &other.group), "watches of different keys cannot be one");
         if !matches!(other.state, State::Ended) {
             other.state = State::Ended;
@@ -113,7 +113,7 @@ impl Watch {
     }
 
     /// Ends one of the watches that this one represents. Ending the last of them ends this watch.
-    pub fn part(&mut self) {
+    pub(crate) fn part(&mut self) {
         if self.merged_watches > 1 {
             self.merged_watches -= 1;
             self.hub.leave(&self.group, 1);
@@ -124,25 +124,25 @@ impl Watch {
 
     /// The revision that the node had applied when the watch began.
     #[must_use]
-    pub fn applied(&self) -> Revision {
+    pub(crate) fn applied(&self) -> Revision {
         self.applied
     }
 
     /// The first revision that is delivered.
     #[must_use]
-    pub fn from(&self) -> Revision {
+    pub(crate) fn from(&self) -> Revision {
         self.from
     }
 
     /// Every matching event up to this revision was delivered: resume after it.
     #[must_use]
-    pub fn cursor(&self) -> Revision {
+    pub(crate) fn cursor(&self) -> Revision {
         self.cursor
     }
 
     /// As [`cursor`](Self::cursor), or a later revision if no matching event waits to be delivered.
     #[must_use]
-    pub fn progress(&self) -> Revision {
+    pub(crate) fn progress(&self) -> Revision {
         let mut progress = self.cursor;
         if matches!(self.state, State::Starting | State::Synced) {
             // The closure runs under the window's lock, and only if the window has nothing after the cursor. No
@@ -165,7 +165,7 @@ impl Watch {
     }
 
     /// As [`next`](Self::next), for streams.
-    pub fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Update, WatchError>>> {
+    pub(crate) fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Update, WatchError>>> {
         loop {
             let update = match &mut self.state {
                 State::Ended => return Poll::Ready(None),

@@ -158,11 +158,11 @@ const NOT_LEADING: u64 = u64::MAX;
 
 /// A store time, and the term in which it was counted. It is valid only in that term.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Stamp {
+pub(crate) struct Stamp {
     /// Store time.
-    pub store_time: StoreTime,
+    pub(crate) store_time: StoreTime,
     /// The term.
-    pub term: u64,
+    pub(crate) term: u64,
 }
 
 impl Leadership {

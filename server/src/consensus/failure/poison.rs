@@ -55,18 +55,18 @@ impl Poison {
 
     /// Watches the reason why the node stops: a fatal error, or `StartError::Stopped` after a normal shutdown.
     #[must_use]
-    pub fn failure(&self) -> watch::Receiver<Option<StartError>> {
+    pub(crate) fn failure(&self) -> watch::Receiver<Option<StartError>> {
         self.shared.failure.subscribe()
     }
 
     /// Whether the node has had a fatal error. Takes no lock.
     #[must_use]
-    pub fn has_failed(&self) -> bool {
+    pub(crate) fn has_failed(&self) -> bool {
         self.shared.failed.load(Ordering::Acquire)
     }
 
     /// Runs `future`. A panic becomes the node's failure, which names `task`.
-    pub fn guard<F: Future>(&self, task: &'static str, future: F) -> impl Future<Output = F::Output> + use<F> {
+    pub(crate) fn guard<F: Future>(&self, task: &'static str, future: F) -> impl Future<Output = F::Output> + use<F> {
         let poison = self.clone();
         // Lets the simulation delay the task whenever it is woken.
         #[cfg(simulation)]

@@ -56,15 +56,15 @@ use crate::storage::StorageError;
 
 /// When a node builds snapshots automatically, and how much of the log it retains behind them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct SnapshotPolicy {
+pub(crate) struct SnapshotPolicy {
     /// Whether automatic snapshots are enabled. Otherwise the log grows without bound.
-    pub enabled: bool,
+    pub(crate) enabled: bool,
     /// A snapshot is due after this many entries have been applied since the last snapshot.
-    pub log_entries_max: u64,
+    pub(crate) log_entries_max: u64,
     /// A snapshot is due after this many bytes have been applied since the last snapshot, or since startup.
-    pub log_bytes_max: u64,
+    pub(crate) log_bytes_max: u64,
     /// Entries retained for lagging members; fewer if the entries are large.
-    pub retained_log_entries: u64,
+    pub(crate) retained_log_entries: u64,
 }
 
 impl SnapshotPolicy {

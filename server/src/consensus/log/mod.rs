@@ -22,8 +22,8 @@ mod window;
 mod write_times;
 
 pub(crate) use applier::{Applier, ApplyProgress, Raft, RaftSnapshot, to_raft_snapshot};
-pub(crate) use compaction::{CompactionTask, Compactor};
-pub use compaction::{SnapshotError, SnapshotPolicy};
+pub use compaction::SnapshotError;
+pub(crate) use compaction::{CompactionTask, Compactor, SnapshotPolicy};
 pub(crate) use stalls::StallMonitor;
 pub(crate) use store::Log;
 pub(crate) use write_times::{LogWriteTimes, VoteWriteTiming};

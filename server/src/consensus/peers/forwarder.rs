@@ -22,7 +22,7 @@ use crate::limits::FORWARDED_WAITING_MAX;
 
 /// Why a forwarded request has no response.
 #[derive(Clone, Debug, thiserror::Error)]
-pub enum ForwardError {
+pub(crate) enum ForwardError {
     /// No leader accepted the request, so it was certainly not executed.
     #[error("{0}")]
     NotTaken(String),

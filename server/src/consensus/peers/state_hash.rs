@@ -11,13 +11,13 @@ use crate::state_machine::StateDigest;
 
 /// The hash of a node's state after a log entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct StateHash {
+pub(crate) struct StateHash {
     /// The index of the last entry that was applied to the hashed state.
-    pub index: LogIndex,
+    pub(crate) index: LogIndex,
     /// Identifies the hash function, including its version. Hashes from different functions are not comparable.
-    pub kind: u32,
+    pub(crate) kind: u32,
     /// The hash.
-    pub hash: u64,
+    pub(crate) hash: u64,
 }
 
 impl StateHash {

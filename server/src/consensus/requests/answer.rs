@@ -5,11 +5,11 @@ use bytes::Bytes;
 use crate::limits::COMMAND_BYTES_MAX;
 
 /// The state machine's response to a command, or why there is none.
-pub type Answer = Result<Bytes, ProposeError>;
+pub(crate) type Answer = Result<Bytes, ProposeError>;
 
 /// Why a proposal has no answer.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum ProposeError {
+pub(crate) enum ProposeError {
     /// Certainly not applied: this node does not lead, or has no quorum.
     #[error("this node is not the leader")]
     NotLeader,

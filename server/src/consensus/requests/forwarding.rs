@@ -22,7 +22,7 @@ use crate::feature_level::FeatureLevel;
 use crate::limits::PROPOSAL_OVERHEAD_BYTES;
 
 /// Serves a forwarded request within the timeout that it is given, and returns the response.
-pub type ForwardHandler = Arc<dyn Fn(Bytes, Duration) -> BoxFuture<'static, Bytes> + Send + Sync>;
+pub(crate) type ForwardHandler = Arc<dyn Fn(Bytes, Duration) -> BoxFuture<'static, Bytes> + Send + Sync>;
 
 /// The stream that carries a request: one for lease requests, one for flows (client connections) with few outstanding
 /// requests, and one for busy flows.

@@ -14,21 +14,21 @@ use super::answer::Answer;
 
 /// Identifies a proposal to its caller.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Ticket {
+pub(crate) struct Ticket {
     /// Chosen by the caller.
-    pub id: u64,
+    pub(crate) id: u64,
     /// Increases with each proposal of one [`Gathering`].
-    pub serial: u64,
+    pub(crate) serial: u64,
 }
 
 /// Collects the answers to a caller's proposals. Once it is dropped, the commands that are still queued are not
 /// proposed.
 #[derive(Debug, Default)]
-pub struct Gathering(Arc<SharedCompletionQueue>);
+pub(crate) struct Gathering(Arc<SharedCompletionQueue>);
 
 impl Gathering {
     /// Appends the available answers to `answers`. If there are none, the next answer wakes the task.
-    pub fn poll_take(&self, context: &mut Context<'_>, answers: &mut Vec<(Ticket, Answer)>) -> Poll<()> {
+    pub(crate) fn poll_take(&self, context: &mut Context<'_>, answers: &mut Vec<(Ticket, Answer)>) -> Poll<()> {
         let mut state = self.0.state.lock();
         if state.answers.is_empty() {
             match &mut state.waker {
@@ -47,14 +47,14 @@ impl Gathering {
     }
 
     /// Frees unused buffer capacity.
-    pub fn shrink(&self) {
+    pub(crate) fn shrink(&self) {
         self.0.state.lock().answers.shrink_to_fit();
     }
 
     /// Withdraws (cancels) the proposal whose [`Ticket`] has this `serial`, unless a log entry may already hold it.
     /// Returns whether the proposal was withdrawn: then the command is never proposed, and gets no answer.
     #[must_use]
-    pub fn withdraw(&self, serial: u64) -> bool {
+    pub(crate) fn withdraw(&self, serial: u64) -> bool {
         let mut state = self.0.state.lock();
         // A proposal that failed while it was queued counts as dequeued too. It already has an answer, even if the
         // caller has not taken that yet, so it cannot be withdrawn.

@@ -24,11 +24,10 @@ mod read_index;
 mod rounds;
 mod window;
 
-pub use answer::{Answer, ProposeError};
+pub(crate) use answer::{Answer, ProposeError};
 pub(crate) use flow::ProposalFlow;
-pub use forwarding::ForwardHandler;
-pub(crate) use forwarding::Forwarding;
-pub use gathering::{Gathering, Ticket};
+pub(crate) use forwarding::{ForwardHandler, Forwarding};
+pub(crate) use gathering::{Gathering, Ticket};
 pub(crate) use proposal::{EntryRequirements, ProposalLoad};
 pub(crate) use proposer::{PendingProposal, Proposer};
 pub use read_index::ReadIndexError;

@@ -46,8 +46,9 @@ pub(crate) use incoming::{IncomingSnapshot, ReceiveError};
 pub(crate) use manifest::Manifest;
 pub(crate) use outgoing::OutgoingSnapshot;
 pub(crate) use ownership::check_and_claim_ownership;
-pub(crate) use recovery::newest_intact_snapshot;
-pub(crate) use recovery::{has_interrupted_snapshot_installation, log_contains, recover_at_startup};
+pub(crate) use recovery::{
+    has_interrupted_snapshot_installation, log_contains, newest_intact_snapshot, recover_at_startup,
+};
 
 use crate::state_machine::kv::verify_snapshot;
 use crate::state_machine::{AppliedState, StateMachine, check_applied_state};

@@ -104,8 +104,7 @@ impl Engine {
 
     /// The current values of the metrics that are sampled at each scrape.
     #[must_use]
-    #[doc(hidden)]
-    pub fn figures(&self) -> Figures {
+    pub(crate) fn figures(&self) -> Figures {
         let (puts, deletes) = self.inner.kv.put_and_delete_counts();
         let store = self.inner.kv.current();
         Figures {

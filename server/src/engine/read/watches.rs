@@ -14,14 +14,13 @@ use crate::watch::{Lane, Watch, WatchError};
 /// The name of a watch in the audit log.
 const METHOD: &str = "Watch/Watch";
 
-#[doc(hidden)]
 impl Engine {
     /// Watches keys. Served by any member, as far as it has applied the log.
     ///
     /// # Errors
     /// [`EngineError::Refused`], [`EngineError::Watch`], or [`EngineError::Unavailable`] before the cluster is formed,
     /// and on a member without data, which does not know the current revision.
-    pub fn watch(&self, create: &v1::WatchCreate) -> Result<Watch, EngineError> {
+    pub(crate) fn watch(&self, create: &v1::WatchCreate) -> Result<Watch, EngineError> {
         let history_read_limit = Lane::default();
         self.watch_in(create, &history_read_limit)
     }
@@ -31,7 +30,7 @@ impl Engine {
     ///
     /// # Errors
     /// As [`watch`](Self::watch).
-    pub fn watch_in(&self, create: &v1::WatchCreate, lane: &Lane) -> Result<Watch, EngineError> {
+    pub(crate) fn watch_in(&self, create: &v1::WatchCreate, lane: &Lane) -> Result<Watch, EngineError> {
         let hub = self.watches().ok_or(WatchError::Disabled)?;
         if self.consensus().cluster_id().is_none() {
             return Err(self.unavailable("the cluster is not formed yet: waiting for its initial members"));

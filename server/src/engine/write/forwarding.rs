@@ -97,7 +97,6 @@ pub(in crate::engine) fn forward_error(consensus: &Consensus, error: ForwardErro
     }
 }
 
-#[doc(hidden)]
 impl Engine {
     /// Serves the requests that other members forward to this node. Must be called once.
     pub(in crate::engine) fn install_forward_handler(&self) {
@@ -259,7 +258,7 @@ impl Engine {
     ///
     /// # Errors
     /// As [`put`](Self::put), but any member accepts the request.
-    pub async fn put_anywhere(
+    pub(crate) async fn put_anywhere(
         &self,
         request: v1::PutRequest,
         deadline: Deadline,
@@ -277,7 +276,7 @@ impl Engine {
     ///
     /// # Errors
     /// As [`grant_lease`](Self::grant_lease), but any member accepts the request.
-    pub async fn grant_lease_anywhere(
+    pub(crate) async fn grant_lease_anywhere(
         &self,
         request: v1::LeaseGrantRequest,
         deadline: Deadline,
@@ -303,7 +302,7 @@ impl Engine {
     ///
     /// # Errors
     /// As [`revoke_lease`](Self::revoke_lease), but any member accepts the request.
-    pub async fn revoke_lease_anywhere(
+    pub(crate) async fn revoke_lease_anywhere(
         &self,
         request: v1::LeaseRevokeRequest,
         deadline: Deadline,
@@ -321,7 +320,7 @@ impl Engine {
     ///
     /// # Errors
     /// As [`lease_time_to_live`](Self::lease_time_to_live).
-    pub async fn time_to_live_anywhere(
+    pub(crate) async fn time_to_live_anywhere(
         &self,
         request: v1::LeaseTimeToLiveRequest,
         deadline: Deadline,

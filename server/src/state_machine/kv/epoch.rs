@@ -65,8 +65,7 @@ impl KvStateMachine {
     ///
     /// # Errors
     /// If a disk operation fails.
-    #[doc(hidden)]
-    pub fn begin_epoch(&self, position: LogPosition, membership: Bytes) -> Result<StoreState, StorageError> {
+    pub(crate) fn begin_epoch(&self, position: LogPosition, membership: Bytes) -> Result<StoreState, StorageError> {
         self.begin_epoch_at(Duration::ZERO, position, membership)
     }
 

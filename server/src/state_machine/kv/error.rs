@@ -373,7 +373,7 @@ impl From<KvError> for v1::CommandError {
 
 /// Why a read at a past revision failed.
 #[derive(Debug, thiserror::Error)]
-pub enum ReadError {
+pub(crate) enum ReadError {
     /// The store rejected the request.
     #[error(transparent)]
     Refused(#[from] KvError),
@@ -396,7 +396,7 @@ pub enum ReadError {
 impl ReadError {
     /// The error code that clients receive.
     #[must_use]
-    pub fn code(&self) -> ErrorCode {
+    pub(crate) fn code(&self) -> ErrorCode {
         match self {
             Self::Refused(rejected) => rejected.code(),
             Self::Storage(_) => ErrorCode::Internal,

@@ -22,7 +22,7 @@ impl Store {
     ///
     /// # Errors
     /// None at present; the return type matches that of the other reads.
-    pub fn select(&self, selection: &v1::Selection) -> Result<v1::Selected, KvError> {
+    pub(crate) fn select(&self, selection: &v1::Selection) -> Result<v1::Selected, KvError> {
         self.keys.select(selection, &mut EtcdTxnBudget::UNLIMITED.clone())
     }
 
@@ -41,7 +41,7 @@ impl PastStore {
     ///
     /// # Errors
     /// [`ReadError::Storage`]; [`KvError::Compacted`].
-    pub fn select(&self, selection: &v1::Selection) -> Result<v1::Selected, ReadError> {
+    pub(crate) fn select(&self, selection: &v1::Selection) -> Result<v1::Selected, ReadError> {
         // `usize::MAX` disables both size limits. `.0` is the response, without its size.
         Ok(self
             .collect_range(selection, ReadMemoryBudget::with_bytes_max(usize::MAX))?
@@ -136,6 +136,6 @@ pub(super) fn validate(selection: &v1::Selection) -> Result<(), KvError> {
 
 /// Whether a selection can match at most one key.
 #[must_use]
-pub fn names_one_key(selection: &v1::Selection) -> bool {
+pub(crate) fn names_one_key(selection: &v1::Selection) -> bool {
     non_empty_interval(selection.range.as_ref()).is_none_or(|interval| interval.one_key().is_some())
 }

@@ -20,7 +20,7 @@ use crate::storage::versions::KeyVersion;
 
 /// The version of the algorithm of [`Store::hash`], which members publish with each hash as its `kind`. Hashes of
 /// different versions cannot be compared, so every change to the algorithm needs a new number.
-pub const STATE_HASH_KIND: u32 = 1;
+pub(crate) const STATE_HASH_KIND: u32 = 1;
 
 impl Store {
     /// The hash of this state.
@@ -71,7 +71,7 @@ impl Store {
 
     /// The hash of all keys, with their values and revisions. It does not include the revision at which they are read.
     #[must_use]
-    pub fn hash_keys(&self) -> u32 {
+    pub(crate) fn hash_keys(&self) -> u32 {
         self.keys.iter().fold(0, append_key_to_hash)
     }
 }
@@ -81,7 +81,7 @@ impl PastStore {
     ///
     /// # Errors
     /// If the history cannot be read, or the revision has been compacted.
-    pub fn hash_keys(&self) -> Result<u32, ReadError> {
+    pub(crate) fn hash_keys(&self) -> Result<u32, ReadError> {
         // The closure captures any error of the scan, so that `Compacted` replaces it if a compaction ran meanwhile.
         self.fail_if_compacted_meanwhile((|| {
             let mut cursor = self.scan(&KeyInterval { start: Bytes::new(), end: None })?;

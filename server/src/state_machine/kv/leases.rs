@@ -67,17 +67,17 @@ pub(super) struct Lease {
 
 /// A read-only view of a lease.
 #[derive(Clone, Copy)]
-pub struct LeaseView<'a> {
+pub(crate) struct LeaseView<'a> {
     /// The ID of the lease.
-    pub id: LeaseId,
+    pub(crate) id: LeaseId,
     /// How long the lease lives after a grant or a renewal.
-    pub ttl: Duration,
+    pub(crate) ttl: Duration,
     /// When the lease expires; if the leader renews it in memory, the earliest possible expiry.
-    pub deadline: StoreTime,
+    pub(crate) deadline: StoreTime,
     /// Whether the leader renews the lease in its memory, and decides when it expires.
-    pub kept: bool,
+    pub(crate) kept: bool,
     /// The number of attached keys.
-    pub key_count: u64,
+    pub(crate) key_count: u64,
     leases: &'a Leases,
 }
 
@@ -92,7 +92,7 @@ impl fmt::Debug for LeaseView<'_> {
 
 impl<'a> LeaseView<'a> {
     /// The attached keys, in byte order.
-    pub fn keys(&self) -> impl Iterator<Item = &'a Bytes> + use<'a> {
+    pub(crate) fn keys(&self) -> impl Iterator<Item = &'a Bytes> + use<'a> {
         self.leases.keys_of(self.id)
     }
 }

@@ -95,7 +95,7 @@ pub struct KvStateMachine {
 
 /// The source from which a read at a given revision is served.
 #[derive(Debug)]
-pub enum ReadPoint {
+pub(crate) enum ReadPoint {
     /// The current store, in memory.
     Current(Arc<Store>),
     /// A past revision, which needs memory and the history on disk.
@@ -121,13 +121,12 @@ impl KvStateMachine {
     }
 }
 
-#[doc(hidden)]
 impl KvStateMachine {
     /// Loads the store from an open history.
     ///
     /// # Errors
     /// [`StorageError::Corrupt`] or [`StorageError::Io`].
-    pub fn load(versions: VersionStore) -> Result<Self, StorageError> {
+    pub(crate) fn load(versions: VersionStore) -> Result<Self, StorageError> {
         Self::load_with_memory_limit(versions, MemoryLimit::OFF)
     }
 
@@ -171,7 +170,7 @@ impl KvStateMachine {
     /// A clone of the current store, which later entries do not change. Drop it soon, since it keeps replaced versions
     /// in memory.
     #[must_use]
-    pub fn current(&self) -> Arc<Store> {
+    pub(crate) fn current(&self) -> Arc<Store> {
         Arc::new(self.current.read().clone())
     }
 
@@ -203,7 +202,7 @@ impl KvStateMachine {
     ///
     /// # Errors
     /// [`KvError::Compacted`] or [`KvError::FutureRevision`].
-    pub fn at(&self, revision: Revision) -> Result<ReadPoint, KvError> {
+    pub(crate) fn at(&self, revision: Revision) -> Result<ReadPoint, KvError> {
         let store = self.current();
         let (current, minimum) = (store.revision(), store.compacted());
         if revision == Revision(0) || revision == current {
@@ -224,7 +223,7 @@ impl KvStateMachine {
     /// The cached changes after `revision`: one vector for each log entry that changed a key, in revision order. `None`
     /// if some of them were evicted from memory, and have to be read from the history.
     #[must_use]
-    pub fn changes_after(&self, revision: Revision) -> Option<Vec<Arc<Vec<Change>>>> {
+    pub(crate) fn changes_after(&self, revision: Revision) -> Option<Vec<Arc<Vec<Change>>>> {
         self.change_cache.changes_after(revision).map(unshare_deletions)
     }
 
@@ -277,7 +276,7 @@ impl KvStateMachine {
 
     /// The history on disk, which lags behind the store. Do not keep it, because installing a snapshot replaces it.
     #[must_use]
-    pub fn history(&self) -> Arc<VersionStore> {
+    pub(crate) fn history(&self) -> Arc<VersionStore> {
         self.versions.load_full()
     }
 
@@ -314,19 +313,19 @@ impl KvStateMachine {
     /// Subscribes to the current revision. Once a revision is published here, [`current`](Self::current) includes it,
     /// and [`changes_after`](Self::changes_after) returns its changes.
     #[must_use]
-    pub fn revisions(&self) -> watch::Receiver<Revision> {
+    pub(crate) fn revisions(&self) -> watch::Receiver<Revision> {
         self.revision.subscribe()
     }
 
     /// The next lease or session deadline: [`Store::due`] of the current store. Very cheap.
     #[must_use]
-    pub fn due(&self) -> Option<StoreTime> {
+    pub(crate) fn due(&self) -> Option<StoreTime> {
         self.with_store(Store::due)
     }
 
     /// [`Store::bytes`] of the current store. Very cheap.
     #[must_use]
-    pub fn bytes(&self) -> u64 {
+    pub(crate) fn bytes(&self) -> u64 {
         self.bytes.load(Ordering::Relaxed)
     }
 
@@ -349,7 +348,7 @@ impl KvStateMachine {
 
     /// The number of leases and sessions that expired since the node started, including in replayed entries.
     #[must_use]
-    pub fn expired(&self) -> u64 {
+    pub(crate) fn expired(&self) -> u64 {
         self.expired.load(Ordering::Relaxed)
     }
 
@@ -361,13 +360,13 @@ impl KvStateMachine {
     /// Subscribes to the error that has stopped all writes to the history; `None` while there is none. The channel
     /// closes when a snapshot is installed: call this again to subscribe to the new history.
     #[must_use]
-    pub fn failure(&self) -> watch::Receiver<Option<StorageError>> {
+    pub(crate) fn failure(&self) -> watch::Receiver<Option<StorageError>> {
         self.versions.load().failure()
     }
 
     /// Waits for a consistency check entry, and takes the state after it. Of several pending checks, only the latest is
     /// returned.
-    pub async fn next_check(&self) -> (LogIndex, Arc<Store>) {
+    pub(crate) async fn next_check(&self) -> (LogIndex, Arc<Store>) {
         loop {
             if let Some(check) = self.check.lock().take() {
                 return check;
@@ -379,7 +378,7 @@ impl KvStateMachine {
     /// Subscribes to [`due`](Self::due). Everything with an earlier deadline is already removed from
     /// [`current`](Self::current).
     #[must_use]
-    pub fn due_changes(&self) -> watch::Receiver<Option<StoreTime>> {
+    pub(crate) fn due_changes(&self) -> watch::Receiver<Option<StoreTime>> {
         self.next_deadline.subscribe()
     }
 }

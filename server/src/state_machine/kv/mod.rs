@@ -79,30 +79,22 @@ pub(crate) use cost::{key_of_put, lease_revoked_by};
 pub(crate) use epoch::epoch_after_revision_bump;
 #[doc(hidden)]
 pub use epoch::{REVISION_GAP, revision_at};
-#[doc(hidden)]
-pub use error::ReadError;
+pub(crate) use error::ReadError;
 pub use error::{KeyText, KvError};
-#[doc(hidden)]
-pub use etcd_range::names_one_key;
-#[doc(hidden)]
-pub use hash::STATE_HASH_KIND;
+pub(crate) use etcd_range::names_one_key;
+pub(crate) use hash::STATE_HASH_KIND;
 pub(crate) use importer::StoreImporter;
 #[cfg(simulation)]
 pub use inspection::{Applied, ON_APPLIED};
 pub(crate) use interval::KeyInterval;
 pub(crate) use key_access::{AccessesKeys, KeyAccess, KeyOrRange, any_key_access, key_accesses_of};
-#[doc(hidden)]
-pub use leases::LeaseView;
+pub(crate) use leases::LeaseView;
 pub(crate) use level::required_feature_level;
 pub use machine::KvStateMachine;
-#[doc(hidden)]
-pub use machine::ReadPoint;
-pub(crate) use machine::{SNAPSHOT_HISTORY_DIRECTORY, verify_snapshot};
+pub(crate) use machine::{ReadPoint, SNAPSHOT_HISTORY_DIRECTORY, verify_snapshot};
 pub(crate) use page::RangePage;
-#[doc(hidden)]
-pub use past::{PastRevision, PastStore};
+pub(crate) use past::{PastRevision, PastStore};
 pub(super) use session_table::SessionTable;
 #[doc(hidden)]
 pub use store::Store;
-#[doc(hidden)]
-pub use validation::*;
+pub(crate) use validation::*;

@@ -40,7 +40,7 @@ const SCANNED_KEY_COST: u64 = 2000;
 const SCANNED_BYTE_COST: u64 = 4;
 
 /// A valid past revision, which may not have been written to the history yet.
-pub struct PastRevision {
+pub(crate) struct PastRevision {
     pub(super) revision: Revision,
     /// A clone of the store at a later revision.
     pub(super) newer_store: Arc<Store>,
@@ -62,7 +62,7 @@ impl PastRevision {
     ///
     /// # Errors
     /// [`ReadError::NotWritten`] if `timeout` passes first; [`ReadError::Storage`] if writing the history has failed.
-    pub fn wait(self, timeout: Duration) -> Result<PastStore, ReadError> {
+    pub(crate) fn wait(self, timeout: Duration) -> Result<PastStore, ReadError> {
         let not_cancellable = None;
         let past = self.into_memory_only_store().allow_disk_reads(timeout, not_cancellable.clone());
         past.wait_for_history(past.revision())?;
@@ -80,7 +80,7 @@ impl PastRevision {
 /// The store at a past revision. Every read may block on the disk, and leaves the response header to the caller. A read
 /// fails with [`KvError::Compacted`] if the revision is compacted meanwhile. Drop this soon, since it holds a clone of
 /// the store.
-pub struct PastStore {
+pub(crate) struct PastStore {
     /// The revision, and the sources from which it is read.
     past: PastRevision,
     /// How long a read waits for the history to be written; `None`: it must not use the disk.
@@ -111,7 +111,7 @@ impl PastStore {
 
     /// The revision at which this store is read.
     #[must_use]
-    pub fn revision(&self) -> Revision {
+    pub(crate) fn revision(&self) -> Revision {
         self.past.revision
     }
 

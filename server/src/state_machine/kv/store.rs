@@ -89,19 +89,19 @@ impl Store {
 
     /// Revision of the last change.
     #[must_use]
-    pub fn revision(&self) -> Revision {
+    pub(crate) fn revision(&self) -> Revision {
         self.state.revision
     }
 
     /// The oldest revision that can be read.
     #[must_use]
-    pub fn compacted(&self) -> Revision {
+    pub(crate) fn compacted(&self) -> Revision {
         self.state.compacted
     }
 
     /// Number of keys that exist.
     #[must_use]
-    pub fn key_count(&self) -> u64 {
+    pub(crate) fn key_count(&self) -> u64 {
         self.keys.len() as u64
     }
 
@@ -113,19 +113,19 @@ impl Store {
     /// The size of the store, which approximates its memory use: keys with their values, leases, sessions and users.
     /// Takes constant time.
     #[must_use]
-    pub fn bytes(&self) -> u64 {
+    pub(crate) fn bytes(&self) -> u64 {
         (self.keys.bytes() + self.leases.bytes() + self.sessions.bytes() + self.auth_store.bytes()) as u64
     }
 
     /// Number of leases, including the implicit leases of keys with a TTL.
     #[must_use]
-    pub fn lease_count(&self) -> u64 {
+    pub(crate) fn lease_count(&self) -> u64 {
         self.leases.len() as u64
     }
 
     /// Number of sessions.
     #[must_use]
-    pub fn session_count(&self) -> u64 {
+    pub(crate) fn session_count(&self) -> u64 {
         self.sessions.len() as u64
     }
 
@@ -137,7 +137,7 @@ impl Store {
 
     /// The index of the last entry, since the node started, that requested a consistency check.
     #[must_use]
-    pub fn checked(&self) -> Option<LogIndex> {
+    pub(crate) fn checked(&self) -> Option<LogIndex> {
         self.last_check_index
     }
 
@@ -146,7 +146,7 @@ impl Store {
     /// After a lease's first renewal, the leader renews it in memory, without log entries. At the deadline of such a
     /// lease, the leader instead proposes a `LeaseReview`, which expires or extends it.
     #[must_use]
-    pub fn due(&self) -> Option<StoreTime> {
+    pub(crate) fn due(&self) -> Option<StoreTime> {
         self.next_expiry().into_iter().chain(self.leases.next_in_memory_lease_deadline()).min()
     }
 
@@ -170,7 +170,7 @@ impl Store {
 
     /// The lease with this ID, whether granted or implicit.
     #[must_use]
-    pub fn lease(&self, id: LeaseId) -> Option<LeaseView<'_>> {
+    pub(crate) fn lease(&self, id: LeaseId) -> Option<LeaseView<'_>> {
         self.leases.view(id)
     }
 
@@ -181,12 +181,12 @@ impl Store {
 
     /// The greatest lease ID ever used. A grant without an ID gets the next one.
     #[must_use]
-    pub fn last_lease(&self) -> LeaseId {
+    pub(crate) fn last_lease(&self) -> LeaseId {
         self.state.last_lease
     }
 
     /// The granted leases with an ID greater than `after`, sorted by ID. Skips the implicit leases of keys with a TTL.
-    pub fn leases(&self, after: LeaseId) -> impl Iterator<Item = LeaseView<'_>> {
+    pub(crate) fn leases(&self, after: LeaseId) -> impl Iterator<Item = LeaseView<'_>> {
         self.leases.granted_after(after)
     }
 

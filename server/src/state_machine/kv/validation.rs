@@ -34,7 +34,7 @@ pub(super) const RAISED_REVISION_MAX: u64 = 1 << 52;
 ///
 /// # Errors
 /// The first validation error.
-pub fn validate(command: &v1::Command) -> Result<(), KvError> {
+pub(crate) fn validate(command: &v1::Command) -> Result<(), KvError> {
     let session = command.session.as_ref();
     match require_field(command.command.as_ref(), "command")? {
         Command::Put(put) => {
@@ -136,7 +136,7 @@ pub(super) fn validate_simple_put(put: &Put<'_>) -> Result<(), KvError> {
 ///
 /// # Errors
 /// The first validation error.
-pub fn validate_get(get: &v1::GetRequest) -> Result<(), KvError> {
+pub(crate) fn validate_get(get: &v1::GetRequest) -> Result<(), KvError> {
     validate_key(&get.key, "key")?;
     validate_read(get.read.as_ref())
 }
@@ -145,7 +145,7 @@ pub fn validate_get(get: &v1::GetRequest) -> Result<(), KvError> {
 ///
 /// # Errors
 /// The first validation error.
-pub fn validate_get_many(get: &v1::GetManyRequest) -> Result<(), KvError> {
+pub(crate) fn validate_get_many(get: &v1::GetManyRequest) -> Result<(), KvError> {
     let keys = get.keys.len() as u64;
     if keys > limits::GET_MANY_KEYS_MAX {
         return Err(KvError::TooManyKeys { keys });
@@ -158,7 +158,7 @@ pub fn validate_get_many(get: &v1::GetManyRequest) -> Result<(), KvError> {
 ///
 /// # Errors
 /// The first validation error.
-pub fn validate_range(range: &v1::RangeRequest) -> Result<(), KvError> {
+pub(crate) fn validate_range(range: &v1::RangeRequest) -> Result<(), KvError> {
     validate_range_bounds(range.range.as_ref())?;
     validate_enum::<v1::RangeOrder>(range.order, "order")?;
     if range.keys_only && range.count_only {
@@ -171,7 +171,7 @@ pub fn validate_range(range: &v1::RangeRequest) -> Result<(), KvError> {
 ///
 /// # Errors
 /// The first validation error.
-pub fn validate_txn(txn: &v1::TxnRequest) -> Result<(), KvError> {
+pub(crate) fn validate_txn(txn: &v1::TxnRequest) -> Result<(), KvError> {
     let operations = count_operations(txn, 1)?;
     if operations > limits::TXN_OPERATIONS_MAX {
         return Err(KvError::TooManyOperations { operations });
@@ -187,7 +187,7 @@ pub fn validate_txn(txn: &v1::TxnRequest) -> Result<(), KvError> {
 
 /// Whether no branch of a transaction writes. Such a transaction is served as a read, without a log entry.
 #[must_use]
-pub fn is_read_only(txn: &v1::TxnRequest) -> bool {
+pub(crate) fn is_read_only(txn: &v1::TxnRequest) -> bool {
     txn.then.iter().chain(&txn.otherwise).all(|operation| match &operation.operation {
         Some(Operation::Get(_) | Operation::Range(_)) | None => true,
         Some(Operation::Put(_) | Operation::Delete(_) | Operation::DeleteRange(_) | Operation::Increment(_)) => false,

@@ -93,13 +93,13 @@ impl KeyVersion {
 
     /// Whether this is a tombstone.
     #[must_use]
-    pub fn is_deletion(&self) -> bool {
+    pub(crate) fn is_deletion(&self) -> bool {
         self.version == 0
     }
 
     /// The value, without a copy. It keeps the whole version in memory.
     #[must_use]
-    pub fn to_value(&self) -> Bytes {
+    pub(crate) fn to_value(&self) -> Bytes {
         let mut value = Bytes::from_owner(KeyAndValue(self.clone()));
         value.advance(self.key().len());
         value
@@ -148,7 +148,7 @@ impl AsRef<[u8]> for KeyAndValue {
 /// Stored beside a reference to a key, the prefix decides most comparisons without reading the key, which would be a
 /// cache miss.
 #[must_use]
-pub fn prefix(key: &[u8]) -> u64 {
+pub(crate) fn prefix(key: &[u8]) -> u64 {
     if let Some(first) = key.first_chunk() {
         return u64::from_be_bytes(*first);
     }
@@ -176,7 +176,7 @@ impl Change {
 
     /// A deletion of `key` at `revision`.
     #[must_use]
-    pub fn deletion(key: &[u8], revision: Revision, before: Option<KeyVersion>) -> Self {
+    pub(crate) fn deletion(key: &[u8], revision: Revision, before: Option<KeyVersion>) -> Self {
         Self { written: KeyVersion::tombstone(key, revision), before }
     }
 
@@ -229,24 +229,24 @@ impl Change {
     /// The version that the change left behind, as watch events report it: for a deletion, a tombstone with only the
     /// key and the revision. (Inside this crate, the tombstone of a shared deletion lacks the key.)
     #[must_use]
-    pub fn left(&self) -> &KeyVersion {
+    pub(crate) fn left(&self) -> &KeyVersion {
         &self.written
     }
 
     /// A copy without the previous version, so that it does not keep that version in memory.
     #[must_use]
-    pub fn without_before(&self) -> Self {
+    pub(crate) fn without_before(&self) -> Self {
         Self { written: self.written_version(), before: None }
     }
 
     /// The total length of the previous value and the new one.
     #[must_use]
-    pub fn value_bytes(&self) -> usize {
+    pub(crate) fn value_bytes(&self) -> usize {
         self.written.value().len() + self.before.as_ref().map_or(0, |before| before.value().len())
     }
 
     /// Replaces the new version with that of a later change to the same key in the same revision.
-    pub fn end_as(&mut self, later: &Self) {
+    pub(crate) fn end_as(&mut self, later: &Self) {
         self.written = later.written_version();
     }
 }

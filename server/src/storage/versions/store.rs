@@ -79,7 +79,7 @@ impl VersionStore {
     ///
     /// # Errors
     /// As [`open`](Self::open).
-    pub fn open_newest(path: &Path) -> Result<Self, StorageError> {
+    pub(crate) fn open_newest(path: &Path) -> Result<Self, StorageError> {
         generations::finish_install(path)?;
         Self::open(path)
     }
@@ -90,7 +90,7 @@ impl VersionStore {
     ///
     /// # Errors
     /// As [`open`](Self::open).
-    pub fn install(path: &Path, from: &Path) -> Result<Self, StorageError> {
+    pub(crate) fn install(path: &Path, from: &Path) -> Result<Self, StorageError> {
         Self::install_validated(path, from, |_| Ok(())).map(|(installed, ())| installed)
     }
 
@@ -115,7 +115,7 @@ impl VersionStore {
     }
 
     /// Removes the directory once this store is dropped. Call this after another store has replaced it.
-    pub fn retire(&self) {
+    pub(crate) fn retire(&self) {
         if let Some(open) = &self.open {
             open.database.remove_on_drop();
         }
@@ -129,7 +129,7 @@ impl VersionStore {
 
     /// The path of the directory.
     #[must_use]
-    pub fn path(&self) -> &Path {
+    pub(crate) fn path(&self) -> &Path {
         &self.path
     }
 
@@ -169,7 +169,7 @@ impl VersionStore {
 
     /// Whether [`submit`](Self::submit) would wait now.
     #[must_use]
-    pub fn is_full(&self) -> bool {
+    pub(crate) fn is_full(&self) -> bool {
         self.open.as_ref().is_some_and(|open| open.write_behind.is_full())
     }
 
@@ -178,7 +178,7 @@ impl VersionStore {
     ///
     /// # Errors
     /// [`StorageError::Corrupt`] or [`StorageError::Io`].
-    pub fn recovered_records(&self) -> Result<Vec<(RecordKey, Bytes)>, StorageError> {
+    pub(crate) fn recovered_records(&self) -> Result<Vec<(RecordKey, Bytes)>, StorageError> {
         history::read_records(&self.open_store()?.database)
     }
 
@@ -195,7 +195,7 @@ impl VersionStore {
     ///
     /// # Errors
     /// [`StorageError::Corrupt`] or [`StorageError::Io`].
-    pub fn changes(
+    pub(crate) fn changes(
         &self,
         start: &[u8],
         end: Option<&[u8]>,
@@ -231,7 +231,7 @@ impl VersionStore {
 
     /// The last log entry whose submission is durable.
     #[must_use]
-    pub fn durable(&self) -> Option<LogPosition> {
+    pub(crate) fn durable(&self) -> Option<LogPosition> {
         self.open.as_ref()?.write_behind.durable()
     }
 
@@ -246,7 +246,7 @@ impl VersionStore {
 
     /// Subscribes to the error that has stopped all writes; `None` while there is none.
     #[must_use]
-    pub fn failure(&self) -> watch::Receiver<Option<StorageError>> {
+    pub(crate) fn failure(&self) -> watch::Receiver<Option<StorageError>> {
         match self.open_store() {
             Ok(open) => open.write_behind.failure(),
             Err(closed) => watch::channel(Some(closed)).1,
@@ -297,7 +297,7 @@ impl VersionStore {
     ///
     /// # Errors
     /// [`StorageError::Io`], also when `into` exists.
-    pub fn checkpoint(&self, into: &Path) -> Result<StoreState, StorageError> {
+    pub(crate) fn checkpoint(&self, into: &Path) -> Result<StoreState, StorageError> {
         // The checkpoint flushes only what is written, not what is still queued.
         self.flush()?;
         self.open_store()?.database.checkpoint(into).inspect_err(|error| self.corruption_flag().set_if_corrupt(error))
@@ -305,7 +305,7 @@ impl VersionStore {
 
     /// The error for records that are individually valid, but inconsistent with each other.
     #[must_use]
-    pub fn contradiction(&self, message: String) -> StorageError {
+    pub(crate) fn contradiction(&self, message: String) -> StorageError {
         StorageError::Corrupt { what: "history".to_owned(), path: self.path().to_owned(), message }
     }
 
@@ -330,7 +330,7 @@ impl VersionStore {
     ///
     /// # Errors
     /// [`StorageError::Corrupt`] or [`StorageError::Io`].
-    pub fn get(&self, key: &[u8], revision: Revision) -> Result<Option<KeyVersion>, StorageError> {
+    pub(crate) fn get(&self, key: &[u8], revision: Revision) -> Result<Option<KeyVersion>, StorageError> {
         history::read_visible_version(&self.open_store()?.database, key, revision)
     }
 

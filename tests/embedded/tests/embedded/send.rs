@@ -54,8 +54,7 @@ fn every_public_future_is_send() {
             renew_lease(any(), any(), any()) leases(any(), any(), any()) check(any(), any())
         }
         d_engine::server::consensus::Consensus {
-            propose(any(), any()) confirm_read(any()) trigger_snapshot(any()) transfer_leadership(any(), None)
-            change_members(any(), any(), false) stop(any())
+            trigger_snapshot(any()) transfer_leadership(any(), None) change_members(any(), any(), false)
         }
     };
     for file in fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("../../server/src/embedded")).unwrap() {
