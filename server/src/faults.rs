@@ -5,15 +5,15 @@
 //!
 //! | point | is reached |
 //! | --- | --- |
-//! | [`RECEIVED`] | by an operation when it arrives |
-//! | [`BEFORE_PROPOSE`] | by a write that has passed every check |
-//! | [`AFTER_COMMIT`] | by a write that was applied, before its caller gets the result |
-//! | [`BEFORE_REPLY`] | by an operation when its response exists, before any of it is sent |
-//! | [`IN_TASK`] | by an essential task or thread, in every iteration of its loop |
+//! | `received` | by an operation when it arrives |
+//! | `before-propose` | by a write that has passed every check |
+//! | `after-commit` | by a write that was applied, before its caller gets the result |
+//! | `before-reply` | by an operation when its response exists, before any of it is sent |
+//! | `in-task` | by an essential task or thread, in every iteration of its loop |
 //!
 //! A test *arms* a point by assigning a fault to it. A suffix on the name selects where the fault occurs:
 //!
-//! - `before-propose/Put`: in one key-value method. The fault is given as text: see [`Action`]. These points are in
+//! - `before-propose/Put`: in one key-value method. The fault is given as text: see `Action`. These points are in
 //!   async code, so they delay only the request that reached them.
 //! - `in-task/the-proposer`: in one task, whose name is written with dashes for spaces. The task panics.
 

@@ -940,10 +940,7 @@ pub mod kv_server {
         async fn increment(
             &self,
             request: tonic::Request<super::IncrementRequest>,
-        ) -> std::result::Result<tonic::Response<super::IncrementResponse>, tonic::Status> {
-            drop(request);
-            Err(tonic::Status::unimplemented("this server lacks the method"))
-        }
+        ) -> std::result::Result<tonic::Response<super::IncrementResponse>, tonic::Status>;
         /// Atomically applies one of two lists of operations. A transaction without writes is served as a read.
         async fn txn(
             &self,
@@ -1863,6 +1860,7 @@ pub mod access_server {
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[doc(hidden)]
 pub struct ArchiveManifest {
     #[prost(fixed64, tag = "1")]
     pub cluster_id: u64,
@@ -1900,6 +1898,7 @@ pub struct ArchiveManifest {
     pub files: ::prost::alloc::vec::Vec<ArchiveFile>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[doc(hidden)]
 pub struct ArchiveFile {
     /// A file name without a directory.
     #[prost(string, tag = "1")]
@@ -3913,6 +3912,7 @@ pub mod clients_server {
 /// the plan. The chosen steps then run in order, and each sees the effects of earlier steps. On a store without a
 /// revision, any plan first consumes revision 1.
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[doc(hidden)]
 pub struct Plan {
     /// If all checks are true, or there are none, `then` is applied; otherwise `otherwise` is applied.
     #[prost(message, repeated, tag = "1")]
@@ -3924,6 +3924,7 @@ pub struct Plan {
 }
 /// True if it is true for every key in the range. For an empty range, numbers are 0 and every value comparison is false.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[doc(hidden)]
 pub struct PlanCheck {
     #[prost(message, optional, tag = "1")]
     pub range: ::core::option::Option<KeyRange>,
@@ -3933,6 +3934,7 @@ pub struct PlanCheck {
     pub target: ::core::option::Option<plan_check::Target>,
 }
 /// Nested message and enum types in `PlanCheck`.
+#[doc(hidden)]
 pub mod plan_check {
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
     pub enum Target {
@@ -3949,11 +3951,13 @@ pub mod plan_check {
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[doc(hidden)]
 pub struct PlanStep {
     #[prost(oneof = "plan_step::Step", tags = "1, 2, 3, 4")]
     pub step: ::core::option::Option<plan_step::Step>,
 }
 /// Nested message and enum types in `PlanStep`.
+#[doc(hidden)]
 pub mod plan_step {
     #[derive(Clone, PartialEq, ::prost::Oneof)]
     pub enum Step {
@@ -3968,6 +3972,7 @@ pub mod plan_step {
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[doc(hidden)]
 pub struct PlanPut {
     #[prost(bytes = "bytes", tag = "1")]
     pub key: ::prost::bytes::Bytes,
@@ -3985,6 +3990,7 @@ pub struct PlanPut {
     pub keep_lease: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[doc(hidden)]
 pub struct PlanDeletion {
     #[prost(message, optional, tag = "1")]
     pub range: ::core::option::Option<KeyRange>,
@@ -3993,6 +3999,7 @@ pub struct PlanDeletion {
 }
 /// Reads a range: counts its keys, filters them by the revision bounds, sorts them, and returns up to `limit` keys.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[doc(hidden)]
 pub struct Selection {
     /// The range is empty if its end is not greater than its start.
     #[prost(message, optional, tag = "1")]
@@ -4022,6 +4029,7 @@ pub struct Selection {
     pub create_revision_max: i64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[doc(hidden)]
 pub struct Selected {
     #[prost(message, repeated, tag = "1")]
     pub kvs: ::prost::alloc::vec::Vec<KeyValue>,
@@ -4035,6 +4043,7 @@ pub struct Selected {
 /// Compacts the history before a revision, and is rejected if that revision is already the oldest. The response is that
 /// of a compaction.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[doc(hidden)]
 pub struct Forget {
     #[prost(uint64, tag = "1")]
     pub before: u64,
@@ -4043,6 +4052,7 @@ pub struct Forget {
     pub raise: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[doc(hidden)]
 pub struct PlanReply {
     /// Whether all checks were true.
     #[prost(bool, tag = "1")]
@@ -4052,6 +4062,7 @@ pub struct PlanReply {
     pub results: ::prost::alloc::vec::Vec<PlanResult>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[doc(hidden)]
 pub struct PlanResult {
     /// The store's revision after the step.
     #[prost(uint64, tag = "1")]
@@ -4060,6 +4071,7 @@ pub struct PlanResult {
     pub result: ::core::option::Option<plan_result::Result>,
 }
 /// Nested message and enum types in `PlanResult`.
+#[doc(hidden)]
 pub mod plan_result {
     #[derive(Clone, PartialEq, ::prost::Oneof)]
     pub enum Result {
@@ -4074,11 +4086,13 @@ pub mod plan_result {
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[doc(hidden)]
 pub struct PlanPutResult {
     #[prost(message, optional, tag = "1")]
     pub previous: ::core::option::Option<KeyValue>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[doc(hidden)]
 pub struct PlanDeletionResult {
     #[prost(uint64, tag = "1")]
     pub deleted: u64,
@@ -4087,6 +4101,7 @@ pub struct PlanDeletionResult {
 }
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
+#[doc(hidden)]
 pub enum SelectionOrder {
     Key = 0,
     Version = 1,
@@ -4492,6 +4507,7 @@ pub mod session_server {
 }
 /// A change to the key-value store, as a log entry carries it. The requests inside have no `session`: it is here.
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[doc(hidden)]
 pub struct Command {
     /// Exactly-once, if set; on commands 1 to 7, and 23.
     #[prost(message, optional, tag = "16")]
@@ -4513,6 +4529,7 @@ pub struct Command {
     pub command: ::core::option::Option<command::Command>,
 }
 /// Nested message and enum types in `Command`.
+#[doc(hidden)]
 pub mod command {
     #[derive(Clone, PartialEq, ::prost::Oneof)]
     pub enum Command {
@@ -4562,6 +4579,7 @@ pub mod command {
 }
 /// Prolongs many leases at once.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[doc(hidden)]
 pub struct LeaseRenewals {
     #[prost(uint64, repeated, tag = "1")]
     pub leases: ::prost::alloc::vec::Vec<u64>,
@@ -4572,6 +4590,7 @@ pub struct LeaseRenewals {
 }
 /// What the leader knows of leases in its care whose deadline has come, or is about to. Answered as a tick is.
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[doc(hidden)]
 pub struct LeaseReview {
     /// Whose knowledge it is. Without effect in another term: other leaders may have renewed the leases since.
     #[prost(uint64, tag = "1")]
@@ -4580,6 +4599,7 @@ pub struct LeaseReview {
     pub leases: ::prost::alloc::vec::Vec<ReviewedLease>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[doc(hidden)]
 pub struct ReviewedLease {
     #[prost(uint64, tag = "1")]
     pub lease: u64,
@@ -4592,12 +4612,15 @@ pub struct ReviewedLease {
 }
 /// Does nothing but carry store time, so that what is due expires.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[doc(hidden)]
 pub struct Tick {}
 /// Has every member compute a hash of its state after the entry that carries this. Answered as a tick is.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[doc(hidden)]
 pub struct StateCheck {}
 /// The response to an applied command. Its headers are unset.
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[doc(hidden)]
 pub struct CommandReply {
     /// The store's revision after the command.
     #[prost(uint64, tag = "1")]
@@ -4606,6 +4629,7 @@ pub struct CommandReply {
     pub reply: ::core::option::Option<command_reply::Reply>,
 }
 /// Nested message and enum types in `CommandReply`.
+#[doc(hidden)]
 pub mod command_reply {
     #[derive(Clone, PartialEq, ::prost::Oneof)]
     pub enum Reply {
@@ -4647,14 +4671,17 @@ pub mod command_reply {
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[doc(hidden)]
 pub struct LeaseRenewed {
     /// For each lease asked for, its time to live; 0: there is no such lease.
     #[prost(uint64, repeated, tag = "1")]
     pub ttl_ms: ::prost::alloc::vec::Vec<u64>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[doc(hidden)]
 pub struct Ticked {}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[doc(hidden)]
 pub struct CommandError {
     /// A number of the ErrorCode table.
     #[prost(uint32, tag = "1")]
@@ -4671,6 +4698,7 @@ pub struct CommandError {
 /// Why a request was denied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
+#[doc(hidden)]
 pub enum Denial {
     Unspecified = 0,
     /// The request is not authenticated.
@@ -5466,6 +5494,7 @@ pub mod pipeline_server {
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[doc(hidden)]
 pub struct ForwardedCall {
     /// On whose behalf the request is made, as in Command. A command has its own.
     #[prost(uint64, tag = "5")]
@@ -5482,6 +5511,7 @@ pub struct ForwardedCall {
     pub call: ::core::option::Option<forwarded_call::Call>,
 }
 /// Nested message and enum types in `ForwardedCall`.
+#[doc(hidden)]
 pub mod forwarded_call {
     #[derive(Clone, PartialEq, ::prost::Oneof)]
     pub enum Call {
@@ -5512,11 +5542,13 @@ pub mod forwarded_call {
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[doc(hidden)]
 pub struct ForwardedAnswer {
     #[prost(oneof = "forwarded_answer::Answer", tags = "1, 2, 3, 4, 5, 6, 7")]
     pub answer: ::core::option::Option<forwarded_answer::Answer>,
 }
 /// Nested message and enum types in `ForwardedAnswer`.
+#[doc(hidden)]
 pub mod forwarded_answer {
     #[derive(Clone, PartialEq, ::prost::Oneof)]
     pub enum Answer {
@@ -5542,6 +5574,7 @@ pub mod forwarded_answer {
 }
 /// Records the peer address of a member that does not run there yet: etcd's MemberAdd and MemberUpdate.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[doc(hidden)]
 pub struct MemberPlacement {
     #[prost(uint32, tag = "1")]
     pub id: u32,
@@ -5557,6 +5590,7 @@ pub struct MemberPlacement {
 }
 /// One measurement of a member's disk and memory.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[doc(hidden)]
 pub struct DiskReport {
     #[prost(uint32, tag = "1")]
     pub node: u32,
@@ -5578,12 +5612,14 @@ pub struct DiskReport {
 }
 /// The response to a DiskReport.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[doc(hidden)]
 pub struct FullDisks {
     /// The members that have no headroom on disk or in memory.
     #[prost(uint32, repeated, tag = "1")]
     pub nodes: ::prost::alloc::vec::Vec<u32>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[doc(hidden)]
 pub struct ForwardedError {
     #[prost(message, optional, tag = "1")]
     pub detail: ::core::option::Option<ErrorDetail>,
@@ -5591,6 +5627,7 @@ pub struct ForwardedError {
     pub message: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[doc(hidden)]
 pub struct StoredMembership {
     /// One voter set; two while a change is under way (joint consensus).
     #[prost(message, repeated, tag = "1")]
@@ -5600,11 +5637,13 @@ pub struct StoredMembership {
     pub members: ::prost::alloc::vec::Vec<StoredMember>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[doc(hidden)]
 pub struct VoterSet {
     #[prost(uint32, repeated, tag = "1")]
     pub ids: ::prost::alloc::vec::Vec<u32>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[doc(hidden)]
 pub struct StoredMember {
     #[prost(uint32, tag = "1")]
     pub id: u32,
@@ -5623,6 +5662,7 @@ pub struct StoredMember {
 /// The sender and the intended recipient. A node rejects messages addressed to another node, so that after a lost disk,
 /// a swapped directory or a reused address it can never vote or acknowledge under another node's identity.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[doc(hidden)]
 pub struct Route {
     /// 0: the sender belongs to no cluster yet.
     #[prost(fixed64, tag = "1")]
@@ -5642,6 +5682,7 @@ pub struct Route {
     pub from_process: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[doc(hidden)]
 pub struct InitialMember {
     #[prost(uint32, tag = "1")]
     pub id: u32,
@@ -5655,6 +5696,7 @@ pub struct InitialMember {
 }
 /// Where a node is reached, each host:port.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[doc(hidden)]
 pub struct Addresses {
     #[prost(string, tag = "1")]
     pub peer: ::prost::alloc::string::String,
@@ -5666,6 +5708,7 @@ pub struct Addresses {
 }
 /// What a node reports about itself.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[doc(hidden)]
 pub struct Candidacy {
     #[prost(uint32, tag = "1")]
     pub priority: u32,
@@ -5680,6 +5723,7 @@ pub struct Candidacy {
     pub reachable: ::prost::alloc::vec::Vec<u32>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[doc(hidden)]
 pub struct HelloRequest {
     #[prost(uint32, tag = "1")]
     pub protocol_version: u32,
@@ -5693,6 +5737,7 @@ pub struct HelloRequest {
     pub addresses: ::core::option::Option<Addresses>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[doc(hidden)]
 pub struct HelloResponse {
     #[prost(uint32, tag = "1")]
     pub protocol_version: u32,
@@ -5798,6 +5843,7 @@ pub struct HelloResponse {
 }
 /// One run of a member.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[doc(hidden)]
 pub struct MemberProcess {
     #[prost(uint32, tag = "1")]
     pub id: u32,
@@ -5806,6 +5852,7 @@ pub struct MemberProcess {
     pub process: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[doc(hidden)]
 pub struct LogId {
     #[prost(uint64, tag = "1")]
     pub term: u64,
@@ -5813,6 +5860,7 @@ pub struct LogId {
     pub index: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[doc(hidden)]
 pub struct Vote {
     #[prost(uint64, tag = "1")]
     pub term: u64,
@@ -5824,6 +5872,7 @@ pub struct Vote {
 }
 /// One log entry as it stands in the log; the payload is the log's own encoding.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[doc(hidden)]
 pub struct LogEntry {
     #[prost(message, optional, tag = "1")]
     pub id: ::core::option::Option<LogId>,
@@ -5831,6 +5880,7 @@ pub struct LogEntry {
     pub payload: ::prost::bytes::Bytes,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[doc(hidden)]
 pub struct AppendRequest {
     /// On the first request of a stream.
     #[prost(message, optional, tag = "1")]
@@ -5856,6 +5906,7 @@ pub struct AppendRequest {
     pub omit_repeated_matches: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[doc(hidden)]
 pub struct AppendResponse {
     /// For how many milliseconds from the request on the follower helps nobody else to lead.
     /// 0: it follows another leader, or is of the first release, which does not say.
@@ -5872,6 +5923,7 @@ pub struct AppendResponse {
     pub result: ::core::option::Option<append_response::Result>,
 }
 /// Nested message and enum types in `AppendResponse`.
+#[doc(hidden)]
 pub mod append_response {
     #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
     pub struct Matched {
@@ -5892,6 +5944,7 @@ pub mod append_response {
     }
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[doc(hidden)]
 pub struct VoteRequest {
     #[prost(message, optional, tag = "1")]
     pub route: ::core::option::Option<Route>,
@@ -5904,6 +5957,7 @@ pub struct VoteRequest {
     pub leadership_transfer: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[doc(hidden)]
 pub struct VoteResponse {
     #[prost(message, optional, tag = "1")]
     pub vote: ::core::option::Option<Vote>,
@@ -5913,6 +5967,7 @@ pub struct VoteResponse {
     pub last_log: ::core::option::Option<LogId>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[doc(hidden)]
 pub struct TransferLeaderRequest {
     #[prost(message, optional, tag = "1")]
     pub route: ::core::option::Option<Route>,
@@ -5927,8 +5982,10 @@ pub struct TransferLeaderRequest {
     pub is_manual: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[doc(hidden)]
 pub struct TransferLeaderResponse {}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[doc(hidden)]
 pub struct ReadIndexRequest {
     #[prost(message, optional, tag = "1")]
     pub route: ::core::option::Option<Route>,
@@ -5938,6 +5995,7 @@ pub struct ReadIndexRequest {
     pub vote: ::core::option::Option<Vote>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[doc(hidden)]
 pub struct ReadIndexResponse {
     #[prost(uint64, tag = "1")]
     pub index: u64,
@@ -5946,6 +6004,7 @@ pub struct ReadIndexResponse {
     pub store_time_ns: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[doc(hidden)]
 pub struct StateHashRequest {
     #[prost(message, optional, tag = "1")]
     pub route: ::core::option::Option<Route>,
@@ -5954,6 +6013,7 @@ pub struct StateHashRequest {
     pub index: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[doc(hidden)]
 pub struct StateHashResponse {
     /// Unset: the node has no hash of that moment.
     #[prost(fixed64, optional, tag = "1")]
@@ -5963,6 +6023,7 @@ pub struct StateHashResponse {
     pub kind: u32,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[doc(hidden)]
 pub struct DivergedRequest {
     #[prost(message, optional, tag = "1")]
     pub route: ::core::option::Option<Route>,
@@ -5975,13 +6036,16 @@ pub struct DivergedRequest {
     pub kind: u32,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[doc(hidden)]
 pub struct DivergedResponse {}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[doc(hidden)]
 pub struct SnapshotRequest {
     #[prost(oneof = "snapshot_request::Part", tags = "1, 2")]
     pub part: ::core::option::Option<snapshot_request::Part>,
 }
 /// Nested message and enum types in `SnapshotRequest`.
+#[doc(hidden)]
 pub mod snapshot_request {
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
     pub enum Part {
@@ -5992,6 +6056,7 @@ pub mod snapshot_request {
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[doc(hidden)]
 pub struct SnapshotBegin {
     #[prost(message, optional, tag = "1")]
     pub route: ::core::option::Option<Route>,
@@ -6007,6 +6072,7 @@ pub struct SnapshotBegin {
     pub state_machine: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[doc(hidden)]
 pub struct SnapshotChunk {
     /// Position in the manifest's list, and in the file.
     #[prost(uint32, tag = "1")]
@@ -6019,11 +6085,13 @@ pub struct SnapshotChunk {
     pub crc32c: u32,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[doc(hidden)]
 pub struct SnapshotResponse {
     #[prost(oneof = "snapshot_response::Result", tags = "1, 2, 3")]
     pub result: ::core::option::Option<snapshot_response::Result>,
 }
 /// Nested message and enum types in `SnapshotResponse`.
+#[doc(hidden)]
 pub mod snapshot_response {
     #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
     pub struct Resume {
@@ -6048,6 +6116,7 @@ pub mod snapshot_response {
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[doc(hidden)]
 pub struct ForwardRequest {
     /// In the first message, which has nothing else.
     #[prost(message, optional, tag = "1")]
@@ -6063,6 +6132,7 @@ pub struct ForwardRequest {
     pub number: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[doc(hidden)]
 pub struct ForwardResponse {
     /// An encoded ForwardedAnswer.
     #[prost(bytes = "bytes", tag = "1")]
@@ -6074,6 +6144,7 @@ pub struct ForwardResponse {
 /// What a member does about its next snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
+#[doc(hidden)]
 pub enum SnapshotPhase {
     /// None is due, or the member is of a release up to 0.7.0.
     Unspecified = 0,
@@ -6104,6 +6175,7 @@ impl SnapshotPhase {
     }
 }
 /// Generated client implementations.
+#[doc(hidden)]
 pub mod peer_client {
     #![allow(unused_variables, dead_code, missing_docs, clippy::wildcard_imports, clippy::let_unit_value)]
     use tonic::codegen::http::Uri;
@@ -6356,6 +6428,7 @@ pub mod peer_client {
 }
 /// Generated server implementations.
 #[cfg(feature = "server")]
+#[doc(hidden)]
 pub mod peer_server {
     #![allow(unused_variables, dead_code, missing_docs, clippy::wildcard_imports, clippy::let_unit_value)]
     use tonic::codegen::*;
@@ -6858,6 +6931,7 @@ pub mod peer_server {
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[doc(hidden)]
 pub struct SnapshotManifest {
     /// Drawn when the snapshot was made: a transfer that broke goes on only with the files of this very snapshot.
     #[prost(fixed64, tag = "1")]
@@ -6878,6 +6952,7 @@ pub struct SnapshotManifest {
     pub files: ::prost::alloc::vec::Vec<SnapshotFile>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[doc(hidden)]
 pub struct SnapshotFile {
     /// Below the snapshot's directory, parts divided by '/'.
     #[prost(string, tag = "1")]
@@ -6888,6 +6963,7 @@ pub struct SnapshotFile {
     pub crc32c: u32,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[doc(hidden)]
 pub struct StoredLease {
     #[prost(uint64, tag = "1")]
     pub ttl_ms: u64,
@@ -6902,6 +6978,7 @@ pub struct StoredLease {
     pub kept: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[doc(hidden)]
 pub struct StoredSession {
     #[prost(uint64, tag = "1")]
     pub ttl_ms: u64,
@@ -6923,6 +7000,7 @@ pub struct StoredSession {
     pub owner: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[doc(hidden)]
 pub struct StoredAnswer {
     #[prost(uint64, tag = "1")]
     pub sequence: u64,
@@ -6933,11 +7011,13 @@ pub struct StoredAnswer {
     pub reply: ::prost::bytes::Bytes,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[doc(hidden)]
 pub struct StoredAccess {
     #[prost(oneof = "stored_access::Record", tags = "1, 2, 3")]
     pub record: ::core::option::Option<stored_access::Record>,
 }
 /// Nested message and enum types in `StoredAccess`.
+#[doc(hidden)]
 pub mod stored_access {
     #[derive(Clone, PartialEq, ::prost::Oneof)]
     pub enum Record {
@@ -6950,6 +7030,7 @@ pub mod stored_access {
     }
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[doc(hidden)]
 pub struct StoredSwitch {
     #[prost(enumeration = "AccessMode", tag = "1")]
     pub mode: i32,
@@ -6960,6 +7041,7 @@ pub struct StoredSwitch {
     pub last_number: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[doc(hidden)]
 pub struct StoredUser {
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,

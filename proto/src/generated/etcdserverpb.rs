@@ -2385,10 +2385,7 @@ pub mod cluster_server {
         async fn member_add(
             &self,
             request: tonic::Request<super::MemberAddRequest>,
-        ) -> std::result::Result<tonic::Response<super::MemberAddResponse>, tonic::Status> {
-            drop(request);
-            Err(tonic::Status::unimplemented("this server lacks the method"))
-        }
+        ) -> std::result::Result<tonic::Response<super::MemberAddResponse>, tonic::Status>;
         async fn member_remove(
             &self,
             request: tonic::Request<super::MemberRemoveRequest>,
@@ -2396,10 +2393,7 @@ pub mod cluster_server {
         async fn member_update(
             &self,
             request: tonic::Request<super::MemberUpdateRequest>,
-        ) -> std::result::Result<tonic::Response<super::MemberUpdateResponse>, tonic::Status> {
-            drop(request);
-            Err(tonic::Status::unimplemented("this server lacks the method"))
-        }
+        ) -> std::result::Result<tonic::Response<super::MemberUpdateResponse>, tonic::Status>;
         async fn member_list(
             &self,
             request: tonic::Request<super::MemberListRequest>,
@@ -2407,10 +2401,7 @@ pub mod cluster_server {
         async fn member_promote(
             &self,
             request: tonic::Request<super::MemberPromoteRequest>,
-        ) -> std::result::Result<tonic::Response<super::MemberPromoteResponse>, tonic::Status> {
-            drop(request);
-            Err(tonic::Status::unimplemented("this server lacks the method"))
-        }
+        ) -> std::result::Result<tonic::Response<super::MemberPromoteResponse>, tonic::Status>;
     }
     #[derive(Debug)]
     pub struct ClusterServer<T> {
@@ -2867,10 +2858,7 @@ pub mod maintenance_server {
         async fn hash(
             &self,
             request: tonic::Request<super::HashRequest>,
-        ) -> std::result::Result<tonic::Response<super::HashResponse>, tonic::Status> {
-            drop(request);
-            Err(tonic::Status::unimplemented("this server lacks the method"))
-        }
+        ) -> std::result::Result<tonic::Response<super::HashResponse>, tonic::Status>;
         async fn hash_kv(
             &self,
             request: tonic::Request<super::HashKvRequest>,
@@ -2886,17 +2874,11 @@ pub mod maintenance_server {
         async fn move_leader(
             &self,
             request: tonic::Request<super::MoveLeaderRequest>,
-        ) -> std::result::Result<tonic::Response<super::MoveLeaderResponse>, tonic::Status> {
-            drop(request);
-            Err(tonic::Status::unimplemented("this server lacks the method"))
-        }
+        ) -> std::result::Result<tonic::Response<super::MoveLeaderResponse>, tonic::Status>;
         async fn downgrade(
             &self,
             request: tonic::Request<super::DowngradeRequest>,
-        ) -> std::result::Result<tonic::Response<super::DowngradeResponse>, tonic::Status> {
-            drop(request);
-            Err(tonic::Status::unimplemented("this server lacks the method"))
-        }
+        ) -> std::result::Result<tonic::Response<super::DowngradeResponse>, tonic::Status>;
     }
     #[derive(Debug)]
     pub struct MaintenanceServer<T> {

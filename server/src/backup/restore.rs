@@ -266,7 +266,7 @@ fn bootstrap_cluster(node: &NewNode, kv: KvStateMachine) -> Result<(Vec<StorageO
     // Picks a random cluster ID, and builds the membership and the log's initial writes. Nothing is written yet.
     let bootstrap = begin_alone(node.node_id, node.new_member(), position);
     // Durably moves the store to the new epoch and membership, without a log entry.
-    let state = kv.begin_epoch_at(unix_time(), bootstrap.position, bootstrap.membership)?;
+    let state = kv.begin_epoch(unix_time(), bootstrap.position, bootstrap.membership)?;
     let after = kv.current();
     let restored = Restored {
         cluster_id: bootstrap.cluster_id,

@@ -107,5 +107,3 @@ pub(crate) use roles::{ReportedMember, ReportedMembers};
 pub(crate) use snapshots::{has_interrupted_snapshot_installation, newest_intact_snapshot};
 pub(crate) use start::ConsensusConfig;
 pub use types::{Member, Membership};
-
-pub(crate) use crate::config::consensus::{Persistence, Timings};

@@ -28,6 +28,7 @@ use super::*;
 use crate::clock::Moment;
 use crate::cluster::{TEST_TIMEOUT, consensus_config, listen, member, poll_pause, until, until_some, within};
 use crate::config::RaftNodeConfig;
+use crate::config::consensus::{Persistence, Timings};
 use crate::engine::{CustomEngine, ReadPolicy};
 use crate::log_reader::read_log;
 use crate::metrics::Metrics;

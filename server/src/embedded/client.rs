@@ -18,7 +18,7 @@ use crate::engine::{CustomEngine, Deadline, Engine, EngineError};
 use crate::node::RequestEngine;
 use crate::work::{read_may_skip_yield, return_after_yield};
 
-/// An alias of [`EmbeddedClient`] for older applications.
+/// Another name for [`EmbeddedClient`].
 pub type LocalKvClient = EmbeddedClient;
 
 const USE_CUSTOM_API: &str = "this engine runs a custom state machine; use propose and query, or its Replica";

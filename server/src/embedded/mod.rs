@@ -16,7 +16,7 @@
 //!
 //! A [`Replica`] is an engine that replicates the application's own state instead of the key-value store.
 
-// - `client`: `EmbeddedClient`, and `LocalKvClient`, its alias for older applications.
+// - `client`: `EmbeddedClient`, and `LocalKvClient`, another name for it.
 // - `endpoint`: the server side of the in-process gRPC transport.
 // - `engine`: startup, readiness, leadership and shutdown.
 // - `engine_task`: the task that runs the node, and reports its shutdown or failure.

@@ -22,10 +22,10 @@ use tokio::sync::oneshot;
 
 use super::*;
 use crate::cluster::{
-    TEST_TIMEOUT, consensus_config, engine_config as config, listen, member, poll_pause, stable_config, until,
-    until_plans_are_accepted, until_some, within,
+    TEST_TIMEOUT, consensus_config, engine_config as config, listen, member, plain_port, poll_pause, stable_config,
+    until, until_plans_are_accepted, until_some, within,
 };
-use crate::services::serve;
+use crate::services::serve_clients;
 use crate::state_machine::{StateMachine, StoreTime};
 use crate::storage::MemoryStorageEngine;
 use crate::storage::layout::BACKUP_STAGING_DIRECTORY;
@@ -87,7 +87,14 @@ impl Cluster {
             let shutdown = async {
                 let _ = stopped.await;
             };
-            tokio::spawn(serve(listener, engine.clone(), peers, &node_config, None, metrics, shutdown));
+            tokio::spawn(serve_clients(
+                plain_port(listener),
+                engine.clone(),
+                Some(peers),
+                &node_config,
+                metrics,
+                shutdown,
+            ));
             started.push(Node { engine, kv, address, _serving: serving, _directory: directory });
         }
         Self(started)

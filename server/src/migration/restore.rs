@@ -232,7 +232,7 @@ impl EtcdData {
             KvStateMachine::open(state_directory)?.clear_users()?;
         }
         if begins_epoch {
-            let jumped = KvStateMachine::open(state_directory)?.begin_epoch_at(
+            let jumped = KvStateMachine::open(state_directory)?.begin_epoch(
                 unix_time(),
                 bootstrap.position,
                 bootstrap.membership,

@@ -95,9 +95,8 @@ impl Ports {
         let shared_peers = match peers_have_own_ports {
             true => {
                 let (ports, stop_requested) = (with_tls(self.peer, tls.peers.as_ref()), stop_signal(stop_flag.clone()));
-                serving.push(
-                    services::serve_only_peers(ports, peer_service, config, metrics.clone(), stop_requested).boxed(),
-                );
+                serving
+                    .push(services::serve_peers(ports, peer_service, config, metrics.clone(), stop_requested).boxed());
                 None
             }
             false => Some(peer_service),

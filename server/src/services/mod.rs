@@ -58,14 +58,12 @@ mod watch;
 
 pub use error::ServeError;
 pub use etcd::VERSION as ETCD_VERSION;
-pub(crate) use listener::bind;
 pub use listener::raise_open_files_limit;
-pub(crate) use server::{serve, serve_peers};
 
 pub(crate) use etcd::probes as etcd_probes;
 pub(crate) use in_process::{InProcessRequest, InProcessResponse, InProcessServices};
-pub(crate) use listener::Listener;
-pub(crate) use server::{BoundPort, serve_admin_api, serve_clients, serve_only_peers};
+pub(crate) use listener::{Listener, bind};
+pub(crate) use server::{BoundPort, serve_admin_api, serve_clients, serve_peers};
 
 /// The path prefix of d-engine's own methods.
 const PATH_PREFIX: &str = "/d_engine.v1.";

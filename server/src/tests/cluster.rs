@@ -14,6 +14,7 @@ use tokio::net::TcpListener;
 use crate::config::RaftNodeConfig;
 use crate::consensus::{ConsensusConfig, SnapshotPolicy};
 use crate::engine::{EngineConfig, ReadPolicy};
+use crate::services::BoundPort;
 use crate::state_machine::kv::KvStateMachine;
 use crate::state_machine::{AppliedState, CommittedEntry, StateMachine};
 use crate::storage::{FileIoGate, LogPosition, StorageError};
@@ -84,6 +85,11 @@ pub(crate) async fn listen() -> TcpListener {
     let own = Ipv4Addr::new(127, fastrand::u8(1..255), fastrand::u8(..), fastrand::u8(1..255));
     let host = if cfg!(target_os = "linux") { own } else { Ipv4Addr::LOCALHOST };
     TcpListener::bind((host, 0)).await.unwrap()
+}
+
+/// The ports of a node that listens only here, without TLS.
+pub(crate) fn plain_port(listener: TcpListener) -> Vec<BoundPort> {
+    vec![BoundPort { listener, tls: None }]
 }
 
 /// The voter that listens on this port.

@@ -68,6 +68,7 @@ impl Delivery {
 
     /// Revision of the first event.
     #[must_use]
+    #[cfg(test)]
     pub(crate) fn first_revision(&self) -> Revision {
         self.first_revision
     }

@@ -136,7 +136,7 @@ pub(super) fn files(proto: &Path, root: &Path) -> Vec<(PathBuf, Vec<u8>)> {
         builder.extern_path(".d_engine.v1", "::d_engine_proto::v1").compile_fds(descriptors).unwrap();
     });
     [
-        (bridge.join("src/generated/messages.rs"), with_protocol(&String::from_utf8(rust).unwrap(), &pool)),
+        (bridge.join("src/generated/messages.rs"), with_protocol(&rust, &pool)),
         (root.join("go/messages.go"), go::file(&messages)),
         (root.join("kotlin/src/main/kotlin/dengine/internal/generated/Messages.kt"), kotlin::file(&messages)),
         (root.join("swift/Sources/DEngine/Messages.swift"), swift::file(&messages)),

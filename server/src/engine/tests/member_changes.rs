@@ -23,7 +23,7 @@ async fn learner_with_responses(errors: Vec<v1::ErrorDetail>) -> (Engine, [tempf
         let (log, metrics) = (Arc::new(MemoryStorageEngine::default()), Arc::new(Metrics::new()));
         let config = consensus_config(id, &members, &node_config, directory.path());
         let (consensus, peers) = Consensus::start(config, log, kv.clone(), metrics.clone(), None).await.unwrap();
-        tokio::spawn(serve_peers(listener, peers, &node_config, None, metrics.clone(), std::future::pending()));
+        tokio::spawn(serve_peers(plain_port(listener), peers, &node_config, metrics.clone(), std::future::pending()));
         nodes.push((consensus, kv, metrics));
     }
     let next = AtomicUsize::new(0);

@@ -148,17 +148,8 @@ impl ChangeCache {
 
     /// The entries with changes after `revision`. The first entry may also have earlier changes. `None` if some were
     /// evicted, or if one of the entries is oversized and has been freed.
-    pub(super) fn changes_after(&self, revision: Revision) -> Option<Vec<Arc<Vec<Change>>>> {
-        self.changes_after_up_to_bytes(revision, usize::MAX)
-    }
-
-    /// As [`changes_after`](Self::changes_after), but stops once the entries reach `bytes_max`, so that a long read
-    /// does not block the writer.
-    pub(super) fn changes_after_up_to_bytes(
-        &self,
-        revision: Revision,
-        bytes_max: usize,
-    ) -> Option<Vec<Arc<Vec<Change>>>> {
+    /// Stops once the entries reach `bytes_max`, so that a long read does not block the writer.
+    pub(super) fn changes_after(&self, revision: Revision, bytes_max: usize) -> Option<Vec<Arc<Vec<Change>>>> {
         let mut state = self.state.lock();
         if revision < state.start_revision {
             return None;
@@ -219,25 +210,29 @@ mod tests {
     #[test]
     fn lookup_misses_if_earlier_changes_are_not_cached() {
         let cache = ChangeCache { bytes_max: 3000, ..ChangeCache::empty_at(Revision(4)) };
-        assert_eq!(revisions(cache.changes_after(Revision(4))), Some(vec![]));
-        assert_eq!(revisions(cache.changes_after(Revision(3))), None);
+        assert_eq!(revisions(cache.changes_after(Revision(4), usize::MAX)), Some(vec![]));
+        assert_eq!(revisions(cache.changes_after(Revision(3), usize::MAX)), None);
         cache.push(&entry(5..=6, 10));
         cache.push(&entry(7..=7, 10));
         cache.push(&Arc::default());
-        assert_eq!(revisions(cache.changes_after(Revision(4))), Some(vec![5, 6, 7]));
-        assert_eq!(revisions(cache.changes_after(Revision(5))), Some(vec![5, 6, 7]), "from the middle of an entry");
-        assert_eq!(revisions(cache.changes_after(Revision(6))), Some(vec![7]));
-        assert_eq!(revisions(cache.changes_after(Revision(9))), Some(vec![]));
+        assert_eq!(revisions(cache.changes_after(Revision(4), usize::MAX)), Some(vec![5, 6, 7]));
+        assert_eq!(
+            revisions(cache.changes_after(Revision(5), usize::MAX)),
+            Some(vec![5, 6, 7]),
+            "from the middle of an entry"
+        );
+        assert_eq!(revisions(cache.changes_after(Revision(6), usize::MAX)), Some(vec![7]));
+        assert_eq!(revisions(cache.changes_after(Revision(9), usize::MAX)), Some(vec![]));
         for (bytes_max, expected) in [(0, vec![]), (1, vec![5, 6]), (600, vec![5, 6, 7])] {
-            assert_eq!(revisions(cache.changes_after_up_to_bytes(Revision(4), bytes_max)), Some(expected));
+            assert_eq!(revisions(cache.changes_after(Revision(4), bytes_max)), Some(expected));
         }
-        assert_eq!(revisions(cache.changes_after_up_to_bytes(Revision(3), 600)), None);
+        assert_eq!(revisions(cache.changes_after(Revision(3), 600)), None);
         cache.push(&entry(8..=9, 1200));
-        assert_eq!(revisions(cache.changes_after(Revision(6))), None, "pushed out");
-        assert_eq!(revisions(cache.changes_after(Revision(7))), Some(vec![8, 9]));
+        assert_eq!(revisions(cache.changes_after(Revision(6), usize::MAX)), None, "pushed out");
+        assert_eq!(revisions(cache.changes_after(Revision(7), usize::MAX)), Some(vec![8, 9]));
         assert!(!cache.has_oversized_entry());
         cache.push(&entry(10..=10, 9000));
-        assert_eq!(revisions(cache.changes_after(Revision(9))), Some(vec![10]), "the newest stays");
+        assert_eq!(revisions(cache.changes_after(Revision(9), usize::MAX)), Some(vec![10]), "the newest stays");
         assert!(cache.has_oversized_entry());
     }
 
@@ -246,21 +241,21 @@ mod tests {
         let cache = ChangeCache::empty_at(Revision(0));
         (1..=10).for_each(|revision| cache.push(&entry(revision..=revision, IDLE_BYTES_MAX / 3)));
         assert!(cache.evict_if_idle().is_empty(), "a client was writing");
-        cache.changes_after(Revision(0)).unwrap();
+        cache.changes_after(Revision(0), usize::MAX).unwrap();
         assert!(cache.evict_if_idle().is_empty(), "a watch was catching up");
         cache.push(&entry(11..=11, 10));
         assert_eq!(cache.evict_if_idle().len(), 8);
-        assert_eq!(revisions(cache.changes_after(Revision(7))), None);
-        assert_eq!(revisions(cache.changes_after(Revision(8))), Some(vec![9, 10, 11]));
+        assert_eq!(revisions(cache.changes_after(Revision(7), usize::MAX)), None);
+        assert_eq!(revisions(cache.changes_after(Revision(8), usize::MAX)), Some(vec![9, 10, 11]));
     }
 
     #[test]
     fn oversized_entry_evicts_nothing_and_is_cached_while_referenced() {
         let (cache, held) = (ChangeCache::empty_at(Revision(0)).with_limit(3000), entry(2..=2, 9000));
         [&entry(1..=1, 10), &held, &entry(3..=3, 10)].into_iter().for_each(|entry| cache.push(entry));
-        assert_eq!(revisions(cache.changes_after(Revision(0))), Some(vec![1, 2, 3]));
+        assert_eq!(revisions(cache.changes_after(Revision(0), usize::MAX)), Some(vec![1, 2, 3]));
         drop(held);
-        assert_eq!(revisions(cache.changes_after(Revision(0))), None);
-        assert_eq!(revisions(cache.changes_after(Revision(2))), Some(vec![3]));
+        assert_eq!(revisions(cache.changes_after(Revision(0), usize::MAX)), None);
+        assert_eq!(revisions(cache.changes_after(Revision(2), usize::MAX)), Some(vec![3]));
     }
 }

@@ -59,18 +59,12 @@ pub(crate) fn epoch_after_revision_bump(revision: Revision) -> Epoch {
 }
 
 impl KvStateMachine {
-    /// Begins the next restore epoch, for a cluster with this membership whose log begins after `position`. Durable on
-    /// return. Must not run while entries are applied. Reads no clock, so the revision and the IDs jump by
-    /// `REVISION_GAP`.
+    /// Begins the next restore epoch at this Unix time, for a cluster with this membership whose log begins after
+    /// `position`. Durable on return. Must not run while entries are applied.
     ///
     /// # Errors
     /// If a disk operation fails.
-    pub(crate) fn begin_epoch(&self, position: LogPosition, membership: Bytes) -> Result<StoreState, StorageError> {
-        self.begin_epoch_at(Duration::ZERO, position, membership)
-    }
-
-    /// As [`begin_epoch`](Self::begin_epoch), at this Unix time.
-    pub(crate) fn begin_epoch_at(
+    pub(crate) fn begin_epoch(
         &self,
         unix_time: Duration,
         position: LogPosition,
@@ -80,9 +74,7 @@ impl KvStateMachine {
         self.flush()?;
         Ok(state)
     }
-}
 
-impl KvStateMachine {
     /// Removes all users and roles, which disables authentication. Durable on return. Must not run while entries are
     /// applied.
     ///

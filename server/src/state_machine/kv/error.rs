@@ -393,18 +393,6 @@ pub(crate) enum ReadError {
     GivenUp,
 }
 
-impl ReadError {
-    /// The error code that clients receive.
-    #[must_use]
-    pub(crate) fn code(&self) -> ErrorCode {
-        match self {
-            Self::Refused(rejected) => rejected.code(),
-            Self::Storage(_) => ErrorCode::Internal,
-            Self::NotWritten { .. } | Self::GivenUp => ErrorCode::DeadlineExceeded,
-        }
-    }
-}
-
 /// A key formatted for messages: escaped, and truncated if it is long.
 #[derive(Clone, PartialEq, Eq)]
 pub struct KeyText(String);

@@ -220,11 +220,11 @@ impl KvStateMachine {
         }
     }
 
-    /// The cached changes after `revision`: one vector for each log entry that changed a key, in revision order. `None`
-    /// if some of them were evicted from memory, and have to be read from the history.
-    #[must_use]
+    /// All cached changes after `revision`. Each deletion has a tombstone with its own key.
+    #[cfg(test)]
     pub(crate) fn changes_after(&self, revision: Revision) -> Option<Vec<Arc<Vec<Change>>>> {
-        self.change_cache.changes_after(revision).map(unshare_deletions)
+        let entries = self.cached_changes_after(revision, usize::MAX)?;
+        Some(entries.iter().map(|changes| Arc::new(changes.iter().map(Change::unshared).collect())).collect())
     }
 
     /// The cached changes after `revision`: one vector for each log entry that changed a key, in revision order. Returns
@@ -232,7 +232,7 @@ impl KvStateMachine {
     /// evicted from memory, and have to be read from the history. The deletions of one revision may
     /// [share a tombstone](Change::shared_deletion).
     pub(crate) fn cached_changes_after(&self, revision: Revision, bytes_max: usize) -> Option<Vec<Arc<Vec<Change>>>> {
-        self.change_cache.changes_after_up_to_bytes(revision, bytes_max.max(1))
+        self.change_cache.changes_after(revision, bytes_max.max(1))
     }
 
     /// If the last entry has deleted very many keys, frees them as soon as possible: the change cache and the history's
@@ -311,7 +311,7 @@ impl KvStateMachine {
     }
 
     /// Subscribes to the current revision. Once a revision is published here, [`current`](Self::current) includes it,
-    /// and [`changes_after`](Self::changes_after) returns its changes.
+    /// and [`cached_changes_after`](Self::cached_changes_after) returns its changes.
     #[must_use]
     pub(crate) fn revisions(&self) -> watch::Receiver<Revision> {
         self.revision.subscribe()
@@ -514,8 +514,7 @@ impl StateMachine for KvStateMachine {
         let load = |copy: &VersionStore| load_store(copy, MemoryLimit::OFF);
         // The snapshot is copied, and replaces the history on disk only if `load` can build a valid store from the
         // copy.
-        let (versions, store) =
-            VersionStore::install_validated(&self.path, &directory.join(SNAPSHOT_HISTORY_DIRECTORY), load)?;
+        let (versions, store) = VersionStore::install(&self.path, &directory.join(SNAPSHOT_HISTORY_DIRECTORY), load)?;
         *self.corruption.lock() = versions.corruption_flag();
         let (revision, next_deadline, bytes, auth_state) =
             (store.revision(), store.due(), store.bytes(), store.auth_store().mode_and_revision());
@@ -543,15 +542,6 @@ impl StateMachine for KvStateMachine {
 pub(crate) fn verify_snapshot(directory: &Path) -> Result<(), StorageError> {
     let history = directory.join(SNAPSHOT_HISTORY_DIRECTORY);
     if is_history_directory(&history) { verify_checkpoint(&history, &history) } else { Ok(()) }
-}
-
-/// Gives each deletion a tombstone with its own key. In the cache, the deletions of one revision may share a tombstone
-/// without a key, which callers outside this crate must not see.
-fn unshare_deletions(mut entries: Vec<Arc<Vec<Change>>>) -> Vec<Arc<Vec<Change>>> {
-    for changes in entries.iter_mut().filter(|changes| changes.iter().any(|change| change.after().is_none())) {
-        *changes = Arc::new(changes.iter().map(Change::unshared).collect());
-    }
-    entries
 }
 
 fn applied_state(state: StoreState) -> AppliedState {

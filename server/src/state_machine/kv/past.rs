@@ -27,7 +27,6 @@ use super::error::{KvError, ReadError};
 use super::interval::KeyInterval;
 use super::read::KeySource;
 use super::store::Store;
-use crate::limits::CALL_TIMEOUT_DEFAULT;
 use crate::storage::versions::{Cursor, KeyVersion, ScanOrder, VersionStore};
 
 /// Bytes of changes that are fetched from the cache in one step. No log entry can be applied during a step.
@@ -62,13 +61,14 @@ impl PastRevision {
     ///
     /// # Errors
     /// [`ReadError::NotWritten`] if `timeout` passes first; [`ReadError::Storage`] if writing the history has failed.
+    #[cfg(test)]
     pub(crate) fn wait(self, timeout: Duration) -> Result<PastStore, ReadError> {
         let not_cancellable = None;
         let past = self.into_memory_only_store().allow_disk_reads(timeout, not_cancellable.clone());
         past.wait_for_history(past.revision())?;
         // A read may also have to wait for later changes to be written. Allow it at least the default timeout of a
         // request, even if `timeout` is short.
-        Ok(past.allow_disk_reads(timeout.max(CALL_TIMEOUT_DEFAULT), not_cancellable))
+        Ok(past.allow_disk_reads(timeout.max(crate::limits::CALL_TIMEOUT_DEFAULT), not_cancellable))
     }
 
     /// A store whose reads fail with [`ReadError::GivenUp`] if they need the disk.
@@ -227,8 +227,7 @@ impl PastStore {
         while visited_through < last {
             self.check_cancelled()?;
             // The cached changes, grouped by the log entry that made them.
-            let entries =
-                self.past.change_cache.changes_after_up_to_bytes(visited_through, CACHE_STEP_BYTES).unwrap_or_default();
+            let entries = self.past.change_cache.changes_after(visited_through, CACHE_STEP_BYTES).unwrap_or_default();
             if let Some(newest) = entries.last().and_then(|changes| changes.last()) {
                 let changes = entries.iter().flat_map(|changes| changes.iter());
                 for change in changes.filter(|change| visited_through < change.revision() && change.revision() <= last)

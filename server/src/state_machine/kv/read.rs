@@ -73,7 +73,7 @@ macro_rules! reads {
                 ///
                 /// # Errors
                 /// The first validation error, or [`KvError::AnswerTooLarge`].
-                pub fn $read(&self, request: &v1::$request) -> Result<v1::$response, KvError> {
+                pub(crate) fn $read(&self, request: &v1::$request) -> Result<v1::$response, KvError> {
                     $read(&mut &self.keys, request)
                 }
             )+
@@ -85,7 +85,7 @@ macro_rules! reads {
                 ///
                 /// # Errors
                 /// [`ReadError::Refused`] or [`ReadError::Storage`].
-                pub fn $read(&self, request: &v1::$request) -> Result<v1::$response, ReadError> {
+                pub(crate) fn $read(&self, request: &v1::$request) -> Result<v1::$response, ReadError> {
                     self.fail_if_compacted_meanwhile($read(&mut &*self, request))
                 }
             )+

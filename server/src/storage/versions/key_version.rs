@@ -183,13 +183,13 @@ impl Change {
     /// A *shared deletion*, which allocates nothing. All keys that one range deletion or the end of one lease deletes,
     /// however few, use the same `tombstone`. That tombstone has an empty key, so the change reads its key in `before`.
     ///
-    /// The change must get its own tombstone ([unshared](Self::unshared)) before it leaves this crate, because
-    /// [`left`](Self::left) would return the keyless one. It also needs its own tombstone before `before` is cleared.
+    /// [`left`](Self::left) returns the keyless tombstone. The change needs its own before `before` is cleared.
     pub(crate) fn shared_deletion(tombstone: &KeyVersion, before: KeyVersion) -> Self {
         Self { written: tombstone.clone(), before: Some(before) }
     }
 
     /// A copy that has its own tombstone with the key, if this is a shared deletion.
+    #[cfg(test)]
     pub(crate) fn unshared(&self) -> Self {
         Self { written: self.written_version(), before: self.before.clone() }
     }
@@ -227,7 +227,7 @@ impl Change {
     }
 
     /// The version that the change left behind, as watch events report it: for a deletion, a tombstone with only the
-    /// key and the revision. (Inside this crate, the tombstone of a shared deletion lacks the key.)
+    /// key and the revision. The tombstone of a shared deletion lacks the key.
     #[must_use]
     pub(crate) fn left(&self) -> &KeyVersion {
         &self.written

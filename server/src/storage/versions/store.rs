@@ -17,9 +17,7 @@ use super::database::Database;
 use super::encoding::IndexEntry;
 use super::history::{self, ChangesPage, ChangesQuery};
 use super::write_behind::{BufferLimits, WriteBehind};
-use super::{
-    Change, CorruptionFlag, Cursor, KeyVersion, RecordKey, ScanOrder, StoreState, Submission, generations, loader,
-};
+use super::{CorruptionFlag, Cursor, KeyVersion, RecordKey, ScanOrder, StoreState, Submission, generations, loader};
 use crate::storage::space::HistoryUsage;
 use crate::storage::{LogPosition, StorageError, descriptors};
 
@@ -88,14 +86,11 @@ impl VersionStore {
     /// copy. A crash leaves either the complete old directory or the complete new one. If `path` is open, its owner
     /// must [retire](Self::retire) it.
     ///
+    /// `path` is replaced only once `validate` has accepted the copy.
+    ///
     /// # Errors
-    /// As [`open`](Self::open).
-    pub(crate) fn install(path: &Path, from: &Path) -> Result<Self, StorageError> {
-        Self::install_validated(path, from, |_| Ok(())).map(|(installed, ())| installed)
-    }
-
-    /// As [`install`](Self::install), but `path` is replaced only once `validate` has accepted the copy.
-    pub(crate) fn install_validated<T>(
+    /// As [`open`](Self::open), or the error of `validate`.
+    pub(crate) fn install<T>(
         path: &Path,
         from: &Path,
         validate: impl FnOnce(&Self) -> Result<T, StorageError>,
@@ -182,19 +177,8 @@ impl VersionStore {
         history::read_records(&self.open_store()?.database)
     }
 
-    /// The changes of the keys from `start` (inclusive) to `end` (exclusive; `None`: unbounded) that were made by the
-    /// revisions from `first` to `last` inclusive, sorted by revision and then by key.
-    ///
-    /// Also returns the revision up to which the changes are complete. That is `last`, unless `last` is not written
-    /// yet, or more than `bytes_max` bytes were scanned or are returned. In that case no further revision is started,
-    /// but a single revision that exceeds the limit is still returned whole. If `first` is not written yet, the
-    /// returned revision is before `first`. Changes include the previous version only if `before` is set.
-    ///
-    /// Blocks on the disk. The caller checks afterwards that `first` was not compacted meanwhile: the history
-    /// of compacted revisions has holes.
-    ///
-    /// # Errors
-    /// [`StorageError::Corrupt`] or [`StorageError::Io`].
+    /// As [`find_changes`](Self::find_changes), with unlimited memory.
+    #[cfg(test)]
     pub(crate) fn changes(
         &self,
         start: &[u8],
@@ -203,7 +187,7 @@ impl VersionStore {
         last: Revision,
         before: bool,
         bytes_max: usize,
-    ) -> Result<(Vec<Change>, Revision), StorageError> {
+    ) -> Result<(Vec<super::Change>, Revision), StorageError> {
         let query = ChangesQuery {
             start,
             end,
@@ -215,7 +199,18 @@ impl VersionStore {
         self.find_changes(query).map(|found| (found.changes, found.through))
     }
 
-    /// As [`changes`](Self::changes), but stops before memory runs out.
+    /// The changes that match `query`, sorted by revision and then by key.
+    ///
+    /// Also returns the revision up to which the changes are complete. That is the last revision of the query, unless
+    /// it is not written yet, memory runs low, or more than `bytes_max` bytes were scanned or are returned. In that
+    /// case no further revision is started, but a single revision that exceeds the limit is still returned whole. If
+    /// the first revision is not written yet, the returned revision is before it.
+    ///
+    /// Blocks on the disk. The caller checks afterwards that the first revision was not compacted meanwhile: the
+    /// history of compacted revisions has holes.
+    ///
+    /// # Errors
+    /// [`StorageError::Corrupt`] or [`StorageError::Io`].
     pub(crate) fn find_changes(&self, mut query: ChangesQuery<'_>) -> Result<ChangesPage, StorageError> {
         let OpenStore { write_behind, database } = self.open_store()?;
         // Read the written revision before the database: later writes must not count as covered.

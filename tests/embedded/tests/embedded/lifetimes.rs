@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use d_engine::{
     Client, EmbeddedClient, EmbeddedEngine, EmbeddedError, Engine, LocalClientError, Node, RaftNodeConfig,
-    RocksDBStateMachine, RocksDBStorageEngine, SnapshotWatch, WatchReceiver,
+    RocksDBStateMachine, RocksDBStorageEngine, SnapshotWatch, StateMachine, WatchReceiver,
 };
 use d_engine_embedded_tests::Fleet;
 use d_engine_tests::wait::TIMEOUT;
@@ -196,11 +196,12 @@ async fn parts_that_the_application_keeps_outlive_the_engine() {
     };
     let (log, machine) = open();
     for round in 0..3u8 {
+        let before = machine.applied().position;
         let engine = EmbeddedEngine::start_custom(log.clone(), machine.clone(), path.to_str()).await.unwrap();
         engine.wait_ready(TIMEOUT).await.unwrap();
         engine.client().put("round", [round]).await.unwrap();
         engine.stop().await.unwrap();
-        assert_eq!(machine.current().key_count(), 1);
+        assert!(machine.applied().position > before, "round {round}");
     }
     drop((log, machine));
     drop(open());

@@ -27,7 +27,7 @@ use tonic::{Request, Status, Streaming};
 use super::samples::CONTROL;
 use crate::cluster::{
     ApplyGate, PausableStore, TEST_TIMEOUT, consensus_config, engine_config, listen, member, pause_apply,
-    pause_apply_from, stable_config, until, until_plans_are_accepted,
+    pause_apply_from, plain_port, stable_config, until, until_plans_are_accepted,
 };
 use crate::config::{AuditScope, TlsConfig};
 use crate::consensus::Consensus;
@@ -36,7 +36,7 @@ use crate::metrics::Metrics;
 use crate::services::authenticator::Authenticator;
 use crate::services::deadline::DeadlinePolicy;
 use crate::services::dispatcher::Dispatcher;
-use crate::services::{etcd, serve};
+use crate::services::{etcd, serve_clients};
 use crate::state_machine::kv::KvStateMachine;
 use crate::storage::MemoryStorageEngine;
 use crate::tls::{AccessFile, CertificateIdentity, ConnectionInfo};
@@ -223,7 +223,7 @@ impl Member {
         let shutdown = async {
             let _ = stopped.await;
         };
-        tokio::spawn(serve(listener, engine.clone(), peers, &config, None, metrics, shutdown));
+        tokio::spawn(serve_clients(plain_port(listener), engine.clone(), Some(peers), &config, metrics, shutdown));
         Self { name, engine, kv, port, in_process, _serving: (stop, draining), directory }
     }
 

@@ -47,7 +47,7 @@ fn a_history_that_is_read_after_it_was_replaced_does_not_take_the_new_one_with_i
     let old = VersionStore::open(&path).unwrap();
     submit(&old, vec![put(b"a", 1)], state(1)).unwrap();
     old.checkpoint(&copy).unwrap();
-    let new = VersionStore::install(&path, &copy).unwrap();
+    let (new, ()) = VersionStore::install(&path, &copy, |_| Ok(())).unwrap();
     old.retire();
     assert!(new.is_replaced_store_still_open(&path));
     drop(new);
@@ -78,7 +78,7 @@ fn an_operators_copy_beside_a_history_never_replaces_it() {
         store
     };
     let replaced = reopened(2);
-    let installed = VersionStore::install(&path, &kept).unwrap();
+    let (installed, ()) = VersionStore::install(&path, &kept, |_| Ok(())).unwrap();
     replaced.retire();
     drop(replaced);
     let number = installed.path().to_owned();
