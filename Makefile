@@ -7,7 +7,7 @@ PREFIX ?= $(if $(filter 0,$(shell id -u)),/usr/local,$(HOME)/.local)
 ESCAPED_PREFIX = $(subst $() ,\ ,$(PREFIX))
 
 .DEFAULT_GOAL := help
-.PHONY: help setup demo check test test-all build install example soak simulate guard-update figures bench bench-quick bench-languages
+.PHONY: help setup demo check test test-all build install example soak simulate guard-update bench bench-quick bench-languages
 .PHONY: bench-engine bench-peers
 .PHONY: bench-dns bench-etcd-api bench-growth bench-production bench-programs etcd kubernetes upgrade generate fmt lint install-c install-lead go packages conformance arm64 docs
 
@@ -141,9 +141,6 @@ bench-programs: ## Only builds the server and the benchmarks
 # WHAT is a subcommand of `d-engine-bench`, with its options.
 bench-engine: setup-install ## Measures the Rust client, failovers and the embedded engine; WHAT=embedded: only that
 	@$(XTASK) bench figures $(WHAT)
-
-# The released name of `bench-engine`.
-figures: bench-engine
 
 # With ARGS, such as "--churn-seconds 3600", these two run only the comparison on loopback.
 bench: setup-bench ## Measures all published results, and writes them to bench/report.json, the README and the docs

@@ -174,7 +174,7 @@ fn rest(wait: Duration, began: Instant) -> Duration {
     wait.saturating_sub(began.elapsed()).max(Duration::from_millis(1))
 }
 
-/// A claimant by its description, on one line. Clients of etcd and of older versions have none.
+/// A claimant by its description, on one line. etcd's clients have none.
 fn describe(claimant: &LockClaimant) -> String {
     match claimant.description.is_empty() {
         true => "an unnamed client".to_owned(),

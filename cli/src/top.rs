@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use clap::{Args, ValueEnum, value_parser};
 use d_engine_cli_common::units::format_size;
-use d_engine_client::{Client, Error, ErrorKind};
+use d_engine_client::{Client, Error};
 use d_engine_common::text::{parse_duration, visible};
 use d_engine_proto::v1::TopResponse;
 use futures_util::future::join_all;
@@ -79,18 +79,13 @@ struct Missing {
 pub(crate) async fn run(top: TopArgs, args: &ClientArgs) -> Result<(), Failure> {
     let client = args.client()?;
     let (responses, mut failures) = measure(&client, args, top.duration).await?;
-    if responses.is_empty()
-        && let Some(at) = failures.iter().position(|(_, error)| error.kind() != ErrorKind::Unsupported)
-    {
-        return Err(failures.swap_remove(at).1.into());
+    if responses.is_empty() && !failures.is_empty() {
+        return Err(failures.swap_remove(0).1.into());
     }
     let missing: Vec<_> =
-        failures.into_iter().map(|(address, error)| Missing { address, error: cause(&error) }).collect();
+        failures.into_iter().map(|(address, error)| Missing { address, error: error.message().to_owned() }).collect();
     for Missing { address, error } in &missing {
         output::message(&visible(&format!("d-engine: the clients of {address} are not counted: {error}")));
-    }
-    if responses.is_empty() {
-        return Err(Failure::Unhealthy("no member can list its clients".to_owned()));
     }
     let clients = rows(responses, &top);
     match args.output {
@@ -137,13 +132,6 @@ async fn measure(
     }
     failures.retain(|(id, ..)| id.map_or(members.is_empty(), |id| !responses.contains_key(&id.get())));
     Ok((responses.into_values().collect(), failures.into_iter().map(|(_, address, error)| (address, error)).collect()))
-}
-
-fn cause(error: &Error) -> String {
-    match error.kind() {
-        ErrorKind::Unsupported => "the member runs version 0.3.0 or older; upgrade it to 0.4.0 or later".to_owned(),
-        _ => error.message().to_owned(),
-    }
 }
 
 /// Adds up the members' measurements, and keeps the busiest clients.

@@ -53,7 +53,7 @@ pub(crate) async fn run(arguments: Arguments) -> Result<(), Failure> {
         () = stop.cancelled() => Err("interrupted; a failover that has begun continues".into()),
         () = tokio::time::sleep(arguments.wait_timeout) => Err(format!(
             "no other replica became active within {:?}; a failover that has begun continues. Check the logs of the \
-             agents: those before 0.5.0 ignore the request",
+             agents",
             arguments.wait_timeout
         ).into()),
     };

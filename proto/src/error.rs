@@ -12,19 +12,6 @@ use crate::v1::{ErrorDetail, Outcome};
 
 const DETAIL_TYPE_URL: &str = "type.googleapis.com/d_engine.v1.ErrorDetail";
 
-/// How the messages of denials end in servers up to 0.3.0, which do not set `ErrorDetail.permission_denied`.
-const OLD_DENIALS: [&str; 9] = [
-    ": no role of it allows that",
-    "the user may not do this (any more)",
-    "no user has a name that is in the certificate",
-    "has keys that the caller may not read",
-    ": tls.access_file has no table for it",
-    ": tls.access_file gives it no read or write prefix for that",
-    ": tls.access_file gives it no write prefix for that",
-    ": it needs admin = true in tls.access_file",
-    " (tls.access_file)",
-];
-
 /// Where a request that failed may be sent again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RetryWhere {
@@ -93,8 +80,7 @@ impl DetailedStatus {
     /// Whether the request was rejected because the caller lacks a permission. The code is then `FailedPrecondition`.
     #[must_use]
     pub fn is_permission_denied(&self) -> bool {
-        self.code() == Some(ErrorCode::FailedPrecondition)
-            && (self.detail.permission_denied || OLD_DENIALS.iter().any(|end| self.message.ends_with(end)))
+        self.code() == Some(ErrorCode::FailedPrecondition) && self.detail.permission_denied
     }
 
     /// What became of the request. An outcome this version does not know is as good as unknown.
@@ -138,16 +124,14 @@ mod tests {
     }
 
     #[test]
-    fn denial_is_recognised_by_its_flag_or_by_the_message_of_an_old_server() {
-        let is_denied = |code, permission_denied, message: &str| {
+    fn denial_is_recognised_by_its_flag() {
+        let is_denied = |code, permission_denied| {
             let detail = ErrorDetail { permission_denied, ..ErrorDetail::of(code, Outcome::NotApplied) };
-            DetailedStatus { message: message.to_owned(), detail }.is_permission_denied()
+            DetailedStatus { message: "no role of it allows that".to_owned(), detail }.is_permission_denied()
         };
-        let old = r#"user "app" may not write "b/1": no role of it allows that"#;
-        assert!(is_denied(ErrorCode::FailedPrecondition, true, "any text"));
-        assert!(is_denied(ErrorCode::FailedPrecondition, false, old));
-        assert!(!is_denied(ErrorCode::FailedPrecondition, false, r#"user "tls.access_file" exists already"#));
-        assert!(!is_denied(ErrorCode::Unavailable, false, old));
+        assert!(is_denied(ErrorCode::FailedPrecondition, true));
+        assert!(!is_denied(ErrorCode::FailedPrecondition, false));
+        assert!(!is_denied(ErrorCode::Unavailable, true));
     }
 
     #[test]

@@ -47,8 +47,7 @@ levels! {
     Base     = 1, 1, 3, "0.1.0", "keys, leases and sessions";
     Etcd     = 2, 3, 4, "0.2.0", "etcd's transactions and compactions";
     Users    = 3, 4, 5, "0.3.0", "users and roles";
-    // This level adds no entry kind or store format. An older member can store a standard bcrypt password hash, but
-    // cannot verify a password against it.
+    // No command has this level, so no cluster is at it. The row keeps the numbers of the later levels.
     Bcrypt   = 4, 4, 5, "0.4.0", "standard bcrypt hashes";
     Counters = 5, 5, 6, "0.4.0", "counters";
 }

@@ -60,8 +60,7 @@ pub const PEER_CONNECTIONS_MAX: usize = 128;
 /// adds.
 pub const COMMAND_BYTES_MAX: usize = ETCD_REQUEST_BYTES_MAX + 128;
 
-/// Bytes of a message between members. Members of version 0.3.0 or older accept 8 MiB, which is enough unless
-/// `etcd.request_bytes_max` is raised.
+/// Bytes of a message between members.
 pub const PEER_MESSAGE_BYTES_MAX: usize = 16 << 20;
 
 /// Bytes of the commands that share a log entry. A single command may exceed it, up to [`COMMAND_BYTES_MAX`].

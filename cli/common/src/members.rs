@@ -29,7 +29,7 @@ pub struct Node {
     pub address: String,
     /// The node's status, or the error of the request.
     pub status: Result<NodeStatus, Error>,
-    /// The node's load, if it reports one: older versions do not.
+    /// The node's load; `None` if the request failed.
     pub load: Option<Box<NodeLoad>>,
 }
 
@@ -47,10 +47,7 @@ impl Node {
     /// The messages of its alarms.
     #[must_use]
     pub fn alarms(&self) -> Vec<&str> {
-        let listed = self.messages(false);
-        // Releases up to 0.4.0 report all of them as one text.
-        let joined = self.status.iter().map(|status| status.alarm.as_str()).filter(|text| !text.is_empty());
-        if listed.is_empty() { joined.collect() } else { listed }
+        self.messages(false)
     }
 
     /// The message of its alarm for corrupt data on disk.
@@ -199,7 +196,7 @@ impl NoStatus {
         let says = |words: &str| error.message().contains(words);
         match error.kind() {
             _ if says("the user name or password is wrong") => Self::Unauthenticated,
-            // The member has asked for credentials, so it runs. It is throttling, or runs 0.3.0 and has no quorum.
+            // The member has asked for credentials, so it runs. It is throttling, or too busy to check the password.
             _ if says("could not authenticate") || says("authentication timed out") => Self::Rejected,
             ErrorKind::Unauthenticated => Self::Unauthenticated,
             ErrorKind::FailedPrecondition | ErrorKind::ResourceExhausted | ErrorKind::WrongCluster => Self::Rejected,

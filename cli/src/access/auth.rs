@@ -14,7 +14,7 @@ pub(crate) enum AuthCommand {
     /// Enable authentication; requires a user `root` with the role `root`
     Enable {
         /// Do not deny requests yet: the servers only log and count the requests that they would deny
-        #[arg(long, alias = "rehearse")]
+        #[arg(long)]
         dry_run: bool,
     },
     /// Disable authentication; users and roles are kept, but not enforced

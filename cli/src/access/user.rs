@@ -233,8 +233,8 @@ async fn list(client: &Client, args: &ClientArgs) -> Result<(), Failure> {
 fn warn_of_legacy_hash(users: &[v1::UserAccess]) {
     if users.iter().any(|user| user.legacy_password_hash) {
         output::message(
-            "d-engine: a password has the legacy hash of 0.3.0, which also matches repetitions of the password. Once \
-             every member is running 0.4.0 or later, set it again with `d-engine user passwd USER`",
+            "d-engine: a password has the legacy hash, which also matches repetitions of the password. Set it \
+             again with `d-engine user passwd USER`",
         );
     }
 }

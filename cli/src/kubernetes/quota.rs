@@ -1,6 +1,6 @@
 //! Derives the storage quota from a pod's memory limit, by the formula in `docs/operating/sizing.md`.
 //!
-//! Earlier releases derived a larger quota. Their clusters keep it, because they may already hold more than the formula
+//! A cluster whose record lacks the key `quota` keeps a larger quota, because it may already hold more than the formula
 //! allows, and would reject writes after the upgrade.
 
 use std::time::Duration;

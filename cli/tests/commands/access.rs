@@ -147,12 +147,9 @@ fn status_blames_missing_or_wrong_credentials_not_the_members() {
 }
 
 #[test]
-fn dry_run_is_also_accepted_by_its_released_name() {
+fn dry_run_is_a_mode_of_its_own() {
     let server = Server::start();
     server.text(&["user", "add", "root", "--no-password", "--role", "root"]);
-    for flag in ["--dry-run", "--rehearse"] {
-        assert!(server.text(&["auth", "enable", flag]).contains("dry-run mode"));
-        assert_eq!(server.json(&["auth", "status"])["mode"], "rehearsal");
-        server.text(&["auth", "disable"]);
-    }
+    assert!(server.text(&["auth", "enable", "--dry-run"]).contains("dry-run mode"));
+    assert_eq!(server.json(&["auth", "status"])["mode"], "rehearsal");
 }

@@ -1,9 +1,7 @@
 //! `d-engine top`.
 
-use d_engine_fake_nodes::cluster;
-
 use crate::access::{ROOT, secured};
-use crate::shell::{LONG_TIMEOUT, Server, code_and_message, run, until};
+use crate::shell::{Server, until};
 
 const ALICE: &str = "--user=alice:alice:secret";
 
@@ -29,11 +27,4 @@ fn root_sees_who_writes_and_other_users_do_not() {
     let (_, message) = server.failure(&[ALICE, "top"]);
     assert!(message.contains("root"), "{message}");
     assert_eq!(server.failure(&[ROOT, "top", "--duration", "2m"]).0, 2);
-}
-
-#[test]
-fn a_member_of_an_older_version_is_named() {
-    let nodes = cluster(1);
-    let (code, message) = code_and_message(run(&nodes[0].address, &[LONG_TIMEOUT, "top"], b""));
-    assert!(code != 0 && message.contains(&nodes[0].address) && message.contains("0.3.0 or older"), "{message}");
 }

@@ -22,7 +22,7 @@ use super::observed::ObservedCall;
 use super::restore::Generation;
 use super::retry::{Decision, decide};
 use super::scope::Scope;
-use super::session::{SequenceNumber, TrySequenceNumber};
+use super::session::SequenceNumber;
 use super::settings::bounded;
 use super::shared::Shared;
 use crate::connection::{Address, SUSPECT_AFTER, backoff, longest_backoff, next_result};
@@ -392,13 +392,10 @@ impl<'a> Attempts<'a> {
         if !self.uses_session || self.number.is_some() {
             return Ok(());
         }
-        self.number = match self.shared.try_sequence_number() {
-            TrySequenceNumber::Assigned(number) => Some(number),
-            TrySequenceNumber::NotNeeded => None,
-            TrySequenceNumber::MustWait => self.shared.sequence_number(self.operation, &self.deadline).await?,
-        };
-        // The servers may not support sessions.
-        self.uses_session = self.number.is_some();
+        self.number = Some(match self.shared.try_sequence_number() {
+            Some(number) => number,
+            None => self.shared.sequence_number(self.operation, &self.deadline).await?,
+        });
         if let Some(session) = request.session() {
             *session = self.number.as_ref().map(SequenceNumber::call);
         }

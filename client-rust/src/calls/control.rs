@@ -71,7 +71,7 @@ pub(super) struct ControlPeer {
 /// The reason why a control stream ended.
 enum StreamEnd {
     Failed(Failure),
-    /// The member is of an older version, or it or a proxy denies the stream to this client.
+    /// The member runs a custom state machine, or it or a proxy denies the stream to this client.
     Rejected,
     /// A response has not come within this time.
     Overdue(Duration),

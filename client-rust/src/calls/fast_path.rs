@@ -17,7 +17,7 @@ use super::deadline::Deadline;
 use super::in_flight::Permit;
 use super::late::late_reply;
 use super::observed::{ObservedCall, failed};
-use super::session::{SequenceNumber, TrySequenceNumber};
+use super::session::SequenceNumber;
 use super::shared::Shared;
 use crate::connection::{Expiry, OperationHandle, Pipeline, Reply};
 use crate::observe::End;
@@ -54,13 +54,7 @@ impl Shared {
         let begun = Instant::now();
         let route = self.routes.get(policy.served_by)?;
         let connection = Arc::clone(route.connection.as_ref()?);
-        let number =
-            if self.uses_session(request, policy) { self.try_sequence_number() } else { TrySequenceNumber::NotNeeded };
-        let number = match number {
-            TrySequenceNumber::Assigned(number) => Some(number),
-            TrySequenceNumber::NotNeeded => None,
-            TrySequenceNumber::MustWait => return None,
-        };
+        let number = if self.uses_session(request, policy) { Some(self.try_sequence_number()?) } else { None };
         if let Some(session) = request.session() {
             *session = number.as_ref().map(SequenceNumber::call);
         }

@@ -39,8 +39,6 @@ use crate::protocol::Idempotency;
 use crate::topology::ServedBy;
 use crate::types::{Error, ErrorKind, Outcome};
 
-/// How long to wait before asking for a session again if the servers do not support sessions.
-const UNSUPPORTED_FOR: Duration = Duration::from_secs(60);
 /// How long after its deadline a call waits for the result of registering its session.
 const REGISTRATION_GRACE: Duration = Duration::from_millis(50);
 /// Half of the number of responses that a full session caches at least. If this many calls have ended without being
@@ -50,19 +48,10 @@ const UNACKNOWLEDGED_THRESHOLD: u64 = limits::SESSION_ANSWERS_BYTES_MAX / limits
 /// The sessions of a client. New calls use the current session; older sessions live on in the calls that use them.
 #[derive(Default)]
 pub(crate) struct Sessions {
-    current: Mutex<Current>,
+    /// `None` until a session is registered, and once it is retired.
+    current: Mutex<Option<Arc<Session>>>,
     /// Held by the task that registers a session; calls wait for it.
     registering: Arc<tokio::sync::Mutex<()>>,
-}
-
-/// The session for new calls.
-#[derive(Clone, Default)]
-enum Current {
-    #[default]
-    ToRegister,
-    Session(Arc<Session>),
-    /// The servers do not support sessions. The client tries to register one again from this moment on.
-    Unsupported(Instant),
 }
 
 /// One session.
@@ -229,31 +218,14 @@ impl Drop for SequenceNumber {
     }
 }
 
-/// The result of [`Shared::try_sequence_number`].
-pub(super) enum TrySequenceNumber {
-    Assigned(SequenceNumber),
-    /// The call uses no session: it needs none, or the servers do not support sessions.
-    NotNeeded,
-    /// The call has to wait in [`Shared::sequence_number`].
-    MustWait,
-}
-
 impl Sessions {
-    fn current(&self) -> Current {
-        match &*self.current.lock() {
-            Current::Unsupported(until) if *until <= Instant::now() => Current::ToRegister,
-            current => current.clone(),
-        }
+    fn current(&self) -> Option<Arc<Session>> {
+        self.current.lock().clone()
     }
 
     /// Stops assigning sequence numbers from `session`.
     fn retire(&self, session: &Arc<Session>) {
-        {
-            let mut current = self.current.lock();
-            if matches!(&*current, Current::Session(used) if Arc::ptr_eq(used, session)) {
-                *current = Current::ToRegister;
-            }
-        }
+        self.current.lock().take_if(|used| Arc::ptr_eq(used, session));
         session.sequences.lock().retired = true;
         session.window_advanced.notify_waiters();
     }
@@ -276,30 +248,26 @@ impl Sessions {
 
 impl Shared {
     /// Returns a sequence number, if one is available without waiting.
-    pub(super) fn try_sequence_number(&self) -> TrySequenceNumber {
-        match self.sessions.current() {
-            Current::Session(session) => match session.assign(Moment::now()) {
-                Assignment::Assigned(number) => TrySequenceNumber::Assigned(number),
-                Assignment::Full | Assignment::Retired => TrySequenceNumber::MustWait,
-            },
-            Current::Unsupported(_) => TrySequenceNumber::NotNeeded,
-            Current::ToRegister => TrySequenceNumber::MustWait,
+    pub(super) fn try_sequence_number(&self) -> Option<SequenceNumber> {
+        match self.sessions.current()?.assign(Moment::now()) {
+            Assignment::Assigned(number) => Some(number),
+            Assignment::Full | Assignment::Retired => None,
         }
     }
 
-    /// Waits for a sequence number, for a call that was not sent yet; `None` if the servers do not support sessions.
+    /// Waits for a sequence number, for a call that was not sent yet.
     pub(crate) async fn sequence_number(
         self: &Arc<Self>,
         operation: &'static str,
         deadline: &Deadline<'_>,
-    ) -> Result<Option<SequenceNumber>, Error> {
+    ) -> Result<SequenceNumber, Error> {
         let mut recheck_after = SUSPECT_AFTER;
         loop {
-            let Some(session) = self.session(operation, deadline).await? else { return Ok(None) };
+            let session = self.session(operation, deadline).await?;
             // Created before the check, so that no number that becomes free after it is missed.
             let window_advanced = session.window_advanced.notified();
             match session.assign(Moment::now()) {
-                Assignment::Assigned(number) => return Ok(Some(number)),
+                Assignment::Assigned(number) => return Ok(number),
                 Assignment::Retired => self.sessions.retire(&session),
                 Assignment::Full => {
                     let late = || {
@@ -330,11 +298,9 @@ impl Shared {
         self: &Arc<Self>,
         operation: &'static str,
         deadline: &Deadline<'_>,
-    ) -> Result<Option<Arc<Session>>, Error> {
-        match self.sessions.current() {
-            Current::Session(session) => return Ok(Some(session)),
-            Current::Unsupported(_) => return Ok(None),
-            Current::ToRegister => {}
+    ) -> Result<Arc<Session>, Error> {
+        if let Some(session) = self.sessions.current() {
+            return Ok(session);
         }
         let (shared, at, begun) = (Arc::clone(self), deadline.at, Instant::now());
         let registering = async move { shared.registered(operation, &shared.deadline(at)).await };
@@ -358,33 +324,30 @@ impl Shared {
         self: &Arc<Self>,
         operation: &'static str,
         deadline: &Deadline<'_>,
-    ) -> Result<Option<Arc<Session>>, Error> {
+    ) -> Result<Arc<Session>, Error> {
         let begun = Instant::now();
         let late = || self.no_node_error(operation, ServedBy::Leader, begun.elapsed());
         let registering = deadline.wait(Arc::clone(&self.sessions.registering).lock_owned()).await;
         let registering = registering.map_err(|ended| ended.error(operation, late))?;
-        match self.sessions.current() {
-            Current::Session(session) => Ok(Some(session)),
-            Current::Unsupported(_) => Ok(None),
-            Current::ToRegister => {
-                // In a backlog, the first waiting call is always about to time out. So the registration gets back the
-                // time that the call has waited, and outlives the call.
-                let waited = if without!("session-backlog") { Duration::ZERO } else { begun.elapsed() };
-                let (shared, at) = (Arc::clone(self), deadline.at + waited);
-                let register = async move {
-                    let _registering = registering;
-                    shared.register(operation, &shared.deadline(at)).await
-                };
-                let registered = self.network.tasks.spawn_until_closed(register.in_current_span()).await;
-                registered.ok().flatten().unwrap_or_else(|| Err(Error::closed(operation)))
-            }
+        if let Some(session) = self.sessions.current() {
+            return Ok(session);
         }
+        // In a backlog, the first waiting call is always about to time out. So the registration gets back the time that
+        // the call has waited, and outlives the call.
+        let waited = if without!("session-backlog") { Duration::ZERO } else { begun.elapsed() };
+        let (shared, at) = (Arc::clone(self), deadline.at + waited);
+        let register = async move {
+            let _registering = registering;
+            shared.register(operation, &shared.deadline(at)).await
+        };
+        let registered = self.network.tasks.spawn_until_closed(register.in_current_span()).await;
+        registered.ok().flatten().unwrap_or_else(|| Err(Error::closed(operation)))
     }
 
     /// Closes the session on the servers, if there is one. If that fails, it expires there. To be called when no call
     /// is in flight under it.
     pub(crate) async fn close_session(self: &Arc<Self>, deadline: Instant) {
-        let Current::Session(session) = self.sessions.current() else { return };
+        let Some(session) = self.sessions.current() else { return };
         self.sessions.retire(&session);
         let request = v1::SessionCloseRequest { session: session.id.get() };
         let timeout = deadline.saturating_duration_since(Instant::now());
@@ -399,7 +362,7 @@ impl Shared {
         self: &'a Arc<Self>,
         operation: &'static str,
         deadline: &'a Deadline<'_>,
-    ) -> BoxFuture<'a, Result<Option<Arc<Session>>, Error>> {
+    ) -> BoxFuture<'a, Result<Arc<Session>, Error>> {
         async move {
             // `NoSideEffects`, as registering twice only leaves an unused session, and the caller's request was not
             // sent yet.
@@ -409,15 +372,11 @@ impl Shared {
                 Ok((reply, sent)) => {
                     let ttl = Duration::from_millis(reply.ttl_ms);
                     let session = Arc::new(Session::new(SessionId(reply.session), ttl, sent));
-                    *self.sessions.current.lock() = Current::Session(Arc::clone(&session));
+                    *self.sessions.current.lock() = Some(Arc::clone(&session));
                     self.counters.sessions.add();
                     self.notice(&Notice::Session(session.id));
                     self.network.tasks.spawn_until_closed(renew(Arc::clone(self), Arc::clone(&session)));
-                    Ok(Some(session))
-                }
-                Err(error) if error.kind() == ErrorKind::Unsupported => {
-                    *self.sessions.current.lock() = Current::Unsupported(Instant::now() + UNSUPPORTED_FOR);
-                    Ok(None)
+                    Ok(session)
                 }
                 Err(error) => Err(error.for_operation(operation, "no session could be registered")),
             }

@@ -387,7 +387,7 @@ async fn renew(shared: &Arc<Shared>, hold: &Arc<Hold>) -> LossReason {
     }
 }
 
-/// Renews the lease once, with a request that every version serves. Returns `None` unless the lease is lost.
+/// Renews the lease once, with a request that needs no control stream. Returns `None` unless the lease is lost.
 async fn renew_by_call(shared: &Arc<Shared>, hold: &Hold) -> Option<LossReason> {
     // A response counts for as long as the lease is held.
     let timeout = hold.ttl() * 2 / 3;

@@ -70,12 +70,12 @@ pub(crate) fn put_put(operation: &mut Vec<u8>, put: &v1::PutRequest) {
 
 /// Appends a request to an operation.
 ///
-/// A server closes the stream on an operation without a request that it knows, and so fails every other operation in
-/// flight. A request that is newer than 0.3.0 therefore follows a transaction with one empty operation. The last member
-/// of a `oneof` counts, so only an older server sees the transaction, and rejects it.
+/// A server of 0.8.0 closes the stream on a request that it does not know, and so fails every other operation in
+/// flight. The increment is its last request, so a later one follows a transaction with one empty operation. The last
+/// member of a `oneof` counts, so only a server that lacks the request sees the transaction, and rejects it.
 pub(crate) fn put_request<R: Unary>(operation: &mut Vec<u8>, request: &R) {
     const THEN: u32 = 2;
-    if R::TAG >= v1::IncrementRequest::TAG {
+    if R::TAG > v1::IncrementRequest::TAG {
         put_message(operation, v1::TxnRequest::TAG, |txn| put_message(txn, THEN, |_| ()));
     }
     message::encode(R::TAG, request, operation);

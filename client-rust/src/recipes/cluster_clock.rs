@@ -29,7 +29,6 @@ impl ClusterClock {
                 None => break (ErrorKind::Unsupported, "the member reports no clock"),
             }
         };
-        let message = format!("{message}: scheduled jobs need members of a release after 0.4.0");
         Err(Error::new(operation, kind, Outcome::NotApplied, message))
     }
 

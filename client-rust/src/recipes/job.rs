@@ -52,7 +52,7 @@ pub struct RunRecord {
     pub last_success: Option<SystemTime>,
     /// The job's latest ten scheduled times that have no result.
     pub missed: BTreeMap<SystemTime, MissReason>,
-    /// The winner's lease, by which it recognizes a win whose response was lost. Clients up to 0.5.0 do not store it.
+    /// The winner's lease, by which it recognizes a win whose response was lost. A stored record may lack it.
     pub(super) lease: Option<LeaseId>,
 }
 

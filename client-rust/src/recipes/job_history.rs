@@ -4,7 +4,7 @@
 //! the next scheduled time, and the end of the runs that it overlaps. The next winner records which of these did not
 //! happen.
 //!
-//! Clients up to 0.5.0 replace the record of the last run without updating the history. Nothing here decides who wins.
+//! A stored history may be missing, or older than the record of the last run. Nothing here decides who wins.
 
 use std::collections::BTreeMap;
 use std::time::SystemTime;
@@ -76,8 +76,7 @@ impl History {
             if let Some(expected) = self.next.filter(|expected| last.scheduled < *expected && *expected < scheduled) {
                 self.miss(expected, MissReason::Unclaimed);
             }
-            // A record without a lease is from an older client, which will not report the end of its run.
-            if last.status == RunStatus::Running && last.lease.is_some() {
+            if last.status == RunStatus::Running {
                 self.overlapped.insert(last.token.revision, last.scheduled);
             }
         }

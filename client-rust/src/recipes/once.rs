@@ -228,7 +228,7 @@ impl Once {
     /// # Errors
     /// `FailedPrecondition` if the time is more than [`AHEAD_MAX`](Self::AHEAD_MAX) ahead of the cluster's clock, or
     /// the job's record is invalid; `InvalidArgument` for an empty name, or a time or an option that is out of range;
-    /// `Unsupported` with servers up to 0.4.0; `LeaseNotFound` if claims repeatedly take longer than the TTL;
+    /// `LeaseNotFound` if claims repeatedly take longer than the TTL;
     /// `DeadlineExceeded` if the timeout passed; otherwise as [`Client::put`].
     pub async fn claim(self) -> Result<OnceResult, Error> {
         check_label(OPERATION, &self.label)?;

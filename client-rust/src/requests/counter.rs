@@ -3,12 +3,12 @@
 use std::future::IntoFuture;
 use std::time::Duration;
 
-use d_engine_proto::v1::{self, txn_operation::Operation};
+use d_engine_proto::v1;
 use futures_util::future::BoxFuture;
 
 use super::write::{ttl_ms, write};
 use crate::client::Client;
-use crate::types::{Error, ErrorKind, Header, IntoBytes};
+use crate::types::{Error, Header, IntoBytes};
 
 /// An increment of a counter; await it to send it.
 #[derive(Clone, Debug)]
@@ -53,7 +53,7 @@ impl IntoFuture for Increment {
     fn into_future(mut self) -> Self::IntoFuture {
         Box::pin(async move {
             let response = write(&self.client, &mut self.request, self.timeout).await;
-            response.map(IncrementResponse::from).map_err(explain_older_server)
+            response.map(IncrementResponse::from)
         })
     }
 }
@@ -71,28 +71,6 @@ impl From<v1::IncrementResponse> for IncrementResponse {
     fn from(response: v1::IncrementResponse) -> Self {
         Self { header: response.header.unwrap_or_default().into(), value: response.value }
     }
-}
-
-/// Whether any branch of a transaction has an increment.
-pub(super) fn has_increment(txn: &v1::TxnRequest) -> bool {
-    txn.then.iter().chain(&txn.otherwise).any(|operation| match &operation.operation {
-        Some(Operation::Txn(nested)) => has_increment(nested),
-        operation => matches!(operation, Some(Operation::Increment(_))),
-    })
-}
-
-/// Explains the error of a request with an increment if it comes from a server older than 0.4.0. Such a server sees an
-/// operation without content, or an unknown method.
-pub(super) fn explain_older_server(error: Error) -> Error {
-    let is_older = match error.kind() {
-        ErrorKind::InvalidArgument => error.message().starts_with("operation is missing"),
-        // A server that has counters rejects them if another member has not, and names that member.
-        ErrorKind::Unsupported => !error.message().starts_with("counters "),
-        _ => false,
-    };
-    let Some(endpoint) = error.endpoint().filter(|_| is_older) else { return error };
-    let message = "counters need version 0.4.0 or later on every member, but this server runs an older version";
-    Error::new(error.operation(), ErrorKind::Unsupported, error.outcome(), message).at(endpoint)
 }
 
 impl Client {
@@ -123,8 +101,7 @@ impl Client {
     /// - `NotANumber` if the key holds something other than a signed 64-bit decimal integer;
     /// - `OutOfBounds` if the result would violate [`min`](Increment::min) or [`max`](Increment::max);
     /// - `CounterOverflow` if the result does not fit in an `i64`;
-    /// - `InvalidArgument` if `min` is greater than `max`;
-    /// - `Unsupported` if a member of the cluster is older than 0.4.0.
+    /// - `InvalidArgument` if `min` is greater than `max`.
     pub fn increment(&self, key: impl IntoBytes, delta: i64) -> Increment {
         let request = v1::IncrementRequest { key: key.into_bytes(), delta, ..Default::default() };
         Increment { client: self.clone(), request, timeout: self.call_timeout() }

@@ -5,10 +5,9 @@ use std::time::Duration;
 
 use d_engine_proto::v1::answer::Reply;
 use d_engine_proto::v1::{self, operation};
+use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use futures_util::{FutureExt, TryFutureExt};
 
-use super::counter::{explain_older_server, has_increment};
 use super::read::served_by;
 use super::txn::is_read_only;
 use super::write::write;
@@ -51,12 +50,7 @@ impl IntoFuture for Request {
             Operation::DeleteRange(delete) => writes(client, delete, timeout, Reply::DeleteRange),
             Operation::CompareAndSwap(swap) => writes(client, swap, timeout, Reply::CompareAndSwap),
             Operation::Txn(txn) if is_read_only(&txn) => reads(client, txn, timeout, Reply::Txn),
-            Operation::Increment(increment) => {
-                writes(client, increment, timeout, Reply::Increment).map_err(explain_older_server).boxed()
-            }
-            Operation::Txn(txn) if has_increment(&txn) => {
-                writes(client, txn, timeout, Reply::Txn).map_err(explain_older_server).boxed()
-            }
+            Operation::Increment(increment) => writes(client, increment, timeout, Reply::Increment),
             Operation::Txn(txn) => writes(client, txn, timeout, Reply::Txn),
             Operation::LeaseGrant(grant) => writes(client, grant, timeout, Reply::LeaseGrant),
             Operation::LeaseRevoke(revoke) => writes(client, revoke, timeout, Reply::LeaseRevoke),

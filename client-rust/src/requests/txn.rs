@@ -8,7 +8,7 @@ use d_engine_proto::{LeaseId, Revision};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 
-use super::counter::{IncrementResponse, explain_older_server, has_increment};
+use super::counter::IncrementResponse;
 use super::range::RangeResponse;
 use super::read::{GetResponse, ReadOptions};
 use super::read_methods;
@@ -330,8 +330,7 @@ impl IntoFuture for TxnCall {
                 request.read = self.read.message();
                 self.client.call(&mut request, self.read.policy()).await?
             } else {
-                let written = write(&self.client, &mut request, self.read.timeout).await;
-                written.map_err(|error| if has_increment(&sent) { explain_older_server(error) } else { error })?
+                write(&self.client, &mut request, self.read.timeout).await?
             };
             let header = response.header.unwrap_or_default().into();
             answer(&sent, response, header).ok_or_else(|| {

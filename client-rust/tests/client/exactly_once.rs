@@ -228,16 +228,16 @@ async fn an_unpolled_write_that_registers_the_session_does_not_keep_it_from_othe
 }
 
 #[tokio::test]
-async fn servers_without_sessions_are_written_to_as_before() {
+async fn a_write_is_never_sent_without_its_session() {
     let nodes = cluster(1);
     nodes[0].script.lock().no_sessions = Some(refusal(ErrorCode::Unsupported, v1::Outcome::NotApplied, false));
     let client = client(&[&nodes[0]], TIMEOUT);
-    client.put("k", "1").await.unwrap();
-    assert!(nodes[0].store().lock().calls.is_empty());
-    nodes[0].behave(Behaviour::Garble);
-    let error = client.put("k", "2").await.unwrap_err();
-    assert_eq!((error.kind(), error.outcome()), (ErrorKind::Unavailable, Outcome::Unknown), "{error}");
-    assert_eq!(nodes[0].puts(), 2);
+    let error = client.put("k", "1").await.unwrap_err();
+    assert_eq!((error.kind(), error.outcome()), (ErrorKind::Unsupported, Outcome::NotApplied), "{error}");
+    assert_eq!(nodes[0].puts(), 0);
+    nodes[0].script.lock().no_sessions = None;
+    client.put("k", "2").await.unwrap();
+    assert_eq!((nodes[0].puts(), client.stats().sessions), (1, 1));
 }
 
 #[tokio::test]

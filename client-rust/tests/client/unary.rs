@@ -1,5 +1,5 @@
 //! Runs the tests of the client again with unary calls instead of the pipeline, except those of watches, which have
-//! their own stream in either case. The nodes lack the control stream here, as older servers do.
+//! their own stream in either case. The nodes lack the control stream here.
 
 #![allow(clippy::duplicate_mod, reason = "the same tests with another `PIPELINED`")]
 

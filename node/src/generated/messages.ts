@@ -263,7 +263,7 @@ export interface ErrorDetail {
   leader: LeaderHint | undefined;
   /** With COMPACTED, the oldest available revision. With BEHIND and FUTURE_REVISION, the node's applied revision. */
   revision: bigint;
-  /** With FAILED_PRECONDITION: the caller lacks a permission, by its roles or by `tls.access_file`. Set since 0.4.0. */
+  /** With FAILED_PRECONDITION: the caller lacks a permission, by its roles or by `tls.access_file`. */
   permissionDenied: boolean;
 }
 
@@ -423,7 +423,7 @@ export interface IncrementResponse {
   revision: bigint;
   /** The value after the increment. */
   value: bigint;
-  /** The remaining TTL of the key in milliseconds: 0 if the key has no TTL or lease, and otherwise at least 1. Absent in a transaction, from a member that is not the leader, and from a server before 0.8.0. */
+  /** The remaining TTL of the key in milliseconds: 0 if the key has no TTL or lease, and otherwise at least 1. Absent in a transaction, and from a member that is not the leader. */
   remainingMs: number | undefined;
 }
 
@@ -878,7 +878,7 @@ export interface MembersResponse {
   members: Member[];
   /** Absent while no leader is known. */
   leader: LeaderHint | undefined;
-  /** The median of the voters' wall clocks, as Unix time in milliseconds; 0 until the responding node has heard the clocks of a quorum. Absent from releases up to 0.4.0. */
+  /** The median of the voters' wall clocks, as Unix time in milliseconds; 0 until the responding node has heard the clocks of a quorum. Absent from a node with a custom state machine. */
   unixTimeMs: number | undefined;
 }
 

@@ -163,7 +163,7 @@ pub struct ErrorDetail {
     /// With COMPACTED, the oldest available revision. With BEHIND and FUTURE_REVISION, the node's applied revision.
     #[prost(uint64, tag = "6")]
     pub revision: u64,
-    /// With FAILED_PRECONDITION: the caller lacks a permission, by its roles or by `tls.access_file`. Set since 0.4.0.
+    /// With FAILED_PRECONDITION: the caller lacks a permission, by its roles or by `tls.access_file`.
     #[prost(bool, tag = "7")]
     pub permission_denied: bool,
 }
@@ -466,7 +466,7 @@ pub struct IncrementResponse {
     #[prost(int64, tag = "2")]
     pub value: i64,
     /// The remaining TTL of the key in milliseconds: 0 if the key has no TTL or lease, and otherwise at least 1. Absent in a
-    /// transaction, from a member that is not the leader, and from a server before 0.8.0.
+    /// transaction, and from a member that is not the leader.
     #[prost(uint64, optional, tag = "3")]
     pub remaining_ms: ::core::option::Option<u64>,
 }
@@ -859,8 +859,7 @@ pub mod kv_client {
             req.extensions_mut().insert(GrpcMethod::new("d_engine.v1.Kv", "CompareAndSwap"));
             self.inner.unary(req, path, codec).await
         }
-        /// Atomically adds to the integer that a key holds as decimal text, and returns the new value. Requires version 0.4.0
-        /// on every member.
+        /// Atomically adds to the integer that a key holds as decimal text, and returns the new value.
         pub async fn increment(
             &mut self,
             request: impl tonic::IntoRequest<super::IncrementRequest>,
@@ -935,8 +934,7 @@ pub mod kv_server {
             &self,
             request: tonic::Request<super::CompareAndSwapRequest>,
         ) -> std::result::Result<tonic::Response<super::CompareAndSwapResponse>, tonic::Status>;
-        /// Atomically adds to the integer that a key holds as decimal text, and returns the new value. Requires version 0.4.0
-        /// on every member.
+        /// Atomically adds to the integer that a key holds as decimal text, and returns the new value.
         async fn increment(
             &self,
             request: tonic::Request<super::IncrementRequest>,
@@ -1392,7 +1390,7 @@ pub struct StoredPassword {
     /// Identifies the password in tokens and in the Raft log. Assigned when the change is applied.
     #[prost(uint64, tag = "1")]
     pub number: u64,
-    /// The version byte 2, bcrypt's salt (16 bytes) and a salt for the token (16 bytes). The legacy hash of 0.3.0 has only
+    /// The version byte 2, bcrypt's salt (16 bytes) and a salt for the token (16 bytes). A legacy hash has only
     /// bcrypt's salt.
     #[prost(bytes = "bytes", tag = "2")]
     pub salt: ::prost::bytes::Bytes,
@@ -1473,8 +1471,8 @@ pub struct UserAccess {
     pub reads: bool,
     #[prost(bool, tag = "5")]
     pub writes: bool,
-    /// A valid password of the user has the legacy hash of 0.3.0, which also matches repetitions of the password. Setting
-    /// the password again replaces the hash, once every member is running 0.4.0 or later.
+    /// A valid password of the user has a legacy hash, which also matches repetitions of the password. Setting
+    /// the password again replaces the hash.
     #[prost(bool, tag = "6")]
     pub legacy_password_hash: bool,
 }
@@ -1938,7 +1936,7 @@ pub struct MembersResponse {
     #[prost(message, optional, tag = "3")]
     pub leader: ::core::option::Option<LeaderHint>,
     /// The median of the voters' wall clocks, as Unix time in milliseconds; 0 until the responding node has heard the clocks
-    /// of a quorum. Absent from releases up to 0.4.0.
+    /// of a quorum. Absent from a node with a custom state machine.
     #[prost(uint64, optional, tag = "4")]
     pub unix_time_ms: ::core::option::Option<u64>,
 }
@@ -2057,7 +2055,6 @@ pub struct StatusResponse {
     /// none.
     #[prost(string, tag = "13")]
     pub alarm: ::prost::alloc::string::String,
-    /// Absent in responses from older versions.
     #[prost(message, optional, boxed, tag = "14")]
     pub load: ::core::option::Option<::prost::alloc::boxed::Box<NodeLoad>>,
 }
@@ -2099,8 +2096,7 @@ pub struct NodeLoad {
     /// The current store time; only the leader reports it.
     #[prost(uint64, optional, tag = "13")]
     pub store_time_ms: ::core::option::Option<u64>,
-    /// The alarms that `StatusResponse.alarm` joins into one text, and the warnings. Releases up to 0.4.0 report neither
-    /// this nor the following fields.
+    /// The alarms that `StatusResponse.alarm` joins into one text, and the warnings.
     #[prost(message, repeated, tag = "14")]
     pub alarms: ::prost::alloc::vec::Vec<Alarm>,
     /// The node's `cluster.leader_priority`.
@@ -2112,8 +2108,7 @@ pub struct NodeLoad {
     /// The highest feature level that this node's version supports.
     #[prost(uint32, tag = "17")]
     pub supported_feature_level: u32,
-    /// When the node's TLS certificate or one of its CAs expires, whichever is first, in seconds since 1970. 0 without TLS,
-    /// and in releases up to 0.7.0.
+    /// When the node's TLS certificate or one of its CAs expires, whichever is first, in seconds since 1970. 0 without TLS.
     #[prost(uint64, tag = "18")]
     pub certificate_expiry_unix_s: u64,
     /// Whether the node runs an application's state machine, whose commands may wait while a backup is saved.
@@ -3751,7 +3746,7 @@ pub mod clients_client {
             self
         }
         /// Measures the traffic of the responding node's clients for a time, and then returns the busiest ones. Any member
-        /// serves this request, even without a quorum. Requires the role root. Versions up to 0.3.0 return UNIMPLEMENTED.
+        /// serves this request, even without a quorum. Requires the role root.
         pub async fn top(
             &mut self,
             request: impl tonic::IntoRequest<super::TopRequest>,
@@ -3777,7 +3772,7 @@ pub mod clients_server {
     #[async_trait]
     pub trait Clients: std::marker::Send + std::marker::Sync + 'static {
         /// Measures the traffic of the responding node's clients for a time, and then returns the busiest ones. Any member
-        /// serves this request, even without a quorum. Requires the role root. Versions up to 0.3.0 return UNIMPLEMENTED.
+        /// serves this request, even without a quorum. Requires the role root.
         async fn top(
             &self,
             request: tonic::Request<super::TopRequest>,
@@ -4506,7 +4501,7 @@ pub struct Command {
     /// password, or 0 for an unauthenticated caller. Not part of the hash.
     #[prost(uint64, tag = "22")]
     pub author: u64,
-    /// With `session_register`: see `StoredSession.owner`. Versions up to 0.4.0 ignore it.
+    /// With `session_register`: see `StoredSession.owner`.
     #[prost(uint64, tag = "24")]
     pub session_owner: u64,
     #[prost(oneof = "command::Command", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 19, 20, 21, 23")]
@@ -4878,7 +4873,7 @@ pub mod control_client {
             self
         }
         /// Renews leases, and announces each change of the leader or the members. Once the client has closed its side, the
-        /// stream ends after the last result. Older servers return UNIMPLEMENTED.
+        /// stream ends after the last result. A node with a custom state machine returns UNIMPLEMENTED.
         pub async fn exchange(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::ControlRequest>,
@@ -4909,7 +4904,7 @@ pub mod control_server {
             + std::marker::Send
             + 'static;
         /// Renews leases, and announces each change of the leader or the members. Once the client has closed its side, the
-        /// stream ends after the last result. Older servers return UNIMPLEMENTED.
+        /// stream ends after the last result. A node with a custom state machine returns UNIMPLEMENTED.
         async fn exchange(
             &self,
             request: tonic::Request<tonic::Streaming<super::ControlRequest>>,
@@ -5471,11 +5466,11 @@ pub struct ForwardedCall {
     #[prost(uint64, tag = "5")]
     pub author: u64,
     /// The remote end of the client's connection, as ip:port. The leader shares the log fairly between connections. Empty
-    /// if there is no such connection, and from version 0.3.0 or older.
+    /// if there is no such connection.
     #[prost(string, tag = "6")]
     pub client: ::prost::alloc::string::String,
-    /// Whether `author` counts for every kind of request, and the sender writes the request to its audit log. Versions up to
-    /// 0.4.0 do not set it: their `author` counts only for an `operation`, which they leave to the leader's audit log.
+    /// Confirms that `author` is valid, and that the sender writes the request to its audit log. The leader rejects any
+    /// request without it but a `disk_report`. A leader of 0.8.0 would run some of them with all permissions.
     #[prost(bool, tag = "10")]
     pub names_caller: bool,
     #[prost(oneof = "forwarded_call::Call", tags = "1, 2, 3, 4, 7, 8, 9, 11")]
@@ -5496,17 +5491,15 @@ pub mod forwarded_call {
         /// An operation that is no command; only its request counts.
         #[prost(message, tag = "4")]
         Operation(super::Operation),
-        /// A leader of version 0.3.0 or older rejects it as unsupported.
         #[prost(message, tag = "7")]
         DiskReport(super::DiskReport),
-        /// As `command`, for one that contains an increment. A leader of version 0.3.0 or older rejects it as unsupported,
-        /// whereas it would put a `command` into the log without being able to apply it.
+        /// As `command`. Only members of 0.8.0 send it, for a command that contains an increment.
         #[prost(bytes, tag = "8")]
         CounterCommand(::prost::bytes::Bytes),
-        /// The response is an empty `answered`. A leader of version 0.3.0 or older rejects it as unsupported.
+        /// The response is an empty `answered`.
         #[prost(message, tag = "9")]
         Placement(super::MemberPlacement),
-        /// Leases to be renewed, with holders to be checked. An older leader rejects it as unsupported.
+        /// Leases to be renewed, with holders to be checked.
         #[prost(message, tag = "11")]
         HolderRenewals(super::ControlRequest),
     }
@@ -5571,8 +5564,7 @@ pub struct DiskReport {
     /// Set if the member has freed everything before this revision, and needs a further compaction.
     #[prost(uint64, optional, tag = "5")]
     pub compact_beyond: ::core::option::Option<u64>,
-    /// The size of the store at which the member's memory counts as full. Unset: the member knows no limit, or is of a
-    /// release up to 0.4.0.
+    /// The size of the store at which the member's memory counts as full. Unset: the member knows no limit.
     #[prost(uint64, optional, tag = "6")]
     pub store_capacity_bytes: ::core::option::Option<u64>,
 }
@@ -5637,7 +5629,6 @@ pub struct Route {
     #[prost(fixed64, tag = "5")]
     pub to_incarnation: u64,
     /// Drawn when the sender's process started: tells it from one with a copy of its data directory.
-    /// 0: it is of an earlier release, which does not say.
     #[prost(fixed64, tag = "6")]
     pub from_process: u64,
 }
@@ -5709,7 +5700,7 @@ pub struct HelloResponse {
     pub client_address: ::prost::alloc::string::String,
     #[prost(string, tag = "7")]
     pub application_address: ::prost::alloc::string::String,
-    /// Unset: the responding node has leader priority 0, and is of a release up to 0.7.0.
+    /// Always set. A response without it is from a release older than 0.8.0, whose node is rejected.
     #[prost(message, optional, tag = "40")]
     pub candidacy: ::core::option::Option<Candidacy>,
     /// The incarnation under which the answering node's membership knows the sender; 0: not a member.
@@ -5729,24 +5720,12 @@ pub struct HelloResponse {
     /// Whether the answering node's own log says that it is a member, or was one.
     #[prost(bool, tag = "13")]
     pub was_added: bool,
-    /// Whether the answering node applies plans: see plan.proto.
-    #[prost(bool, tag = "14")]
-    pub applies_plans: bool,
     /// As Route.from_process, of the answering node.
     #[prost(fixed64, tag = "15")]
     pub process: u64,
     /// Where the answering node's membership has the sender, by its incarnation; empty: nowhere.
     #[prost(string, tag = "16")]
     pub known_address: ::prost::alloc::string::String,
-    /// Whether the answering node knows users: see access.proto.
-    #[prost(bool, tag = "17")]
-    pub knows_users: bool,
-    /// Whether the responding node can verify password hashes of version 2: see StoredPassword.
-    #[prost(bool, tag = "18")]
-    pub knows_bcrypt: bool,
-    /// Whether the responding node can apply increments.
-    #[prost(bool, tag = "19")]
-    pub knows_counters: bool,
     /// The members of `membership`, if the sender has no id yet (Route.from is 0). `joining`: it has never started.
     #[prost(message, repeated, tag = "20")]
     pub members: ::prost::alloc::vec::Vec<InitialMember>,
@@ -5762,17 +5741,16 @@ pub struct HelloResponse {
     /// Why the responding node, as the leader, last rejected a request to replace the sender's id; empty: it did not.
     #[prost(string, tag = "24")]
     pub replacement_rejection: ::prost::alloc::string::String,
-    /// The name of the responding node's state machine; empty: it is of a release up to 0.4.0.
+    /// The name of the responding node's state machine.
     #[prost(string, tag = "30")]
     pub state_machine: ::prost::alloc::string::String,
-    /// The last log entry that the responding node has applied; unset: it is of a release up to 0.4.0.
+    /// The last log entry that the responding node has applied. Always set, even if it is 0.
     #[prost(uint64, optional, tag = "31")]
     pub applied_index: ::core::option::Option<u64>,
-    /// The latest feature level that the responding node supports; 0: it is of a release up to 0.4.0. Such releases set and
-    /// read only `applies_plans`, `knows_users`, `knows_bcrypt` and `knows_counters`.
+    /// The latest feature level that the responding node supports.
     #[prost(uint32, tag = "32")]
     pub feature_level: u32,
-    /// The responding node's wall clock, as Unix time in milliseconds; 0 from releases up to 0.4.0.
+    /// The responding node's wall clock, as Unix time in milliseconds.
     #[prost(uint64, tag = "33")]
     pub unix_time_ms: u64,
     /// The last membership in the responding node's log, if the node runs where that has it; unset: the node has moved.
@@ -5787,10 +5765,10 @@ pub struct HelloResponse {
     /// The processes to which the responding node has all its connections open, and that node itself.
     #[prost(message, repeated, tag = "37")]
     pub connected: ::prost::alloc::vec::Vec<MemberProcess>,
-    /// Whether the responding node has fast links to a quorum without the sender. Releases up to 0.6.0 never set it.
+    /// Whether the responding node has fast links to a quorum without the sender.
     #[prost(bool, tag = "38")]
     pub has_fast_quorum: bool,
-    /// The version of the responding node's `Machine`; 0 if it has none, or is of a release up to 0.7.0.
+    /// The version of the responding node's `Machine`; 0 if it has none.
     #[prost(uint32, tag = "41")]
     pub machine_version: u32,
     #[prost(enumeration = "SnapshotPhase", tag = "42")]
@@ -5844,28 +5822,27 @@ pub struct AppendRequest {
     #[prost(message, optional, tag = "5")]
     pub committed: ::core::option::Option<LogId>,
     /// No quorum has responded to the sender for an election timeout, so another member may lead by now. The receiver
-    /// follows the request, but does not count it as contact with a leader. Releases up to 0.4.0 never set it.
+    /// follows the request, but does not count it as contact with a leader.
     #[prost(bool, tag = "6")]
     pub has_lost_quorum: bool,
     /// On a heartbeat over a slow link: asks the receiver to keep its promise for this many milliseconds longer.
     #[prost(uint64, tag = "7")]
     pub extension_ms: u64,
     /// On the first request of an `Append` stream: the sender needs no response that only repeats the previous match.
-    /// Releases up to 0.6.0 respond to every request.
+    /// Only a follower of 0.8.0 reads it: later ones always omit such responses.
     #[prost(bool, tag = "8")]
     pub omit_repeated_matches: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AppendResponse {
     /// For how many milliseconds from the request on the follower helps nobody else to lead.
-    /// 0: it follows another leader, or is of the first release, which does not say.
+    /// 0: it follows another leader.
     #[prost(uint64, tag = "4")]
     pub promise_ms: u64,
-    /// How much of the requested extension the follower adds to `promise_ms`. Releases up to 0.6.0 add none.
+    /// How much of the requested extension the follower adds to `promise_ms`.
     #[prost(uint64, tag = "5")]
     pub extension_ms: u64,
-    /// The follower has limited the extension, because it has fast links to a quorum without the sender. Releases up to 0.7.0
-    /// never do.
+    /// The follower has limited the extension, because it has fast links to a quorum without the sender.
     #[prost(bool, tag = "6")]
     pub has_fast_quorum: bool,
     #[prost(oneof = "append_response::Result", tags = "1, 2, 3")]
@@ -5933,7 +5910,7 @@ pub struct ReadIndexRequest {
     #[prost(message, optional, tag = "1")]
     pub route: ::core::option::Option<Route>,
     /// The sender's vote at a moment after the reads began. If it equals the leader's, the sender counts towards the quorum
-    /// that confirms them. Unset: the leader asks the voters.
+    /// that confirms them.
     #[prost(message, optional, tag = "2")]
     pub vote: ::core::option::Option<Vote>,
 }
@@ -6075,7 +6052,7 @@ pub struct ForwardResponse {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum SnapshotPhase {
-    /// None is due, or the member is of a release up to 0.7.0.
+    /// None is due.
     Unspecified = 0,
     /// It waits for its turn.
     Due = 1,
@@ -6917,8 +6894,8 @@ pub struct StoredSession {
     #[prost(uint64, tag = "5")]
     pub user: u64,
     /// Who opened it: 1 for a caller with all permissions, the number of a user, or the hash of a certificate's names with
-    /// the highest bit set. 0: a caller without credentials, or it is unknown. Checked before a command is proposed. Versions
-    /// up to 0.4.0 do not record it, so it has no effect on how a command is applied, and no part in the state's hash.
+    /// the highest bit set. 0: a caller without credentials, or it is unknown. Checked before a command is proposed. A stored
+    /// session may lack it, so it has no effect on how a command is applied, and no part in the state's hash.
     #[prost(uint64, tag = "6")]
     pub owner: u64,
 }

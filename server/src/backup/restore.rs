@@ -138,7 +138,7 @@ pub fn force_recover(survivor: &Path, node: &NewNode) -> Result<Restored, Backup
         let staging = node.data_directory.join(STAGING_DIRECTORY);
         // Copies the survivor's log and state, so that the replay leaves the originals unchanged.
         let copy = WorkingCopy::copy_log(survivor, &staging)?.and_copy_state()?;
-        // Releases up to 0.4.0 write no owner file. If `state_dir` does not hold the key-value store's database (the
+        // A directory may have no owner file. If `state_dir` does not hold the key-value store's database (the
         // history) either, the data may belong to a custom state machine. Two checks below detect that.
         let may_be_custom = owner.is_none() && !versions::is_history_directory(state_dir);
         // First check: every snapshot of the key-value store has a subdirectory with the history.

@@ -97,8 +97,7 @@ impl Default for EtcdConfig {
 /// The name and client URLs of a member, as the membership records them.
 ///
 /// They are stored in the membership's existing field for the address of the embedding application, as
-/// `etcd:NAME=URL,URL`. Every release replicates and stores that text unchanged, whereas an older member would drop a
-/// new field, and its state would diverge.
+/// `etcd:NAME=URL,URL`. Stored memberships have this form.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct EtcdMemberInfo<'a> {
     pub(crate) name: &'a str,
@@ -198,14 +197,7 @@ pub(super) fn validate(config: &RaftNodeConfig) -> Result<(), ConfigError> {
         }
         Some(_) => {}
         None => {
-            // Older releases cannot receive a request above the default size. A member's name shows the other members
-            // that it runs a newer release, so a higher limit needs a name.
-            let is_raised = etcd.request_bytes_max > limits::REQUEST_BYTES_MAX;
-            let needs_name = [
-                (URLS, !member.client_urls.is_empty()),
-                ("cluster.auto_node_id", member.auto_id),
-                (REQUEST_SIZE, is_raised),
-            ];
+            let needs_name = [(URLS, !member.client_urls.is_empty()), ("cluster.auto_node_id", member.auto_id)];
             if let Some((key, _)) = needs_name.into_iter().find(|(_, is_set)| *is_set) {
                 return Err(invalid_setting(
                     config,

@@ -36,8 +36,8 @@ impl RaftNodeConfig {
     }
 }
 
-/// Strips the white space around a path, unless a file or directory has exactly the untrimmed name. Earlier releases
-/// did not trim, so they may have created a data directory with such a name.
+/// Strips the white space around a path, unless a file or directory has exactly the untrimmed name. An existing data
+/// directory may have such a name.
 pub(super) fn trim_unless_exists(path: &Path) -> &Path {
     match path.to_str().map(|written| (written, text::trim(written))) {
         Some((written, trimmed)) if trimmed != written && !path.exists() => Path::new(trimmed),

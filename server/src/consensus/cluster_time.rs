@@ -20,8 +20,7 @@ impl Consensus {
             if *id == self.node_id() {
                 return Some(milliseconds(unix_time()));
             }
-            // A time of 0 means that the voter did not report its clock.
-            let (hello, received) = hellos.get(&id.get()).filter(|(hello, _)| hello.unix_time_ms > 0)?;
+            let (hello, received) = hellos.get(&id.get())?;
             Some(hello.unix_time_ms.saturating_add(milliseconds(Moment::now().since(*received))))
         });
         median_of_quorum(&clocks.collect::<Vec<_>>())

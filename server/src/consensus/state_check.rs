@@ -1,8 +1,7 @@
 //! The consistency check of an application's state machine: all members hash their state after the same log entry.
 //!
 //! The application defines the format of every command, so no command can mark the check. The check's log entry is
-//! therefore a batch without commands. No other code proposes an empty batch, and an empty batch changes nothing on a
-//! member of an earlier release.
+//! therefore a batch without commands. No other code proposes an empty batch.
 
 use d_engine_proto::LogIndex;
 use tokio::sync::oneshot;

@@ -9,6 +9,7 @@ mod power_cuts;
 mod predecessors;
 mod promises;
 mod snapshots;
+mod too_old;
 mod unfinished_changes;
 
 use std::fs;

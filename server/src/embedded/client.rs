@@ -331,7 +331,7 @@ impl EmbeddedClient {
     ///
     /// # Errors
     /// As [`put`](Self::put). The code is `NotANumber` if the key holds something else than a signed 64-bit integer,
-    /// `CounterOverflow` if the result is not one, and `Unsupported` if a member is older than 0.4.0.
+    /// and `CounterOverflow` if the result is not one.
     pub async fn increment(&self, key: impl AsRef<[u8]>, delta: i64) -> Result<i64, LocalClientError> {
         let key = Bytes::copy_from_slice(key.as_ref());
         let request = v1::IncrementRequest { key, delta, ..v1::IncrementRequest::default() };

@@ -24,9 +24,7 @@ use super::read::responses::{MemoryAllowance, WHOLE_POOL_COST};
 use super::read::{RangeRead, read_barrier};
 use super::write::OnFollower;
 use super::{Deadline, Engine, EngineError, WAITING_IN_QUEUE, deadline_exceeded};
-use crate::config::EtcdMemberInfo;
-use crate::consensus::Member;
-use crate::limits::{ACCEPT_PLANS_PAUSE, CALL_TIMEOUT_MAX, REQUEST_BYTES_MAX};
+use crate::limits::{ACCEPT_PLANS_PAUSE, CALL_TIMEOUT_MAX};
 use crate::state_machine::kv::{self, CollectedRange, KvError, ReadMemoryBudget, ReadPoint, RequiredPermission};
 use crate::work::{cooperative_yield, return_after_yield};
 
@@ -337,17 +335,9 @@ impl Engine {
         }
     }
 
-    /// Checks a request against `etcd.request_bytes_max`. A limit above the default applies only if no started member
-    /// runs an older release, which could not receive so large a log entry. A member is known to run a newer release if
-    /// it has published an etcd member name in its `application_address`.
+    /// Checks a request against `etcd.request_bytes_max`.
     pub(super) fn check_request_size(&self, bytes: usize) -> Result<(), EngineError> {
-        let accepts_large_entries = |(member, _is_voter): &(Member, bool)| {
-            !member.has_started() || EtcdMemberInfo::parse(&member.application_address).is_some()
-        };
-        let mut max = self.inner.extra_config.request_bytes_max;
-        if bytes > REQUEST_BYTES_MAX && !self.consensus().membership().members.values().all(accepts_large_entries) {
-            max = max.min(REQUEST_BYTES_MAX);
-        }
+        let max = self.inner.extra_config.request_bytes_max;
         if bytes > max { Err(EngineError::TooLarge { bytes, max: max as u64 }) } else { Ok(()) }
     }
 

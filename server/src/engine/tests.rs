@@ -3,6 +3,7 @@
 mod alarms;
 mod behind;
 mod counters;
+mod forwarding;
 mod member_changes;
 mod pacing;
 mod pipeline;

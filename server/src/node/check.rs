@@ -146,7 +146,7 @@ pub(super) fn data_directory_is_usable(root: &Path) -> Result<Option<String>, No
     if !has_etcd_data {
         return Ok(None);
     }
-    // Earlier releases started on a directory with etcd's data, and their nodes must keep starting.
+    // A node whose own data already lies beside etcd's must keep starting.
     if has_node_data(&effective_data_directory(root)) {
         return Ok(Some(format!(
             "the data directory {} also contains etcd's data, which d-engine does not serve, and on which etcd could \

@@ -100,7 +100,7 @@ fn previous_start_was_forced(config: &RaftNodeConfig) -> bool {
     let was_forced_in_this_directory = data_record.is_some() && data_record == root_record;
     // A copy of `member` counts as already forced only if it runs at the peer address in its record.
     let was_forced_at_this_address = data_record == Some(force_record(config));
-    // Releases up to 0.6.0 wrote a record only in `root`, with other text and no address. It applies at any address.
+    // A legacy record is only in `root`, with other text and no address. It applies at any address.
     let has_legacy_record = data_record.or(root_record).is_some_and(|record| !record.starts_with(FORCE_RECORD_PREFIX));
     was_forced_in_this_directory || was_forced_at_this_address || has_legacy_record
 }
@@ -231,7 +231,7 @@ fn find_etcdutl_restore(config: &RaftNodeConfig) -> Result<Option<EtcdutlRestore
     if is_root_itself || etcd_marker::is_corrupt(root) {
         return Ok(None);
     }
-    // Without `ETCD_MODE_FILE`, the node's data may come from an earlier release, which ran beside etcd's data and
+    // Without `ETCD_MODE_FILE`, the node may have run beside etcd's data and
     // ignored it. The node's data may then be newer than etcd's, and must not be replaced.
     let may_have_newer_data = has_node_data(root) && !root.join(ETCD_MODE_FILE).exists();
     if may_have_newer_data {

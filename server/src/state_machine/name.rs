@@ -7,8 +7,8 @@ use std::cell::Cell;
 pub(crate) const KV_STORE_NAME: &str = "d-engine-kv";
 /// The name of a state machine that does not choose one.
 const UNNAMED: &str = "custom";
-/// The name that releases up to 0.4.0 report, because they predate state machine names. It is compatible with every
-/// name.
+/// The name of a state machine that is not known, as in data that was stored without a name. It is compatible with
+/// every name.
 const UNKNOWN: &str = "";
 
 thread_local! {

@@ -4,8 +4,8 @@
 //! starts empty. In *etcd mode*, the node is a drop-in replacement for etcd, and keeps this layout in `member/d-engine`
 //! below the configured directory, because etcd's procedures copy, replace and delete only the subdirectory `member`.
 //!
-//! Restores, and releases up to 0.5.0, put the data *beside* `member` instead, directly in the configured directory. A
-//! node in etcd mode moves such data into `member/d-engine` when it starts. If the move fails, as on a full disk, the
+//! A restored or existing directory may have the data *beside* `member` instead, directly in the configured directory.
+//! A node in etcd mode moves such data into `member/d-engine` when it starts. If the move fails, as on a full disk, the
 //! node runs with the data where it is. `effective_data_directory` returns `member/d-engine` if that directory exists,
 //! and otherwise the configured directory.
 //!

@@ -23,7 +23,7 @@ pub(crate) struct SnapshotOwner {
 }
 
 impl SnapshotOwner {
-    /// Reads the owner of a snapshot directory. `None` if the file is missing, as in releases up to 0.4.0, or was not
+    /// Reads the owner of a snapshot directory. `None` if the file is missing, or was not
     /// written completely. Blocks.
     pub(crate) fn read(directory: &Path) -> Option<Self> {
         let text = fs::read_to_string(directory.join(OWNER_FILE)).ok()?;

@@ -112,7 +112,7 @@ pub(crate) fn consensus_config(
 /// While it holds a channel, the next entry from that index on is not applied until the channel's sender is dropped.
 pub(crate) type ApplyGate = Arc<Mutex<Option<(LogIndex, Receiver<()>)>>>;
 
-/// A store that can be paused. Like a wrapper written for an earlier release, it has no name, and runs beside plain
+/// A store that can be paused. It has no name, and runs beside plain
 /// stores.
 pub(crate) struct PausableStore {
     kv: Arc<KvStateMachine>,

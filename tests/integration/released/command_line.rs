@@ -10,28 +10,10 @@ use super::folder::{promised, run};
 
 const PROGRAMS: [&str; 2] = ["d-engine", "d-engine-lead"];
 const OPTIONAL: &str = "may be left out";
-/// Released switches that `--help` no longer lists, each with its program and command.
-const HIDDEN_ALIASES: [(&str, &str, &str); 1] = [("d-engine", "auth enable", "--rehearse")];
 
 #[test]
 pub(crate) fn every_released_command_and_flag_is_there() {
-    let aliases = HIDDEN_ALIASES.into_iter().filter(|(program, command, flag)| accepts(program, command, flag));
-    let aliases = aliases.map(|(program, command, flag)| format!("{program} {command}: {flag}"));
-    promised("command-line.txt", &PROGRAMS.into_iter().flat_map(describe).chain(aliases).collect());
-}
-
-#[test]
-fn a_hidden_alias_is_accepted_unlike_an_unknown_flag() {
-    for (program, command, flag) in HIDDEN_ALIASES {
-        assert!(accepts(program, command, flag), "{program} {command} {flag}");
-        assert!(!accepts(program, command, "--no-such-flag"), "{program} {command}");
-    }
-}
-
-/// Whether a command parses this switch. An unknown flag is an error before `--help` is reached, and `--help` keeps the
-/// command from running.
-fn accepts(program: &str, command: &str, flag: &str) -> bool {
-    Command::new(built(program)).args(command.split(' ')).args([flag, "--help"]).output().unwrap().status.success()
+    promised("command-line.txt", &PROGRAMS.into_iter().flat_map(describe).collect());
 }
 
 /// What `--help` says of all commands of a program, a fact a line. What every command takes is said once.

@@ -147,7 +147,7 @@ fn run_containers(x: &Checkout, work: &Path) -> Result<()> {
         |image: &str| buildah(x, work).args(["from", "--pull-never", &format!("{image}:{architecture}")]).read();
     let run = |container: &str, command: &str| run_in(x, work, container).args(command.split_whitespace());
     run(&container("d-engine-lead")?, "/usr/local/bin/d-engine-lead --version").run()?;
-    // As the Kubernetes manifests of 0.2.0 start it.
+    // Operators run commands in the image's shell.
     run(&container("d-engine")?, "/bin/sh -c").arg("exec d-engine --version").run()?;
 
     cmd!(x, "ip link set lo up").run()?;

@@ -2,7 +2,7 @@
 //!
 //! All three have the fields `key` and `value`, and differ in which of them are base64. The content cannot tell, because
 //! text such as `prod/release` or `true` is valid base64. So other fields, or the user, determine the format.
-//! The exception is a bare list in Consul's encoding, which scripts written for 0.4.0 rely on.
+//! The exception is a bare list in Consul's encoding.
 
 use std::collections::{BTreeMap, BTreeSet};
 

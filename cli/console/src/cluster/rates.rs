@@ -12,7 +12,7 @@ use super::observer::MemberState;
 pub(super) struct Rates {
     /// Commands per second that changed keys.
     pub(super) writes: Option<f64>,
-    /// Reads per second, of all members together. Older versions do not count them.
+    /// Reads per second, of all members together.
     pub(super) reads: Option<f64>,
     /// The mean latency of writes on their member.
     pub(super) write_time: Option<Duration>,

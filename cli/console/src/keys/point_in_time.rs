@@ -41,8 +41,7 @@ impl PointInTime {
             }
             (None, Some(reach)) => Err(Failure::Request(too_old(reach))),
             (None, None) => Err(Failure::Request(
-                "no member reports when revisions were written. Members must be reachable, and run version 0.3.0 or later"
-                    .to_owned(),
+                "no member reports when revisions were written. Check that the members are reachable".to_owned(),
             )),
         }
     }

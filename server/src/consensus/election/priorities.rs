@@ -2,9 +2,9 @@
 //! highest priority.
 //!
 //! A priority is a preference, and safety never depends on it. It is neither stored nor replicated: each member reports
-//! its own priority in its responses to the periodic hello requests, so a restart can change it. A member of version
-//! 0.7.0 or older reports nothing if its priority is 0. With its priority, a member reports any health problem, such
-//! as a full disk, that makes it a poor leader. The protocol calls this report `Candidacy`, and the problem `obstacle`.
+//! its own priority in its responses to the periodic hello requests, so a restart can change it. With its priority, a
+//! member reports any health problem, such as a full disk, that makes it a poor leader. The protocol calls this report
+//! `Candidacy`, and the problem `obstacle`.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -48,11 +48,10 @@ impl LeaderPriorities {
         self.priorities.lock().get(&id).copied().unwrap_or(0)
     }
 
-    /// Records a member's response to a hello request. `candidacy` has the member's priority and health problem; a
-    /// member that reports none counts as healthy, with priority 0.
+    /// Records a member's response to a hello request. `candidacy` has the member's priority and health problem.
     pub(crate) fn note_hello_response(&self, id: u32, candidacy: Option<&v1::Candidacy>) {
         self.set_priority(id, candidacy.map_or(0, |candidacy| candidacy.priority));
-        self.responding.lock().insert(id, candidacy.is_none_or(|candidacy| candidacy.obstacle.is_empty()));
+        self.responding.lock().insert(id, candidacy.is_some_and(|candidacy| candidacy.obstacle.is_empty()));
     }
 
     /// Records that a hello request got no response. The member keeps its priority, but no longer counts as healthy.
@@ -121,9 +120,6 @@ mod tests {
         assert_eq!([after_report("its disk is full"), after_report("")], [None, Some(5)]);
         priorities.note_no_response(2);
         assert_eq!((priorities.priority_if_healthy(2), priorities.priority_of(2)), (None, 5));
-        // A response without a report counts as healthy, with priority 0.
-        priorities.note_hello_response(2, None);
-        assert_eq!(priorities.priority_if_healthy(2), Some(0), "it has restarted");
     }
 
     #[test]

@@ -45,7 +45,7 @@ use crate::consensus::election::{Leadership, Role};
 use crate::consensus::failure::{MembershipRefused, StopReason, StopRecord};
 use crate::consensus::log::{Log, Raft};
 use crate::consensus::peers::wire::log_id_to_wire;
-use crate::consensus::peers::{LocalIdentity, Peers, RateLimitedWarning};
+use crate::consensus::peers::{LocalIdentity, Peers, RateLimitedWarning, TOO_OLD, is_too_old};
 use crate::consensus::types::{Member, StoredMembership};
 use crate::feature_level::FeatureLevel;
 use crate::state_machine::are_state_machines_compatible;
@@ -128,7 +128,6 @@ impl Bootstrap {
         // because that node would trust its outdated membership, and might stop.
         let leader = metrics.current_leader.filter(|_| route.cluster_id == 0 || !leadership.has_lost_quorum());
         let leader = leader.and_then(|id| Some((id, effective.membership().get_node(&id)?)));
-        let level = FeatureLevel::advertised();
         v1::HelloResponse {
             protocol_version: PEER_PROTOCOL_VERSION,
             node_id: self.local.node_id,
@@ -146,12 +145,7 @@ impl Bootstrap {
                 .is_some_and(|member| member.incarnation == self.local.incarnation),
             leader_id: leader.map_or(0, |(id, _)| id),
             leader_address: leader.map_or_else(String::new, |(_, member)| member.peer_address.clone()),
-            feature_level: level.number(),
-            // Releases up to 0.4.0 read these four flags instead of `feature_level`.
-            applies_plans: level >= FeatureLevel::Etcd,
-            knows_users: level >= FeatureLevel::Users,
-            knows_bcrypt: level >= FeatureLevel::Bcrypt,
-            knows_counters: level >= FeatureLevel::Counters,
+            feature_level: FeatureLevel::advertised().number(),
             members: committed
                 .nodes()
                 // Only a sender that has no node ID yet needs the member list.
@@ -276,7 +270,9 @@ impl Bootstrap {
                 local_membership.is_member || !are_all_empty(&hellos) || self.route_to_old_incarnation.get().is_some();
             // A silent joining member may hold the data of an existing cluster. So the founder stops waiting for it
             // only after `JOINING_ROUNDS`, and only if nothing shows that a cluster exists.
-            let awaits_joining = (has_met_cluster || rounds < JOINING_ROUNDS) && !without!("ask-joining");
+            // The response of a node that is too old does not count, but that node may hold such data too.
+            let may_have_cluster = has_met_cluster || peers.too_old_problem(None).is_some();
+            let awaits_joining = (may_have_cluster || rounds < JOINING_ROUNDS) && !without!("ask-joining");
             let awaited = missing.keys().filter(|id| awaits_joining || !self.is_joining(**id));
             let step = next_step(self.status(&local_membership), &hellos, awaited.count());
             let is_isolated = local_membership.is_member && self.is_isolated(&leadership);
@@ -741,6 +737,9 @@ fn process_response(
     if hello.node_id == id && peers.addresses.current().is_stale_copy_at_old_address(address, hello) {
         return Ok(Some("the member has moved, and left a copy behind"));
     }
+    if is_too_old(hello) {
+        return Ok(Some(TOO_OLD));
+    }
     match round.evaluate_response(id, address, hello)? {
         HelloOutcome::Expected => {}
         HelloOutcome::Moved => {
@@ -765,7 +764,7 @@ fn process_response(
             return Ok(Some("another node responds at this address"));
         }
     }
-    // Releases up to 0.4.0 admitted members with another state machine. Neither side can tell which one is wrong.
+    // A stored membership may have a member with another state machine. Neither side can tell which one is wrong.
     if round.local_membership.is_member && !are_state_machines_compatible(round.state_machine, &hello.state_machine) {
         tracing::error!(
             member = id,

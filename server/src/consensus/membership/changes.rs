@@ -17,7 +17,7 @@ use super::manager::MembershipTask;
 use super::request::{ChangeError, ChangeRequest, MemberChange};
 use super::view::LeaderView;
 use crate::clock::Moment;
-use crate::consensus::peers::reported_feature_level;
+use crate::consensus::peers::{TOO_OLD, is_too_old};
 use crate::consensus::types::{LogId, Member, TypeConfig, change_membership};
 use crate::state_machine::are_state_machines_compatible;
 
@@ -108,6 +108,7 @@ impl MembershipTask {
                     d_engine_proto::PEER_PROTOCOL_VERSION
                 )
             }
+            _ if is_too_old(hello) => TOO_OLD.to_owned(),
             _ if !are_state_machines_compatible(self.bootstrap.local.state_machine_name, &hello.state_machine) => {
                 format!(
                     "it runs the state machine {:?}, but this cluster runs {:?}: run the same application on every member",
@@ -115,7 +116,7 @@ impl MembershipTask {
                 )
             }
             // A feature level numbers the set of commands that a release can apply.
-            _ if reported_feature_level(hello) < self.forwarding.cluster_feature_level().number() => {
+            _ if hello.feature_level < self.forwarding.cluster_feature_level().number() => {
                 "it runs an older version that cannot apply this cluster's log: upgrade it first".to_owned()
             }
             _ if hello.machine_version < agreed => format!(

@@ -25,7 +25,6 @@ const FORMER_INCARNATIONS_MAX: usize = 16;
 
 /// A cluster from which a data directory was recovered. [`FORMER_INCARNATIONS_FILE`] has one line for each former
 /// incarnation, in hexadecimal, and one line `cluster ID SURVIVOR_ADDRESS PEER_ADDRESS...` for each former cluster.
-/// Release 0.6.0 ignores the cluster lines.
 pub(crate) struct FormerCluster {
     pub(crate) id: u64,
     pub(crate) survivor_address: String,

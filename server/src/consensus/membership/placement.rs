@@ -59,11 +59,9 @@ impl MembershipTask {
     pub(super) async fn runs_at_recorded_address(&self, view: &LeaderView, id: u32) -> bool {
         let Some(member) = view.members.get(&id) else { return true };
         let Ok(hello) = self.peers.probe_address(id, &member.peer_address).await else { return false };
-        // A node sets `in_place_at` if it runs at the address that its own log records. Two kinds of node never set it,
-        // so it is not required of them: an earlier release, which sends no list of `connected` peers, and a node that
-        // is missing from its own `initial_cluster`.
-        let can_report_address =
-            !hello.connected.is_empty() && hello.initial_cluster.iter().any(|listed| listed.id == id);
+        // A node sets `in_place_at` if it runs at the address that its own log records. A node that is missing from
+        // its own `initial_cluster` never sets it.
+        let can_report_address = hello.initial_cluster.iter().any(|listed| listed.id == id);
         // `was_added` means that the node's own log has it as a member.
         (hello.node_id, hello.incarnation) == (id, member.incarnation)
             && hello.was_added

@@ -1,8 +1,7 @@
 //! One pipelined stream of `AppendEntries` requests to one peer. The responses arrive in the order of the requests.
 //!
 //! openraft produces a request without entries for every new commit position. Watches and reads on the peer wait for
-//! that position. The response to such a request would only repeat the previous match index, so the peer is asked to
-//! omit the response. Peers that run an older release still send it.
+//! that position. The response to such a request would only repeat the previous match index, so the peer omits it.
 
 use std::collections::VecDeque;
 use std::pin::Pin;

@@ -10,7 +10,7 @@
 //! identified by the node ID and a random ID drawn at startup. A voter that no member reports is down, and is not
 //! waited for.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -33,9 +33,6 @@ pub(crate) struct Connectivity {
     started: Moment,
     /// The last hello response of each member that has responded on all connections that this node keeps open to it.
     reached: Mutex<BTreeMap<u32, v1::HelloResponse>>,
-    /// The members that have sent a hello to this node while they were in `reached`. Used only for members whose
-    /// release does not report its connections.
-    hello_senders: Mutex<BTreeSet<u32>>,
     /// Whether the check has passed. Once set, the flag stays set: a link that breaks later must not take both of its
     /// ends out of service.
     has_passed: AtomicBool,
@@ -48,12 +45,11 @@ pub(crate) struct Connectivity {
 
 impl Connectivity {
     pub(super) fn new(id: u32, process: u64) -> Self {
-        let (reached, hello_senders, has_passed, has_received_hello, hello_from_unconnected_peer) = Default::default();
+        let (reached, has_passed, has_received_hello, hello_from_unconnected_peer) = Default::default();
         Self {
             own_process: v1::MemberProcess { id, process },
             started: Moment::now(),
             reached,
-            hello_senders,
             has_passed,
             has_received_hello,
             hello_from_unconnected_peer,
@@ -71,7 +67,6 @@ impl Connectivity {
 
     pub(super) fn retain_members(&self, is_member: impl Fn(u32) -> bool) {
         self.reached.lock().retain(|id, _| is_member(*id));
-        self.hello_senders.lock().retain(|id| is_member(*id));
     }
 
     /// Records a hello from `caller`. Returns, for the response, the processes to which this process is connected,
@@ -79,7 +74,6 @@ impl Connectivity {
     pub(crate) fn note_hello_and_list_connections(&self, caller: &v1::Route) -> Vec<v1::MemberProcess> {
         self.has_received_hello.fetch_or(caller.from != self.own_process.id, Ordering::Relaxed);
         let reached = self.reached.lock();
-        self.hello_senders.lock().extend(reached.contains_key(&caller.from).then_some(caller.from));
         let others = reached.iter().map(|(id, hello)| v1::MemberProcess { id: *id, process: hello.process });
         let report: Vec<_> = others.chain([self.own_process]).collect();
         // Cluster ID 0 means that the sender belongs to no cluster yet.
@@ -114,16 +108,6 @@ impl Connectivity {
         Some(format!("{problem} yet: a DNS cache may have an old address, or a firewall blocks the connection"))
     }
 
-    /// Whether member `id`, whose last response is `hello`, is connected to this process.
-    fn is_reached_by(&self, id: u32, hello: &v1::HelloResponse) -> bool {
-        if hello.connected.is_empty() {
-            // Release 0.5.0 does not report its connections, but sends hellos regularly. An older release, which
-            // reports a `feature_level` of 0, may do neither, and is assumed to be connected.
-            return hello.feature_level == 0 || self.hello_senders.lock().contains(&id);
-        }
-        hello.connected.contains(&self.own_process)
-    }
-
     /// Describes a missing connection between this node and a running voter, in either direction.
     fn missing_link(&self, voters: &[u32]) -> Option<String> {
         let reached = self.reached.lock();
@@ -135,7 +119,7 @@ impl Connectivity {
                 && reached.values().flat_map(|hello| &hello.connected).all(|other| other.id != id)
         };
         voters.iter().filter(|id| **id != self.own_process.id).find_map(|id| match reached.get(id) {
-            Some(hello) if self.is_reached_by(*id, hello) => None,
+            Some(hello) if hello.connected.contains(&self.own_process) => None,
             // That member lists only itself, so it reaches no other member. It must not keep all the others from being
             // ready after a cluster restart.
             Some(hello) if hello.connected.len() == 1 => None,
@@ -170,6 +154,5 @@ mod tests {
         assert_eq!(missing(&[]).unwrap(), "this node does not reach member 2");
         assert_eq!(missing(&[(2, &[10, 20])]), None, "member 3 is down");
         assert_eq!(missing(&[(2, &[10, 20, 30]), (3, &[30])]), None, "member 3 reaches no member");
-        assert_eq!(missing(&[(2, &[]), (3, &[])]), None, "they run an earlier release");
     }
 }

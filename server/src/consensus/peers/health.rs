@@ -92,7 +92,7 @@ impl NodeHealth {
                 lag.needs_applied_indexes(committed)
             };
             voters.retain(|id| needs_applied_indexes && !pending.contains(id));
-            requests.extend(voters.iter().map(|id| self.fetch_applied_index(*id, committed)));
+            requests.extend(voters.iter().map(|id| self.fetch_applied_index(*id)));
             pending.append(&mut voters);
             let collecting = async {
                 while let Some((id, applied, round_trip)) = requests.next().await {
@@ -124,9 +124,8 @@ impl NodeHealth {
     /// Returns a voter's ID, its applied index (0 if it does not respond), and the round trip to it (zero unless its
     /// link is slow). The lag measurement subtracts the round trip, so that a distant voter does not seem slow to
     /// apply.
-    async fn fetch_applied_index(&self, id: u32, committed: u64) -> (u32, u64, Duration) {
-        // An earlier release does not report its progress, and is assumed to keep up.
-        let applied = self.peers.probe_member(id).await.map_or(0, |hello| hello.applied_index.unwrap_or(committed));
+    async fn fetch_applied_index(&self, id: u32) -> (u32, u64, Duration) {
+        let applied = self.peers.probe_member(id).await.map_or(0, |hello| hello.applied_index());
         let round_trip = self.peers.latency.round_trip_if_slow(id).filter(|_| !without!("report-delay"));
         (id, applied, round_trip.unwrap_or_default())
     }

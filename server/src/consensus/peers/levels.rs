@@ -2,7 +2,7 @@
 //! only if every member supports it. With the saved levels, the first use of a feature does not need a response from a
 //! member that is down, even after this node has restarted.
 //!
-//! The levels are in a separate file, which older releases ignore. A record in the log or the store would itself
+//! The levels are in a separate file, because a record in the log or the store would itself
 //! prevent a downgrade. Each line has a member's ID, its incarnation in hexadecimal, and its level. A member without a
 //! readable line has to respond before a feature is used.
 
@@ -52,7 +52,7 @@ impl PeerFeatureLevels {
 
     /// Records a member's response. Its level is lower than before if the member was downgraded.
     pub(crate) fn note_hello_response(&self, hello: &v1::HelloResponse) {
-        let entry = (hello.incarnation, reported_feature_level(hello));
+        let entry = (hello.incarnation, hello.feature_level);
         if self.entries.lock().insert(hello.node_id, entry) != Some(entry) {
             self.has_unsaved_changes.store(true, Ordering::Release);
         }
@@ -91,18 +91,6 @@ impl PeerFeatureLevels {
         // Fails only while the node stops.
         let _ = crate::work::spawn_blocking(saving).await;
     }
-}
-
-/// The highest level that a node supports. Versions up to 0.4.0 advertise a flag for each level instead of a number.
-pub(crate) fn reported_feature_level(hello: &v1::HelloResponse) -> u32 {
-    let level_from_flags = match hello {
-        v1::HelloResponse { knows_counters: true, .. } => FeatureLevel::Counters,
-        v1::HelloResponse { knows_bcrypt: true, .. } => FeatureLevel::Bcrypt,
-        v1::HelloResponse { knows_users: true, .. } => FeatureLevel::Users,
-        v1::HelloResponse { applies_plans: true, .. } => FeatureLevel::Etcd,
-        _ => FeatureLevel::Base,
-    };
-    hello.feature_level.max(level_from_flags.number())
 }
 
 fn read(path: &Path) -> io::Result<Entries> {

@@ -32,6 +32,7 @@
 //! - `confinement`: limits whom a node may contact if it starts at an unexpected address, because it may be a clone.
 //! - `predecessor`: fences a process that returns after another process has taken over its node ID.
 //! - `levels`: the feature level (the set of supported commands) that each member last reported.
+//! - `too_old`: rejects the nodes whose release is too old to run beside this one.
 //!
 //! Monitoring:
 //! - `health`: the problems that make this node a poor leader.
@@ -67,6 +68,7 @@ mod snapshot_sender;
 mod snapshot_turns;
 mod state_hash;
 mod timeouts;
+mod too_old;
 mod transfer_monitor;
 pub(crate) mod wire;
 
@@ -79,7 +81,6 @@ pub(crate) use forwarder::{Forwarder, coalesce_packets};
 pub(crate) use health::NodeHealth;
 pub(crate) use heartbeats::ReadIndexHeartbeats;
 pub(crate) use identity::{CandidateProcessIds, LocalIdentity};
-pub(crate) use levels::reported_feature_level;
 pub(crate) use links::Links;
 pub(crate) use network::{ConfirmedReadIndex, Peers};
 pub(crate) use persistent_connections::maintain_peer_connections;
@@ -87,4 +88,5 @@ pub(crate) use repeated_warning::RateLimitedWarning;
 pub(crate) use replication_monitor::ReplicationMonitor;
 pub use state_hash::StateHash;
 pub(crate) use state_hash::StateHashes;
+pub(crate) use too_old::{TOO_OLD, is_too_old};
 pub(crate) use transfer_monitor::TransferMonitor;

@@ -47,6 +47,7 @@ use super::replication_monitor::ReplicationHealth;
 use super::silent_leader::SilentLeaderCheck;
 use super::snapshot_sender::send_snapshot;
 use super::state_hash::StateHash;
+use super::too_old::TooOldNodes;
 use super::wire::{
     append_result_from_wire, append_to_wire, log_id_to_wire, unreachable_error, vote_request_to_wire,
     vote_response_from_wire, vote_to_wire,
@@ -98,6 +99,8 @@ pub(crate) struct Peers {
     /// time, from which its current time is estimated even while the member is down.
     pub(crate) last_hellos: Arc<Mutex<HashMap<u32, (v1::HelloResponse, Moment)>>>,
     pub(crate) feature_levels: Arc<PeerFeatureLevels>,
+    /// The nodes that this node rejects because of their release.
+    pub(crate) too_old: Arc<TooOldNodes>,
     /// The progress of the members that are catching up from a snapshot.
     pub(crate) catch_ups: Arc<SnapshotCatchUpTracker>,
     /// Which members are connected to each other, for the readiness check.
@@ -149,6 +152,7 @@ impl Peers {
             processes: Arc::default(),
             last_hellos: Arc::default(),
             feature_levels: Arc::default(),
+            too_old: Arc::default(),
             catch_ups: Arc::default(),
             failures: Arc::default(),
             announced_commit: Arc::default(),
@@ -178,6 +182,7 @@ impl Peers {
     pub(crate) fn retain_members(&self, members: &BTreeMap<u32, Member>) {
         let used: Vec<String> = members.iter().map(|(id, member)| self.address_of(*id, member)).collect();
         self.links.retain(|address| used.iter().any(|used| used == address));
+        self.too_old.retain_addresses(|address| used.iter().any(|used| used == address));
         self.processes.lock().retain(|id, (address, _)| members.contains_key(id) && used.contains(address));
         self.failures.lock().retain(|id, _| members.contains_key(id));
         self.latency.retain_members(|id| members.contains_key(&id));
@@ -236,7 +241,13 @@ impl Peers {
     pub(crate) fn last_failure(&self, id: u32) -> Option<String> {
         let link = self.address_of_id(id).and_then(|address| self.links.get(&address, ConnectionClass::Control).ok());
         let lookup = link.as_ref().and_then(Link::dns_error);
-        lookup.or_else(|| self.failures.lock().get(&id).cloned())
+        lookup.or_else(|| self.too_old_problem(Some(id))).or_else(|| self.failures.lock().get(&id).cloned())
+    }
+
+    /// Describes member `id` if its release is too old; without an ID, any such node.
+    pub(crate) fn too_old_problem(&self, id: Option<u32>) -> Option<String> {
+        let any = self.too_old.problem(None)?;
+        id.map_or(Some(any), |id| self.too_old.problem(Some(&self.address_of_id(id)?)))
     }
 
     /// Clears the reason for the last failure, now that the member has responded.
@@ -263,6 +274,7 @@ impl Peers {
     }
 
     fn client(&self, address: &str, class: ConnectionClass) -> Result<PeerClient<Channel>, Status> {
+        self.too_old.check_address(address)?;
         Ok(self.links.get(address, class)?.client())
     }
 
@@ -281,7 +293,8 @@ impl Peers {
 
     /// Prepares a stream of this leader's requests to a member. Each request says, at the moment it is sent, whether
     /// the leader has lost its quorum. The stream ends once the member has another address, because the process at the
-    /// former address is a clone, whose acknowledgements must not count.
+    /// former address is a clone, whose acknowledgements must not count. It also ends once the member turns out to be
+    /// too old.
     pub(super) fn prepare_append_stream<S>(
         &self,
         id: u32,
@@ -296,9 +309,11 @@ impl Peers {
         let client = self.client(&address, class)?;
         let (addresses, leadership, member) =
             (Arc::clone(&self.addresses), Arc::clone(&self.leadership), member.clone());
+        let too_old = Arc::clone(&self.too_old);
         let requests = requests
             .take_while(move |_| {
-                ready(guard!("stream-address", addresses.current().address_of(id, &member) == address))
+                let is_in_place = guard!("stream-address", addresses.current().address_of(id, &member) == address);
+                ready(is_in_place && too_old.check_address(&address).is_ok())
             })
             .map(move |request| v1::AppendRequest { has_lost_quorum: leadership.has_lost_quorum(), ..request });
         Ok((client, requests))
@@ -333,7 +348,8 @@ impl Peers {
         if is_ip_reassigned {
             return Err("another node responds at its last known IP address, and DNS gives no other".to_owned());
         }
-        response
+        // The response of a node that is too old is returned too, because it may reveal a clone or an existing cluster.
+        response.inspect(|hello| self.too_old.note_hello_response(address, hello))
     }
 
     /// As [`hello`](Self::hello), but announces nothing: it only asks for the identity and status of the node.
@@ -759,6 +775,7 @@ impl NetSnapshot<TypeConfig> for RaftClient {
         let index = snapshot.snapshot.position().index.get();
         // Looked up for every attempt, because openraft retries with the member's record from the first attempt.
         let address = self.peers.address_of(self.target, &self.member);
+        self.peers.too_old.check_address(&address).map_err(|status| Unreachable::from_string(status.message()))?;
         let transfer = self.peers.replication.begin_snapshot_transfer(self.target);
         let sent = tokio::select! {
             closed = cancel => Err(closed),

@@ -18,6 +18,7 @@ use tokio::sync::{Notify, watch};
 
 use super::links::{ConnectionClass, Link};
 use super::network::Peers;
+use super::too_old::{TOO_OLD, is_too_old};
 use crate::clock::Moment;
 use crate::consensus::types::{Member, Membership};
 
@@ -132,7 +133,10 @@ async fn check_connection(
 ) -> Option<v1::HelloResponse> {
     let link = peers.links.get(address, class).ok()?;
     let began = Moment::now();
-    let response = peers.links.hello(address, &link, peers.hello_request(id)).await;
+    let response = peers.links.hello(address, &link, peers.hello_request(id)).await.and_then(|hello| {
+        peers.too_old.note_hello_response(address, &hello);
+        if is_too_old(&hello) { Err(TOO_OLD.to_owned()) } else { Ok(hello) }
+    });
     if class == ConnectionClass::Control {
         let hello = response.as_ref().ok().filter(|hello| (hello.node_id, hello.incarnation) == (id, incarnation));
         if let Some(hello) = hello {

@@ -264,10 +264,8 @@ impl TransferMonitor {
             // other voters are a quorum.
             HealthProblem::ApplyLag => {
                 let lag = self.health.lag.lock();
-                // Releases up to 0.4.0 report no applied index, and are assumed to keep up.
-                let applied = hello.applied_index.unwrap_or(view.committed_index);
                 // A voter with a stalled disk is acceptable only if this node is hung, and not merely slow.
-                lag.overdue_entry().is_some_and(|index| applied >= index)
+                lag.overdue_entry().is_some_and(|index| hello.applied_index() >= index)
                     && (lag.is_hung() || !voter.has_stalled_disk())
             }
             // The voter reports fast links to a quorum, and this leader's links to a quorum are still slow.

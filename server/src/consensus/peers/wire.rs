@@ -109,7 +109,7 @@ pub(super) fn append_result_from_wire(
 }
 
 /// The gRPC metadata key for the peer address that a candidate's own log records for it. The address is metadata
-/// because `v1::VoteRequest` was released as `Copy`, and so cannot get a string field.
+/// because a member of 0.8.0 reads it only there.
 pub(crate) const CANDIDATE_ADDRESS: &str = "d-engine-candidate-address-bin";
 
 pub(super) fn vote_request_to_wire(
@@ -127,7 +127,7 @@ pub(super) fn vote_request_to_wire(
     request
 }
 
-/// The candidate's peer address; `None` if the candidate runs an earlier release, which does not send it.
+/// The candidate's peer address; `None` if the request has none.
 pub(crate) fn candidate_address_from_wire(request: &Request<v1::VoteRequest>) -> Option<String> {
     let address = request.metadata().get_bin(CANDIDATE_ADDRESS)?.to_bytes().ok()?;
     Some(String::from_utf8_lossy(&address).into_owned())
@@ -160,8 +160,8 @@ pub(crate) fn vote_response_to_wire(response: &VoteResponse<TypeConfig>, candida
     }
 }
 
-/// Decodes a vote response. Clears the candidate's ID from a denial as [`vote_response_to_wire`] does, because a voter
-/// that runs an earlier release leaves the ID in.
+/// Decodes a vote response. Clears the candidate's ID from a denial as [`vote_response_to_wire`] does, so that safety
+/// does not rest on the voter alone.
 pub(super) fn vote_response_from_wire(
     response: v1::VoteResponse,
     candidate: u32,
@@ -175,7 +175,7 @@ pub(super) fn vote_response_from_wire(
 mod tests {
     use super::*;
 
-    /// Members up to 0.4.0 send such rejections. The receiver is node 1, and a vote for node 0 is a vote for no node.
+    /// The receiver is node 1, and a vote for node 0 is a vote for no node.
     #[test]
     fn rejection_with_vote_for_own_id_yields_only_the_term() {
         for (voted_for, expected) in [(1, RaftVote::new(3, 0)), (2, RaftVote::new_committed(3, 2))] {

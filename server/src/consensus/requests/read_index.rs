@@ -127,12 +127,9 @@ impl ReadIndex {
         Self { confirmer, rounds_as_leader, rounds_via_leader }
     }
 
-    /// Confirms that this node leads, for another member's read. `requester` is `None` if that member runs release
-    /// 0.3.0, which sends no vote.
-    pub(crate) async fn confirm_for_member(&self, requester: Option<ReadIndexRequester>) -> ConfirmResult {
-        if let Some(requester) = requester
-            && let Some(index) = self.confirmer.confirm_by_requester_vote(&requester).await?
-        {
+    /// Confirms that this node leads, for another member's read.
+    pub(crate) async fn confirm_for_member(&self, requester: ReadIndexRequester) -> ConfirmResult {
+        if let Some(index) = self.confirmer.confirm_by_requester_vote(&requester).await? {
             return self.confirmer.with_store_time(index).await;
         }
         self.confirm_as_leader().await

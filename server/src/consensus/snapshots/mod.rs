@@ -13,9 +13,8 @@
 //! arrival from the leader and its installation: after a crash in between, the next start [installs](recovery) it.
 //!
 //! The manifest's checksums may have been computed over a file that was already corrupt. So both the sender and the
-//! receiver verify the checksums of the key-value store's records inside the files. Both do so because the other side
-//! may run an older version that does not verify them. Building a snapshot does not verify them, because most snapshots
-//! are never sent.
+//! receiver verify the checksums of the key-value store's records inside the files. Building a snapshot does not verify
+//! them, because most snapshots are never sent.
 //!
 //! - `manifest`: a snapshot's log position and membership, and the length and checksum of each file.
 //! - `outgoing` and `incoming`: send and receive a snapshot in chunks, resumably.
@@ -173,8 +172,8 @@ pub(crate) struct SnapshotStore {
     /// Held while a snapshot is built.
     building: Mutex<()>,
     incoming: Mutex<Option<IncomingSnapshot>>,
-    /// The ID of the last snapshot that was already corrupt at the sender. A leader of an older release keeps offering
-    /// that snapshot, so this node rejects it without receiving it again.
+    /// The ID of the last snapshot that was already corrupt at the sender. If a leader offers that snapshot again,
+    /// this node rejects it without receiving it again.
     id_corrupt_at_leader: Mutex<Option<u64>>,
     /// Whether a build has found corruption since the last snapshot.
     is_state_corrupt: AtomicBool,

@@ -2,8 +2,8 @@
 //! opened. An embedding application chooses the three locations separately, so it can mix them up.
 //!
 //! The log stores its node's identity, and the snapshot directory has a file that names its owner, a [`SnapshotOwner`].
-//! The state names no owner, because its format may be the application's, and neither do snapshots of releases up to
-//! 0.4.0. Both are therefore recognised by the membership that they contain: it lists the members' incarnations, which
+//! The state names no owner, because its format may be the application's, and a snapshot directory may lack the
+//! file. Both are therefore recognised by the membership that they contain: it lists the members' incarnations, which
 //! are random, so two clusters have none in common.
 
 use std::collections::BTreeSet;

@@ -473,7 +473,7 @@ fn corruption_under_a_valid_manifest_is_not_sent_received_or_restored() {
     let receiver = disk.open();
     apply(&receiver.kv, 1..=1);
     let before = contents(&receiver.kv);
-    // As an older leader sends it.
+    // As a leader sends it that has not verified it.
     *snapshot.is_verified.lock() = true;
     assert!(matches!(send(&snapshot, &receiver.snapshots), Err(ReceiveError::CorruptAtLeader)));
     assert!(matches!(receiver.snapshots.begin_transfer(snapshot.manifest.clone()), Err(ReceiveError::CorruptAtLeader)));

@@ -236,7 +236,6 @@ mod tests {
     #[test]
     fn newer_feature_levels_use_entry_kinds_unknown_to_older_versions() {
         let commands = [Bytes::from_static(b"one")];
-        // The first release knows entry kinds up to 2, and the second release up to 3.
         for (level, kind) in [(FeatureLevel::Etcd, 3), (FeatureLevel::Users, 4), (FeatureLevel::Counters, 5)] {
             let payload = Payload::Normal(CommandBatch::encode_for_level(level, StoreTime::default(), commands.iter()));
             let entry = Entry { log_id: to_log_id(position()), payload };

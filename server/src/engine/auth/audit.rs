@@ -237,8 +237,8 @@ impl Engine {
         // it will authenticate and retry: that client is only probing whether authentication is enabled.
         let is_auth_probe = matches!(outcome, Err(EngineError::Refused(KvError::Denied(Denied::Nobody))))
             && self.caller.as_ref().is_some_and(|caller| caller.authenticates_on_denial());
-        // A forwarded request says whether the member that forwarded it writes the line, so that there is only one.
-        let is_audited_elsewhere = self.caller.as_ref().is_some_and(|caller| caller.is_audited_elsewhere());
+        // The member that forwards a request writes the line, so that there is only one.
+        let is_audited_elsewhere = self.caller.as_ref().is_some_and(|caller| caller.is_forwarded());
         if is_auth_probe || is_audited_elsewhere || event.scope > audit.scope && !is_denied {
             return;
         }

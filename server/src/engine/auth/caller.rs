@@ -38,11 +38,9 @@ enum Credentials {
     Token(Option<Token>),
     Jwt(Result<VerifiedJwt, JwtRejection>),
     Certificate(Arc<CertificateIdentity>),
-    /// The member that forwards the request has authenticated the caller.
+    /// The member that forwards the request has authenticated the caller, and writes the request to its audit log.
     Forwarded {
         author: Principal,
-        /// Whether that member writes the request to its audit log.
-        is_audited: bool,
     },
 }
 
@@ -81,18 +79,13 @@ impl Caller {
     }
 
     /// The caller of a forwarded request, whom another member has authenticated as `author`.
-    pub(in crate::engine) fn forwarded(author: Principal, is_audited: bool) -> Arc<Self> {
+    pub(in crate::engine) fn forwarded(author: Principal) -> Arc<Self> {
         Arc::new(Self {
             file_permissions: None,
-            credentials: Credentials::Forwarded { author, is_audited },
+            credentials: Credentials::Forwarded { author },
             certificate: None,
             address: None,
         })
-    }
-
-    /// Whether the member that forwards the request writes it to its audit log.
-    pub(super) fn is_audited_elsewhere(&self) -> bool {
-        matches!(self.credentials, Credentials::Forwarded { is_audited: true, .. })
     }
 
     /// Whether another member has authenticated the caller.
@@ -102,7 +95,7 @@ impl Caller {
 
     /// The author that was passed to [`forwarded`](Self::forwarded); `Principal::ANONYMOUS` for any other caller.
     pub(in crate::engine) fn forwarded_author(&self) -> Principal {
-        if let Credentials::Forwarded { author, .. } = self.credentials { author } else { Principal::ANONYMOUS }
+        if let Credentials::Forwarded { author } = self.credentials { author } else { Principal::ANONYMOUS }
     }
 
     /// Whether the client will authenticate and retry if the request is denied for lack of credentials.
@@ -181,7 +174,7 @@ impl Caller {
                 let user = names.find_map(|name| auth_store.user(name));
                 user.map(|user| Principal(user.id)).ok_or(Denied::UnknownUser)
             }
-            Credentials::Forwarded { author, .. } => Ok(*author),
+            Credentials::Forwarded { author } => Ok(*author),
         }
     }
 }

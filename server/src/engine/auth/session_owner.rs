@@ -3,7 +3,7 @@
 //!
 //! The member that receives a request checks the owner, because only that member knows the caller's certificate. It may
 //! do so even if it lags: a session never changes its owner, and no ID is reused. The check cannot be part of applying
-//! a command, because members of version 0.4.0 and older would apply the command differently.
+//! a command, because a stored session may lack its owner on some members, which would then diverge.
 //!
 //! `self.caller` holds the credentials of the request. It is `None` for the node itself and the embedding application,
 //! which have all permissions. `store.auth_store()` is the replicated table of users and roles. In it, each user has a
@@ -54,8 +54,8 @@ impl Engine {
             // There is no such session. The ID of an ended session may pass, since the state machine rejects it. An ID
             // that has not been assigned yet is rejected here: any caller may get it before the command is applied.
             None => SessionId(session) <= store.state().last_session,
-            // The session has no owner: it was opened without credentials, or under an older version that recorded no
-            // owners. A user may not use it, because a caller with all permissions may have opened it.
+            // The session has no owner: it was opened without credentials, or was stored without its
+            // owner. A user may not use it, because a caller with all permissions may have opened it.
             Some(0) => !is_from_user,
             Some(owner) if owner & CERTIFICATE_BIT != 0 => certificate_owner_id(caller) == Some(owner),
             Some(owner) => user_id(caller, store.auth_store()) == Some(owner),

@@ -67,17 +67,13 @@ impl Engine {
     /// authentication has been disabled since. Roles no longer apply then, but the forwarding member's
     /// `tls.access_file` (permissions by client certificate) does. The denial, an invalid-token error, makes that
     /// member catch up and decide again.
-    ///
-    /// `names_caller` is a flag in the forwarded request, which is false if its sender runs version 0.4.0 or older.
     pub(in crate::engine) async fn deny_if_auth_was_disabled(
         &self,
         author: Principal,
-        names_caller: bool,
         deadline: Deadline,
     ) -> Result<(), EngineError> {
-        // `checks_permissions` is false while authentication is disabled. An older member is not denied, because it
-        // would pass the denial on to its client instead of deciding again.
-        let is_user_while_auth_disabled = || names_caller && author.is_user() && !self.inner.kv.checks_permissions();
+        // `checks_permissions` is false while authentication is disabled.
+        let is_user_while_auth_disabled = || author.is_user() && !self.inner.kv.checks_permissions();
         if is_user_while_auth_disabled() {
             // Authentication may only seem disabled here: a follower may apply `auth enable` before its leader does.
             Box::pin(self.catch_up(deadline)).await?;

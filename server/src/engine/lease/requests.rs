@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use d_engine_proto::fields::bytes_len;
 use d_engine_proto::v1::{self, command_reply::Reply, forwarded_answer::Answer, forwarded_call::Call};
-use d_engine_proto::{ErrorCode, LeaseId, limits};
+use d_engine_proto::{LeaseId, limits};
 
 use super::holders::{leases_of, renewal_without_holder};
 use crate::clock::milliseconds;
@@ -46,14 +46,10 @@ impl Engine {
         self.drop_unauthorized_holder_checks(&mut renewals);
         let send_to_leader = |call| self.serve_or_forward(call, on_follower, deadline);
         if renewals.iter().any(|renewal| renewal.holder.is_some()) {
-            match send_to_leader(Call::HolderRenewals(v1::ControlRequest { renewals: renewals.clone() })).await {
-                Ok(Answer::HoldersRenewed(response)) => return Ok(response.results),
-                Ok(_) => return Err(EngineError::unexpected_reply()),
-                // A leader of an older release cannot check holders. Fall back to plain renewals: each client then
-                // reads its lock's key itself.
-                Err(EngineError::Rejected { code: ErrorCode::Unsupported, .. }) => {}
-                Err(error) => return Err(error),
-            }
+            return match send_to_leader(Call::HolderRenewals(v1::ControlRequest { renewals })).await? {
+                Answer::HoldersRenewed(response) => Ok(response.results),
+                _ => Err(EngineError::unexpected_reply()),
+            };
         }
         // `kept` marks the leases as kept by the leader: from now on it renews them in memory, without log entries.
         let call = Call::Renewals(v1::LeaseRenewals { leases: leases_of(&renewals), kept: true });

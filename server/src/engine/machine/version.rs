@@ -2,8 +2,7 @@
 //! the highest version that it supports, and commits the lowest of these versions in a log entry, as the *agreed
 //! version*. So the new version takes effect at the same log index on every member.
 //!
-//! Members that run d-engine 0.7.0 cannot decode that entry. They count as version 0, and the entry is proposed only
-//! for a higher version, so they never receive it. The version therefore does for an application's state machine what
+//! The version does for an application's state machine what
 //! the [feature level](crate::feature_level) does for the key-value store: it keeps entries from members that cannot
 //! apply them.
 //!

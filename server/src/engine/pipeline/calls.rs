@@ -70,8 +70,8 @@ impl SlowPathCall {
     }
 }
 
-/// Forwards an operation to the leader. Commands and lease renewals have their own kinds of forwarded request, which
-/// members of the previous release understand too. Any other operation is forwarded as the client sent it.
+/// Forwards an operation to the leader. Commands and lease renewals have their own kinds of forwarded request.
+/// Any other operation is forwarded as the client sent it.
 async fn forward(engine: &Engine, request: Request, deadline: Deadline) -> Result<Reply, EngineError> {
     match OperationKind::of(request.clone()) {
         OperationKind::Command(command) => engine.write(command, OnFollower::Forward, deadline).await,

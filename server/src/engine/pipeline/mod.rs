@@ -89,12 +89,6 @@ pub(crate) enum ProtocolViolation {
         /// The id.
         id: u64,
     },
-    /// An operation whose request is missing, or of a kind that only a newer version knows.
-    #[error("operation {id} has no request that this server supports: set a request, or upgrade the server")]
-    NoRequest {
-        /// The id.
-        id: u64,
-    },
 }
 
 /// The operations of one caller. Dropping it cancels those that can still be cancelled.
@@ -200,14 +194,21 @@ impl Pipeline {
         if id == 0 {
             return Err(ProtocolViolation::NoId);
         }
-        let request = request.ok_or(ProtocolViolation::NoRequest { id })?;
-        if matches!(request, v1::operation::Request::Cancel(_)) {
+        if matches!(request, Some(v1::operation::Request::Cancel(_))) {
             self.cancel(id);
             return Ok(());
         }
         if self.table.contains(id) {
             return Err(ProtocolViolation::InFlight { id });
         }
+        // A request that only a newer version knows is decoded as a missing one.
+        let Some(request) = request else {
+            let message =
+                "the operation has no request that this server supports: set a request, or upgrade the server";
+            let error = EngineError::of(ErrorCode::Unsupported, Outcome::NotApplied, message.to_owned());
+            self.queue_response(id, Telemetry::new("unknown", self.now, trace.as_ref()), Err(error));
+            return Ok(());
+        };
         let deadline = self.now + timeout;
         let telemetry = Telemetry::new(method_of(&request), self.now, trace.as_ref());
         // A client sets `forward` if it cannot reach the leader, and wants this node to forward instead of redirecting.
@@ -262,7 +263,7 @@ impl Pipeline {
         let (id, method) = (operation.id, operation.request.as_ref().map_or("", method_of));
         // `method` is empty if the request is missing or is a cancellation.
         if method.is_empty() || id == 0 || self.table.contains(id) {
-            // A cancellation or a protocol violation, neither of which has a response of its own. `begin` handles both
+            // `begin` handles a cancellation, a missing request and a protocol violation
             // before it uses the size or the timeout.
             let (bytes, timeout) = (0, Duration::ZERO);
             return self.begin(operation, bytes, timeout);

@@ -28,7 +28,7 @@ async fn change(leader: &Node, change: Change) {
 }
 
 /// Adds the administrators `root` and `alice`, whose passwords are their names.
-async fn enable_authentication(leader: &Node) {
+pub(super) async fn enable_authentication(leader: &Node) {
     for user in ["root", "alice"] {
         let password = Some(v1::Password { form: Some(v1::password::Form::Text(user.to_owned())) });
         change(leader, Change::AddUser(v1::UserPassword { user: user.to_owned(), password, keep_old: false })).await;
@@ -91,7 +91,7 @@ async fn a_member_that_has_no_data_yet_sends_reads_and_watches_to_others() {
     assert_eq!(watch(0).unwrap().from(), Revision(2));
 }
 
-/// Embedding applications could do so in the first release. Clients ask other members, since this node may be about to
+/// Embedding applications may do so. Clients ask other members, since this node may be about to
 /// replace a member.
 #[tokio::test(flavor = "multi_thread")]
 async fn before_there_is_a_cluster_only_programs_that_embed_the_node_read_that_there_is_nothing() {

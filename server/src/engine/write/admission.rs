@@ -83,7 +83,7 @@ impl Engine {
             if self.consensus().role() == Role::Leader {
                 self.check_quota_and_headroom(Some(command))?;
             } else if source.forwards() {
-                // A leader of version 0.4.0 or older leaves the quota to the member that forwards.
+                // This node may be elected while the write waits for a leader, and does not admit it again then.
                 self.check_quota(command)?;
             }
         }
@@ -144,22 +144,18 @@ impl Engine {
         self.inner.kv.with_store(Store::feature_level)
     }
 
-    /// Whether this node has applied a command of this level or a higher one. `feature_level` may be higher, because it
-    /// also counts a feature that has no command of its own: bcrypt password hashes.
+    /// Whether this node has applied a command of this level or a higher one. From then on, no node without the level
+    /// can join.
     fn is_level_in_use(&self, level: FeatureLevel) -> bool {
-        level == FeatureLevel::Base || level <= self.inner.kv.with_store(|store| store.state().feature_level())
+        level == FeatureLevel::Base || level <= self.feature_level()
     }
 
-    /// Checks that every member supports a level. Once the level is in use, no older node can join, so no member is
-    /// asked.
-    pub(in crate::engine) async fn check_all_members_support(
+    /// Checks that every member supports a level.
+    async fn check_all_members_support(
         &self,
         level: FeatureLevel,
         deadline: Deadline,
     ) -> Result<(), FeatureLevelError> {
-        if level <= self.feature_level() {
-            return Ok(());
-        }
         // Wait at most a quarter of the remaining time, so that a hung member leaves time for the leader's own check,
         // and for the write itself.
         self.consensus()
@@ -167,13 +163,11 @@ impl Engine {
             .await
     }
 
-    pub(super) fn unsupported_feature_error(&self, level: FeatureLevel, reason: &FeatureLevelError) -> EngineError {
+    fn unsupported_feature_error(&self, level: FeatureLevel, reason: &FeatureLevelError) -> EngineError {
         let feature = level.info();
         let message =
             format!("{} need version {} or later on every member, but {reason}", feature.name, feature.release);
-        // An older member causes a final error only from `FeatureLevel::Counters` on. For lower levels, released
-        // versions return a retryable error, and clients rely on that.
-        if matches!(reason, FeatureLevelError::OlderMember(_)) && level >= FeatureLevel::Counters {
+        if matches!(reason, FeatureLevelError::OlderMember(_)) {
             return EngineError::from_detail(
                 v1::ErrorDetail::of(ErrorCode::Unsupported, v1::Outcome::NotApplied),
                 message,

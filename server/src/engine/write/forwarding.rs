@@ -36,9 +36,7 @@ use prost::Message;
 
 use super::admission::{AdmittedWrite, WriteSource};
 use super::{HeaderAndReply, OnFollower};
-use crate::consensus::{
-    Consensus, FeatureLevel, FeatureLevelError, ForwardError, ForwardHandler, ProposalFlow, ProposalLoad, Role,
-};
+use crate::consensus::{Consensus, FeatureLevel, ForwardError, ForwardHandler, ProposalFlow, ProposalLoad, Role};
 use crate::engine::auth::caller::Caller;
 use crate::engine::lease::holders::{leases_of, renewal_without_holder};
 use crate::engine::operation::method_of;
@@ -106,17 +104,19 @@ impl Engine {
             let engine = engine.upgrade().map(|inner| Self { inner, caller: None });
             async move {
                 let answer = match (engine, v1::ForwardedCall::decode(call)) {
-                    (Some(engine), Ok(v1::ForwardedCall { call: Some(call), author, client, names_caller })) => {
+                    // A disk report is the only request that needs no permission, and so no caller.
+                    (Some(engine), Ok(v1::ForwardedCall { call: Some(call), author, client, names_caller }))
+                        if names_caller || matches!(call, Call::DiskReport(_)) =>
+                    {
                         let flow = client.parse().map_or(ProposalFlow::Local, ProposalFlow::Connection);
-                        engine
-                            .run_forwarded(flow, call, Principal(author), names_caller, Deadline::now() + timeout)
-                            .await
+                        engine.run_forwarded(flow, call, Principal(author), Deadline::now() + timeout).await
                     }
                     (None, _) => Err(EngineError::Stopped),
-                    // A kind of call that this version does not know. The sender recognizes the empty message.
-                    _ => Err(EngineError::from_detail(
-                        v1::ErrorDetail::of(ErrorCode::Unsupported, v1::Outcome::NotApplied),
-                        String::new(),
+                    _ => Err(EngineError::of(
+                        ErrorCode::Unsupported,
+                        v1::Outcome::NotApplied,
+                        "the leader does not support this forwarded request: run the same release on every member"
+                            .to_owned(),
                     )),
                 };
                 let answer = answer.unwrap_or_else(|error| {
@@ -132,29 +132,22 @@ impl Engine {
     }
 
     /// Serves a request from another member, if its author has the permission. The arguments come from
-    /// [`v1::ForwardedCall`]. `names_caller` is false if the sender runs version 0.4.0 or older, whose `author` is
-    /// valid only for a `Call::Operation`.
+    /// [`v1::ForwardedCall`].
     async fn run_forwarded(
         self,
         flow: ProposalFlow,
         call: Call,
         author: Principal,
-        names_caller: bool,
         deadline: Deadline,
     ) -> Result<Answer, EngineError> {
         if let Call::Command(encoded) | Call::CounterCommand(encoded) = call {
-            return self.commit_forwarded(flow, encoded, names_caller, deadline).await.map(Answer::Reply);
+            return self.commit_forwarded(flow, encoded, deadline).await.map(Answer::Reply);
         }
         // The sender may have permitted the request by a user's roles. If authentication has been disabled since, only
         // the sender's access file applies. The leader lacks that file, so it denies, and the sender authorizes again.
-        self.deny_if_auth_was_disabled(author, names_caller, deadline).await?;
-        // Without an author, the request comes from an older member, which has authorized it. It then runs with all
-        // permissions.
-        let has_author = (names_caller && !without!("forwarded-author")) || matches!(call, Call::Operation(_));
-        let is_audited_by_forwarder = names_caller;
-        self.on_behalf_of(has_author.then(|| Caller::forwarded(author, is_audited_by_forwarder)))
-            .serve_locally(call, deadline)
-            .await
+        self.deny_if_auth_was_disabled(author, deadline).await?;
+        let caller = (!without!("forwarded-author")).then(|| Caller::forwarded(author));
+        self.on_behalf_of(caller).serve_locally(call, deadline).await
     }
 
     /// Admits and proposes a command from another member, and returns the encoded reply.
@@ -162,7 +155,6 @@ impl Engine {
         &self,
         flow: ProposalFlow,
         encoded: Bytes,
-        names_caller: bool,
         deadline: Deadline,
     ) -> Result<Bytes, EngineError> {
         let write = v1::Command::decode(encoded.clone())
@@ -171,9 +163,9 @@ impl Engine {
         let method = write.command.as_ref().map_or("", crate::engine::operation::method_of_command);
         #[cfg(fault_points)]
         crate::faults::inject_if_armed(crate::faults::RECEIVED, method).await?;
-        self.deny_if_auth_was_disabled(Principal::from(&write), names_caller, deadline).await?;
+        self.deny_if_auth_was_disabled(Principal::from(&write), deadline).await?;
         let reply = match self.wait_and_admit(write, WriteSource::Forwarded { encoded }, deadline).await {
-            // Encoded as a reply of the state machine: only in that form does every version recognize the reason.
+            // Encoded as a reply of the state machine: only in that form does the sender recognize the reason.
             Err(EngineError::Refused(reason)) => {
                 let reply = Some(Reply::Error(reason.into()));
                 v1::CommandReply { revision: self.revision().get(), reply }.encode_to_vec().into()
@@ -214,22 +206,9 @@ impl Engine {
     }
 
     async fn forward_write(&self, write: &AdmittedWrite, deadline: Deadline) -> Result<Bytes, EngineError> {
-        // The feature level identifies the first release that can apply the command. A leader of version 0.4.0 or older
-        // proposes a command without reading it, and may have been downgraded since it confirmed that it supports the
-        // level. So a new level needs a kind of call that such a leader rejects.
-        let call = match write.level {
-            FeatureLevel::Base | FeatureLevel::Etcd | FeatureLevel::Users | FeatureLevel::Bcrypt => Call::Command,
-            FeatureLevel::Counters => Call::CounterCommand,
-        };
-        match self.forward(call(write.encoded.clone()), deadline).await {
-            Ok(Answer::Reply(reply)) => Ok(reply),
-            Ok(_) => Err(EngineError::unexpected_reply()),
-            // A leader gives no message for a call that it does not know.
-            Err(EngineError::Rejected { code: ErrorCode::Unsupported, message, .. }) if message.is_empty() => {
-                Err(self
-                    .unsupported_feature_error(write.level, &FeatureLevelError::OlderMember("the leader".to_owned())))
-            }
-            Err(error) => Err(error),
+        match self.forward(Call::Command(write.encoded.clone()), deadline).await? {
+            Answer::Reply(reply) => Ok(reply),
+            _ => Err(EngineError::unexpected_reply()),
         }
     }
 
@@ -348,9 +327,8 @@ impl Engine {
         }
     }
 
-    /// Checks the keys of a lease that the leader has listed. The leader does not have this member's access file, and a
-    /// leader of version 0.4.0 or older checks nothing. A key may be newer than the permissions that this member knows,
-    /// so it catches up first.
+    /// Checks the keys of a lease that the leader has listed. The leader does not have this member's access file. A key
+    /// may be newer than the permissions that this member knows, so it catches up first.
     async fn authorize_lease_keys_from_leader(
         &self,
         lease: &v1::LeaseTimeToLiveResponse,
@@ -448,8 +426,7 @@ impl Engine {
             Call::Operation(v1::Operation { request: Some(request), .. }) => self.authorize_request(request),
             _ => self.authorize_requirement(RequiredPermission::Admin),
         }?;
-        let is_audited_by_forwarder = true;
-        Ok(self.on_behalf_of(Some(Caller::forwarded(author, is_audited_by_forwarder))))
+        Ok(self.on_behalf_of(Some(Caller::forwarded(author))))
     }
 
     /// Converts the error of a single forwarding attempt. A request that no leader has accepted fails with `NotLeader`,

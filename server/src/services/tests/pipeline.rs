@@ -391,7 +391,6 @@ async fn a_mistake_ends_the_stream_and_names_the_remedy_after_what_was_answered(
             vec![operation(7, waiting()), operation(7, OperationRequest::Put(put("k", "v")))],
             "operation 7 is already in flight",
         ),
-        (vec![v1::Operation { id: 7, ..Default::default() }], "has no request"),
     ] {
         let mut exchange = Exchange::open(&node).await;
         exchange.send([vec![operation(5, read())], violation].concat()).await;
@@ -598,5 +597,15 @@ async fn every_operation_gets_exactly_one_true_answer() {
         }
     }
     // Nothing has leaked: the stream still works.
+    assert!(matches!(exchange.round_trip(OperationRequest::Put(put("k", "v"))).await, Reply::Put(_)));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_unknown_operation_fails_alone() {
+    let node = Node::start().await;
+    let mut exchange = Exchange::open(&node).await;
+    exchange.send(vec![v1::Operation { id: 7, ..Default::default() }]).await;
+    let (id, reply) = exchange.next().await;
+    assert_eq!((id, error_of(&reply).0, error_of(&reply).1), (7, ErrorCode::Unsupported, Outcome::NotApplied));
     assert!(matches!(exchange.round_trip(OperationRequest::Put(put("k", "v"))).await, Reply::Put(_)));
 }

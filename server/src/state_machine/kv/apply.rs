@@ -411,7 +411,7 @@ impl Store {
                 Err(KvError::Compacted { requested: oldest, minimum: oldest })
             }
             Command::Compact(oldest) | Command::EtcdCompact(oldest) => {
-                // Record that the cluster uses commands that the first release lacks. One flag covers both etcd's
+                // Record that the cluster uses commands above the base feature level. One flag covers both etcd's
                 // compactions and etcd's transactions, because a member supports either both or neither.
                 self.state.newer_commands |= matches!(command, Command::EtcdCompact(_));
                 self.compact(oldest)?;

@@ -75,8 +75,8 @@ impl KeyTree {
     }
 
     /// Collects the keys of a selection. Charges every key of the range to `txn_budget`, including keys that are only
-    /// counted: older releases do so, and all members must reject the same transactions. Only a count of the whole
-    /// store is free.
+    /// counted: every member, and every replay of a stored log, must reject the same transactions. Only a count of the
+    /// whole store is free.
     fn collect_range(
         &self,
         selection: &v1::Selection,

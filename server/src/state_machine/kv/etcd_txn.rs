@@ -69,7 +69,7 @@ impl Store {
         changes: &mut Vec<Change>,
     ) -> Result<v1::PlanReply, KvError> {
         self.consume_first_revision(changes);
-        // Record that the cluster uses commands that the first release does not support.
+        // Record that the cluster uses commands above the base feature level.
         self.state.newer_commands = true;
         let (initial, mut budget) = (self.etcd_txn_budget, self.etcd_txn_budget);
         // `at_next_revision` advances the store's revision only if the plan changes a key.
@@ -100,8 +100,8 @@ fn may_write(plan: &v1::Plan) -> bool {
 }
 
 /// Checks a plan before it is proposed, and again when it is applied. Only the protobuf decoder's recursion limit
-/// bounds the nesting here. The lower limit `txn_depth_max` is checked only when a client's request arrives: members of
-/// older versions apply deeper plans, so rejecting one here would make the members diverge.
+/// bounds the nesting here. The lower limit `txn_depth_max` is checked only when a client's request arrives: a stored
+/// log may have deeper plans that were applied, so rejecting one here would make the members diverge.
 pub(super) fn validate(plan: &v1::Plan) -> Result<(), KvError> {
     for check in &plan.checks {
         require_field(check.range.as_ref(), "range of a check")?;

@@ -61,7 +61,6 @@ impl Store {
             hasher.write_u64(id.get());
             write_bytes(&mut hasher, &record);
         }
-        // Without users this adds nothing, so the hash equals that of older members, which do not support users.
         for (id, record) in self.auth_store.records() {
             hasher.write_u64(id);
             write_bytes(&mut hasher, &record);

@@ -58,12 +58,6 @@ fn level_of_plan(plan: &v1::Plan) -> FeatureLevel {
 impl Store {
     /// The highest level in use, which every member therefore supports.
     pub(crate) fn feature_level(&self) -> FeatureLevel {
-        // The state records the highest level of the commands applied so far. The level `Bcrypt` belongs to no command:
-        // it is in use while a user has a bcrypt password hash. Only `Users` needs raising to it, because a
-        // lower level has no users, and a higher one includes `Bcrypt`.
-        match self.state.feature_level() {
-            FeatureLevel::Users if self.auth_store.has_bcrypt_password_hash() => FeatureLevel::Bcrypt,
-            level => level,
-        }
+        self.state.feature_level()
     }
 }

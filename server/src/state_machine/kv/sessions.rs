@@ -45,7 +45,7 @@ struct Session {
     /// The only user who may use the session; 0: the session is bound to the first user who uses it.
     user: u64,
     /// Identifies the caller that opened the session, which may be a client certificate instead of a user; 0: unknown.
-    /// Unlike `user`, it is checked only before a command is proposed. Releases up to 0.4.0 do not record it, so the
+    /// Unlike `user`, it is checked only before a command is proposed. A stored session may lack it, so the
     /// value may differ between members, and applying a command must never depend on it.
     owner: u64,
 }

@@ -270,8 +270,7 @@ impl<M: Machine> StateMachine for MachineAdapter<M> {
         // that a newer application adds changes the hash even while the field is empty, so mix in `M::VERSION`.
         //
         // Its bits are reversed, because raising both versions could otherwise leave the XOR unchanged, as in
-        // `1 ^ 1 == 2 ^ 2`. An `M::VERSION` of 0 changes nothing, which keeps the digest compatible with members that
-        // run d-engine 0.7.0.
+        // `1 ^ 1 == 2 ^ 2`. An `M::VERSION` of 0 changes nothing.
         Some(StateDigest { version: digest.version ^ M::VERSION.reverse_bits(), ..digest })
     }
 

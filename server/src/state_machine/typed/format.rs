@@ -13,8 +13,7 @@
 //! leader.
 //!
 //! Protobuf skips unknown fields, so a new field that affects the state needs a new format. Format 2 adds
-//! [`Machine::VERSION`]. Messages whose machine version is 0 are written in format 1, so a rollback to release 0.7.0
-//! stays possible.
+//! [`Machine::VERSION`]. Messages whose machine version is 0 are written in format 1.
 
 use std::collections::BTreeMap;
 use std::io;

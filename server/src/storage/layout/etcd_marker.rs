@@ -29,8 +29,8 @@ const WAL: &str = "wal";
 const FIRST_LINE: &str = "This is not an etcd database.\n";
 const EXPLANATION: &str = "The data directory belongs to d-engine, and this file keeps etcd from starting on it with an \
                            empty store.\nStart d-engine instead. Do not delete this file to make etcd start.\n";
-/// The first line once the data is [inside `member`](super::nesting). Releases up to 0.5.0 would not find that data.
-/// They treat a file with a different first line and length as etcd's database, and do not start.
+/// The first line once the data is [inside `member`](super::nesting). It differs in text and length, so that a
+/// binary that looks for the data only beside `member` takes the file for etcd's database, and does not start.
 const NESTED_FIRST_LINE: &str = "This is not an etcd database: d-engine keeps this member's data in ../d-engine.\n";
 
 /// Creates the marker, or rewrites a corrupt one. Does nothing if the marker is intact or etcd has data there. Durable

@@ -3,17 +3,15 @@
 //! that subdirectory.
 //!
 //! `member` also holds the *marker*: a text file at the path of etcd's database, which keeps etcd from starting there.
-//! `member/d-engine` has the layout of a data directory. Restores, and releases up to 0.5.0, put the data beside
-//! `member` instead. It is moved from there in three steps, which are safe against a crash, even if the node is then
-//! downgraded to 0.5.0:
+//! `member/d-engine` has the layout of a data directory. A restored or existing directory may have the data
+//! beside `member` instead. It is moved from there in three steps, which are safe against a crash:
 //!
 //! 1. Move each file and subdirectory into the staging directory `replacement.moving`. The module [`replacement`],
-//!    which swaps in restored data, uses the same name. So after a crash, this release and 0.5.0 both move the staged
+//!    which swaps in restored data, uses the same name. So after a crash, the next start moves the staged
 //!    entries back into the data directory.
-//! 2. Delete the file `ETCD_MODE`, and rewrite the marker so that 0.5.0 mistakes it for a real etcd database. A crash
+//! 2. Delete the file `ETCD_MODE`, and rewrite the marker so that it names the nested directory. A crash
 //!    has the same effect as in step 1.
-//! 3. Rename `replacement.moving` to `member/d-engine`. From now on this release serves the nested data, and 0.5.0
-//!    rejects the directory because of the marker.
+//! 3. Rename `replacement.moving` to `member/d-engine`. From now on the node serves the nested data.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -110,7 +108,7 @@ mod tests {
 
     const DATA: [&str; 6] = ["log/1", "state/1", "state.2/1", "snapshots/1", "ROLLED_BACK", "FORMER_MEMBER"];
 
-    /// A data directory as releases up to 0.5.0 wrote it, with the data beside `member`.
+    /// A data directory with the data beside `member`.
     fn flat_data_directory() -> tempfile::TempDir {
         let root = tempfile::tempdir().unwrap();
         for file in DATA.iter().chain(&[ETCD_MODE_FILE, "audit.log"]).map(|name| root.path().join(name)) {

@@ -48,7 +48,7 @@ pub(super) const EPOCH_KEY: &[u8] = b"n";
 pub(super) const ETCD_LEVEL_KEY: &[u8] = b"o";
 
 /// Key of the marker for the feature level of `Increment`, the command that atomically adds to a key's integer value (a
-/// *counter*). Releases before 0.4.0 cannot apply that command.
+/// *counter*).
 pub(super) const INCREMENT_USED_KEY: &[u8] = b"p";
 
 const INDEX_TAG: u8 = b'e';

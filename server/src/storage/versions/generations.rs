@@ -86,7 +86,7 @@ fn installed_and_others(path: &Path) -> Result<(Generations, Generations), Stora
     let (mut installed, mut others): (Vec<_>, Vec<_>) =
         generations(path)?.into_iter().partition(|(number, directory)| is_installed_generation(*number, directory));
     if installed.is_empty() && !path.exists() {
-        // The first release wrote no `INSTALLED` file, so its generations look like an operator's copies. So use the
+        // Store format 2 has no `INSTALLED` file, so its generations look like an operator's copies. So use the
         // newest numbered directory that is complete, which its `FORMAT` file shows. If that is an operator's copy
         // after all, no harm is done: its greater number shows that it was made later, and the Raft snapshot and log
         // bring it up to date.
@@ -211,7 +211,7 @@ fn parent(path: &Path) -> &Path {
 mod tests {
     use super::*;
 
-    /// The first release wrote no `INSTALLED` file, so only `FORMAT` tells its directory from an unrelated one.
+    /// Store format 2 has no `INSTALLED` file, so only `FORMAT` tells its directory from an unrelated one.
     #[test]
     fn finish_install_ignores_unrelated_directory_with_higher_number() {
         let root = tempfile::tempdir().unwrap();

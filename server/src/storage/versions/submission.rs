@@ -73,7 +73,7 @@ pub struct StoreState {
     pub last_session: SessionId,
     /// The restore epoch: 0 at first, and greater after each restore from a backup.
     pub epoch: Epoch,
-    /// Whether a command was applied that the first release does not support, such as an etcd transaction. If so, every
+    /// Whether a command above the base feature level was applied, such as an etcd transaction. If so, every
     /// member supports the commands of etcd's API. An increment of a counter does not set this flag.
     pub newer_commands: bool,
     /// Whether users or roles were ever changed. If so, every member supports them.

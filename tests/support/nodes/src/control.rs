@@ -1,4 +1,4 @@
-//! The control stream of a fake node. It checks no holders, like a member whose leader is of an older version.
+//! The control stream of a fake node. It checks no holders.
 
 use std::time::Duration;
 

@@ -94,8 +94,8 @@ fn waiting_reason(hellos: &HelloResponses) -> &str {
              docs/operating/disaster-recovery.md"
         }
         Some(leader) if !leader.allows_self_replacement => {
-            "the leader does not have cluster.self_replacement enabled, or runs a release before 0.4.0; enable it on \
-             every member, or run `d-engine member replace`"
+            "the leader does not have cluster.self_replacement enabled; enable it on every \
+             member, or run `d-engine member replace`"
         }
         Some(leader) => &leader.replacement_rejection,
     }

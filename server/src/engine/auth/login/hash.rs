@@ -8,9 +8,8 @@
 //! | 1, legacy | bcrypt's salt | `token`, and raw bcrypt of the password without its terminating NUL |
 //! | 2 | the byte 2, bcrypt's salt, a token salt | `token`, the token salt, and the standard `$2b$` hash |
 //!
-//! In the table, `token` is that literal text, and the token salt is a second salt for the SHA-256. The version is in
-//! `salt` because a member of release 0.3.0 would drop a new field, and its state would diverge. Such a member stores a
-//! version 2 hash unchanged and accepts its tokens, but cannot verify a password against it.
+//! In the table, `token` is that literal text, and the token salt is a second salt for the SHA-256. The length of
+//! `salt` tells the versions apart. A legacy hash may be stored, so it is verified, but it is never written.
 //!
 //! bcrypt repeats its input until it has 72 bytes. Without the NUL, the passwords `abc` and `abcabc` therefore have the
 //! same hash, and a legacy hash cannot tell which of them was set. That is why a login never upgrades a legacy hash to
@@ -56,12 +55,6 @@ pub(super) fn new(password: &str) -> Result<StoredPassword, EngineError> {
     let hash = standard_bcrypt(password, COST, random_salt()?)
         .ok_or_else(|| internal_error("bcrypt rejected its parameters"))?;
     Ok(to_stored_version_2(&hash, random_salt()?))
-}
-
-/// As [`new`], with the legacy hash (version 1), which members of release 0.3.0 can verify.
-pub(super) fn new_legacy(password: &str) -> Result<StoredPassword, EngineError> {
-    let salt = random_salt()?;
-    Ok(to_stored(salt.to_vec(), COST, &legacy_secret(password, COST, salt)))
 }
 
 /// Converts a standard bcrypt hash, such as etcd stores.
@@ -110,13 +103,6 @@ pub(super) fn verify_dummy(password: &str) {
     }
 }
 
-/// Whether the password repeats a shorter string, as `abcabc` does. That shorter string would match the legacy hash
-/// too.
-pub(super) fn is_repeated_substring(password: &str) -> bool {
-    let bytes = password.as_bytes();
-    (1..=bytes.len() / 2).any(|period| bytes.chunks(period).all(|chunk| *chunk == bytes[..period]))
-}
-
 /// The standard bcrypt hash of a password, with the terminating NUL.
 fn standard_bcrypt(password: &str, cost: u32, salt: Salt) -> Option<HashParts> {
     // bcrypt repeats the password with a NUL after each copy, so `a\0a` would match `a`. Each NUL is therefore replaced
@@ -130,12 +116,9 @@ fn standard_bcrypt(password: &str, cost: u32, salt: Salt) -> Option<HashParts> {
 /// bcrypt hash could compute the token.
 fn to_stored_version_2(hash: &HashParts, token_salt: Salt) -> StoredPassword {
     let salt = [&[VERSION_2][..], &hash.get_salt_raw(), &token_salt].concat();
-    to_stored(salt, hash.get_cost(), &version_2_secret(hash, token_salt))
-}
-
-fn to_stored(salt: Vec<u8>, cost: u32, secret: &TokenSecret) -> StoredPassword {
+    let verifier = sha256(&version_2_secret(hash, token_salt));
     // `number` is the password ID. The state machine assigns it when it stores the password, so 0 is a placeholder.
-    StoredPassword { number: 0, salt: salt.into(), cost, verifier: sha256(secret).to_vec().into() }
+    StoredPassword { number: 0, salt: salt.into(), cost: hash.get_cost(), verifier: verifier.to_vec().into() }
 }
 
 /// bcrypt's salt and the token salt of a version 2 hash.
@@ -205,16 +188,11 @@ mod tests {
 
     #[test]
     fn legacy_hash_is_detected_and_still_verifies() {
-        let stored = new_legacy("hunter2").unwrap();
-        assert!(AuthStore::is_legacy_hash(&stored) && !AuthStore::is_legacy_hash(&low_cost_hash("hunter2")));
+        let verifier = [0x3ce3_a3b4_fd25_68ea_58ff_32ca_9eb4_d38c, 0xf359_c6c7_09c6_ce76_6ce4_5a10_b793_bdf7]
+            .map(u128::to_be_bytes);
+        let stored =
+            StoredPassword { number: 0, salt: vec![1; 16].into(), cost: 4, verifier: verifier.concat().into() };
+        assert!(AuthStore::is_legacy_hash(&stored) && !AuthStore::is_legacy_hash(&new("hunter2").unwrap()));
         assert!(verify("hunter2", &stored).is_some() && verify("hunter3", &stored).is_none());
-    }
-
-    #[test]
-    fn repeated_substrings_are_detected() {
-        assert_eq!(
-            ["aa", "abcabc", "a", "abcab", "abcabd"].map(is_repeated_substring),
-            [true, true, false, false, false]
-        );
     }
 }

@@ -134,7 +134,7 @@ impl AttemptPermit {
 }
 
 fn throttled() -> EngineError {
-    // Clients recognise this error by the first three words of its message, which version 0.3.0 sends too.
+    // Clients recognise this error by the first three words of its message.
     let reason = "too many failed authentication attempts from this client's address: stop the clients there that \
                   send wrong passwords (the server log names their users), then retry";
     EngineError::Overloaded { reason: reason.to_owned() }

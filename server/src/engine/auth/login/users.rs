@@ -1,13 +1,9 @@
 //! Changes and lists users and roles. The member that receives a new password hashes it, so the log never has one in
 //! clear text.
-//!
-//! There are two kinds of hash: standard bcrypt (hash version 2, since release 0.4.0), and the *legacy* hash of release
-//! 0.3.0. An older member cannot verify a standard hash.
 
 use d_engine_proto::v1::{self, access_change::Change, command::Command, password::Form};
 
 use super::hash;
-use crate::consensus::{FeatureLevel, FeatureLevelError};
 use crate::engine::write::OnFollower;
 use crate::engine::{Deadline, Engine, EngineError};
 use crate::state_machine::kv::{AccessError, RequiredPermission};
@@ -54,34 +50,19 @@ impl Engine {
         Ok(v1::Password { form: Some(Form::Stored(hash::from_bcrypt_and_salt(hash, token_salt)?)) })
     }
 
-    /// The hash to store: the standard one if every member can verify it, and otherwise the legacy one.
+    /// The hash to store, which is never a legacy one.
     async fn hash_to_store(&self, form: Option<Form>, deadline: Deadline) -> Result<v1::StoredPassword, EngineError> {
         // `verifier` runs the slow hashing on a bounded number of blocking threads.
         let verifier = &self.inner.password_auth.verifier;
         let text = match form {
             Some(Form::Text(text)) => text,
             // The client has sent a hash instead of a password.
-            Some(Form::Stored(stored)) if hash::is_valid_version_2(&stored) => {
-                let checked = self.check_all_members_support(FeatureLevel::Bcrypt, deadline).await;
-                return checked.map(|()| stored).map_err(|reason| upgrade_required_error("a hashed password", &reason));
-            }
+            Some(Form::Stored(stored)) if hash::is_valid_version_2(&stored) => return Ok(stored),
             Some(Form::Stored(_)) => return Err(EngineError::Refused(AccessError::PasswordHash.into())),
             None => String::new(),
         };
         hash::validate_new_password(&text)?;
-        let Err(reason) = self.check_all_members_support(FeatureLevel::Bcrypt, deadline).await else {
-            return verifier.run_hashing(deadline, move || hash::new(&text)).await?;
-        };
-        // The legacy hash of a password such as `abcabc` would also match `abc`.
-        if hash::is_repeated_substring(&text) {
-            return Err(upgrade_required_error("a password that repeats a shorter one", &reason));
-        }
-        // A leaked password has to be replaceable during an upgrade, and while a member is down.
-        tracing::warn!(
-            %reason,
-            "storing a new password with the legacy hash: set it again once every member is running 0.4.0 or later"
-        );
-        verifier.run_hashing(deadline, move || hash::new_legacy(&text)).await?
+        verifier.run_hashing(deadline, move || hash::new(&text)).await?
     }
 
     /// Lists users and roles: all of them for an administrator, and for other users only their own.
@@ -110,10 +91,4 @@ impl Engine {
             Ok(v1::ShowAccessResponse { header, ..auth_store.list_users_and_roles(only_user, request.range.as_ref()) })
         })
     }
-}
-
-fn upgrade_required_error(what: &str, reason: &FeatureLevelError) -> EngineError {
-    let reason = format!("{what} can be set only once every member is running 0.4.0 or later: {reason}");
-    // This variant is a failed precondition on the cluster's members.
-    EngineError::MembersForbid { reason }
 }

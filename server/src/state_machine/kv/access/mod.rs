@@ -32,7 +32,7 @@ pub(crate) const ROOT: &str = "root";
 /// Approximate memory use of a user or a role.
 const ENTRY_BYTES: usize = 500;
 
-/// The length of the salt in a password hash of release 0.3.0.
+/// The length of the salt in a legacy password hash.
 const LEGACY_SALT_BYTES: usize = 16;
 
 /// The ID of the record that stores the authentication mode, the auth revision and the last assigned ID.
@@ -124,15 +124,10 @@ impl AuthStore {
         self.by_id.get(&id)
     }
 
-    /// Whether a password was hashed with the scheme of release 0.3.0 instead of standard bcrypt. Newer hashes store a
+    /// Whether a password has a legacy hash instead of standard bcrypt. A standard hash stores a
     /// version prefix with the salt, which makes that field longer.
     pub(crate) fn is_legacy_hash(password: &v1::StoredPassword) -> bool {
         password.salt.len() <= LEGACY_SALT_BYTES
-    }
-
-    /// Whether any password has a hash that members of 0.3.0 cannot verify.
-    pub(crate) fn has_bcrypt_password_hash(&self) -> bool {
-        self.by_id.values().flat_map(|user| &user.passwords).any(|password| !Self::is_legacy_hash(password))
     }
 
     /// Lists all users and roles, or `only` one user and its roles. With a `range`, lists only the users who may read

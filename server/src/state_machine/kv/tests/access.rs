@@ -166,7 +166,7 @@ fn a_session_is_its_users_and_a_denial_comes_before_its_cached_response() {
     assert_eq!(session, SessionId(1));
 }
 
-/// A member of 0.4.0 skips the field, and must have the same hash.
+/// A member whose stored session lacks the field must have the same hash.
 #[test]
 fn the_owner_of_a_session_is_stored_but_not_hashed() {
     let register = |session_owner| {

@@ -95,7 +95,7 @@ fn a_store_goes_on_from_a_greater_revision_without_a_history() {
     assert_eq!((contents(&store).len(), store.state().newer_commands), (2, true));
 }
 
-/// Older members scan each key, and all members must reject the same plans.
+/// Every member, and every replay of a stored log, must reject the same plans.
 #[test]
 fn keys_that_are_only_counted_use_up_the_budget_of_their_entry() {
     let mut store = Store::default();

@@ -96,7 +96,7 @@ fn an_operators_copy_beside_a_history_never_replaces_it() {
     drop(reopened(3));
 }
 
-/// The first release did not mark the directories that it installed.
+/// Store format 2 does not mark the directories that were installed.
 #[test]
 fn a_directory_that_the_first_release_installed_is_opened() {
     let root = tempfile::tempdir().unwrap();

@@ -1,0 +1,84 @@
+//! Keeps nodes out of the cluster whose release is older than 0.8.0, the oldest that may run beside this one.
+//!
+//! Such a node has the same `PEER_PROTOCOL_VERSION`, and only its response to a hello gives it away. From that response
+//! on, this node rejects the process's requests, and sends only hellos to its address. The node then counts as down,
+//! until another release responds there. Nothing is stored and no node stops, so the operator may install either
+//! binary.
+
+use std::collections::BTreeMap;
+
+use d_engine_proto::v1;
+use parking_lot::Mutex;
+use tonic::Status;
+
+use super::repeated_warning::RateLimitedWarning;
+
+/// Why a node is rejected, and the remedy. It follows the node's name.
+pub(crate) const TOO_OLD: &str = "it runs a release older than 0.8.0, and is rejected: upgrade it; to upgrade a cluster \
+    of such a release, go through 0.8.0, or stop all members first and then start the new binary";
+
+/// Whether a response comes from a release older than 0.8.0. The peer service of every later release sets both fields
+/// in each response, whatever the node's state, and lists the node itself as `connected`.
+///
+/// A node of 0.6.0 or 0.7.0 that has a leader priority also sets both, and nothing else in its response differs.
+pub(crate) fn is_too_old(hello: &v1::HelloResponse) -> bool {
+    hello.candidacy.is_none() || hello.connected.is_empty()
+}
+
+/// The error for a request from, or to, node `id`.
+fn too_old_status(id: u32) -> Status {
+    Status::failed_precondition(describe(id))
+}
+
+fn describe(id: u32) -> String {
+    format!("node {id}: {TOO_OLD}")
+}
+
+/// The nodes whose last hello response was [too old](is_too_old), by their peer address.
+#[derive(Default)]
+pub(crate) struct TooOldNodes(Mutex<BTreeMap<String, TooOldNode>>);
+
+#[derive(Default)]
+struct TooOldNode {
+    id: u32,
+    process: u64,
+    warning: RateLimitedWarning,
+}
+
+impl TooOldNodes {
+    /// Records the response of the node at `address`, and logs an error if that node is too old.
+    pub(super) fn note_hello_response(&self, address: &str, hello: &v1::HelloResponse) {
+        let mut nodes = self.0.lock();
+        if !is_too_old(hello) {
+            nodes.remove(address);
+            return;
+        }
+        let node = nodes.entry(address.to_owned()).or_default();
+        (node.id, node.process) = (hello.node_id, hello.process);
+        if node.warning.should_log() {
+            tracing::error!(address, "{}", describe(node.id));
+        }
+    }
+
+    pub(super) fn retain_addresses(&self, is_used: impl Fn(&str) -> bool) {
+        self.0.lock().retain(|address, _| is_used(address));
+    }
+
+    /// Rejects a request from a process that is too old.
+    pub(crate) fn check_sender(&self, route: &v1::Route) -> Result<(), Status> {
+        let is_rejected =
+            self.0.lock().values().any(|node| (node.id, node.process) == (route.from, route.from_process));
+        if is_rejected { Err(too_old_status(route.from)) } else { Ok(()) }
+    }
+
+    /// Rejects a request to an address at which a node is too old.
+    pub(super) fn check_address(&self, address: &str) -> Result<(), Status> {
+        self.0.lock().get(address).map_or(Ok(()), |node| Err(too_old_status(node.id)))
+    }
+
+    /// Describes the node at `address` if it is too old; without an address, any such node.
+    pub(crate) fn problem(&self, address: Option<&str>) -> Option<String> {
+        let nodes = self.0.lock();
+        nodes.iter().find(|(at, _)| address.is_none_or(|address| address == *at)).map(|(_, node)| describe(node.id))
+    }
+}
