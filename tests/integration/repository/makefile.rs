@@ -7,8 +7,8 @@ use d_engine_tests::source::pages::read;
 
 use super::root;
 
-/// The list itself, and the released name of `bench-engine`.
-const UNLISTED: [&str; 2] = ["help", "figures"];
+/// The list itself.
+const UNLISTED: [&str; 1] = ["help"];
 
 #[test]
 fn help_lists_every_target() {

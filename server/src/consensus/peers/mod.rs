@@ -6,6 +6,7 @@
 //!
 //! Transport:
 //! - `network`: `Peers`, which sends this node's requests, and `ConfirmedReadIndex`, the result of a `ReadIndex` round.
+//! - `probes`: the hellos that only ask for a node's identity and status.
 //! - `links`: the HTTP/2 connections to other nodes, by address.
 //! - `persistent_connections`: keeps the connections to all members open, so that an election needs no DNS lookup.
 //! - `timeouts`: an adaptive request timeout for each peer address.
@@ -61,6 +62,7 @@ mod links;
 mod network;
 mod persistent_connections;
 pub(crate) mod predecessor;
+mod probes;
 mod repeated_warning;
 mod replication_monitor;
 mod silent_leader;

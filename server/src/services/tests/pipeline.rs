@@ -416,7 +416,7 @@ async fn malformed_operations_end_only_their_own_stream() {
     let node = Node::start().await;
     // Truncated, longer than the message, a wrong nested wire type, and an unknown field before an invalid operation.
     for bytes in
-        [b"\x0a\x05\x08".as_slice(), b"\x0a\xff\xff\xff\xff\x0f\x00", b"\x0a\x02\x0d\x01", b"\x7a\x01x\x0a\x02\x08\x07"]
+        [b"\x0a\x05\x08".as_slice(), b"\x0a\xff\xff\xff\xff\x0f\x00", b"\x0a\x02\x0d\x01", b"\x7a\x01x\x0a\x02\x10\x07"]
     {
         let mut client = tonic::client::Grpc::new(node.channel().await);
         client.ready().await.unwrap();
