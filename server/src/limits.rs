@@ -341,7 +341,7 @@ pub(crate) const CHECK_INTERVAL_MS_MIN: u64 = 100;
 
 /// The timeout for one member in a consistency check: to apply the entry at which states are compared, and to hash its
 /// state.
-pub(crate) const CHECK_PATIENCE: Duration = Duration::from_secs(30);
+pub(crate) const STATE_HASH_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The timeout of a whole periodic consistency check.
 pub(crate) const CHECK_TIMEOUT: Duration = Duration::from_secs(60);
@@ -477,9 +477,9 @@ pub(crate) const WATCH_CHUNK_BYTES: usize = 256 << 10;
 /// Watches of a node that read the history on disk at the same time.
 pub(crate) const WATCH_READERS_MAX: usize = 8;
 
-/// Watches of one stream (its *lane*) that concurrently read the history on disk, or still hold the events that they
+/// Watches of one stream that concurrently read the history on disk, or still hold the events that they
 /// read.
-pub(crate) const WATCH_READS_PER_LANE_MAX: usize = 2;
+pub(crate) const WATCH_READS_PER_STREAM_MAX: usize = 2;
 
 /// How often an idle watch gets a progress notification (bookmark) with the current revision.
 pub(crate) const WATCH_BOOKMARK_PERIOD: Duration = Duration::from_secs(5);

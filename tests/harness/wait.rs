@@ -5,10 +5,6 @@ use std::time::{Duration, Instant};
 /// How long tests wait for an event that should happen soon. Far longer than any machine needs.
 pub const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The old name of [`TIMEOUT`], which the last release's CLI tests import.
-#[doc(hidden)]
-pub const PATIENCE: Duration = TIMEOUT;
-
 /// The longest pause between two checks of a condition.
 const PAUSE_MAX: Duration = Duration::from_millis(200);
 

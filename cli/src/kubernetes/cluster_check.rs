@@ -167,11 +167,11 @@ mod tests {
     fn data_counts_as_restored_only_until_its_node_has_run() {
         let (set, log) = (stateful_set(3), MemoryStorageEngine::default());
         assert!(PodWithData::of(&set, 3, &log.state().unwrap()).is_none());
-        let beginning = begin_alone(NodeId(3), Member::default(), None);
-        log.write(&beginning.operations, Durability::Fsync).unwrap();
+        let initial_state = begin_alone(NodeId(3), Member::default(), None);
+        log.write(&initial_state.operations, Durability::Fsync).unwrap();
         let mut state = log.state().unwrap();
         let pod = PodWithData::of(&set, 3, &state).unwrap();
-        assert_eq!((pod.cluster_id, pod.is_restored), (beginning.cluster_id, true));
+        assert_eq!((pod.cluster_id, pod.is_restored), (initial_state.cluster_id, true));
         state.vote.as_mut().unwrap().committed = true;
         assert!(!PodWithData::of(&set, 3, &state).unwrap().is_restored);
     }

@@ -52,7 +52,7 @@ pub(crate) enum Persistence {
 impl PersistenceConfig {
     /// The durability of an acknowledged write, and when the log is synced.
     #[must_use]
-    pub(crate) fn promise(&self) -> Persistence {
+    pub(crate) fn durability(&self) -> Persistence {
         match (self.strategy, self.flush_policy) {
             (PersistenceStrategy::DiskFirst, _) => Persistence::DiskFirst,
             (PersistenceStrategy::MemFirst, FlushPolicy::Immediate) => {

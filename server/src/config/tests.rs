@@ -498,12 +498,12 @@ fn bounds_that_would_let_nothing_through_are_refused() {
 
 #[test]
 fn the_durability_promise_follows_from_strategy_and_flush_policy() {
-    let promise = |text: &str| load(&format!("[raft.persistence]\n{text}")).unwrap().raft.persistence.promise();
-    assert_eq!(promise(""), Persistence::DiskFirst);
+    let durability = |text: &str| load(&format!("[raft.persistence]\n{text}")).unwrap().raft.persistence.durability();
+    assert_eq!(durability(""), Persistence::DiskFirst);
     let at_once = Persistence::MemFirst { entries: 1, interval: Duration::ZERO };
-    assert_eq!(promise("strategy = \"MemFirst\""), at_once);
+    assert_eq!(durability("strategy = \"MemFirst\""), at_once);
     let batch = "strategy = \"MemFirst\"\nflush_policy = { Batch = { threshold = 1000, interval_ms = 100 } }";
-    assert_eq!(promise(batch), Persistence::MemFirst { entries: 1000, interval: Duration::from_millis(100) });
+    assert_eq!(durability(batch), Persistence::MemFirst { entries: 1000, interval: Duration::from_millis(100) });
     assert!(load(&format!("[raft.persistence]\n{batch}")).unwrap().warnings.is_empty());
 }
 

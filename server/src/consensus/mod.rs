@@ -37,12 +37,9 @@
 
 // The re-exports whose names do not explain them:
 //
-// Poison                    a node's fatal error, which all of its tasks share
 // StopRecord, StopReason    the record in a data directory that says why its member must not run again
 // FeatureLevel              a set of commands that every member must support
 // ProposalFlow              a sequence of proposals that keeps its order, and gets a fair share of the log
-// Ticket, Gathering         identifies a proposal to its caller; collects the answers to one caller's proposals
-// Stamp                     a store time, with the term in which it is valid
 // ProposalLoad              the resources that pending commands use
 // publish_if_changed        updates a watch channel only if the value differs
 // RESTORED_POSITION         the log position given to a restored state that has none, such as etcd's data
@@ -78,9 +75,9 @@ mod types;
 
 pub(crate) use crate::feature_level::FeatureLevel;
 pub use election::{LeaderInfo, Role, TransferError};
-pub(crate) use election::{RESTORED_POSITION, Stamp, publish_if_changed, restore_term_from_clock};
+pub(crate) use election::{RESTORED_POSITION, TermTime, publish_if_changed, restore_term_from_clock};
 #[doc(hidden)]
-pub use failure::Poison;
+pub use failure::FatalError;
 pub use failure::{MembershipRefused, StartError};
 pub(crate) use failure::{StopReason, StopRecord};
 pub(crate) use handle::FeatureLevelError;
@@ -90,7 +87,7 @@ pub(crate) use log::SnapshotPolicy;
 pub use membership::{ChangeError, MemberChange};
 pub(crate) use membership::{FormerCluster, record_recovery_source};
 #[doc(hidden)]
-pub use offline::{Beginning, ReplayError, begin_alone};
+pub use offline::{InitialState, ReplayError, begin_alone};
 pub(crate) use offline::{
     begin_single_node_cluster_with_snapshot, initial_state_of_new_cluster, latest_membership, replay,
     replay_onto_snapshot,
@@ -100,8 +97,8 @@ pub(crate) use peers::{AddressBook, DiscoveryClient, ForwardError, StateHash};
 #[doc(hidden)]
 pub use requests::ReadIndexError;
 pub(crate) use requests::{
-    Answer, EntryRequirements, ForwardHandler, Gathering, PendingProposal, ProposalFlow, ProposalLoad, ProposeError,
-    Ticket,
+    Answer, CompletionQueue, EntryRequirements, ForwardHandler, OperationTag, PendingProposal, ProposalFlow,
+    ProposalLoad, ProposeError,
 };
 pub(crate) use roles::{ReportedMember, ReportedMembers};
 pub(crate) use snapshots::{has_interrupted_snapshot_installation, newest_intact_snapshot};

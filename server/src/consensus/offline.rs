@@ -22,7 +22,7 @@ const READ_BYTES: usize = 8 << 20;
 
 /// The initial state of a new cluster.
 #[derive(Debug)]
-pub struct Beginning {
+pub struct InitialState {
     /// The ID of the new cluster.
     pub cluster_id: u64,
     /// The last entry that the state covers. The log is empty after it.
@@ -36,7 +36,7 @@ pub struct Beginning {
 /// Begins a new cluster after `position`, with this node as its only voter. `member` has the node's incarnation.
 /// `position` is `None` for a state that does not come from a d-engine log, which then gets a fixed position.
 #[must_use]
-pub fn begin_alone(node_id: NodeId, member: Member, position: Option<LogPosition>) -> Beginning {
+pub fn begin_alone(node_id: NodeId, member: Member, position: Option<LogPosition>) -> InitialState {
     initial_state_of_new_cluster(fastrand::u64(1..), node_id, BTreeMap::from([(node_id, member)]), position)
 }
 
@@ -46,7 +46,7 @@ pub(crate) fn initial_state_of_new_cluster(
     node_id: NodeId,
     voters: BTreeMap<NodeId, Member>,
     position: Option<LogPosition>,
-) -> Beginning {
+) -> InitialState {
     let position = position.unwrap_or(RESTORED_POSITION);
     // Voters that are restored separately must agree on the cluster ID, so they derive it from the restore's input. An
     // earlier restore from the same input then has the same cluster ID. To keep the new voters from following a leader
@@ -57,7 +57,7 @@ pub(crate) fn initial_state_of_new_cluster(
     let identity = Identity { node_id, incarnation, cluster_id: Some(cluster_id) };
     let voters: BTreeMap<u32, Member> = voters.into_iter().map(|(id, member)| (id.get(), member)).collect();
     let membership = RaftMembership::from(voters);
-    Beginning {
+    InitialState {
         cluster_id,
         position,
         membership: entry::encode_membership(&membership),
@@ -80,18 +80,18 @@ pub(crate) fn begin_single_node_cluster_with_snapshot(
     last: LogPosition,
     state_machine: &dyn StateMachine,
     snapshots: &Path,
-) -> Result<Beginning, StorageError> {
+) -> Result<InitialState, StorageError> {
     let position = LogPosition { index: LogIndex(last.index.get().saturating_add(1)), ..last };
     let machine_name = state_machine.state_machine_name().to_owned();
     // Marks the snapshot directory as belonging to this node and this state machine.
     let owner = SnapshotOwner { node_id, incarnation: member.incarnation, state_machine: machine_name };
-    let beginning = begin_alone(node_id, member, Some(position));
+    let initial_state = begin_alone(node_id, member, Some(position));
     state_machine
-        .apply(&CommittedEntry { position, content: EntryContent::Membership(beginning.membership.clone()) })?;
+        .apply(&CommittedEntry { position, content: EntryContent::Membership(initial_state.membership.clone()) })?;
     state_machine.flush()?;
     owner.write(snapshots).map_err(|error| io_error("write to", snapshots, &error))?;
     SnapshotStore::open(snapshots, FileIoGate::default())?.build(state_machine)?;
-    Ok(beginning)
+    Ok(initial_state)
 }
 
 /// The last membership in the log, or else in the state, which lags behind the log after a crash. An entry that cannot

@@ -13,7 +13,7 @@ use d_engine_proto::{ErrorCode, TimeToLive};
 
 use super::watch::prefix_range_end;
 use super::{EventReceiver, LocalClientError, SnapshotWatch, WatchReceiver, WatchRequest};
-use crate::consensus::{Consensus, Poison, StartError};
+use crate::consensus::{Consensus, FatalError, StartError};
 use crate::engine::{CustomEngine, Deadline, Engine, EngineError};
 use crate::node::RequestEngine;
 use crate::work::{read_may_skip_yield, return_after_yield};
@@ -44,7 +44,7 @@ pub struct EmbeddedClient {
     /// The error that requests return once the engine is gone.
     close_reason: OnceLock<LocalClientError>,
     /// Holds the node's fatal error, if it has one, without keeping the node alive.
-    poison: Poison,
+    fatal_error: FatalError,
     call_timeout: Duration,
     /// Whether the engine belongs to a `Replica`, which accepts only its own typed commands.
     is_typed: AtomicBool,
@@ -52,11 +52,11 @@ pub struct EmbeddedClient {
 
 impl EmbeddedClient {
     pub(super) fn new(request_engine: RequestEngine, call_timeout: Duration) -> Self {
-        let poison = request_engine.consensus().poison().clone();
+        let fatal_error = request_engine.consensus().fatal_error().clone();
         Self {
             request_engine: ArcSwapOption::from_pointee(request_engine),
             close_reason: OnceLock::new(),
-            poison,
+            fatal_error,
             call_timeout,
             is_typed: false.into(),
         }
@@ -84,19 +84,19 @@ impl EmbeddedClient {
     pub(super) fn running_engine(&self) -> Result<Arc<RequestEngine>, LocalClientError> {
         match self.request_engine.load_full() {
             None => Err(self.close_reason.get().cloned().unwrap_or(LocalClientError::Stopped)),
-            Some(_) if self.poison.has_failed() => Err(LocalClientError::failed(&self.poison)),
+            Some(_) if self.fatal_error.has_failed() => Err(LocalClientError::failed(&self.fatal_error)),
             Some(request_engine) => Ok(request_engine),
         }
     }
 
     /// The node's fatal error, if it has failed. `StartError` also covers the failures of a running node.
     pub(super) fn failure(&self) -> Option<StartError> {
-        self.poison.failure().borrow().clone()
+        self.fatal_error.failure().borrow().clone()
     }
 
     /// Whether this node is the leader and its leader lease is valid right now.
     pub(super) fn is_leader(&self) -> bool {
-        !self.poison.has_failed()
+        !self.fatal_error.has_failed()
             && self.request_engine.load().as_ref().is_some_and(|request_engine| request_engine.consensus().is_leader())
     }
 
@@ -105,7 +105,7 @@ impl EmbeddedClient {
         // The lease is checked before the term: a new term is published before its lease, so a valid lease is never
         // paired with an earlier term.
         let leads = |consensus: &Consensus| consensus.is_leader() && consensus.term().get() == term;
-        !self.poison.has_failed()
+        !self.fatal_error.has_failed()
             && self.request_engine.load().as_ref().is_some_and(|request_engine| leads(request_engine.consensus()))
     }
 
@@ -243,7 +243,7 @@ impl EmbeddedClient {
     async fn get_with(&self, key: &[u8], consistency: Consistency) -> Result<Option<Bytes>, LocalClientError> {
         // The fast path reads from memory without waiting.
         let result = 'read: {
-            if !self.poison.has_failed()
+            if !self.fatal_error.has_failed()
                 && let Some(request_engine @ RequestEngine::Kv(engine)) = self.request_engine.load().as_deref()
             {
                 match engine.try_get_value(key, consistency) {

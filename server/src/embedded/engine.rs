@@ -708,7 +708,7 @@ mod tests {
         let mut ready = pin!(engine.wait_ready(TEST_TIMEOUT));
         assert!(ready.as_mut().now_or_never().is_none());
         // Records a fatal error of the node.
-        engine.consensus().unwrap().poison().fail(StartError::Panicked { task: "the test's task" });
+        engine.consensus().unwrap().fatal_error().fail(StartError::Panicked { task: "the test's task" });
         let error = ready.await.unwrap_err();
         assert!(error.to_string().contains("the test's task"), "{error}");
         engine.stop().await.unwrap_err();

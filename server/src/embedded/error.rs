@@ -6,7 +6,7 @@ use std::time::Duration;
 use d_engine_proto::{ErrorCode, NodeId, v1};
 
 use crate::config::ConfigError;
-use crate::consensus::{Consensus, Poison};
+use crate::consensus::{Consensus, FatalError};
 use crate::engine::EngineError;
 use crate::node::{NodeError, RequestEngine};
 
@@ -193,9 +193,9 @@ impl LocalClientError {
         let has_cluster_formed = request_engine.consensus().cluster_id().is_some();
         match error {
             EngineError::NotLeader { .. } | EngineError::Unavailable { .. }
-                if request_engine.consensus().poison().has_failed() =>
+                if request_engine.consensus().fatal_error().has_failed() =>
             {
-                Self::failed(request_engine.consensus().poison())
+                Self::failed(request_engine.consensus().fatal_error())
             }
             EngineError::NotLeader { .. } if !has_cluster_formed => Self::not_ready(request_engine),
             EngineError::NotLeader { hint, .. } => Self::not_leader(hint, request_engine.consensus()),
@@ -204,9 +204,9 @@ impl LocalClientError {
         }
     }
 
-    /// The error of a node that has failed. `poison` holds the node's fatal error.
-    pub(super) fn failed(poison: &Poison) -> Self {
-        let reason = poison.failure().borrow().as_ref().map_or_else(String::new, ToString::to_string);
+    /// The error of a node that has failed.
+    pub(super) fn failed(fatal_error: &FatalError) -> Self {
+        let reason = fatal_error.failure().borrow().as_ref().map_or_else(String::new, ToString::to_string);
         Self::Failed { reason }
     }
 

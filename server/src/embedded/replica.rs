@@ -130,9 +130,7 @@ impl<M: Machine> Replica<M> {
             submitter: submitter.clone(),
             timeout,
         };
-        // `poison()` holds the node's fatal error, and `guard` records a panic of these tasks there, which stops the
-        // node.
-        engine.runtime().spawn(consensus.poison().guard("the machine's timers", leader_tasks.run()));
+        engine.runtime().spawn(consensus.fatal_error().guard("the machine's timers", leader_tasks.run()));
         Ok(Self { engine, adapter, submitter })
     }
 

@@ -1,5 +1,5 @@
-//! Key watches for an embedding application. The node's watch hub delivers events in batches that all watchers share,
-//! and the receivers in this module return those events one by one.
+//! Key watches for an embedding application. The node's watch registry delivers events in batches that all watchers
+//! share, and the receivers in this module return those events one by one.
 
 use std::fmt;
 use std::future::poll_fn;

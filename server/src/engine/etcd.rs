@@ -69,7 +69,7 @@ impl Engine {
     ///
     /// # Errors
     /// As [`get`](Self::get).
-    pub(crate) async fn catch_up(&self, deadline: Deadline) -> Result<(), EngineError> {
+    pub(crate) async fn wait_for_read_barrier(&self, deadline: Deadline) -> Result<(), EngineError> {
         cooperative_yield().await;
         self.check_running()?;
         self.retry_while_not_applied(deadline, || {
@@ -283,7 +283,7 @@ impl Engine {
         deadline: Deadline,
     ) -> Result<(Option<v1::ResponseHeader>, Vec<LeaseId>), EngineError> {
         cooperative_yield().await;
-        self.catch_up(deadline).await?;
+        self.wait_for_read_barrier(deadline).await?;
         // After that barrier, an eventual read is up to date. The default options ask for the current store, so the
         // read point is never `Past`.
         match self.wait_for_read_point(v1::Consistency::Eventual, v1::ReadOptions::default(), deadline).await?.0 {

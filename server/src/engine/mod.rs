@@ -67,12 +67,12 @@ pub(crate) use operation::{UNARY_METHODS, decode_unary_request, encode_unary_res
 pub(crate) use pipeline::{GRPC_ENVELOPE_BYTES, Pipeline, ResponseBatch, ResponseCount};
 pub(crate) use read::responses::{MemoryPermit, ResponseMemory, ResponsePools, SMALL_RESPONSE_BYTES_MAX};
 
-use crate::consensus::{Consensus, LeaderInfo, Poison, StartError};
+use crate::consensus::{Consensus, FatalError, LeaderInfo, StartError};
 use crate::limits::RANGES_AT_ONCE_MAX;
 use crate::metrics::Metrics;
 use crate::state_machine::kv::{KvStateMachine, Store};
 use crate::tls::OwnCertificates;
-use crate::watch::{Hub, HubSettings};
+use crate::watch::{RegistrySettings, WatchRegistry};
 use admin::backup::Backups;
 use admin::check;
 use admin::check::ConsistencyChecker;
@@ -152,7 +152,7 @@ struct Inner {
     consensus: Consensus,
     kv: Arc<KvStateMachine>,
     /// `None`: watches are disabled.
-    watches: Option<Hub>,
+    watches: Option<WatchRegistry>,
     config: EngineConfig,
     /// The storage quota; 0: there is none.
     store_bytes_max: AtomicU64,
@@ -212,43 +212,45 @@ impl Engine {
         metrics: Arc<Metrics>,
     ) -> Self {
         let build_inner = |engine: &Weak<Inner>| {
-            // `poison` holds the node's fatal error. Its `guard` turns a panic of the named task into that error.
-            let poison = consensus.poison();
+            let fatal_error = consensus.fatal_error();
             let mut tasks = JoinSet::new();
-            let watches =
-                config.watches_enabled.then(|| Hub::start(kv.clone(), HubSettings::default(), metrics.clone(), poison));
+            let watches = config
+                .watches_enabled
+                .then(|| WatchRegistry::start(kv.clone(), RegistrySettings::default(), metrics.clone(), fatal_error));
             let lessor = Arc::new(Lessor::new(consensus.clone(), kv.clone()));
             let expirer = Expirer::start(consensus.clone(), kv.clone(), lessor.clone(), &mut tasks);
-            let renewal_queue = RenewalQueue::start(engine.clone(), metrics.clone(), poison, &mut tasks);
-            let revision_times = RevisionTimes::start(kv.clone(), poison, &mut tasks);
+            let renewal_queue = RenewalQueue::start(engine.clone(), metrics.clone(), fatal_error, &mut tasks);
+            let revision_times = RevisionTimes::start(kv.clone(), fatal_error, &mut tasks);
             if let Some(retention) = config.history_retention {
                 let (consensus, kv, revision_times) = (consensus.clone(), kv.clone(), revision_times.clone());
                 let retained_revisions = config.retained_revisions;
                 let compactor = Compactor { consensus, kv, revision_times, retention, retained_revisions };
-                tasks.spawn(poison.guard("history compaction", compactor.run()));
+                tasks.spawn(fatal_error.guard("history compaction", compactor.run()));
             }
             let weak_kv = Arc::downgrade(&kv);
             // Unsent responses may keep overwritten values alive, so the pools track how much was overwritten.
             let replaced_bytes = move || weak_kv.upgrade().map_or(0, |kv| kv.replaced_bytes());
             let responses = ResponsePools::new(replaced_bytes, &metrics);
-            tasks.spawn(poison.guard("the response memory pool", responses.clone().run()));
+            tasks.spawn(fatal_error.guard("the response memory pool", responses.clone().run()));
             let headroom =
                 Arc::new(Headroom::new(consensus.clone(), &kv, revision_times.clone(), &config, metrics.clone()));
-            tasks.spawn(poison.guard("disk space monitoring", headroom.clone().run()));
-            tasks.spawn(poison.guard("state hashing", check::hash_states(kv.clone(), consensus.clone())));
+            tasks.spawn(fatal_error.guard("disk space monitoring", headroom.clone().run()));
+            tasks.spawn(fatal_error.guard("state hashing", check::hash_states(kv.clone(), consensus.clone())));
             let directory = config.data_directories.first().cloned();
-            tasks.spawn(poison.guard("divergence detection", check::stop_if_diverged(consensus.clone(), directory)));
+            tasks.spawn(
+                fatal_error.guard("divergence detection", check::stop_if_diverged(consensus.clone(), directory)),
+            );
             if let Some(interval) = config.check_interval {
                 let checking = check::check_periodically(engine.clone(), interval);
-                tasks.spawn(poison.guard("the periodic consistency check", checking));
+                tasks.spawn(fatal_error.guard("the periodic consistency check", checking));
             }
-            tasks.spawn(poison.guard("alarm monitoring", admin::alarms::publish_periodically(engine.clone())));
+            tasks.spawn(fatal_error.guard("alarm monitoring", admin::alarms::publish_periodically(engine.clone())));
             // Registers the counters of the consistency checks.
             metrics.compares_states();
             let consistency_checker = ConsistencyChecker::new(consensus.clone(), metrics.clone());
             let backups = Backups::new(metrics.clone(), config.data_directories.first());
-            tasks.spawn(poison.guard("freeing recent changes", free_idle_changes(Arc::downgrade(&kv))));
-            tasks.spawn(fail_on_write_error(Arc::downgrade(&kv), poison.clone()));
+            tasks.spawn(fatal_error.guard("freeing recent changes", free_idle_changes(Arc::downgrade(&kv))));
+            tasks.spawn(fail_on_write_error(Arc::downgrade(&kv), fatal_error.clone()));
             let password_auth = PasswordAuth::new(&config);
             Inner {
                 consensus,
@@ -333,7 +335,7 @@ impl Engine {
 
     /// The watches of this node, unless they are disabled.
     #[must_use]
-    pub(crate) fn watches(&self) -> Option<&Hub> {
+    pub(crate) fn watches(&self) -> Option<&WatchRegistry> {
         self.inner.watches.as_ref()
     }
 
@@ -402,14 +404,14 @@ fn header(consensus: &Consensus, epoch: Epoch, revision: Revision) -> Option<v1:
 
 /// Fails the node once the state machine can no longer write to disk. Applying the next entry would detect that too,
 /// but there may be no entry for a long time.
-async fn fail_on_write_error(kv: Weak<KvStateMachine>, poison: Poison) {
+async fn fail_on_write_error(kv: Weak<KvStateMachine>, fatal_error: FatalError) {
     // The failure channel belongs to the history on disk. Installing a snapshot replaces the history and closes that
     // channel, so the loop subscribes again.
     while let Some(mut failure) = kv.upgrade().map(|kv| kv.failure()) {
         if let Ok(failure) = failure.wait_for(Option::is_some).await
             && let Some(failure) = failure.clone()
         {
-            poison.fail(StartError::Storage(Arc::new(failure)));
+            fatal_error.fail(StartError::Storage(Arc::new(failure)));
             return;
         }
     }

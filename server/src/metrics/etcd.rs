@@ -14,7 +14,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::Histogram;
 use prost_reflect::{DescriptorPool, MethodDescriptor};
 
-use super::{Figures, Metrics, add, add_with};
+use super::{Metrics, ScrapeGauges, add, add_with};
 use crate::config::{ETCD_VERSION, RaftNodeConfig};
 
 /// gRPC's status codes as Go names them, in the order of their numbers.
@@ -186,11 +186,11 @@ impl EtcdMetrics {
     }
 
     /// Takes the values that are read at a scrape.
-    pub(super) fn update(&self, figures: &Figures) {
-        self.is_learner.set(i64::from(figures.is_learner));
+    pub(super) fn update(&self, gauges: &ScrapeGauges) {
+        self.is_learner.set(i64::from(gauges.is_learner));
         // A counter cannot be set, so it is raised to the total.
-        self.puts.inner().fetch_max(figures.puts, Ordering::Relaxed);
-        self.deletes.inner().fetch_max(figures.deletes, Ordering::Relaxed);
+        self.puts.inner().fetch_max(gauges.puts, Ordering::Relaxed);
+        self.deletes.inner().fetch_max(gauges.deletes, Ordering::Relaxed);
     }
 
     pub(crate) fn record_rpc_start(&self, method: GrpcMethod) {
@@ -227,7 +227,7 @@ mod tests {
 
     /// The names of the series that are not d-engine's own.
     fn names(metrics: &Metrics) -> BTreeSet<String> {
-        let text = metrics.encode(&Figures::default()).unwrap();
+        let text = metrics.encode(&ScrapeGauges::default()).unwrap();
         let types = text.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split_once(' '));
         let names = types.map(|(name, kind)| format!("{name}{}", if kind == "counter" { "_total" } else { "" }));
         names.filter(|name| !name.starts_with("d_engine_")).collect()

@@ -3,8 +3,8 @@ use std::collections::BTreeSet;
 use super::*;
 
 fn scrape(metrics: &Metrics) -> String {
-    let figures = Figures { revision: Revision(42), keys: 7, store_bytes: 800, ..Figures::default() };
-    metrics.encode(&Figures { store_bytes_max: 1000, ..figures }).unwrap()
+    let gauges = ScrapeGauges { revision: Revision(42), keys: 7, store_bytes: 800, ..ScrapeGauges::default() };
+    metrics.encode(&ScrapeGauges { store_bytes_max: 1000, ..gauges }).unwrap()
 }
 
 #[test]
@@ -14,7 +14,7 @@ fn the_load_has_the_calls_that_read_and_write_keys_with_their_time() {
     metrics.request("Kv/Txn", "NotLeader", Duration::from_millis(2));
     metrics.requests("Kv/Get", "Ok", Duration::from_millis(1), 4);
     metrics.request("Cluster/Status", "Ok", Duration::from_millis(9));
-    let load = metrics.load(&Figures::default(), &["Kv/Get"], &["Kv/Put", "Kv/Txn"]);
+    let load = metrics.load(&ScrapeGauges::default(), &["Kv/Get"], &["Kv/Put", "Kv/Txn"]);
     assert_eq!((load.writes, load.write_time_us, load.reads, load.read_time_us), (2, 5000, 4, 4000));
 }
 
@@ -78,7 +78,7 @@ fn the_lag_of_a_member_is_shown_while_this_node_follows_it() {
     let metrics = Metrics::new();
     let lags = |lags: &[(u32, u64)]| {
         let lags: Vec<_> = lags.iter().map(|(id, lag)| (NodeId(*id), *lag)).collect();
-        let text = metrics.encode(&Figures { voters: 2, learners: 1, lags, ..Figures::default() }).unwrap();
+        let text = metrics.encode(&ScrapeGauges { voters: 2, learners: 1, lags, ..ScrapeGauges::default() }).unwrap();
         for line in ["d_engine_members{role=\"voter\"} 2", "d_engine_members{role=\"learner\"} 1"] {
             assert!(text.lines().any(|found| found == line), "`{line}` is missing in\n{text}");
         }
@@ -105,8 +105,8 @@ fn the_document_lists_exactly_the_metrics_there_are() {
     metrics.compares_states();
     metrics.tls_reload_failing("certificates", false);
     metrics.set_alarm("storage_quota", false);
-    let figures = Figures { cluster_id: Some(1), lags: vec![(NodeId(2), 0)], ..Figures::default() };
-    let text = metrics.encode(&figures).unwrap();
+    let gauges = ScrapeGauges { cluster_id: Some(1), lags: vec![(NodeId(2), 0)], ..ScrapeGauges::default() };
+    let text = metrics.encode(&gauges).unwrap();
     let counters = |kind: &str| if kind == "counter" { "_total" } else { "" };
     let registered: BTreeSet<String> = text
         .lines()

@@ -105,9 +105,9 @@ async fn livez_and_readyz_report_liveness_and_readiness() {
 }
 
 #[tokio::test]
-async fn a_scrape_asks_the_node_for_its_figures() {
-    let figures = Some(Figures { revision: Revision(42), ..Figures::default() });
-    let server = Server::start(NodeState { figures, ..NodeState::default() }).await;
+async fn a_scrape_asks_the_node_for_its_gauges() {
+    let gauges = Some(ScrapeGauges { revision: Revision(42), ..ScrapeGauges::default() });
+    let server = Server::start(NodeState { gauges, ..NodeState::default() }).await;
     let (code, response) = server.get("/metrics").await;
     assert_eq!(code, 200);
     assert!(response.contains("content-type: application/openmetrics-text"), "{response}");

@@ -26,7 +26,7 @@ use super::error::{add_details_to_tonic_error, detailed_status, to_status};
 use super::small_buffers::SmallBuffers;
 use crate::engine::{Engine, EngineError};
 use crate::limits::{CLIENT_MESSAGE_BYTES_MAX, WATCHES_PER_STREAM_MAX};
-use crate::watch::{Delivery, Lane, Update, Watch, WatchError};
+use crate::watch::{Delivery, HistoryReadLimit, Update, Watch, WatchError};
 
 /// The IDs of all watches of a stream (up to 10 bytes each) and the largest event together fit in the 4 MiB that
 /// generated gRPC clients accept. An event may hold a key twice, with its new value and with its previous value.
@@ -138,7 +138,7 @@ struct WatchStream {
     /// The response to a request, which had to wait for `merge_candidate` to be sent. It is sent before any other.
     queued_response: Option<EncodedResponse>,
     /// Limits how many watches of this stream read the history on disk at once.
-    history_read_limit: Lane,
+    history_read_limit: HistoryReadLimit,
     /// Resolves when this node can no longer serve any watch.
     terminated: Pin<Box<dyn Future<Output = EngineError> + Send>>,
     /// Resolves when the caller may have lost the permission for some of the watches.
@@ -148,10 +148,9 @@ struct WatchStream {
 
 impl WatchStream {
     fn new(engine: Engine, requests: Streaming<v1::WatchRequest>) -> Result<Self, Status> {
-        // The hub dispatches the store's changes to all watches of this node.
-        let Some(hub) = engine.watches() else { return Err(to_status(WatchError::Disabled.into())) };
+        let Some(registry) = engine.watches() else { return Err(to_status(WatchError::Disabled.into())) };
         // `stale` resolves when this node is partitioned from the leader or lags too far behind it.
-        let (stopped, stale, node) = (hub.stopped(), engine.until_too_stale_for_watches(), engine.clone());
+        let (stopped, stale, node) = (registry.stopped(), engine.until_too_stale_for_watches(), engine.clone());
         let terminated = Box::pin(async move {
             tokio::select! {
                 () = stopped => EngineError::from(WatchError::Stopping),
@@ -161,7 +160,7 @@ impl WatchStream {
                 },
             }
         });
-        let (group_by_id, groups, history_read_limit) = (HashMap::new(), SelectAll::new(), Lane::default());
+        let (group_by_id, groups, history_read_limit) = (HashMap::new(), SelectAll::new(), HistoryReadLimit::default());
         let (is_input_open, merge_candidate, queued_response, has_ended) = (true, None, None, false);
         let permissions_changed = Box::pin(engine.permissions_changed());
         Ok(Self {

@@ -50,7 +50,7 @@ pub(crate) async fn poll_pause() {
 
 /// Waits for the entry that a new cluster proposes by itself, which would otherwise land among those of the test.
 pub(crate) async fn until_plans_are_accepted(kv: &KvStateMachine) {
-    until("the new cluster accepts plans", || kv.current().state().newer_commands).await;
+    until("the new cluster accepts plans", || kv.current().state().uses_etcd_commands).await;
 }
 
 /// Long timeouts: a busy machine must not depose the leader. Nothing waits for a lease to end: the first election needs
@@ -112,7 +112,7 @@ pub(crate) fn consensus_config(
         client_address: itself.map(|member| member.address.clone()).unwrap_or_default(),
         application_address: String::new(),
         timings: config.raft.timings(),
-        persistence: config.raft.persistence.promise(),
+        persistence: config.raft.persistence.durability(),
         pending_bytes_max: config.raft.backpressure.max_pending_bytes,
         snapshot_directory: directory.join("snapshots"),
         snapshot_policy: SnapshotPolicy::OFF,

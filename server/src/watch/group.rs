@@ -1,7 +1,7 @@
 //! A group of watches with the same keys and options: they read the same *deliveries* (batches of events), each at its
 //! own pace. The group's *window* buffers the most recent deliveries.
 //!
-//! The *hub*, one for each node, *dispatches* changes: it adds each applied change to the windows of the matching
+//! The *registry*, one for each node, *dispatches* changes: it adds each applied change to the windows of the matching
 //! groups. A watch's *cursor* is the revision up to which it has delivered events. A watch whose cursor is before the
 //! window reads the missed changes from the state machine's memory or from disk.
 
@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use super::delivery::Delivery;
 use super::filter::WatchFilter;
 
-/// Identifies a watch within its hub.
+/// Identifies a watch within its registry.
 pub(super) type WatchId = u64;
 
 /// All watches with one filter.
@@ -45,7 +45,8 @@ pub(super) enum WindowLookup {
 }
 
 impl Group {
-    /// A group without watches, whose window begins after `dispatched`, the last revision that the hub has dispatched.
+    /// A group without watches, whose window begins after `dispatched`, the last revision that the registry has
+    /// dispatched.
     pub(super) fn new(filter: WatchFilter, dispatched: Revision) -> Self {
         let (deliveries, waiting) = (VecDeque::new(), HashMap::new());
         Self { filter, window: Mutex::new(Window { after: dispatched, deliveries, waiting, watch_count: 0 }) }

@@ -2,13 +2,13 @@
 //! none lost and none twice, and only once it can be read on this node.
 //!
 //! ```text
-//! KvStateMachine ──changes──▶ Hub ──delivery──▶ window of a Group ◀──cursor── Watch ──▶ its consumer
-//!        │                    (one task)        (equal watches)               (as fast as the consumer)
-//!        └── memory, then the history on disk ◀── a cursor the window does not reach ──┘
+//! KvStateMachine ──changes──▶ registry ──delivery──▶ window of a Group ◀──cursor── Watch ──▶ its consumer
+//!        │                    (one task)            (equal watches)               (as fast as the consumer)
+//!        └── memory, then the history on disk ◀── a cursor the window does not reach ───────┘
 //! ```
 //!
 //! A *consumer*, such as a gRPC stream, pulls events from its watches. A *group* is a set of watches with the same keys
-//! and options, and a *delivery* is a batch of their events. The hub matches a log entry once for each group, and
+//! and options, and a *delivery* is a batch of their events. The registry matches a log entry once for each group, and
 //! buffers the delivery in the group's *window*. The windows of all groups together are bounded in bytes; a delivery is
 //! encoded when the first consumer takes it. A watch keeps only a cursor, the revision up to which it has delivered
 //! events, so a slow watch costs the others nothing: it reads the state machine's memory or the history until its
@@ -17,10 +17,10 @@
 //! A *mass deletion*, a log entry that deletes very many keys, may be as large as the store, so it enters no window.
 //! Its watches share it with the state machine, and encode it one response at a time.
 //!
-//! A `Watch` is a stream of `Update`s: deliveries and progress notifications. A `Lane` limits how many watches of one
-//! consumer read the history at once. `block_in_place_if_many` keeps work on a very large revision from blocking other
-//! Tokio tasks. `filter` matches a change against one watch, `index` finds the groups that match a key, and `selection`
-//! holds the changes of a delivery.
+//! A `Watch` is a stream of `Update`s: deliveries and progress notifications. A `HistoryReadLimit` limits how many
+//! watches of one consumer read the history at once. `block_in_place_if_many` keeps work on a very large revision from
+//! blocking other Tokio tasks. `filter` matches a change against one watch, `index` finds the groups that match a key,
+//! and `selection` holds the changes of a delivery.
 //!
 //! This module knows nothing of gRPC, and never makes the state machine wait.
 
@@ -29,8 +29,8 @@ mod catch_up;
 mod delivery;
 mod filter;
 mod group;
-mod hub;
 mod index;
+mod registry;
 mod selection;
 mod stream;
 #[cfg(test)]
@@ -41,9 +41,9 @@ use std::sync::Arc;
 use d_engine_proto::{ErrorCode, Revision};
 
 pub(crate) use blocking::block_in_place_if_many;
-pub use catch_up::Lane;
+pub use catch_up::HistoryReadLimit;
 pub use delivery::Delivery;
-pub use hub::{Hub, HubSettings};
+pub use registry::{RegistrySettings, WatchRegistry};
 pub use stream::{Update, Watch};
 
 use crate::state_machine::kv::KvError;

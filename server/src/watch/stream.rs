@@ -11,7 +11,7 @@
 //! The cursor is all that a watch keeps: the next read begins there, from any source, and nothing at or before the
 //! cursor is ever delivered again. A slow watch loses nothing: it only reads from a slower source.
 //!
-//! The *hub*, one for each node, *dispatches* applied changes to the windows. It also starts a periodic *round* of
+//! The *registry*, one for each node, *dispatches* applied changes to the windows. It also starts a periodic *round* of
 //! bookmarks, in which a watch sends at most one. The *consumer*, such as a gRPC stream, polls the watch.
 
 use std::fmt;
@@ -24,10 +24,10 @@ use d_engine_proto::Revision;
 
 use super::WatchError;
 use super::blocking::CHANGES_AT_ONCE_MAX;
-use super::catch_up::{self, CatchUpChunk, Lane, PendingChunk};
+use super::catch_up::{self, CatchUpChunk, HistoryReadLimit, PendingChunk};
 use super::delivery::Delivery;
 use super::group::{Group, WatchId, WindowLookup};
-use super::hub::HubShared;
+use super::registry::RegistryShared;
 
 /// An item of a watch's stream.
 #[derive(Clone, Debug)]
@@ -40,14 +40,14 @@ pub enum Update {
 
 /// A watch. Dropping it ends it.
 pub struct Watch {
-    hub: Arc<HubShared>,
+    registry: Arc<RegistryShared>,
     group: Arc<Group>,
     /// Identifies this watch, and its waker, within the group.
     id: WatchId,
     /// The number of watches that this one represents: itself, and those that `join` merged into it.
     merged_watches: usize,
     /// Limits how many watches of this consumer read the history on disk at the same time.
-    history_read_limit: Lane,
+    history_read_limit: HistoryReadLimit,
     /// The revision that the node had applied when the watch began.
     applied: Revision,
     /// The first revision to deliver.
@@ -57,7 +57,7 @@ pub struct Watch {
     /// The greatest revision that the consumer was told about, by an event or a bookmark. It starts just before `from`.
     /// It is never ahead of `cursor`, and a bookmark is sent only if it is behind.
     last_reported: Revision,
-    /// The hub's round of bookmarks when this watch last sent a bookmark, or else when it began.
+    /// The registry's round of bookmarks when this watch last sent a bookmark, or else when it began.
     bookmark_round: u64,
     state: State,
 }
@@ -76,18 +76,18 @@ enum State {
 
 impl Watch {
     pub(super) fn new(
-        hub: Arc<HubShared>,
+        registry: Arc<RegistryShared>,
         group: Arc<Group>,
         id: WatchId,
         applied: Revision,
         from: Revision,
         cursor: Revision,
-        history_read_limit: Lane,
+        history_read_limit: HistoryReadLimit,
     ) -> Self {
-        let bookmark_round = hub.bookmark_round();
+        let bookmark_round = registry.bookmark_round();
         let (merged_watches, last_reported, state) = (1, Revision(from.get().saturating_sub(1)), State::Starting);
         Self {
-            hub,
+            registry,
             group,
             id,
             merged_watches,
@@ -116,7 +116,7 @@ impl Watch {
     pub(crate) fn part(&mut self) {
         if self.merged_watches > 1 {
             self.merged_watches -= 1;
-            self.hub.leave(&self.group, 1);
+            self.registry.leave(&self.group, 1);
         } else {
             self.end();
         }
@@ -146,9 +146,9 @@ impl Watch {
         let mut progress = self.cursor;
         if matches!(self.state, State::Starting | State::Synced) {
             // The closure runs under the window's lock, and only if the window has nothing after the cursor. No
-            // matching change is then pending up to `dispatched()`, the last revision that the hub has dispatched.
+            // matching change is then pending up to `dispatched()`, the last revision that the registry has dispatched.
             self.group.next_delivery_after(self.cursor, self.id, || {
-                progress = progress.max(self.hub.dispatched());
+                progress = progress.max(self.registry.dispatched());
                 None
             });
         }
@@ -169,7 +169,7 @@ impl Watch {
         loop {
             let update = match &mut self.state {
                 State::Ended => return Poll::Ready(None),
-                _ if self.hub.is_stopping() => Err(WatchError::Stopping),
+                _ if self.registry.is_stopping() => Err(WatchError::Stopping),
                 State::Reading(reading) => match ready!(reading.as_mut().poll(context)) {
                     Ok(chunk) => {
                         self.state = State::Behind;
@@ -195,17 +195,17 @@ impl Watch {
     /// Takes the next update from the group's window, or catches up if the window begins after the cursor.
     /// `Ready(None)` means that there is no update yet, and that the caller has to continue its loop.
     fn poll_window(&mut self, context: &mut Context<'_>) -> Poll<Option<Update>> {
-        let (hub, round, last_reported) = (&self.hub, self.bookmark_round, self.last_reported);
+        let (registry, round, last_reported) = (&self.registry, self.bookmark_round, self.last_reported);
         let mut cursor = self.cursor;
         let mut waits = false;
         let next = self.group.next_delivery_after(self.cursor, self.id, || {
             // This closure runs only if the window has nothing after the cursor. Every matching change up to revision
-            // `hub.dispatched()` is in the window, so the cursor may skip ahead to that revision. The window's lock is
-            // held, so any later change wakes this watch.
-            cursor = cursor.max(hub.dispatched());
-            // Wait, unless the hub is stopping or a bookmark is due: a new round has begun, and the cursor has
+            // `registry.dispatched()` is in the window, so the cursor may skip ahead to that revision. The window's
+            // lock is held, so any later change wakes this watch.
+            cursor = cursor.max(registry.dispatched());
+            // Wait, unless the registry is stopping or a bookmark is due: a new round has begun, and the cursor has
             // advanced.
-            waits = !hub.is_stopping() && (hub.bookmark_round() == round || cursor <= last_reported);
+            waits = !registry.is_stopping() && (registry.bookmark_round() == round || cursor <= last_reported);
             waits.then(|| context.waker().clone())
         });
         match next {
@@ -217,9 +217,10 @@ impl Watch {
             WindowLookup::UpToDate => {
                 self.state = State::Synced;
                 self.cursor = cursor;
-                // The consumer has not been told about this progress, so ask the hub for another round of bookmarks.
+                // The consumer has not been told about this progress, so ask the registry for another round of
+                // bookmarks.
                 if waits && cursor > last_reported {
-                    hub.request_bookmark();
+                    registry.request_bookmark();
                 }
                 if waits { Poll::Pending } else { Poll::Ready(self.bookmark()) }
             }
@@ -231,24 +232,24 @@ impl Watch {
     /// filtered here. Otherwise this starts a read on a thread that may block.
     fn catch_up(&mut self, context: &mut Context<'_>) -> Poll<Option<Update>> {
         if matches!(self.state, State::Synced) {
-            self.hub.metrics.watch_overrun();
+            self.registry.metrics.watch_overrun();
             self.state = State::Behind;
         }
         if let Some(revision) = self.single_key_unchanged_through() {
             return Poll::Ready(self.advance(None, revision));
         }
         // One list of changes for each log entry.
-        let entries = self.hub.kv.cached_changes_after(self.cursor, self.hub.settings.chunk_bytes);
+        let entries = self.registry.kv.cached_changes_after(self.cursor, self.registry.settings.chunk_bytes);
         // `None`: the changes are no longer in memory, so they are read from disk.
         let entries = entries.unwrap_or_default();
         let are_few = entries.iter().map(|changes| changes.len()).sum::<usize>() <= CHANGES_AT_ONCE_MAX;
         let recent = if are_few { CatchUpChunk::from_memory(&entries, &self.group.filter, self.cursor) } else { None };
         let Some(CatchUpChunk { delivery, through }) = recent else {
             if entries.is_empty() {
-                self.hub.metrics.watch_history_read();
+                self.registry.metrics.watch_history_read();
             }
             self.state = State::Reading(catch_up::read_next_chunk(
-                &self.hub,
+                &self.registry,
                 &self.group,
                 self.cursor,
                 entries,
@@ -270,7 +271,7 @@ impl Watch {
     /// watches may resume at once, and each would otherwise look through the changes of all other keys.
     fn single_key_unchanged_through(&self) -> Option<Revision> {
         let first = self.cursor.next();
-        self.hub
+        self.registry
             .kv
             .with_store(|store| self.group.filter.is_single_key_unchanged_from(first, store).then(|| store.revision()))
     }
@@ -280,19 +281,20 @@ impl Watch {
         self.cursor = self.cursor.max(through);
         let Some(delivery) = delivery else { return self.bookmark() };
         self.last_reported = self.last_reported.max(delivery.last_revision());
-        self.hub.metrics.watch_events(delivery.event_count() * self.merged_watches);
+        self.registry.metrics.watch_events(delivery.event_count() * self.merged_watches);
         Some(Update::Events(delivery))
     }
 
-    /// A bookmark, if the hub has begun a new round and the cursor is ahead of the last revision that was reported.
+    /// A bookmark, if the registry has begun a new round and the cursor is ahead of the last revision that was
+    /// reported.
     fn bookmark(&mut self) -> Option<Update> {
-        let round = self.hub.bookmark_round();
+        let round = self.registry.bookmark_round();
         if round == self.bookmark_round || self.cursor <= self.last_reported {
             return None;
         }
         self.bookmark_round = round;
         self.last_reported = self.cursor;
-        (0..self.merged_watches).for_each(|_| self.hub.metrics.watch_bookmark());
+        (0..self.merged_watches).for_each(|_| self.registry.metrics.watch_bookmark());
         Some(Update::Bookmark(self.cursor))
     }
 
@@ -300,7 +302,7 @@ impl Watch {
         if !matches!(self.state, State::Ended) {
             self.state = State::Ended;
             self.group.remove_waker(self.id);
-            self.hub.leave(&self.group, self.merged_watches);
+            self.registry.leave(&self.group, self.merged_watches);
         }
     }
 }

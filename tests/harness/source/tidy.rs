@@ -169,16 +169,9 @@ const RETIRED_TYPES: &[(&str, &str)] = &[
     ("Truth", "reference"),
 ];
 
-/// Released names, which keep their retired word: the start of the paths that may use the name, and the name.
-const RELEASED_NAMES: &[(&str, &str)] = &[
-    ("server/src/", "CHECK_PATIENCE"),
-    ("server/src/config/", "Place"),
-    ("server/src/consensus/election/transfer.rs", "patience"),
-    ("server/src/consensus/handle.rs", "accused"),
-    ("server/src/consensus/handle.rs", "reigning"),
-    // The last release's CLI tests import it.
-    ("tests/harness/wait.rs", "PATIENCE"),
-];
+/// The names with a retired word that rustdoc shows to users: the start of the paths that may use one, and the name.
+const PUBLIC_NAMES: [(&str, &str); 2] =
+    [("server/src/config/", "Place"), ("server/src/consensus/election/transfer.rs", "patience")];
 
 /// The modules that leave fsync to `storage/durable_file.rs`.
 const NO_FSYNC_IN: [&str; 3] = ["server/src/consensus", "server/src/node", "server/src/tls"];
@@ -457,10 +450,10 @@ fn retired_identifiers(file: &SourceFile, violations: &mut Vec<Violation>) {
     if !uses_standard_terms(file) {
         return;
     }
-    let is_released = |name| RELEASED_NAMES.iter().any(|(path, known)| *known == name && file.path.starts_with(path));
+    let is_public = |name| PUBLIC_NAMES.iter().any(|(path, known)| *known == name && file.path.starts_with(path));
     for (line, name) in identifiers(&file.text) {
         if let Some((retired, standard)) = retired_term(name)
-            && !is_released(name)
+            && !is_public(name)
         {
             let rule = format!("`{name}` uses the retired term `{retired}`: write {standard}");
             violations.push(Violation { path: file.path.clone(), line, rule });

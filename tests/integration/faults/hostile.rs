@@ -205,13 +205,13 @@ async fn thousands_of_idle_connections_are_served_or_refused_and_leave_the_rest_
     let mut steady = Steady::start(leader.direct(wait::TIMEOUT)).await;
     // The count must not change by itself later: each follower opens three connections, and this test has two.
     // For a moment after its start, the leader also has one to itself.
-    let settled = || async { Figures::of(leader).await.filter(|now| now.connections == 8) };
+    let settled = || async { Usage::of(leader).await.filter(|now| now.connections == 8) };
     let before = wait::until("only the lasting connections", wait::TIMEOUT, settled).await;
 
     let total_before = before.connections + before.refused;
     let counted = |opened: usize| {
         wait::until("every connection to be served or refused", wait::TIMEOUT, move || async move {
-            Figures::of(leader).await.filter(|now| now.connections + now.refused >= total_before + opened)
+            Usage::of(leader).await.filter(|now| now.connections + now.refused >= total_before + opened)
         })
     };
     let mut idle = Vec::with_capacity(count);
@@ -244,7 +244,7 @@ async fn thousands_of_idle_connections_are_served_or_refused_and_leave_the_rest_
 
     drop(idle);
     wait::until("connections and files to be given back", wait::TIMEOUT, || async {
-        let now = Figures::of(leader).await?;
+        let now = Usage::of(leader).await?;
         (now.connections == before.connections && now.files <= before.files + 8).then_some(())
     })
     .await;
@@ -329,14 +329,14 @@ fn is_closed(stream: &TcpStream) -> bool {
 
 /// The state of a node, by its metrics.
 #[derive(Debug)]
-struct Figures {
+struct Usage {
     connections: usize,
     refused: usize,
     files: usize,
     memory: usize,
 }
 
-impl Figures {
+impl Usage {
     async fn of(node: &Node) -> Option<Self> {
         let (_, text) = http::get(node.http_address, "/metrics").await.ok()?;
         let figure = |name: &str| {

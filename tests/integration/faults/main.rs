@@ -14,6 +14,6 @@ mod lease_hole;
 mod mass_deletion;
 mod minority;
 mod network;
-mod poison;
+mod panics;
 mod remedies;
 mod stepped_clock;

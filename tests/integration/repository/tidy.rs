@@ -85,7 +85,7 @@ fn the_parts_of_a_crate_know_only_what_they_stand_on() {
     is_refused("client-rust/src/misc.rs", "", "has no place among the parts of client-rust/src/");
     is_refused("client-rust/src/misc/mod.rs", "", "has no place among the parts of client-rust/src/");
     is_refused("server/src/misc/mod.rs", "", "has no place among the parts of server/src/");
-    is_refused("server/src/watch/hub.rs", "use crate::engine::Engine;", "`watch` must not know `engine`");
+    is_refused("server/src/watch/registry.rs", "use crate::engine::Engine;", "`watch` must not know `engine`");
     is_refused("server/src/limits.rs", "use crate::config;", "`limits` must not know `config`");
     is_refused("server/src/config/mod.rs", "pub(crate) use crate::consensus::Timings;", "must not know `consensus`");
     let peers = "server/src/consensus/peers/network.rs";
@@ -97,7 +97,7 @@ fn the_parts_of_a_crate_know_only_what_they_stand_on() {
     for (path, downwards) in [
         (peers, "use super::wire;\nuse crate::consensus::log::Raft;\nuse crate::storage::Vote;"),
         ("client-rust/src/calls/call.rs", "use crate::connection::Address;"),
-        ("server/src/engine/mod.rs", "use crate::watch::Hub;\ncrate::faults::reached();"),
+        ("server/src/engine/mod.rs", "use crate::watch::WatchRegistry;\ncrate::faults::reached();"),
         ("server/src/engine/tests.rs", "use crate::services::serve;"),
     ] {
         let rules = planted(path, downwards);
@@ -211,15 +211,14 @@ fn a_retired_identifier_is_seen() {
         "// Door\n/// Door\n/* Door\nDoor */",
         r#"("Door \" Door\n Door", b"Door", '"', "Door", '\"', "Door", '\'', "Door")"#,
         r##"(r#"" Door"#, br"\", "Door")"##,
-        "limits::CHECK_PATIENCE",
     ] {
         assert_eq!(retired("server/src/lib.rs", text), [0; 0], "{text}");
     }
     // Each kind of comment and literal ends where it should.
     let after_literals = "// \"\nf::<'a>(\"é\n\\\\\", Door);\n(r\"\\\", '\"', 'é', r#type, /* \" */ Door)";
     assert_eq!(retired("server/src/lib.rs", after_literals), [3, 4]);
-    assert_eq!(retired("tests/harness/wait.rs", "PATIENCE"), [0; 0]);
-    assert_eq!(retired("tests/harness/lib.rs", "PATIENCE"), [1]);
+    assert_eq!(retired("server/src/config/error.rs", "Place"), [0; 0]);
+    assert_eq!(retired("server/src/node.rs", "Place"), [1]);
     assert_eq!(retired("bindings/uniffi/src/lib.rs", "patience_ms"), [0; 0]);
     assert_eq!(retired("cli/README.md", "Door"), [0; 0]);
 }

@@ -67,7 +67,7 @@ pub(crate) struct Slowdown {
     pub(crate) end: Duration,
 }
 
-/// Tasks, by the names that they have in the server's `Poison::guard`.
+/// Tasks, by the names that they have in the server's `FatalError::guard`.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Tasks {
     Named(&'static str),

@@ -5,12 +5,12 @@ use std::sync::Arc;
 use std::sync::mpsc::sync_channel;
 
 use bytes::Bytes;
-use d_engine::server::consensus::{Poison, instruction_guard};
+use d_engine::server::consensus::{FatalError, instruction_guard};
 use d_engine::server::metrics::Metrics;
 use d_engine::server::state_machine::kv::KvStateMachine;
 use d_engine::server::state_machine::{CommittedEntry, EntryContent, StateMachine, StoreTime};
 use d_engine::server::storage::LogPosition;
-use d_engine::server::watch::{Hub, HubSettings, Lane, Update};
+use d_engine::server::watch::{HistoryReadLimit, RegistrySettings, Update, WatchRegistry};
 use d_engine_proto::{LogIndex, Term, v1};
 use prost::Message;
 use tokio::sync::Semaphore;
@@ -105,12 +105,17 @@ fn count_append() {
 fn count_fan_out(kv: &Arc<KvStateMachine>, mut log: Log) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     let _within = runtime.enter();
-    let hub = Hub::start(kv.clone(), HubSettings::default(), Arc::new(Metrics::default()), &Poison::default());
+    let registry = WatchRegistry::start(
+        kv.clone(),
+        RegistrySettings::default(),
+        Arc::new(Metrics::default()),
+        &FatalError::default(),
+    );
     let range = v1::KeyRange { start: key(1), end: key(2) };
     let create = v1::WatchCreate { range: Some(range), ..v1::WatchCreate::default() };
     let taken = Arc::new(Semaphore::new(0));
     for _ in 0..WATCHERS {
-        let mut watch = hub.watch(&create, &Lane::default()).expect("a watch");
+        let mut watch = registry.watch(&create, &HistoryReadLimit::default()).expect("a watch");
         let taken = taken.clone();
         runtime.spawn(async move {
             while let Some(update) = watch.next().await {

@@ -158,7 +158,7 @@ const NOT_LEADING: u64 = u64::MAX;
 
 /// A store time, and the term in which it was counted. It is valid only in that term.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Stamp {
+pub(crate) struct TermTime {
     /// Store time.
     pub(crate) store_time: StoreTime,
     /// The term.
@@ -349,11 +349,11 @@ impl Leadership {
         self.is_leading.subscribe()
     }
 
-    /// The stamp of a new batch. `None` before the store clock runs: the batch then carries no time, and store time
-    /// does not move when it is applied.
-    pub(crate) fn stamp(&self) -> Option<Stamp> {
+    /// The term and the store time of a new batch. `None` before the store clock runs: the batch then carries no time,
+    /// and store time does not move when it is applied.
+    pub(crate) fn term_time(&self) -> Option<TermTime> {
         let leader_term = self.leader_term.lock();
-        Some(Stamp { store_time: self.store_time()?, term: leader_term.clock_term? })
+        Some(TermTime { store_time: self.store_time()?, term: leader_term.clock_term? })
     }
 
     /// Lets the store clock run until the moment `until`: from `applied` if `term` is new, and otherwise from its
@@ -363,8 +363,8 @@ impl Leadership {
         let is_same_term = leader_term.clock_term == term;
         if term.is_some() {
             // The clock is read after `applied`, so every applied entry was proposed before this moment. It is read
-            // under the lock that `stamp` takes, so that no two stamps are further apart than the moments at which they
-            // were taken.
+            // under the lock that `term_time` takes, so that no two store times are further apart than the moments at
+            // which they were taken.
             let (now, until) = (nanoseconds(Moment::now()), nanoseconds(until));
             // `max` is the limit of the store time so far (0: a new term).
             let (store_now, max) = if is_same_term {
@@ -671,7 +671,7 @@ mod tests {
         wait_until(until);
         let stopped = leadership.store_time().unwrap();
         wait_until(until + Duration::from_millis(20));
-        assert_eq!(leadership.stamp().unwrap().store_time, stopped, "also if the monitor does not run");
+        assert_eq!(leadership.term_time().unwrap().store_time, stopped, "also if the monitor does not run");
         for stale in [until, Moment::default()] {
             leadership.update_store_clock(Some(3), seconds(1000), stale);
             assert_eq!(leadership.store_time(), Some(stopped));
@@ -687,15 +687,15 @@ mod tests {
     #[test]
     fn store_clock_is_monotonic_within_a_term() {
         let leadership = Leadership::new();
-        assert_eq!((leadership.store_time(), leadership.stamp()), (None, None));
+        assert_eq!((leadership.store_time(), leadership.term_time()), (None, None));
         leadership.update_store_clock(Some(3), seconds(1000), in_one_hour());
         let mut last = seconds(1000);
         for _ in 0..1000 {
             let store_now = leadership.store_time().unwrap();
-            let stamp = leadership.stamp().unwrap();
-            assert!(last <= store_now && store_now <= stamp.store_time);
-            assert_eq!(stamp.term, 3);
-            last = stamp.store_time;
+            let term_time = leadership.term_time().unwrap();
+            assert!(last <= store_now && store_now <= term_time.store_time);
+            assert_eq!(term_time.term, 3);
+            last = term_time.store_time;
             // Entries that are applied meanwhile do not move the clock.
             leadership.update_store_clock(Some(3), seconds(5), in_one_hour());
         }
@@ -781,9 +781,9 @@ mod tests {
                 assert!(!*leadership.leading_changes().borrow());
             }
             let before = Moment::now();
-            let term = leadership.stamp().map_or(8, |stamp| stamp.term + 2);
+            let term = leadership.term_time().map_or(8, |term_time| term_time.term + 2);
             leadership.update_store_clock(Some(term), seconds(7), in_one_hour());
-            let Stamp { store_time, term: stamped } = leadership.stamp().unwrap();
+            let TermTime { store_time, term: stamped } = leadership.term_time().unwrap();
             assert!(store_time >= seconds(7) && store_time.0 <= seconds(7).0 + Moment::now().since(before));
             assert_eq!(stamped, term);
             assert!(*leadership.leading_changes().borrow());

@@ -42,7 +42,7 @@ pub(crate) use failover::Failover;
 pub(crate) use latency::{LatencyTracker, TIMEOUT_GROWTH_MAX};
 pub(crate) use leader_lag::{LAG_SAMPLE_INTERVAL, LeaderLag};
 pub use leadership::{LeaderInfo, Role};
-pub(crate) use leadership::{Leadership, LeadershipMonitor, Stamp, VotePromiseDurations, publish_if_changed};
+pub(crate) use leadership::{Leadership, LeadershipMonitor, TermTime, VotePromiseDurations, publish_if_changed};
 pub(crate) use liveness::{UnresponsiveMembers, describe_lag, responsive_members};
 pub(crate) use priorities::{LeaderPriorities, MANUAL_TRANSFER_HOLD};
 pub(crate) use promise::VotePromise;

@@ -2,17 +2,16 @@
 //!
 //! - `start_error`: every error that stops a node, at startup or later.
 //! - `membership_refused`: the errors by which peers show that this node must not run as a member.
-//! - `poison`: `Poison` holds the node's first fatal error; like a poisoned mutex, a failed node stays failed.
-//!   `ThreadPanicGuard` turns the panic of a thread into such an error.
+//! - `fatal_error`: `FatalError` holds the node's first fatal error, and guards the tasks whose panic is one.
 //! - `stop_record`: a file that records why a member stopped, and keeps it stopped even if its supervisor restarts it.
 
+mod fatal_error;
 mod membership_refused;
-mod poison;
 mod start_error;
 mod stop_record;
 
+pub use fatal_error::FatalError;
+pub(crate) use fatal_error::ThreadPanicGuard;
 pub use membership_refused::MembershipRefused;
-pub use poison::Poison;
-pub(crate) use poison::ThreadPanicGuard;
 pub use start_error::StartError;
 pub(crate) use stop_record::{StopReason, StopRecord};

@@ -17,7 +17,7 @@ use openraft::{OptionalSend, RaftSnapshotBuilder};
 use tokio::sync::watch;
 
 use super::store::Log;
-use crate::consensus::failure::{Poison, StartError};
+use crate::consensus::failure::{FatalError, StartError};
 use crate::consensus::snapshots::{Snapshot, SnapshotStore};
 use crate::consensus::types::{
     BatchResponses, LogId, Payload, RaftMembership, SnapshotMeta, StoredMembership, TypeConfig, entry, to_log_id,
@@ -49,7 +49,7 @@ pub(crate) struct Applier {
     snapshots: Arc<SnapshotStore>,
     metrics: Arc<Metrics>,
     /// Holds the fatal error that stops the node.
-    poison: Poison,
+    fatal_error: FatalError,
     /// The end of the log at startup. A *consistency check* is an entry after which every member computes a digest of
     /// its state, for the leader to compare. Checks up to this position are only being replayed, and no leader waits
     /// for their result, so no digest is computed for them.
@@ -66,17 +66,17 @@ impl Applier {
         applied: watch::Sender<ApplyProgress>,
         snapshots: Arc<SnapshotStore>,
         metrics: Arc<Metrics>,
-        poison: Poison,
+        fatal_error: FatalError,
     ) -> Self {
         let durable = log.watch_durable_position();
         let (replay_end, digests) = (*durable.borrow(), watch::Sender::default());
-        Self { state_machine, log, durable, applied, snapshots, metrics, poison, replay_end, digests }
+        Self { state_machine, log, durable, applied, snapshots, metrics, fatal_error, replay_end, digests }
     }
 
     /// Stops the node with the typed error, because openraft would pass on only its text.
     fn fail(&self, error: StorageError) -> io::Error {
         let error = Arc::new(error);
-        self.poison.fail(StartError::Storage(error.clone()));
+        self.fatal_error.fail(StartError::Storage(error.clone()));
         io::Error::other(error)
     }
 

@@ -43,7 +43,7 @@ use tokio::time::MissedTickBehavior;
 
 use super::applier::{ApplyProgress, Raft};
 use crate::clock::Moment;
-use crate::consensus::failure::{Poison, StartError};
+use crate::consensus::failure::{FatalError, StartError};
 use crate::consensus::snapshots::{Snapshot, SnapshotCatchUpTracker, SnapshotStore};
 use crate::consensus::types::{LogId, to_log_position};
 use crate::limits::{
@@ -220,12 +220,13 @@ impl PurgeProgress {
 }
 
 impl CompactionTask {
-    pub(crate) fn start(self, poison: &Poison) -> Compactor {
+    pub(crate) fn start(self, fatal_error: &FatalError) -> Compactor {
         let (requests, incoming) = mpsc::channel(1);
         let snapshots = Arc::clone(&self.snapshots);
         let (phase_tx, phase) = watch::channel(SnapshotPhase::Unspecified);
         // The guard turns a panic of the task into a fatal error of the node.
-        let task = tokio::spawn(poison.guard("log compaction", self.run(incoming, phase_tx, poison.failure())));
+        let task =
+            tokio::spawn(fatal_error.guard("log compaction", self.run(incoming, phase_tx, fatal_error.failure())));
         Compactor { requests, snapshots, phase, task: Mutex::new(Some(task)) }
     }
 

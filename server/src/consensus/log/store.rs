@@ -33,7 +33,7 @@ use super::window::{READ_BYTES_MAX, RecentEntries};
 use super::write_times::{LogWriteTimes, VoteWriteTiming};
 use crate::clock::Moment;
 use crate::config::consensus::Persistence;
-use crate::consensus::failure::{Poison, ThreadPanicGuard};
+use crate::consensus::failure::{FatalError, ThreadPanicGuard};
 use crate::consensus::types::{
     Entry, LogId, Payload, RaftVote, TypeConfig, entry, from_storage_vote, to_log_id, to_log_position, to_storage_vote,
 };
@@ -89,7 +89,7 @@ impl Log {
         state: &StorageState,
         persistence: Persistence,
         metrics: Arc<Metrics>,
-        poison: &Poison,
+        fatal_error: &FatalError,
     ) -> io::Result<Self> {
         let (jobs, queue) = mpsc::channel(JOBS_MAX);
         let (durable_sender, durable) = watch::channel(state.last.or(state.purged));
@@ -98,7 +98,7 @@ impl Log {
             Persistence::DiskFirst => None,
             Persistence::MemFirst { entries, interval } => {
                 // While the thread holds this guard, a panic in the thread becomes a fatal error of the node.
-                let guard = poison.guard_thread("the log sync thread");
+                let guard = fatal_error.guard_thread("the log sync thread");
                 Some(Flusher::start(engine.clone(), disk_error.clone(), entries, interval, guard)?)
             }
         };
@@ -121,7 +121,7 @@ impl Log {
         let writer =
             Writer { engine, flusher, durable: durable_sender, disk_error, metrics, times: write_times.clone() };
         let weak_shared = Arc::downgrade(&shared);
-        let guard = poison.guard_thread("the log writer");
+        let guard = fatal_error.guard_thread("the log writer");
         let take_committed = move || weak_shared.upgrade().and_then(|shared| shared.committed.lock().take());
         let thread = DedicatedThread::start("d-engine-log", writer.run(queue, take_committed, guard))?;
         *shared.writer.lock() = Some(thread);
@@ -544,7 +544,7 @@ mod tests {
 
     fn start_as(engine: Arc<dyn StorageEngine>, persistence: Persistence) -> Log {
         let state = engine.state().unwrap();
-        Log::start(engine, &state, persistence, Arc::default(), &Poison::default()).unwrap()
+        Log::start(engine, &state, persistence, Arc::default(), &FatalError::default()).unwrap()
     }
 
     fn blank(term: u64, index: u64) -> Entry {

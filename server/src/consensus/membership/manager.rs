@@ -38,7 +38,7 @@ use super::replacement::ReplacementQueue;
 use super::request::{ChangeError, ChangeRequest};
 use super::view::LeaderView;
 use crate::consensus::election::{DiskRollbackTracker, Leadership, LeadershipTransfer, UnresponsiveMembers};
-use crate::consensus::failure::Poison;
+use crate::consensus::failure::FatalError;
 use crate::consensus::log::Raft;
 use crate::consensus::peers::{Peers, RateLimitedWarning};
 use crate::consensus::requests::Forwarding;
@@ -122,16 +122,16 @@ enum Action {
 }
 
 impl MembershipTask {
-    /// Spawns the tasks. `poison.guard` turns a panic of a task into a fatal error of the node.
-    pub(crate) fn start(self, poison: &Poison) -> MembershipManager {
+    /// Spawns the tasks.
+    pub(crate) fn start(self, fatal_error: &FatalError) -> MembershipManager {
         let (changes, requests) = mpsc::channel(MEMBER_CHANGES_WAITING_MAX);
         let (announcements, incoming_announcements) = mpsc::channel(MEMBER_CHANGES_WAITING_MAX);
-        tokio::spawn(poison.guard("membership monitoring", self.clone().follow_membership()));
-        tokio::spawn(poison.guard("self-replacement monitoring", self.clone().count_replacements()));
+        tokio::spawn(fatal_error.guard("membership monitoring", self.clone().follow_membership()));
+        tokio::spawn(fatal_error.guard("self-replacement monitoring", self.clone().count_replacements()));
         let change_lock = Arc::new(Mutex::new(()));
-        tokio::spawn(poison.guard(
+        tokio::spawn(fatal_error.guard(
             "the membership manager",
-            self.run(requests, incoming_announcements, change_lock.clone(), poison.clone()),
+            self.run(requests, incoming_announcements, change_lock.clone(), fatal_error.clone()),
         ));
         MembershipManager { changes, announcements, change_lock }
     }
@@ -182,7 +182,7 @@ impl MembershipTask {
         mut requests: mpsc::Receiver<QueuedChange>,
         mut incoming_announcements: mpsc::Receiver<Announcement>,
         change_lock: Arc<Mutex<()>>,
-        poison: Poison,
+        fatal_error: FatalError,
     ) {
         let mut raft_state = watch_server_state(&self.raft);
         let mut check_timer = tokio::time::interval(CHECK_INTERVAL);
@@ -215,7 +215,7 @@ impl MembershipTask {
                 }
                 Some((change, force, result_tx)) = requests.recv(), if idle => {
                     let (membership_task, change_lock) = (self.clone(), change_lock.clone());
-                    in_progress = Some(tokio::spawn(poison.guard(CHANGE_TASK_NAME, async move {
+                    in_progress = Some(tokio::spawn(fatal_error.guard(CHANGE_TASK_NAME, async move {
                         let _change_lock = change_lock.lock().await;
                         let changed = membership_task.change_with_retry(&change, force).await;
                         membership_task.record_change_metric(change.metric_label(), &changed);
@@ -264,7 +264,7 @@ impl MembershipTask {
                         let _change_lock = change_lock;
                         membership_task.perform(action, view).await
                     };
-                    in_progress = Some(tokio::spawn(poison.guard(CHANGE_TASK_NAME, performing)));
+                    in_progress = Some(tokio::spawn(fatal_error.guard(CHANGE_TASK_NAME, performing)));
                 }
             }
         }

@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 
 use super::network::Peers;
 use crate::consensus::election::{HealthProblem, LAG_SAMPLE_INTERVAL, LeaderLag, responsive_members};
-use crate::consensus::failure::Poison;
+use crate::consensus::failure::FatalError;
 use crate::consensus::log::{Raft, StallMonitor};
 use crate::consensus::snapshots::SnapshotStore;
 
@@ -29,7 +29,7 @@ pub(crate) struct NodeHealth {
     /// Weak, so that no task keeps a directory locked after the node has stopped.
     pub(crate) snapshots: Weak<SnapshotStore>,
     /// Holds the node's fatal error, if it has one.
-    pub(crate) poison: Poison,
+    pub(crate) fatal_error: FatalError,
 }
 
 impl NodeHealth {
@@ -49,7 +49,7 @@ impl NodeHealth {
             latency.quorum_is_slow().then_some(HealthProblem::SlowLinks),
             // A node may not campaign just after a restart, or after its disk was rolled back.
             (!failover.may_campaign()).then_some(HealthProblem::Restarted),
-            self.poison.failure().borrow().is_some().then_some(HealthProblem::Failed),
+            self.fatal_error.failure().borrow().is_some().then_some(HealthProblem::Failed),
             // This node cannot commit entries as the leader, or receives none as a follower.
             replication.problem().map(|_| HealthProblem::ReplicationStalled),
             self.snapshots.upgrade().filter(|it| it.is_current_corrupt()).map(|_| HealthProblem::CorruptSnapshot),

@@ -20,7 +20,7 @@ use tokio::time::{Instant, timeout};
 
 use super::network::Peers;
 use super::wire::append_result_from_wire;
-use crate::consensus::failure::Poison;
+use crate::consensus::failure::FatalError;
 use crate::consensus::types::{Member, RaftVote};
 use crate::limits::READ_ROUNDS_MAX;
 
@@ -49,13 +49,12 @@ impl ReadIndexHeartbeats {
         peers: &Peers,
         vote: RaftVote,
         voters: impl Iterator<Item = (u32, Member)>,
-        poison: &Poison,
+        fatal_error: &FatalError,
     ) -> Self {
         let start = |(id, member)| {
             let (queue, queued) = mpsc::channel(READ_ROUNDS_MAX);
             let voter = VoterHeartbeatTask { peers: peers.clone(), id, member, vote };
-            // `poison.guard` turns a panic in the task into a fatal error of the node.
-            tokio::spawn(poison.guard("read confirmation", voter.serve(queued)));
+            tokio::spawn(fatal_error.guard("read confirmation", voter.serve(queued)));
             (id, queue)
         };
         Self { voters: voters.map(start).collect(), preferred: Mutex::default() }

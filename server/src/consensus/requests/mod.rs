@@ -4,7 +4,7 @@
 //! - `answer`: the state machine's response to a proposed command, or the reason why there is none.
 //! - `flow`: the source of a proposal, usually a client connection. Flows get equal shares of the log's throughput.
 //! - `forwarding`: sends leader-only requests from a follower to the leader, whose `ForwardHandler` serves them.
-//! - `gathering`: a completion queue for one caller's proposals, each identified by a `Ticket`.
+//! - `completion_queue`: collects the answers to one caller's proposals, each identified by an `OperationTag`.
 //! - `proposal`: one caller's queued commands, and their memory and cost (`ProposalLoad`). `EntryRequirements` are
 //!   their constraints on the log entry that carries them, such as its term.
 //! - `proposer`: batches commands into log entries, and delivers the responses. A `PendingProposal` awaits one.
@@ -14,9 +14,9 @@
 //! - `window`: the adaptive limit on commands that are proposed and not yet applied.
 
 mod answer;
+mod completion_queue;
 mod flow;
 mod forwarding;
-mod gathering;
 mod proposal;
 mod proposer;
 mod queue;
@@ -25,9 +25,9 @@ mod rounds;
 mod window;
 
 pub(crate) use answer::{Answer, ProposeError};
+pub(crate) use completion_queue::{CompletionQueue, OperationTag};
 pub(crate) use flow::ProposalFlow;
 pub(crate) use forwarding::{ForwardHandler, Forwarding};
-pub(crate) use gathering::{Gathering, Ticket};
 pub(crate) use proposal::{EntryRequirements, ProposalLoad};
 pub(crate) use proposer::{PendingProposal, Proposer};
 pub use read_index::ReadIndexError;

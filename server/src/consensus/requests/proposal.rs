@@ -11,7 +11,7 @@ use bytes::Bytes;
 use tokio::sync::oneshot;
 
 use super::answer::{Answer, ProposeError};
-use super::gathering::{SharedCompletionQueue, Ticket};
+use super::completion_queue::{OperationTag, SharedCompletionQueue};
 use crate::consensus::types::COMMAND_OVERHEAD_BYTES;
 use crate::feature_level::FeatureLevel;
 use crate::limits::{BATCH_BYTES_MAX, BATCH_COMMANDS_MAX, PROPOSAL_OVERHEAD_BYTES};
@@ -59,7 +59,7 @@ impl std::ops::AddAssign for ProposalLoad {
 
 /// A command of a proposal.
 pub(super) struct Command {
-    pub(super) ticket: Ticket,
+    pub(super) tag: OperationTag,
     pub(super) encoded: Bytes,
     /// The state machine's estimate of the work to apply the command, beyond its size. Expressed in bytes.
     pub(super) extra_cost: u32,
@@ -111,7 +111,7 @@ impl Proposal {
     }
 
     fn respond_to_remaining(&mut self, results: &mut impl Iterator<Item = Answer>) {
-        let mut answers = mem::take(&mut self.commands).into_iter().map(|command| command.ticket).zip(results);
+        let mut answers = mem::take(&mut self.commands).into_iter().map(|command| command.tag).zip(results);
         match &mut self.recipient {
             Recipient::One(sender) => {
                 if let (Some((_, answer)), Some(sender)) = (answers.next(), sender.take()) {
@@ -132,7 +132,7 @@ impl Proposal {
         if let Recipient::Many(completions) = &self.recipient {
             // `mark_dequeued` returns false for a withdrawn command.
             let mut queue = completions.lock_for_dequeue();
-            self.commands.retain(|command| queue.mark_dequeued(command.ticket.serial));
+            self.commands.retain(|command| queue.mark_dequeued(command.tag.serial));
         }
         self.fail(error);
     }
@@ -178,7 +178,7 @@ impl Proposal {
             Recipient::Many(completions) => {
                 let mut queue = completions.lock_for_dequeue();
                 // `mark_dequeued` returns false for a withdrawn command, and prevents a later withdrawal.
-                taken.commands.retain(|command| !queue.is_caller_gone() && queue.mark_dequeued(command.ticket.serial));
+                taken.commands.retain(|command| !queue.is_caller_gone() && queue.mark_dequeued(command.tag.serial));
             }
         }
         Some((taken, load))

@@ -16,12 +16,12 @@ use tokio::sync::{Notify, oneshot, watch};
 use tokio::time::Instant;
 
 use super::answer::{Answer, ProposeError};
+use super::completion_queue::{CompletionQueue, OperationTag};
 use super::flow::ProposalFlow;
-use super::gathering::{Gathering, Ticket};
 use super::proposal::{Command, EntryRequirements, Proposal, Recipient};
 use super::queue::{Queue, Reservation};
 use crate::consensus::election::{LeaderInfo, Leadership, Role};
-use crate::consensus::failure::Poison;
+use crate::consensus::failure::FatalError;
 use crate::consensus::log::Raft;
 use crate::consensus::types::{CommandBatch, ProposalCallback, WriteResult};
 use crate::feature_level::FeatureLevel;
@@ -61,21 +61,20 @@ struct State {
 }
 
 impl Proposer {
-    /// Starts the batching task; it ends when the proposer is dropped. `poison` turns a panic of the task into a fatal
-    /// error of the node.
+    /// Starts the batching task; it ends when the proposer is dropped.
     pub(crate) fn start(
         raft: Raft,
         leadership: Arc<Leadership>,
         state_machine: Arc<dyn StateMachine>,
         metrics: Arc<Metrics>,
         pending_bytes_max: usize,
-        poison: &Poison,
+        fatal_error: &FatalError,
     ) -> Self {
         let state = State { queue: Queue::new(pending_bytes_max), unapplied: BTreeMap::new(), is_closed: false };
         let shared = Arc::new(Shared { state: Mutex::new(state), changed: Notify::new() });
         let leader = leadership.subscribe();
         let batcher = Batcher { raft, leader, leadership: leadership.clone(), metrics, shared: shared.clone() };
-        tokio::spawn(poison.guard("the proposer", batcher.run()));
+        tokio::spawn(fatal_error.guard("the proposer", batcher.run()));
         Self { shared, leadership, state_machine, pending_bytes_max }
     }
 
@@ -101,17 +100,17 @@ impl Proposer {
         PendingProposal { committed, answer }
     }
 
-    /// Proposes many commands, in the order of `Ticket::serial`. All responses, rejections included, go to the
-    /// completion queue `gathering`. All commands of a gathering must be in the same flow.
+    /// Proposes many commands, in the order of `OperationTag::serial`. All responses, rejections included, go to
+    /// `completion_queue`. All commands of one completion queue must be in the same flow.
     pub(crate) fn propose_all(
         &self,
         flow: ProposalFlow,
-        commands: VecDeque<(Ticket, Bytes)>,
+        commands: VecDeque<(OperationTag, Bytes)>,
         requirements: EntryRequirements,
-        gathering: &Gathering,
+        completion_queue: &CompletionQueue,
     ) {
-        let commands = commands.into_iter().map(|(ticket, command)| self.command(ticket, command)).collect();
-        self.push(flow, Proposal::new(commands, requirements, Recipient::Many(gathering.shared().clone())));
+        let commands = commands.into_iter().map(|(tag, command)| self.command(tag, command)).collect();
+        self.push(flow, Proposal::new(commands, requirements, Recipient::Many(completion_queue.shared().clone())));
     }
 
     fn single_command_proposal(
@@ -120,14 +119,14 @@ impl Proposer {
         requirements: EntryRequirements,
     ) -> (Proposal, oneshot::Receiver<Answer>) {
         let (sender, answer) = oneshot::channel();
-        // A ticket matches a response to its command in a gathering. A single command needs only a placeholder.
-        let command = self.command(Ticket { id: 0, serial: 0 }, command);
+        // A tag matches a response to its command in a completion queue. A single command needs only a placeholder.
+        let command = self.command(OperationTag { id: 0, serial: 0 }, command);
         (Proposal::new([command].into(), requirements, Recipient::One(Some(sender))), answer)
     }
 
-    fn command(&self, ticket: Ticket, encoded: Bytes) -> Command {
+    fn command(&self, tag: OperationTag, encoded: Bytes) -> Command {
         // For fair queueing, `extra_cost` estimates the time to apply the command beyond what its size suggests.
-        Command { ticket, extra_cost: self.state_machine.extra_cost(&encoded), encoded }
+        Command { tag, extra_cost: self.state_machine.extra_cost(&encoded), encoded }
     }
 
     /// Queues a proposal and wakes the batcher. Commands that cannot be queued get their error response at once.
@@ -273,22 +272,22 @@ impl Batcher {
     /// Submits `proposals` to openraft as one log entry. Their callers get the responses later, from a callback.
     async fn submit(&self, mut proposals: Vec<Proposal>, in_flight: InFlight) {
         // The store time with its term. `None` unless this node leads and has applied the first entry of its term.
-        let stamp = self.leadership.stamp();
-        // Lets the simulation change the term after the stamp was taken. A real thread can be preempted anywhere, but
-        // a simulated one only where it yields.
+        let term_time = self.leadership.term_time();
+        // Lets the simulation change the term after the store time was read. A real thread can be preempted anywhere,
+        // but a simulated one only where it yields.
         #[cfg(simulation)]
         tokio::task::yield_now().await;
-        // The entry is appended only in the stamp's term (`with_leader` below), so a proposal that requires another
-        // term is rejected here.
-        let term = stamp.map(|stamp| stamp.term);
+        // The entry is appended only in the term of its store time (`with_leader` below), so a proposal that requires
+        // another term is rejected here.
+        let term = term_time.map(|term_time| term_time.term);
         let requires_other_term =
             |proposal: &mut Proposal| proposal.requirements.term.is_some() && proposal.requirements.term != term;
         proposals.extract_if(.., requires_other_term).for_each(|proposal| proposal.fail(&ProposeError::NotLeader));
         if proposals.is_empty() {
             return;
         }
-        // Without a stamp, the entry carries time zero, and applying it does not advance the store time.
-        let store_time = stamp.map_or_else(StoreTime::default, |stamp| stamp.store_time);
+        // Without a store time, the entry carries time zero, and applying it does not advance the store time.
+        let store_time = term_time.map_or_else(StoreTime::default, |term_time| term_time.store_time);
         let mut commands = Vec::with_capacity(proposals.iter().map(|proposal| proposal.commands.len()).sum());
         for proposal in &proposals {
             commands.extend(proposal.commands.iter().map(|command| &command.encoded));
@@ -316,8 +315,8 @@ impl Batcher {
         };
         let write =
             self.raft.write(encoded).responder(ProposalCallback { committed, completed: Box::new(respond_to_all) });
-        let write = match stamp {
-            Some(stamp) if !without!("stamp-term") => write.with_leader(stamp.term),
+        let write = match term_time {
+            Some(term_time) if !without!("stamp-term") => write.with_leader(term_time.term),
             _ => write,
         };
         // An error means that openraft has stopped. It drops the callback, and so every proposal is answered with

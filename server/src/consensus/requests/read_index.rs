@@ -46,7 +46,7 @@ use super::rounds::{ReadBatchError, ReadBatcher};
 use crate::clock::Moment;
 use crate::config::consensus::Timings;
 use crate::consensus::election::Leadership;
-use crate::consensus::failure::Poison;
+use crate::consensus::failure::FatalError;
 use crate::consensus::log::Raft;
 use crate::consensus::peers::{ConfirmedReadIndex, Peers, ReadIndexHeartbeats};
 use crate::consensus::types::{LogId, Member, RaftVote, StoredMembership};
@@ -103,27 +103,27 @@ pub(crate) struct ReadIndex {
 }
 
 impl ReadIndex {
-    /// Spawns the tasks that confirm reads. `poison` turns a panic of a task into a fatal error of the node.
+    /// Spawns the tasks that confirm reads.
     pub(crate) fn start(
         raft: Raft,
         peers: Peers,
         leadership: Arc<Leadership>,
         timings: Timings,
-        poison: &Poison,
+        fatal_error: &FatalError,
     ) -> Self {
         let confirmer = Arc::new(Confirmer {
             raft,
             peers,
             leadership,
             timings,
-            poison: poison.clone(),
+            fatal_error: fatal_error.clone(),
             heartbeats: Mutex::default(),
             #[cfg(simulation)]
             previous_vote: Mutex::default(),
         });
         let (as_leader, via_leader) = (Arc::clone(&confirmer), Arc::clone(&confirmer));
-        let rounds_as_leader = ReadBatcher::start(poison, move || Arc::clone(&as_leader).confirm_as_leader());
-        let rounds_via_leader = ReadBatcher::start(poison, move || Arc::clone(&via_leader).confirm_via_leader());
+        let rounds_as_leader = ReadBatcher::start(fatal_error, move || Arc::clone(&as_leader).confirm_as_leader());
+        let rounds_via_leader = ReadBatcher::start(fatal_error, move || Arc::clone(&via_leader).confirm_via_leader());
         Self { confirmer, rounds_as_leader, rounds_via_leader }
     }
 
@@ -187,7 +187,7 @@ struct Confirmer {
     peers: Peers,
     leadership: Arc<Leadership>,
     timings: Timings,
-    poison: Poison,
+    fatal_error: FatalError,
     /// The streams on which the leader sends heartbeats for reads to the other voters. Dropping them closes them.
     heartbeats: Mutex<Option<(OpenedFor, Arc<ReadIndexHeartbeats>)>>,
     /// The vote at the previous read. The simulation sends it instead of the current vote, to show that this is unsafe.
@@ -316,7 +316,7 @@ impl Confirmer {
         let (_, heartbeats) = open.get_or_insert_with(|| {
             let others = state.membership.voter_ids().filter(|id| *id != state.id);
             let others = others.filter_map(|id| Some((id, state.membership.get_node(&id)?.clone())));
-            (needed, Arc::new(ReadIndexHeartbeats::start(&self.peers, state.vote, others, &self.poison)))
+            (needed, Arc::new(ReadIndexHeartbeats::start(&self.peers, state.vote, others, &self.fatal_error)))
         });
         Arc::clone(heartbeats)
     }

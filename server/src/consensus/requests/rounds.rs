@@ -13,7 +13,7 @@ use futures_util::{FutureExt, StreamExt, stream::FuturesUnordered};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
-use crate::consensus::failure::Poison;
+use crate::consensus::failure::FatalError;
 use crate::limits::{READ_ROUND_SPACING, READ_ROUNDS_MAX, READS_WAITING_MAX};
 
 /// A round that takes this long shows that the network latency between the members is high. While the round that
@@ -39,13 +39,13 @@ pub(super) struct ReadBatcher<T> {
 }
 
 impl<T: Clone + Send + 'static> ReadBatcher<T> {
-    /// Spawns the task that calls `run` for each round. `poison` turns its panic into a fatal error of the node.
-    pub(super) fn start<F>(poison: &Poison, run: impl Fn() -> F + Send + 'static) -> Self
+    /// Spawns the task that calls `run` for each round.
+    pub(super) fn start<F>(fatal_error: &FatalError, run: impl Fn() -> F + Send + 'static) -> Self
     where
         F: Future<Output = T> + Send + 'static,
     {
         let (waiting, arrivals) = mpsc::channel::<oneshot::Sender<T>>(READS_WAITING_MAX);
-        tokio::spawn(poison.guard("read confirmation", serve(arrivals, run)));
+        tokio::spawn(fatal_error.guard("read confirmation", serve(arrivals, run)));
         Self { waiting }
     }
 
@@ -109,7 +109,7 @@ mod tests {
     /// A batcher with mock rounds. For each round that starts, the receiver yields a sender that completes it.
     fn mock_batcher() -> (ReadBatcher<usize>, mpsc::Receiver<oneshot::Sender<usize>>) {
         let (report_start, started) = mpsc::channel(READ_ROUNDS_MAX);
-        let batcher = ReadBatcher::start(&Poison::default(), move || {
+        let batcher = ReadBatcher::start(&FatalError::default(), move || {
             let (finish, finished) = oneshot::channel();
             report_start.try_send(finish).unwrap();
             finished.map(|result| result.unwrap_or_default())

@@ -5,27 +5,27 @@ use std::collections::VecDeque;
 
 use super::*;
 
-fn group(commands: &[(u64, &'static [u8])]) -> VecDeque<(Ticket, Bytes)> {
+fn group(commands: &[(u64, &'static [u8])]) -> VecDeque<(OperationTag, Bytes)> {
     commands
         .iter()
-        .map(|(serial, command)| (Ticket { id: 100 + serial, serial: *serial }, Bytes::from_static(command)))
+        .map(|(serial, command)| (OperationTag { id: 100 + serial, serial: *serial }, Bytes::from_static(command)))
         .collect()
 }
 
-fn propose_all(node: &Node, commands: VecDeque<(Ticket, Bytes)>, gathering: &Gathering) {
-    node.consensus.propose_all(ProposalFlow::Local, commands, EntryRequirements::NONE, gathering);
+fn propose_all(node: &Node, commands: VecDeque<(OperationTag, Bytes)>, completion_queue: &CompletionQueue) {
+    node.consensus.propose_all(ProposalFlow::Local, commands, EntryRequirements::NONE, completion_queue);
 }
 
 /// The next answers, by the serials of their proposals.
-async fn answers(gathering: &Gathering, count: usize) -> Vec<(u64, Answer)> {
+async fn answers(completion_queue: &CompletionQueue, count: usize) -> Vec<(u64, Answer)> {
     let mut all = Vec::new();
     while all.len() < count {
-        within(std::future::poll_fn(|context| gathering.poll_take(context, &mut all))).await;
+        within(std::future::poll_fn(|context| completion_queue.poll_take(context, &mut all))).await;
     }
     all.into_iter()
-        .map(|(ticket, answer)| {
-            assert_eq!(ticket.id, 100 + ticket.serial);
-            (ticket.serial, answer)
+        .map(|(tag, answer)| {
+            assert_eq!(tag.id, 100 + tag.serial);
+            (tag.serial, answer)
         })
         .collect()
 }
@@ -34,11 +34,11 @@ async fn answers(gathering: &Gathering, count: usize) -> Vec<(u64, Answer)> {
 async fn a_group_is_applied_in_its_order_and_each_command_has_its_own_answer() {
     let cluster = Cluster::start_stable(1).await;
     let leader = cluster.leader().await;
-    let gathering = Gathering::default();
-    propose_all(leader, group(&[(1, b"a"), (2, b"b")]), &gathering);
-    propose_all(leader, group(&[(3, b"c")]), &gathering);
+    let completion_queue = CompletionQueue::default();
+    propose_all(leader, group(&[(1, b"a"), (2, b"b")]), &completion_queue);
+    propose_all(leader, group(&[(3, b"c")]), &completion_queue);
     let expected = [(1, Ok("1".into())), (2, Ok("2".into())), (3, Ok("3".into()))];
-    assert_eq!(answers(&gathering, 3).await, expected);
+    assert_eq!(answers(&completion_queue, 3).await, expected);
     assert_eq!(leader.list.commands(), ["a", "b", "c"]);
     assert_eq!(leader.consensus.pending_bytes(), 0);
 }
@@ -47,13 +47,13 @@ async fn a_group_is_applied_in_its_order_and_each_command_has_its_own_answer() {
 async fn only_a_queued_proposal_can_be_withdrawn() {
     let cluster = Cluster::start_stable(1).await;
     let leader = cluster.leader().await;
-    let gathering = Gathering::default();
-    propose_all(leader, group(&[(1, b"a"), (2, b"b"), (3, b"c")]), &gathering);
-    assert!(gathering.withdraw(2));
-    assert_eq!(answers(&gathering, 2).await, [(1, Ok("1".into())), (3, Ok("2".into()))]);
+    let completion_queue = CompletionQueue::default();
+    propose_all(leader, group(&[(1, b"a"), (2, b"b"), (3, b"c")]), &completion_queue);
+    assert!(completion_queue.withdraw(2));
+    assert_eq!(answers(&completion_queue, 2).await, [(1, Ok("1".into())), (3, Ok("2".into()))]);
     assert_eq!(leader.list.commands(), ["a", "c"]);
     for serial in 1..=3 {
-        assert!(!gathering.withdraw(serial), "{serial} has left the queue");
+        assert!(!completion_queue.withdraw(serial), "{serial} has left the queue");
     }
 }
 
@@ -61,9 +61,9 @@ async fn only_a_queued_proposal_can_be_withdrawn() {
 async fn nothing_is_proposed_for_a_caller_that_is_gone() {
     let cluster = Cluster::start_stable(1).await;
     let leader = cluster.leader().await;
-    let gathering = Gathering::default();
-    propose_all(leader, group(&[(1, b"a"), (2, b"b")]), &gathering);
-    drop(gathering);
+    let completion_queue = CompletionQueue::default();
+    propose_all(leader, group(&[(1, b"a"), (2, b"b")]), &completion_queue);
+    drop(completion_queue);
     leader.consensus.propose(Bytes::from_static(b"c")).await.unwrap();
     assert_eq!(leader.list.commands(), ["c"]);
     assert_eq!(leader.consensus.pending_bytes(), 0);
@@ -73,7 +73,7 @@ async fn nothing_is_proposed_for_a_caller_that_is_gone() {
 async fn the_answers_to_a_caller_that_is_gone_are_given_to_no_other_caller() {
     let cluster = Cluster::start_stable(1).await;
     let leader = cluster.leader().await;
-    let (gone, other) = (Gathering::default(), Gathering::default());
+    let (gone, other) = (CompletionQueue::default(), CompletionQueue::default());
     propose_all(leader, group(&[(1, b"a"), (2, b"b")]), &gone);
     propose_all(leader, group(&[(1, b"c")]), &other);
     // One log entry has all commands as soon as the first commands have been dequeued.
@@ -90,10 +90,10 @@ async fn a_refused_command_does_not_affect_the_others_of_its_group() {
     static TOO_LARGE: [u8; crate::limits::COMMAND_BYTES_MAX + 1] = [0; crate::limits::COMMAND_BYTES_MAX + 1];
     let cluster = Cluster::start_stable(1).await;
     let leader = cluster.leader().await;
-    let gathering = Gathering::default();
+    let completion_queue = CompletionQueue::default();
     let commands = group(&[(1, &TOO_LARGE), (2, &LARGE), (3, b"small"), (4, &LARGE), (5, &LARGE), (6, b"small")]);
-    propose_all(leader, commands, &gathering);
-    let mut answers = answers(&gathering, 6).await;
+    propose_all(leader, commands, &completion_queue);
+    let mut answers = answers(&completion_queue, 6).await;
     answers.sort_by_key(|(serial, _)| *serial);
     let overloaded = Err(ProposeError::Overloaded { pending_bytes_max: 1 << 20 });
     let expected = [
@@ -113,10 +113,10 @@ async fn a_group_is_refused_by_a_node_that_does_not_lead() {
     let cluster = Cluster::start_stable(3).await;
     let leader = cluster.leader().await.consensus.node_id();
     for node in cluster.nodes.iter().filter(|node| node.consensus.node_id() != leader) {
-        let gathering = Gathering::default();
-        propose_all(node, group(&[(1, b"a"), (2, b"b")]), &gathering);
+        let completion_queue = CompletionQueue::default();
+        propose_all(node, group(&[(1, b"a"), (2, b"b")]), &completion_queue);
         let rejected = Err(ProposeError::NotLeader);
-        assert_eq!(answers(&gathering, 2).await, [(1, rejected.clone()), (2, rejected)]);
+        assert_eq!(answers(&completion_queue, 2).await, [(1, rejected.clone()), (2, rejected)]);
     }
 }
 
@@ -124,10 +124,10 @@ async fn a_group_is_refused_by_a_node_that_does_not_lead() {
 async fn a_group_that_a_node_took_before_it_stopped_is_answered() {
     let cluster = Cluster::start_stable(1).await;
     let leader = cluster.leader().await;
-    let gathering = Gathering::default();
+    let completion_queue = CompletionQueue::default();
     leader.consensus.stop().await;
-    propose_all(leader, group(&[(1, b"a"), (2, b"b")]), &gathering);
-    for (serial, answer) in answers(&gathering, 2).await {
+    propose_all(leader, group(&[(1, b"a"), (2, b"b")]), &completion_queue);
+    for (serial, answer) in answers(&completion_queue, 2).await {
         assert!(answer.is_err(), "{serial}: {answer:?}");
     }
 }

@@ -13,7 +13,7 @@ use openraft_rt::AsyncRuntime;
 use openraft_rt_tokio::TokioRuntime;
 
 use crate::clock::Moment;
-use crate::consensus::failure::Poison;
+use crate::consensus::failure::FatalError;
 
 /// Tokio with [`Moment`] as its clock.
 #[derive(Debug)]
@@ -96,12 +96,11 @@ impl AsyncRuntime for Runtime {
         T: Future + OptionalSend + 'static,
         T::Output: OptionalSend + 'static,
     {
-        // `Poison` holds the fatal error of the node to which the current task belongs. `guard` turns a panic of the
-        // new task into that error, and `guard_openraft_tasks` does the same for the tasks that the new task spawns.
-        match Poison::try_current() {
-            Some(poison) => {
-                let guarded = poison.guard("a task of openraft", future);
-                TokioRuntime::spawn(poison.guard_openraft_tasks(guarded))
+        // A panic of the new task, or of a task that it spawns, stops the node to which the current task belongs.
+        match FatalError::try_current() {
+            Some(fatal_error) => {
+                let guarded = fatal_error.guard("a task of openraft", future);
+                TokioRuntime::spawn(fatal_error.guard_openraft_tasks(guarded))
             }
             None => TokioRuntime::spawn(future),
         }

@@ -30,7 +30,7 @@ use parking_lot::Mutex;
 use crate::consensus::{Consensus, StartError, StateHash, StopReason, StopRecord};
 use crate::engine::write::OnFollower;
 use crate::engine::{Deadline, Engine, EngineError, Inner, availability, deadline_exceeded};
-use crate::limits::{CHECK_PATIENCE, CHECK_TIMEOUT};
+use crate::limits::{CHECK_TIMEOUT, STATE_HASH_TIMEOUT};
 use crate::metrics::{CheckOutcome, Metrics};
 use crate::state_machine::kv::{KvStateMachine, STATE_HASH_KIND, Store};
 use crate::work::cooperative_yield;
@@ -101,7 +101,7 @@ impl ConsistencyChecker {
         let (term, members) = (consensus.term(), consensus.membership());
         let (header, index) = propose.await?;
         // Each member gets this long to apply the entry and hash its state.
-        let timeout = CHECK_PATIENCE.min(deadline.saturating_duration_since(Deadline::now()));
+        let timeout = STATE_HASH_TIMEOUT.min(deadline.saturating_duration_since(Deadline::now()));
         let hashes = consensus.state_hashes(index, timeout).await;
         let is_quorum = |holders: &[NodeId]| consensus.is_quorum(holders);
         let result = CheckResult::of(&hashes, consensus.node_id(), &consensus.snapshot_recipients(), is_quorum);
@@ -137,7 +137,7 @@ impl ConsistencyChecker {
         // changes since, and the holders of the reference state may no longer be a quorum. So catch up with the
         // current leader (`confirm_read`), under the same timeout as for hashing. Then check that the membership is
         // unchanged, and that the holders are still a quorum.
-        let confirmed = tokio::time::timeout(CHECK_PATIENCE, consensus.confirm_read()).await;
+        let confirmed = tokio::time::timeout(STATE_HASH_TIMEOUT, consensus.confirm_read()).await;
         let is_current = matches!(confirmed, Ok(Ok(_))) && consensus.membership() == members;
         if !is_current || !guard!("check-majority", consensus.is_quorum(&result.members_with(CheckFinding::Same))) {
             let text = format!(
@@ -275,7 +275,7 @@ pub(in crate::engine) async fn stop_if_diverged(consensus: Consensus, directory:
             .await;
     }
     // Stops the node with this fatal error.
-    consensus.poison().fail(failure);
+    consensus.fatal_error().fail(failure);
 }
 
 #[cfg(test)]

@@ -62,17 +62,16 @@ impl CustomAdmin {
             started: Instant::now(),
             tasks: Mutex::default(),
         });
-        // `poison.guard` turns a panic of a task into a fatal error of the node.
-        let (poison, mut tasks) = (consensus.poison(), JoinSet::new());
-        tasks.spawn(poison.guard("alarm monitoring", publish_alarms(Arc::downgrade(&admin))));
+        let (fatal_error, mut tasks) = (consensus.fatal_error(), JoinSet::new());
+        tasks.spawn(fatal_error.guard("alarm monitoring", publish_alarms(Arc::downgrade(&admin))));
         if has_digest {
             // Creates the counters for consistency checks.
             metrics.compares_states();
-            tasks.spawn(poison.guard("state hashing", consensus.clone().publish_state_digests()));
-            tasks.spawn(poison.guard("divergence detection", stop_if_diverged(consensus.clone(), directory)));
+            tasks.spawn(fatal_error.guard("state hashing", consensus.clone().publish_state_digests()));
+            tasks.spawn(fatal_error.guard("divergence detection", stop_if_diverged(consensus.clone(), directory)));
             if let Some(interval) = admin.config.check_interval {
                 let checking = check_periodically(Arc::downgrade(&admin), interval);
-                tasks.spawn(poison.guard("the periodic consistency check", checking));
+                tasks.spawn(fatal_error.guard("the periodic consistency check", checking));
             }
         }
         *admin.tasks.lock() = tasks;
@@ -108,7 +107,7 @@ impl CustomAdmin {
             // `Metrics::load` reports the node's load: its resource usage, and the count and total latency of the
             // requests to the named key-value RPC methods. This node has no such methods.
             let (read_method_names, write_method_names) = (&[], &[]);
-            let measured_load = metrics.load(&consensus.figures(), read_method_names, write_method_names);
+            let measured_load = metrics.load(&consensus.scrape_gauges(), read_method_names, write_method_names);
             // A custom state machine's commands may have to wait while a backup is saved.
             let load = v1::NodeLoad { alarms, backup_may_pause_writes: true, ..measured_load };
             let status = status::common_status(consensus, config, *started, readiness_problem(consensus), load);

@@ -10,8 +10,7 @@ use crate::work::cooperative_yield;
 impl Engine {
     /// The members, with every change that was complete when this was called. Needs a quorum.
     pub(crate) async fn linearizable_members(&self, deadline: Deadline) -> Result<ReportedMembers, EngineError> {
-        // A read barrier: waits until this node has applied every entry that is committed now.
-        self.catch_up(deadline).await?;
+        self.wait_for_read_barrier(deadline).await?;
         let members = self.inner.consensus.reported_members_as_applied();
         let waiting_for = "the member list";
         tokio::time::timeout_at(deadline, members).await.map_err(|_| deadline_exceeded(waiting_for))

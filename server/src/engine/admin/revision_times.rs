@@ -19,7 +19,7 @@ use prost::Message;
 use tokio::task::JoinSet;
 
 use crate::clock::milliseconds;
-use crate::consensus::{Consensus, Poison};
+use crate::consensus::{Consensus, FatalError};
 use crate::limits::{COMPACTION_PAUSE_MIN, COMPACTIONS_PER_RETENTION, HISTORY_SAMPLE_PAUSE, HISTORY_SAMPLES_MAX};
 use crate::state_machine::StoreTime;
 use crate::state_machine::kv::{KvStateMachine, Principal, Store};
@@ -45,14 +45,18 @@ struct Sample {
 }
 
 impl RevisionTimes {
-    pub(in crate::engine) fn start(kv: Arc<KvStateMachine>, poison: &Poison, tasks: &mut JoinSet<()>) -> Arc<Self> {
+    pub(in crate::engine) fn start(
+        kv: Arc<KvStateMachine>,
+        fatal_error: &FatalError,
+        tasks: &mut JoinSet<()>,
+    ) -> Arc<Self> {
         let revision_times = Arc::new(Self { samples: Mutex::default() });
         // Subscribed first, so that no revision is missed after the first sample.
         let mut revision_changes = kv.revisions();
         revision_times.take_sample(&kv);
         let sampler = revision_times.clone();
         // The guard turns a panic of the task into a fatal error of the node.
-        tasks.spawn(poison.guard("revision time sampling", async move {
+        tasks.spawn(fatal_error.guard("revision time sampling", async move {
             while revision_changes.changed().await.is_ok() {
                 sampler.take_sample(&kv);
                 tokio::time::sleep(HISTORY_SAMPLE_PAUSE).await;

@@ -9,7 +9,7 @@ use crate::clock::milliseconds;
 use crate::consensus::{Consensus, FeatureLevel, ReportedMember, Role};
 use crate::engine::operation::read_and_write_methods;
 use crate::engine::{Deadline, Engine, EngineConfig, EngineError, Inner, availability, deadline_exceeded};
-use crate::metrics::Figures;
+use crate::metrics::ScrapeGauges;
 use crate::state_machine::StoreTime;
 use crate::state_machine::kv::Store;
 use crate::storage::disk_bytes;
@@ -50,7 +50,7 @@ impl Engine {
             // A feature level is a set of commands. `feature_level` is the cluster's; this node may support more.
             feature_level: self.feature_level().number(),
             supported_feature_level: FeatureLevel::advertised().number(),
-            ..metrics.load(&self.figures(), &read_method_names, &write_method_names)
+            ..metrics.load(&self.scrape_gauges(), &read_method_names, &write_method_names)
         };
         v1::StatusResponse {
             header: self.header(store.revision()),
@@ -104,10 +104,10 @@ impl Engine {
 
     /// The current values of the metrics that are sampled at each scrape.
     #[must_use]
-    pub(crate) fn figures(&self) -> Figures {
+    pub(crate) fn scrape_gauges(&self) -> ScrapeGauges {
         let (puts, deletes) = self.inner.kv.put_and_delete_counts();
         let store = self.inner.kv.current();
-        Figures {
+        ScrapeGauges {
             revision: store.revision(),
             compacted: store.compacted(),
             keys: store.key_count(),
@@ -120,7 +120,7 @@ impl Engine {
             is_learner: self.inner.consensus.role() == Role::Learner,
             puts,
             deletes,
-            ..self.inner.consensus.figures()
+            ..self.inner.consensus.scrape_gauges()
         }
     }
 }

@@ -379,7 +379,7 @@ impl Engine {
         if file.allows(RequiredPermission::Admin) || !file.allows(RequiredPermission::Authenticated) {
             return Ok(());
         }
-        Box::pin(self.catch_up(deadline)).await?;
+        Box::pin(self.wait_for_read_barrier(deadline)).await?;
         // Reject a lease ID that has not been granted yet. Another client could be granted that ID before the
         // revocation is applied, and the revocation would then delete that client's keys.
         let lease = LeaseId(*lease);

@@ -76,7 +76,7 @@ impl Engine {
         let is_user_while_auth_disabled = || author.is_user() && !self.inner.kv.checks_permissions();
         if is_user_while_auth_disabled() {
             // Authentication may only seem disabled here: a follower may apply `auth enable` before its leader does.
-            Box::pin(self.catch_up(deadline)).await?;
+            Box::pin(self.wait_for_read_barrier(deadline)).await?;
         }
         if is_user_while_auth_disabled() { Err(Denied::Token.into()) } else { Ok(()) }
     }
@@ -95,7 +95,7 @@ impl Engine {
             Ok(()) if guard!("current-permissions", has_leader_lease) => return Ok(()),
             _ => {}
         }
-        self.catch_up(deadline).await?;
+        self.wait_for_read_barrier(deadline).await?;
         check()
     }
 

@@ -48,7 +48,7 @@ impl Engine {
         } else {
             let measuring = Arc::clone(&self.inner.headroom).keep_measuring_memory(limit);
             // `guard` turns a panic of the task into a fatal error of the node.
-            self.inner.tasks.lock().spawn(self.inner.consensus.poison().guard("memory monitoring", measuring));
+            self.inner.tasks.lock().spawn(self.inner.consensus.fatal_error().guard("memory monitoring", measuring));
         }
     }
 }

@@ -100,8 +100,8 @@ impl Expirer {
             lessor,
         };
         // `guard` turns a panic of the task into a fatal error of the node.
-        let poison = task.consensus.poison().clone();
-        tasks.spawn(poison.guard("lease expiry", task.run()));
+        let fatal_error = task.consensus.fatal_error().clone();
+        tasks.spawn(fatal_error.guard("lease expiry", task.run()));
         Self { wakeup }
     }
 

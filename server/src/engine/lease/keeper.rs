@@ -41,7 +41,7 @@ use parking_lot::{Mutex, MutexGuard};
 
 use super::grace::GracePeriod;
 use crate::clock::milliseconds;
-use crate::consensus::{Consensus, Stamp};
+use crate::consensus::{Consensus, TermTime};
 use crate::limits::{EXPIRIES_PER_ENTRY_MAX, LEASE_REVIEW_LEAD, LEASE_REVIEW_SPAN};
 use crate::state_machine::StoreTime;
 use crate::state_machine::kv::{KvStateMachine, LeaseView, Store, lease_revoked_by};
@@ -75,9 +75,9 @@ impl Lessor {
     fn state_and_time(&self) -> Option<(MutexGuard<'_, TermState>, StoreTime)> {
         let mut state = self.state.lock();
         // Read under the lock, so that a lease that was found expired stays expired.
-        let stamp = self.consensus.stamp();
-        state.reset_for_term(stamp);
-        Some((state, stamp?.store_time))
+        let term_time = self.consensus.term_time();
+        state.reset_for_term(term_time);
+        Some((state, term_time?.store_time))
     }
 
     /// Renews leases in memory, and returns their TTLs in milliseconds, in the same order. A TTL of 0 means that the
@@ -117,7 +117,7 @@ impl Lessor {
     /// Finds the leases for which this is the first renewal. Must be called before the renewal is proposed. Changes
     /// nothing, and returns `None` on a node that does not lead.
     pub(super) fn find_first_renewals(&self, leases: &[u64]) -> Option<FirstRenewals> {
-        let Stamp { term, store_time: found_at } = self.consensus.stamp()?;
+        let TermTime { term, store_time: found_at } = self.consensus.term_time()?;
         let leases = self.kv.with_store(|store| {
             let found = leases.iter().filter_map(|id| store.lease(LeaseId(*id)));
             // An implicit lease, which a put with a TTL creates for its key, is never kept.
@@ -210,12 +210,12 @@ pub(super) const SWEEP_THRESHOLD_MIN: usize = 1024;
 
 impl TermState {
     /// Clears the state when another term of leadership has begun, or this one has ended.
-    fn reset_for_term(&mut self, stamp: Option<Stamp>) {
-        match stamp {
-            Some(Stamp { term, .. }) if term == self.term => {}
+    fn reset_for_term(&mut self, term_time: Option<TermTime>) {
+        match term_time {
+            Some(TermTime { term, .. }) if term == self.term => {}
             // Only in the simulation: a new term without a grace period.
-            Some(Stamp { term, .. }) if without!("renewals") => *self = Self { term, ..Self::default() },
-            Some(Stamp { term, store_time }) => {
+            Some(TermTime { term, .. }) if without!("renewals") => *self = Self { term, ..Self::default() },
+            Some(TermTime { term, store_time }) => {
                 *self = Self { term, grace: GracePeriod::new(store_time), ..Self::default() }
             }
             // Term 0 marks the default state, which needs no reset.

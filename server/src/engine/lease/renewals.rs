@@ -21,7 +21,7 @@ use futures_util::future::try_join;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::task::JoinSet;
 
-use crate::consensus::{PendingProposal, Poison, ProposeError};
+use crate::consensus::{FatalError, PendingProposal, ProposeError};
 use crate::engine::write::admission::WriteSource;
 use crate::engine::{Deadline, Engine, EngineError, Inner, timeout_with_unknown_outcome};
 use crate::limits::{CALL_TIMEOUT_MAX, RENEWALS_IN_FLIGHT_MAX, RENEWALS_PER_COMMAND_MAX, RENEWALS_WAITING_MAX};
@@ -52,12 +52,12 @@ impl RenewalQueue {
     pub(in crate::engine) fn start(
         engine: Weak<Inner>,
         metrics: Arc<Metrics>,
-        poison: &Poison,
+        fatal_error: &FatalError,
         tasks: &mut JoinSet<()>,
     ) -> Self {
         let (queue, waiting) = mpsc::channel(RENEWALS_WAITING_MAX);
         // `guard` turns a panic of the task into a fatal error of the node.
-        tasks.spawn(poison.guard(TASK_NAME, batch_renewals(engine, waiting)));
+        tasks.spawn(fatal_error.guard(TASK_NAME, batch_renewals(engine, waiting)));
         Self { queue, metrics }
     }
 }
@@ -213,8 +213,8 @@ async fn batch_renewals(engine: Weak<Inner>, mut waiting: mpsc::Receiver<Renewal
             continue;
         }
         // The slots bound how many of these tasks wait for a commit, and the timeout how long they wait afterwards.
-        let poison = inner.consensus.poison().clone();
-        tokio::spawn(poison.guard(TASK_NAME, async move {
+        let fatal_error = inner.consensus.fatal_error().clone();
+        tokio::spawn(fatal_error.guard(TASK_NAME, async move {
             // `caller: None` acts with all permissions. Each renewal was authorized before it was queued.
             Engine { inner, caller: None }.renew_batch(renewals, leases, slot).await;
         }));

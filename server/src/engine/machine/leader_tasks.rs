@@ -15,7 +15,7 @@ use tokio::time::sleep;
 use super::submitter::{Submission, Submitter};
 use super::version::raise_agreed_version;
 use super::{ANY_TERM, propose_locally};
-use crate::consensus::{Consensus, Stamp};
+use crate::consensus::{Consensus, TermTime};
 use crate::engine::Deadline;
 use crate::state_machine::typed::MachineAdapter;
 use crate::state_machine::typed::format::Request;
@@ -83,7 +83,7 @@ impl<M: Machine> LeaderTasks<M> {
     async fn fire_timers(&self) {
         let (mut applied, mut last_fired_due) = (self.adapter.subscribe(), None);
         loop {
-            let Stamp { store_time: now, term } = self.until_leading().await;
+            let TermTime { store_time: now, term } = self.until_leading().await;
             applied.mark_unchanged();
             // The command may be appended only in this term. Within one term, a later entry never has an earlier store
             // time, so the command is never applied before it is due.
@@ -100,7 +100,7 @@ impl<M: Machine> LeaderTasks<M> {
                     }
                     let submit = async { self.submitter.submit(submission?, self.deadline()).await };
                     if let Err(error) = submit.await
-                        && self.consensus.stamp().is_some_and(|stamp| stamp.term == term)
+                        && self.consensus.term_time().is_some_and(|term_time| term_time.term == term)
                     {
                         tracing::warn!(%error, "the command of a timer has failed, and will be tried again");
                         sleep(PERIOD).await;
@@ -118,10 +118,10 @@ impl<M: Machine> LeaderTasks<M> {
     }
 
     /// Waits until this node leads, and returns its term and the current store time.
-    async fn until_leading(&self) -> Stamp {
+    async fn until_leading(&self) -> TermTime {
         loop {
-            if let Some(stamp) = self.consensus.stamp() {
-                return stamp;
+            if let Some(term_time) = self.consensus.term_time() {
+                return term_time;
             }
             sleep(TIMER_RESOLUTION).await;
             let _ = self.consensus.leading_changes().wait_for(|leads| *leads).await;

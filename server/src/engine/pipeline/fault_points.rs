@@ -10,14 +10,14 @@ use futures_util::{FutureExt, StreamExt};
 
 use super::Pipeline;
 use super::table::{PendingOperation, Stage, Telemetry};
-use crate::consensus::Ticket;
+use crate::consensus::OperationTag;
 use crate::engine::EngineError;
 
 /// The rest of an operation's processing after the fault point.
 type Resume = Box<dyn FnOnce(&mut Pipeline, Telemetry) + Send>;
 
-/// The faults in progress. Each yields its operation's ticket, and either the continuation or the injected error.
-pub(super) type Paused = FuturesUnordered<Abortable<BoxFuture<'static, (Ticket, Result<Resume, EngineError>)>>>;
+/// The faults in progress. Each yields its operation's tag, and either the continuation or the injected error.
+pub(super) type Paused = FuturesUnordered<Abortable<BoxFuture<'static, (OperationTag, Result<Resume, EngineError>)>>>;
 
 impl Pipeline {
     /// Runs `resume` at once, unless a test has set a fault at `point` for this operation's gRPC method. Then the
@@ -38,22 +38,22 @@ impl Pipeline {
         let stage = Stage::Running { handle, cancellable: true };
         // The deadline is a placeholder, because the table never times out an operation in the stage `Running`.
         let (deadline, bytes) = (self.now, 0);
-        let ticket = self.table.insert(id, PendingOperation::new(deadline, telemetry, bytes, stage));
+        let tag = self.table.insert(id, PendingOperation::new(deadline, telemetry, bytes, stage));
         let resume: Resume = Box::new(resume);
         self.paused
-            .push(Abortable::new(fault.map(move |outcome| (ticket, outcome.map(|()| resume))).boxed(), registration));
+            .push(Abortable::new(fault.map(move |outcome| (tag, outcome.map(|()| resume))).boxed(), registration));
     }
 
     /// Resumes or rejects an operation whose fault is over. Returns whether there is more to poll.
     pub(super) fn poll_paused(&mut self, context: &mut Context<'_>) -> bool {
         let Poll::Ready(Some(ended)) = self.paused.poll_next_unpin(context) else { return false };
         // `ended` is an error if the client has cancelled the operation, which then already has its response.
-        if let Ok((ticket, outcome)) = ended
-            && let Some(pending) = self.table.remove_by_ticket(ticket)
+        if let Ok((tag, outcome)) = ended
+            && let Some(pending) = self.table.remove_by_tag(tag)
         {
             match outcome {
                 Ok(resume) => resume(self, pending.telemetry),
-                Err(error) => self.queue_response(ticket.id, pending.telemetry, Err(error)),
+                Err(error) => self.queue_response(tag.id, pending.telemetry, Err(error)),
             }
         }
         true

@@ -11,8 +11,8 @@
 //! ```
 //!
 //! A *round* is one read barrier that several reads share. Operations in flight are in a table by ID. Rounds and log
-//! entries refer to an operation by its *ticket*: the ID and a serial number. Once an operation has completed,
-//! been cancelled or timed out, its ticket is stale, and any result that arrives for it is dropped.
+//! entries refer to an operation by its *tag*: the ID and a serial number. Once an operation has completed,
+//! been cancelled or timed out, its tag is stale, and any result that arrives for it is dropped.
 //!
 //! The *proposer* is the task that batches commands into log entries. Nothing here blocks or spawns: the pipeline's
 //! owner, which reads the client's messages, polls it.
@@ -67,7 +67,7 @@ use super::operation::{OperationKind, Query, header_of, method_of};
 use super::write::admission::AdmittedWrite;
 use super::write::{commit_timeout_error, revision_of};
 use super::{Deadline, Engine, EngineError, WAITING_FOR_QUORUM, WAITING_IN_QUEUE, deadline_exceeded};
-use crate::consensus::{Answer as ProposalResult, Gathering, Role, Ticket};
+use crate::consensus::{Answer as ProposalResult, CompletionQueue, OperationTag, Role};
 use crate::limits::PIPELINE_CALLS_MAX;
 pub(crate) use answers::{GRPC_ENVELOPE_BYTES, ResponseBatch, ResponseCount};
 use answers::{ReadResult, ResponseBuffer};
@@ -98,18 +98,18 @@ pub(crate) struct Pipeline {
     reads: Reads,
     /// When the client's current message (a batch of operations) arrived. `Deadline` is an alias of `Instant`.
     now: Deadline,
-    /// Writes to be proposed, in the order of the serial numbers of their tickets.
-    writes: Vec<(Ticket, AdmittedWrite)>,
+    /// Writes to be proposed, in the order of the serial numbers of their tags.
+    writes: Vec<(OperationTag, AdmittedWrite)>,
     /// Spare capacity for encoding commands. Each encoded command is split off, so the buffer's length stays 0.
     buffer: BytesMut,
     /// Writes that are not proposed until all overdue leases and sessions have expired.
     held_writes: Option<HeldWrites>,
     /// Collects the replies to the proposed writes.
-    completion_queue: Gathering,
+    completion_queue: CompletionQueue,
     /// A reused buffer for the replies that are taken from `completion_queue`.
-    applied: Vec<(Ticket, ProposalResult)>,
+    applied: Vec<(OperationTag, ProposalResult)>,
     /// Operations that wait for a free slot in `calls`.
-    queued_calls: VecDeque<Ticket>,
+    queued_calls: VecDeque<OperationTag>,
     /// The running calls, at most `calls_max`.
     calls: FuturesUnordered<Abortable<CallFuture>>,
     calls_max: usize,
@@ -121,7 +121,7 @@ pub(crate) struct Pipeline {
     paused: fault_points::Paused,
 }
 
-type CallFuture = BoxFuture<'static, (Ticket, Result<Reply, EngineError>)>;
+type CallFuture = BoxFuture<'static, (OperationTag, Result<Reply, EngineError>)>;
 
 impl Pipeline {
     pub(crate) fn new(engine: Engine) -> Self {
@@ -134,7 +134,7 @@ impl Pipeline {
             writes: Vec::new(),
             buffer: BytesMut::new(),
             held_writes: None,
-            completion_queue: Gathering::default(),
+            completion_queue: CompletionQueue::default(),
             applied: Vec::new(),
             queued_calls: VecDeque::new(),
             calls: FuturesUnordered::new(),
@@ -282,8 +282,8 @@ impl Pipeline {
             reads::ReadAttempt::Done(result) => self.push_read_result(id, telemetry, result),
             reads::ReadAttempt::Blocked(wait) => {
                 let stage = Stage::Read(query.into_owned());
-                let ticket = self.insert(id, PendingOperation::new(deadline, telemetry, bytes, stage));
-                self.reads.park(ticket, deadline, wait);
+                let tag = self.insert(id, PendingOperation::new(deadline, telemetry, bytes, stage));
+                self.reads.park(tag, deadline, wait);
             }
             reads::ReadAttempt::NeedsHistory => {
                 self.queue_call(id, telemetry, SlowPathCall::HistoricalRead(query.into_owned()), bytes, deadline);
@@ -293,12 +293,12 @@ impl Pipeline {
 
     fn queue_call(&mut self, id: u64, telemetry: Telemetry, call: SlowPathCall, bytes: usize, deadline: Deadline) {
         let stage = Stage::Queued(Box::new(call));
-        let ticket = self.insert(id, PendingOperation::new(deadline, telemetry, bytes, stage));
-        self.queued_calls.push_back(ticket);
+        let tag = self.insert(id, PendingOperation::new(deadline, telemetry, bytes, stage));
+        self.queued_calls.push_back(tag);
     }
 
     /// Adds an operation to the table, and its deadline to the timer.
-    fn insert(&mut self, id: u64, pending: PendingOperation) -> Ticket {
+    fn insert(&mut self, id: u64, pending: PendingOperation) -> OperationTag {
         self.timer.add_deadline(pending.deadline);
         self.table.insert(id, pending)
     }
@@ -331,7 +331,7 @@ impl Pipeline {
             self.poll_writes(context);
             self.reads.poll(context);
             while let Some((reads, error)) = self.reads.next_failed() {
-                reads.into_iter().for_each(|ticket| self.complete_operation(ticket, Err(error.clone())));
+                reads.into_iter().for_each(|tag| self.complete_operation(tag, Err(error.clone())));
             }
             self.serve_ready_reads();
             // This is polled last, since reads that were just tried may be waiting for a revision now.
@@ -360,24 +360,24 @@ impl Pipeline {
     /// Serves the reads that are ready, while the output buffer has space.
     fn serve_ready_reads(&mut self) {
         while !self.is_full()
-            && let Some((ticket, read_time)) = self.reads.next_ready()
+            && let Some((tag, read_time)) = self.reads.next_ready()
         {
-            let Some(PendingOperation { stage: Stage::Read(query), deadline, .. }) = self.table.find(ticket) else {
+            let Some(PendingOperation { stage: Stage::Read(query), deadline, .. }) = self.table.find(tag) else {
                 continue;
             };
             match self.reads.read(&self.engine, query, read_time) {
                 reads::ReadAttempt::Done(result) => {
-                    if let Some(pending) = self.table.remove_by_ticket(ticket) {
-                        self.push_read_result(ticket.id, pending.telemetry, result);
+                    if let Some(pending) = self.table.remove_by_tag(tag) {
+                        self.push_read_result(tag.id, pending.telemetry, result);
                     }
                 }
-                reads::ReadAttempt::Blocked(wait) => self.reads.park(ticket, *deadline, wait),
+                reads::ReadAttempt::Blocked(wait) => self.reads.park(tag, *deadline, wait),
                 reads::ReadAttempt::NeedsHistory => {
-                    if let Some(PendingOperation { stage, .. }) = self.table.find_mut(ticket)
+                    if let Some(PendingOperation { stage, .. }) = self.table.find_mut(tag)
                         && let Stage::Read(query) = mem::take(stage)
                     {
                         *stage = Stage::Queued(Box::new(SlowPathCall::HistoricalRead(query)));
-                        self.queued_calls.push_back(ticket);
+                        self.queued_calls.push_back(tag);
                     }
                 }
             }
@@ -388,14 +388,14 @@ impl Pipeline {
     fn poll_calls(&mut self, context: &mut Context<'_>) {
         loop {
             while self.calls.len() < self.calls_max
-                && let Some(ticket) = self.queued_calls.pop_front()
+                && let Some(tag) = self.queued_calls.pop_front()
             {
-                self.start_call(ticket);
+                self.start_call(tag);
             }
             match self.calls.poll_next_unpin(context) {
                 // The call was aborted by `cancel`, which has already responded to the operation.
                 Poll::Ready(Some(Err(_))) => {}
-                Poll::Ready(Some(Ok((ticket, result)))) => self.complete_operation(ticket, result),
+                Poll::Ready(Some(Ok((tag, result)))) => self.complete_operation(tag, result),
                 Poll::Ready(None) | Poll::Pending => return,
             }
             // Stop collecting, because responses in the output buffer do not count against the node's limit on response
@@ -407,13 +407,13 @@ impl Pipeline {
     }
 
     /// Starts the queued call of an operation, if it is still in flight.
-    fn start_call(&mut self, ticket: Ticket) {
-        let Some(PendingOperation { stage, deadline, telemetry, .. }) = self.table.find_mut(ticket) else { return };
+    fn start_call(&mut self, tag: OperationTag) {
+        let Some(PendingOperation { stage, deadline, telemetry, .. }) = self.table.find_mut(tag) else { return };
         let (handle, registration) = AbortHandle::new_pair();
         if let Stage::Queued(call) = mem::take(stage) {
             *stage = Stage::Running { handle, cancellable: call.is_read() };
             let run = call.run(self.engine.clone(), *deadline).instrument(telemetry.span());
-            let response = run.map(move |result| (ticket, result)).boxed();
+            let response = run.map(move |result| (tag, result)).boxed();
             self.calls.push(Abortable::new(response, registration));
         }
     }
@@ -468,10 +468,10 @@ impl Pipeline {
     }
 
     /// Responds to an operation, if it is still in flight.
-    fn complete_operation(&mut self, ticket: Ticket, result: Result<Reply, EngineError>) {
-        if let Some(pending) = self.table.remove_by_ticket(ticket) {
-            pass_fault_point!(self, BEFORE_REPLY, ticket.id, pending.telemetry, |this, telemetry| this
-                .queue_response(ticket.id, telemetry, result));
+    fn complete_operation(&mut self, tag: OperationTag, result: Result<Reply, EngineError>) {
+        if let Some(pending) = self.table.remove_by_tag(tag) {
+            pass_fault_point!(self, BEFORE_REPLY, tag.id, pending.telemetry, |this, telemetry| this
+                .queue_response(tag.id, telemetry, result));
         }
     }
 

@@ -1,7 +1,7 @@
 //! The reads of a pipeline (one client's stream of concurrent operations). Reads are batched: a *round* is one read
 //! barrier (such as a `ReadIndex` request) that all waiting reads share, or one shared wait for leases and sessions to
-//! expire. The queues here hold only tickets (operation IDs); the reads themselves are in the pipeline's
-//! `OperationTable`. A read that times out or is cancelled is removed from that table, and its ticket becomes *stale*.
+//! expire. The queues here hold only tags (operation IDs); the reads themselves are in the pipeline's
+//! `OperationTable`. A read that times out or is cancelled is removed from that table, and its tag becomes *stale*.
 //!
 //! A read's consistency is linearizable (confirmed by a quorum), lease (served by the leader while its leader lease is
 //! valid) or eventual (served from the local store, without a barrier).
@@ -24,7 +24,7 @@ use tokio_stream::wrappers::WatchStream;
 
 use super::answers::ReadResult;
 use super::table::OperationTable;
-use crate::consensus::{Role, Ticket};
+use crate::consensus::{OperationTag, Role};
 use crate::engine::operation::{Query, with_header};
 use crate::engine::read::read_barrier;
 use crate::engine::read::rule::{ReadAction, ReadBlocker, ReadTime, next_read_action};
@@ -66,7 +66,7 @@ enum LeaseCheck {
     NotLeader(EngineError),
 }
 
-/// The waiting reads, by their tickets, and the state that the reads of one client message (a batch of operations)
+/// The waiting reads, by their tags, and the state that the reads of one client message (a batch of operations)
 /// share.
 pub(super) struct Reads {
     /// The cached response header, and the store revision for which it was built.
@@ -74,26 +74,26 @@ pub(super) struct Reads {
     /// The cached check of the leader lease. `None` until the first lease read of a message makes the check.
     lease_check: Option<LeaseCheck>,
     /// Reads that have passed their barrier, and can be tried now.
-    ready: VecDeque<(Ticket, ReadTime)>,
+    ready: VecDeque<(OperationTag, ReadTime)>,
     /// Reads that will share the next read barrier.
-    awaiting_barrier: Vec<Ticket>,
+    awaiting_barrier: Vec<OperationTag>,
     /// Whether a read in `awaiting_barrier` is linearizable. Then the shared barrier must not rely on the leader lease.
     needs_quorum: bool,
     /// Reads that wait until the leases and sessions that are due at `expiry_time` have expired.
-    awaiting_expiry: Vec<Ticket>,
+    awaiting_expiry: Vec<OperationTag>,
     expiry_time: StoreTime,
     /// The latest deadline of the reads for the next round. The pipeline enforces each operation's own deadline.
     latest_deadline: Option<Deadline>,
     /// The rounds in flight.
     rounds: FuturesUnordered<BoxFuture<'static, Round>>,
     /// The reads of failed rounds.
-    failed: VecDeque<(Vec<Ticket>, EngineError)>,
+    failed: VecDeque<(Vec<OperationTag>, EngineError)>,
     /// Reads that wait until the store reaches their minimum revision.
-    pub(super) revision_waiters: Vec<(Revision, Ticket, ReadTime)>,
+    pub(super) revision_waiters: Vec<(Revision, OperationTag, ReadTime)>,
     /// Yields the store's revision when it has changed.
     revisions: WatchStream<Revision>,
     /// Reads that wait for memory. Only the first has requested its permit, which `pending_permit` will receive.
-    awaiting_memory: VecDeque<(Ticket, ResponseMemory, ReadTime)>,
+    awaiting_memory: VecDeque<(OperationTag, ResponseMemory, ReadTime)>,
     pending_permit: Option<oneshot::Receiver<MemoryPermit>>,
     /// The permit for the first read in `ready`. It is held only until the response is built, because the outgoing
     /// message is charged to the pool separately when it is sent.
@@ -102,7 +102,7 @@ pub(super) struct Reads {
 
 /// The reads that shared one read barrier or one wait for expiry, and the result of that wait.
 struct Round {
-    reads: Vec<Ticket>,
+    reads: Vec<OperationTag>,
     read_time: Result<ReadTime, EngineError>,
 }
 
@@ -201,27 +201,27 @@ impl Reads {
     }
 
     /// Queues an operation of the table until the event that it waits for.
-    pub(super) fn park(&mut self, ticket: Ticket, deadline: Deadline, wait: Wait) {
+    pub(super) fn park(&mut self, tag: OperationTag, deadline: Deadline, wait: Wait) {
         self.latest_deadline = self.latest_deadline.max(Some(deadline));
         match wait {
-            Wait::OutputSpace(read_time) => self.ready.push_back((ticket, read_time)),
-            Wait::Memory(cost, read_time) => self.awaiting_memory.push_back((ticket, cost, read_time)),
+            Wait::OutputSpace(read_time) => self.ready.push_back((tag, read_time)),
+            Wait::Memory(cost, read_time) => self.awaiting_memory.push_back((tag, cost, read_time)),
             Wait::Barrier(consistency) => {
                 self.needs_quorum |= consistency != Consistency::Lease;
-                self.awaiting_barrier.push(ticket);
+                self.awaiting_barrier.push(tag);
             }
             Wait::Store(ReadBlocker::Revision(minimum), read_time) => {
-                self.revision_waiters.push((minimum, ticket, read_time));
+                self.revision_waiters.push((minimum, tag, read_time));
             }
             Wait::Store(ReadBlocker::Expiry(now), _) => {
                 self.expiry_time = self.expiry_time.max(now);
-                self.awaiting_expiry.push(ticket);
+                self.awaiting_expiry.push(tag);
             }
         }
     }
 
     /// The next read that can be tried.
-    pub(super) fn next_ready(&mut self) -> Option<(Ticket, ReadTime)> {
+    pub(super) fn next_ready(&mut self) -> Option<(OperationTag, ReadTime)> {
         if self.ready.is_empty() {
             // If a memory permit is left over, its read has timed out or was cancelled.
             self.permit = None;
@@ -230,7 +230,7 @@ impl Reads {
     }
 
     /// The reads of the next failed round, with its error.
-    pub(super) fn next_failed(&mut self) -> Option<(Vec<Ticket>, EngineError)> {
+    pub(super) fn next_failed(&mut self) -> Option<(Vec<OperationTag>, EngineError)> {
         self.failed.pop_front()
     }
 
@@ -252,9 +252,9 @@ impl Reads {
     /// Requests a permit for the first read that waits for memory. Then begins one round for the reads that wait for a
     /// barrier and one for those that wait for expiry, unless too many rounds are in flight.
     pub(super) fn start_waits(&mut self, engine: &Engine, table: &OperationTable) {
-        self.drop_stale_tickets(table);
+        self.drop_stale_tags(table);
         if self.should_request_permit() {
-            while self.awaiting_memory.front().is_some_and(|(ticket, ..)| !table.is_pending(*ticket)) {
+            while self.awaiting_memory.front().is_some_and(|(tag, ..)| !table.is_pending(*tag)) {
                 self.awaiting_memory.pop_front();
             }
             self.pending_permit =
@@ -290,13 +290,13 @@ impl Reads {
             && let Poll::Ready(permit) = pending_permit.poll_unpin(context)
         {
             (self.pending_permit, self.permit) = (None, permit.ok());
-            if let Some((ticket, _, read_time)) = self.awaiting_memory.pop_front() {
-                self.ready.push_front((ticket, read_time));
+            if let Some((tag, _, read_time)) = self.awaiting_memory.pop_front() {
+                self.ready.push_front((tag, read_time));
             }
         }
         while let Poll::Ready(Some(Round { reads, read_time })) = self.rounds.poll_next_unpin(context) {
             match read_time {
-                Ok(read_time) => self.ready.extend(reads.into_iter().map(|ticket| (ticket, read_time))),
+                Ok(read_time) => self.ready.extend(reads.into_iter().map(|tag| (tag, read_time))),
                 Err(error) => self.failed.push_back((reads, error)),
             }
         }
@@ -310,39 +310,39 @@ impl Reads {
             && let Poll::Ready(Some(current)) = self.revisions.poll_next_unpin(context)
         {
             let reached = self.revision_waiters.extract_if(.., |(minimum, ..)| *minimum <= current);
-            self.ready.extend(reached.map(|(_, ticket, read_time)| (ticket, read_time)));
+            self.ready.extend(reached.map(|(_, tag, read_time)| (tag, read_time)));
         }
     }
 
     /// Drops reads that timed out or were cancelled while they waited for a revision: that revision may never come, and
     /// until then each new revision wakes the pipeline.
     pub(super) fn drop_stale_revision_waiters(&mut self, table: &OperationTable) {
-        self.revision_waiters.retain(|(_, ticket, _)| table.is_pending(*ticket));
+        self.revision_waiters.retain(|(_, tag, _)| table.is_pending(*tag));
     }
 
-    /// Frees the memory of the queues. Must be called only while no operation is in flight, when any tickets left in
+    /// Frees the memory of the queues. Must be called only while no operation is in flight, when any tags left in
     /// the queues are stale.
     pub(super) fn shrink(&mut self) {
         (self.ready, self.awaiting_barrier, self.awaiting_expiry, self.revision_waiters) = Default::default();
         (self.awaiting_memory, self.pending_permit, self.permit) = Default::default();
     }
 
-    /// Bounds the number of stale tickets, which operations leave behind when they time out or are cancelled.
-    fn drop_stale_tickets(&mut self, table: &OperationTable) {
+    /// Bounds the number of stale tags, which operations leave behind when they time out or are cancelled.
+    fn drop_stale_tags(&mut self, table: &OperationTable) {
         const QUEUE_LENGTH_MAX: usize = 2 * PIPELINE_OPERATIONS_MAX;
-        for tickets in [&mut self.awaiting_barrier, &mut self.awaiting_expiry] {
-            if tickets.len() > QUEUE_LENGTH_MAX {
-                tickets.retain(|ticket| table.is_pending(*ticket));
+        for tags in [&mut self.awaiting_barrier, &mut self.awaiting_expiry] {
+            if tags.len() > QUEUE_LENGTH_MAX {
+                tags.retain(|tag| table.is_pending(*tag));
             }
         }
         if self.revision_waiters.len() > QUEUE_LENGTH_MAX {
             self.drop_stale_revision_waiters(table);
         }
         if self.awaiting_memory.len() > QUEUE_LENGTH_MAX {
-            self.awaiting_memory.retain(|(ticket, ..)| table.is_pending(*ticket));
+            self.awaiting_memory.retain(|(tag, ..)| table.is_pending(*tag));
         }
         if self.ready.len() > QUEUE_LENGTH_MAX {
-            self.ready.retain(|(ticket, _)| table.is_pending(*ticket));
+            self.ready.retain(|(tag, _)| table.is_pending(*tag));
         }
     }
 }
@@ -378,13 +378,13 @@ mod tests {
         let revisions = watch::Sender::new(Revision(1));
         let mut reads = Reads::new(revisions.subscribe());
         for minimum in [3, 5, 4] {
-            let ticket = Ticket { id: minimum, serial: minimum };
-            reads.park(ticket, Deadline::now(), Wait::Store(ReadBlocker::Revision(Revision(minimum)), None));
+            let tag = OperationTag { id: minimum, serial: minimum };
+            reads.park(tag, Deadline::now(), Wait::Store(ReadBlocker::Revision(Revision(minimum)), None));
         }
         for (current, expected) in [(2, vec![]), (4, vec![3, 4]), (9, vec![5])] {
             revisions.send_replace(Revision(current));
             reads.poll_revision_waiters(&mut Context::from_waker(Waker::noop()));
-            let tried: Vec<_> = std::iter::from_fn(|| reads.next_ready()).map(|(ticket, _)| ticket.id).collect();
+            let tried: Vec<_> = std::iter::from_fn(|| reads.next_ready()).map(|(tag, _)| tag.id).collect();
             assert_eq!(tried, expected, "at revision {current}");
         }
     }

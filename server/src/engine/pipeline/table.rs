@@ -1,4 +1,4 @@
-//! The table of in-flight operations of a pipeline (one client's stream of concurrent operations), by ID. A *ticket* is
+//! The table of in-flight operations of a pipeline (one client's stream of concurrent operations), by ID. A *tag* is
 //! an operation's ID plus a serial number, which distinguishes it from earlier operations with the same ID.
 //!
 //! An operation is a read, a write, or a *call*: an infrequent or forwarded operation that runs as its own future.
@@ -12,7 +12,7 @@ use futures_util::future::AbortHandle;
 use tracing::Span;
 
 use super::calls::SlowPathCall;
-use crate::consensus::Ticket;
+use crate::consensus::OperationTag;
 use crate::engine::Deadline;
 use crate::engine::auth::audit::AuditEvent;
 use crate::engine::operation::Query;
@@ -198,27 +198,27 @@ impl OperationTable {
     }
 
     /// Adds an operation, whose id must be free, and gives it the next serial.
-    pub(super) fn insert(&mut self, id: u64, pending: PendingOperation) -> Ticket {
+    pub(super) fn insert(&mut self, id: u64, pending: PendingOperation) -> OperationTag {
         self.last_serial += 1;
         let serial = self.last_serial;
         self.bytes += pending.bytes;
         self.returning_values += usize::from(pending.returns_values);
         self.operations.insert(id, PendingOperation { serial, ..pending });
-        Ticket { id, serial }
+        OperationTag { id, serial }
     }
 
     /// Whether the operation is still in flight.
-    pub(super) fn is_pending(&self, ticket: Ticket) -> bool {
-        self.find(ticket).is_some()
+    pub(super) fn is_pending(&self, tag: OperationTag) -> bool {
+        self.find(tag).is_some()
     }
 
-    /// Unlike [`get`](Self::get), does not return a later operation that reuses the ticket's ID.
-    pub(super) fn find(&self, ticket: Ticket) -> Option<&PendingOperation> {
-        self.operations.get(&ticket.id).filter(|pending| pending.serial == ticket.serial)
+    /// Unlike [`get`](Self::get), does not return a later operation that reuses the tag's ID.
+    pub(super) fn find(&self, tag: OperationTag) -> Option<&PendingOperation> {
+        self.operations.get(&tag.id).filter(|pending| pending.serial == tag.serial)
     }
 
-    pub(super) fn find_mut(&mut self, ticket: Ticket) -> Option<&mut PendingOperation> {
-        self.operations.get_mut(&ticket.id).filter(|pending| pending.serial == ticket.serial)
+    pub(super) fn find_mut(&mut self, tag: OperationTag) -> Option<&mut PendingOperation> {
+        self.operations.get_mut(&tag.id).filter(|pending| pending.serial == tag.serial)
     }
 
     pub(super) fn remove(&mut self, id: u64) -> Option<PendingOperation> {
@@ -227,9 +227,9 @@ impl OperationTable {
     }
 
     /// Removes an operation, if it is still in flight.
-    pub(super) fn remove_by_ticket(&mut self, ticket: Ticket) -> Option<PendingOperation> {
-        let Entry::Occupied(entry) = self.operations.entry(ticket.id) else { return None };
-        if entry.get().serial != ticket.serial {
+    pub(super) fn remove_by_tag(&mut self, tag: OperationTag) -> Option<PendingOperation> {
+        let Entry::Occupied(entry) = self.operations.entry(tag.id) else { return None };
+        if entry.get().serial != tag.serial {
             return None;
         }
         let pending = entry.remove();
@@ -280,15 +280,15 @@ mod tests {
     }
 
     #[test]
-    fn stale_ticket_does_not_match_a_reused_operation_id() {
+    fn stale_tag_does_not_match_a_reused_operation_id() {
         let mut table = OperationTable::default();
         let first = table.insert(7, pending(Deadline::now()));
         assert!(table.is_pending(first));
         assert!(table.remove(7).is_some());
         let second = table.insert(7, pending(Deadline::now()));
         assert!(!table.is_pending(first) && table.find_mut(first).is_none());
-        assert!(table.remove_by_ticket(first).is_none());
-        assert!(table.remove_by_ticket(second).is_some());
+        assert!(table.remove_by_tag(first).is_none());
+        assert!(table.remove_by_tag(second).is_some());
         assert_eq!((table.len(), table.bytes, table.returning_values), (0, 0, 0));
     }
 

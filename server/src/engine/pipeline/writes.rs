@@ -2,8 +2,8 @@
 //! authorized and encoded) are proposed as one batch, and each gets its response once its log entry is applied.
 //!
 //! `id` is the client's ID of an operation, and `telemetry` carries its metrics, trace and audit event. The pipeline's
-//! `table` has the operations in flight: `insert` adds one and returns its ticket, `complete_operation` responds to one
-//! by its ticket, and `queue_response` queues the response to an operation that is not in the table.
+//! `table` has the operations in flight: `insert` adds one and returns its tag, `complete_operation` responds to one
+//! by its tag, and `queue_response` queues the response to an operation that is not in the table.
 //! `pass_fault_point!` simply runs its closure, unless a test injects a fault there.
 
 use std::mem;
@@ -19,7 +19,7 @@ use futures_util::future::BoxFuture;
 use super::Pipeline;
 use super::calls::SlowPathCall;
 use super::table::{PendingOperation, Stage, Telemetry};
-use crate::consensus::{ProposeError, Ticket};
+use crate::consensus::{OperationTag, ProposeError};
 use crate::engine::write::admission::{AdmittedWrite, WriteSource};
 use crate::engine::write::incremented_key;
 use crate::engine::{Deadline, EngineError, WAITING_IN_QUEUE, deadline_exceeded, operation};
@@ -31,7 +31,7 @@ const BUFFER_BYTES: usize = 8 << 10;
 /// Writes that are held back until all overdue leases and sessions have expired. A lease or session is *overdue* if its
 /// deadline has passed, but the log entry that removes it has not been applied yet.
 pub(super) struct HeldWrites {
-    writes: Vec<(Ticket, AdmittedWrite)>,
+    writes: Vec<(OperationTag, AdmittedWrite)>,
     expiry_wait: BoxFuture<'static, Result<(), EngineError>>,
 }
 
@@ -77,8 +77,8 @@ impl Pipeline {
                     counter_key,
                     ..PendingOperation::new(deadline, telemetry, bytes, Stage::Write)
                 };
-                let ticket = this.insert(id, pending);
-                this.writes.push((ticket, write));
+                let tag = this.insert(id, pending);
+                this.writes.push((tag, write));
             }),
             Err(error) => self.queue_response(id, telemetry, Err(error)),
         }
@@ -98,11 +98,11 @@ impl Pipeline {
         let now = Deadline::now();
         // Writes that have already timed out are not proposed. That is rare: most operations have seconds left.
         if self.timer.earliest_deadline.is_some_and(|earliest| earliest <= now) {
-            let in_time = |ticket: Ticket| self.table.find(ticket).is_some_and(|pending| pending.deadline > now);
-            let timed_out: Vec<_> = self.writes.extract_if(.., |(ticket, _)| !in_time(*ticket)).collect();
+            let in_time = |tag: OperationTag| self.table.find(tag).is_some_and(|pending| pending.deadline > now);
+            let timed_out: Vec<_> = self.writes.extract_if(.., |(tag, _)| !in_time(*tag)).collect();
             timed_out
                 .into_iter()
-                .for_each(|(ticket, _)| self.complete_operation(ticket, Err(deadline_exceeded(WAITING_IN_QUEUE))));
+                .for_each(|(tag, _)| self.complete_operation(tag, Err(deadline_exceeded(WAITING_IN_QUEUE))));
         }
         let is_expiry_overdue = self.engine.store_time_if_expiry_due().is_some();
         if !is_expiry_overdue {
@@ -111,7 +111,7 @@ impl Pipeline {
             return;
         }
         let writes = mem::take(&mut self.writes);
-        let deadlines = writes.iter().filter_map(|(ticket, _)| Some(self.table.get(ticket.id)?.deadline));
+        let deadlines = writes.iter().filter_map(|(tag, _)| Some(self.table.get(tag.id)?.deadline));
         let (engine, latest_deadline) = (self.engine.clone(), deadlines.max().unwrap_or(now));
         let expiry_wait = Box::pin(async move { engine.wait_for_due_expiries(latest_deadline).await });
         self.held_writes = Some(HeldWrites { writes, expiry_wait });
@@ -125,11 +125,11 @@ impl Pipeline {
             let mut writes = self.held_writes.take().map(|held| held.writes).unwrap_or_default();
             match wait_result {
                 Ok(()) => {
-                    writes.retain(|(ticket, _)| self.table.is_pending(*ticket));
+                    writes.retain(|(tag, _)| self.table.is_pending(*tag));
                     self.engine.propose_all(writes.into_iter(), &self.completion_queue);
                 }
                 Err(error) => {
-                    writes.into_iter().for_each(|(ticket, _)| self.complete_operation(ticket, Err(error.clone())));
+                    writes.into_iter().for_each(|(tag, _)| self.complete_operation(tag, Err(error.clone())));
                 }
             }
         }
@@ -141,21 +141,21 @@ impl Pipeline {
         while self.completion_queue.poll_take(context, &mut applied).is_ready() {
             // The header is the same for all responses, apart from the revision, which `respond_to_write` fills in.
             let header = self.engine.header(Revision(0));
-            for (ticket, result) in applied.drain(..) {
+            for (tag, result) in applied.drain(..) {
                 match result {
                     Ok(reply) => {
-                        let Some(pending) = self.table.remove_by_ticket(ticket) else { continue };
+                        let Some(pending) = self.table.remove_by_tag(tag) else { continue };
                         let counter_key = pending.counter_key;
-                        pass_fault_point!(self, AFTER_COMMIT, ticket.id, pending.telemetry, |this, telemetry| {
-                            pass_fault_point!(this, BEFORE_REPLY, ticket.id, telemetry, |this, telemetry| this
-                                .respond_to_write(ticket.id, telemetry, header, reply, counter_key.as_deref()));
+                        pass_fault_point!(self, AFTER_COMMIT, tag.id, pending.telemetry, |this, telemetry| {
+                            pass_fault_point!(this, BEFORE_REPLY, tag.id, telemetry, |this, telemetry| this
+                                .respond_to_write(tag.id, telemetry, header, reply, counter_key.as_deref()));
                         });
                     }
                     Err(error) => {
                         converted_error.take_if(|(cached, _)| *cached != error);
                         let (_, error) =
                             converted_error.get_or_insert_with(|| (error.clone(), self.engine.propose_error(error)));
-                        self.complete_operation(ticket, Err(error.clone()));
+                        self.complete_operation(tag, Err(error.clone()));
                     }
                 }
             }

@@ -9,7 +9,7 @@ use futures_util::future::OptionFuture;
 use crate::engine::read::rule::has_applied_nothing;
 use crate::engine::{Engine, EngineError};
 use crate::limits::WATCH_WITHOUT_LEADER_MAX;
-use crate::watch::{Lane, Watch, WatchError};
+use crate::watch::{HistoryReadLimit, Watch, WatchError};
 
 /// The name of a watch in the audit log.
 const METHOD: &str = "Watch/Watch";
@@ -21,17 +21,20 @@ impl Engine {
     /// [`EngineError::Refused`], [`EngineError::Watch`], or [`EngineError::Unavailable`] before the cluster is formed,
     /// and on a member without data, which does not know the current revision.
     pub(crate) fn watch(&self, create: &v1::WatchCreate) -> Result<Watch, EngineError> {
-        let history_read_limit = Lane::default();
+        let history_read_limit = HistoryReadLimit::default();
         self.watch_in(create, &history_read_limit)
     }
 
-    /// As [`watch`](Self::watch), for a consumer of many watches. These share `lane`, a semaphore that limits how many
-    /// of them read the history at the same time.
+    /// As [`watch`](Self::watch), for a consumer of many watches. These share `history_read_limit`.
     ///
     /// # Errors
     /// As [`watch`](Self::watch).
-    pub(crate) fn watch_in(&self, create: &v1::WatchCreate, lane: &Lane) -> Result<Watch, EngineError> {
-        let hub = self.watches().ok_or(WatchError::Disabled)?;
+    pub(crate) fn watch_in(
+        &self,
+        create: &v1::WatchCreate,
+        history_read_limit: &HistoryReadLimit,
+    ) -> Result<Watch, EngineError> {
+        let registry = self.watches().ok_or(WatchError::Disabled)?;
         if self.consensus().cluster_id().is_none() {
             return Err(self.unavailable("the cluster is not formed yet: waiting for its initial members"));
         }
@@ -44,7 +47,7 @@ impl Engine {
         self.authorize_watch(create.range.as_ref())?;
         let keys = v1::Selection { range: create.range.clone(), ..v1::Selection::default() };
         self.audit_permission_check(METHOD, Some(&keys), Ok(()));
-        Ok(hub.watch(create, lane)?)
+        Ok(registry.watch(create, history_read_limit)?)
     }
 
     /// Denies a watch for which the caller has no permission, or no longer has it, and writes the denial to the audit

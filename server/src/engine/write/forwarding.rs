@@ -322,7 +322,7 @@ impl Engine {
         deadline: Deadline,
     ) -> Result<(), EngineError> {
         if !lease.keys.is_empty() && self.caller.is_some() && !self.is_leader() && !without!("forwarded-author") {
-            self.catch_up(deadline).await?;
+            self.wait_for_read_barrier(deadline).await?;
         }
         self.authorize_lease_keys(lease)
     }

@@ -13,7 +13,7 @@ use prost::Message;
 use super::admission::AdmittedWrite;
 use super::commit_timeout_error;
 use crate::consensus::{
-    EntryRequirements, FeatureLevel, Gathering, PendingProposal, ProposalFlow, ProposeError, Ticket,
+    CompletionQueue, EntryRequirements, FeatureLevel, OperationTag, PendingProposal, ProposalFlow, ProposeError,
 };
 use crate::engine::{Deadline, Engine, EngineError, WAITING_IN_QUEUE, deadline_exceeded};
 
@@ -64,16 +64,16 @@ impl Engine {
     }
 
     /// Proposes the writes of a pipeline (one client's stream of concurrent operations), in the order of the serial
-    /// numbers of their tickets. The replies arrive in `completion_queue`.
+    /// numbers of their tags. The replies arrive in `completion_queue`.
     pub(in crate::engine) fn propose_all(
         &self,
-        writes: impl Iterator<Item = (Ticket, AdmittedWrite)>,
-        completion_queue: &Gathering,
+        writes: impl Iterator<Item = (OperationTag, AdmittedWrite)>,
+        completion_queue: &CompletionQueue,
     ) {
         let mut level = FeatureLevel::Base;
-        let encoded = writes.map(|(ticket, write)| {
+        let encoded = writes.map(|(tag, write)| {
             level = level.max(write.level);
-            (ticket, write.encoded)
+            (tag, write.encoded)
         });
         let commands: VecDeque<_> = encoded.collect();
         self.consensus().propose_all(

@@ -96,7 +96,7 @@ impl Cluster for EtcdService {
         members.retain(|member| member.id != u64::from(id));
         // Any other node waits until it has applied the removal, so that its next member list shows it.
         if engine.consensus().node_id() != NodeId(id) {
-            let _ = engine.catch_up(deadline).await;
+            let _ = engine.wait_for_read_barrier(deadline).await;
         }
         Ok(Response::new(etcd::MemberRemoveResponse { header: self.current_header(), members }))
     }
@@ -134,7 +134,7 @@ impl Cluster for EtcdService {
             // Waits until this node has applied the change, unless its own address has changed: the leader no longer
             // reaches it then.
             if engine.consensus().node_id() != NodeId(id) {
-                let _ = engine.catch_up(deadline).await;
+                let _ = engine.wait_for_read_barrier(deadline).await;
             }
             membership.entry(NodeId(id)).and_modify(|moved| moved.member.peer_address = peer_address);
         }

@@ -25,7 +25,7 @@ use super::queue::{
 use super::translate::to_etcd_key_value;
 use super::{EtcdService, RequestContext, to_etcd_header};
 use crate::engine::{Engine, EngineError};
-use crate::watch::{Lane, Update, Watch};
+use crate::watch::{HistoryReadLimit, Update, Watch};
 
 #[tonic::async_trait]
 impl Election for EtcdService {
@@ -129,8 +129,8 @@ async fn observe(engine: &Engine, name: &[u8], responses: &ResponseSender) -> Re
             Some(leader) => single_key_range(&leader.key),
             None => Some(queue_key_range(name)),
         };
-        // A `Lane` limits how many watches read the history at once. This watch shares that limit with no other.
-        let history_read_limit = Lane::default();
+        // This watch shares its limit with no other.
+        let history_read_limit = HistoryReadLimit::default();
         let watch =
             engine.watch_in(&v1::WatchCreate { range, from_revision, ..Default::default() }, &history_read_limit)?;
         // Ends when the leader may have changed, and returns whether the client has disconnected.

@@ -18,7 +18,7 @@ use super::RequestContext;
 use super::error::{LEASE_NOT_FOUND, STOPPED, etcd_status, to_status};
 use crate::engine::{Deadline, Engine, EngineError};
 use crate::limits::CALL_TIMEOUT_DEFAULT;
-use crate::watch::{Lane, Update};
+use crate::watch::{HistoryReadLimit, Update};
 
 /// The TTL of the lease that is granted to a caller without one. That lease is never renewed.
 const LEASE_TTL_MS: u64 = 60_000;
@@ -231,8 +231,8 @@ impl RequestContext {
             no_puts: true,
             ..v1::WatchCreate::default()
         };
-        // A `Lane` limits how many watches read the history at once. This watch shares that limit with no other.
-        let history_read_limit = Lane::default();
+        // This watch shares its limit with no other.
+        let history_read_limit = HistoryReadLimit::default();
         let mut watch = match self.engine.watch_in(&create, &history_read_limit) {
             Ok(watch) => watch,
             // `from_revision` has been compacted meanwhile.

@@ -11,7 +11,7 @@ use axum::routing::get;
 
 use super::Settings;
 use crate::engine::Engine;
-use crate::metrics::{CONTENT_TYPE, Figures, Metrics};
+use crate::metrics::{CONTENT_TYPE, Metrics, ScrapeGauges};
 use crate::services::authenticator::Authenticator;
 use crate::state_machine::kv::RequiredPermission;
 
@@ -36,7 +36,7 @@ pub(super) fn route(authenticator: Authenticator, metrics: Arc<Metrics>, setting
 
 fn metrics_response(engine: &Engine, metrics: &Metrics) -> Response {
     // `problem` is the reason why the node is not ready, if there is one.
-    let gauges = Figures { ready: engine.problem().is_none(), ..engine.figures() };
+    let gauges = ScrapeGauges { ready: engine.problem().is_none(), ..engine.scrape_gauges() };
     match metrics.encode(&gauges) {
         Ok(text) => ([(header::CONTENT_TYPE, CONTENT_TYPE)], text).into_response(),
         Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()).into_response(),

@@ -32,7 +32,7 @@ use crate::engine::{Engine, EngineError};
 use crate::limits::WATCHES_PER_STREAM_MAX;
 use crate::services::pipeline::grpc_response;
 use crate::state_machine::kv::KvError;
-use crate::watch::{Delivery, Lane, Update, Watch, WatchError};
+use crate::watch::{Delivery, HistoryReadLimit, Update, Watch, WatchError};
 use encoder::{PendingResponse, ResponseEncoder};
 
 /// The watch ID in a response that applies to all watches of the stream, or that rejects a new watch.
@@ -104,7 +104,7 @@ struct WatchStream {
     /// Triggers the periodic progress notifications, which are sent even without events.
     progress_ticker: Interval,
     /// Limits how many watches of this stream read the history on disk at once.
-    history_read_limit: Lane,
+    history_read_limit: HistoryReadLimit,
     /// Resolves with the error that ends the stream.
     terminated: Pin<Box<dyn Future<Output = Status> + Send>>,
     /// Resolves when the caller may have lost the permission for some of the watches.
@@ -141,9 +141,8 @@ impl WatchStream {
         leader_lost: future::BoxFuture<'static, Status>,
         progress_interval: Duration,
     ) -> Result<Self, Status> {
-        // The hub dispatches the store's changes to all watches of this node.
-        let hub = engine.watches().ok_or_else(|| to_status(WatchError::Disabled.into()))?;
-        let stopped = Box::pin(hub.stopped().map(|()| etcd_status(STOPPED)));
+        let registry = engine.watches().ok_or_else(|| to_status(WatchError::Disabled.into()))?;
+        let stopped = Box::pin(registry.stopped().map(|()| etcd_status(STOPPED)));
         let terminated = future::select(stopped, leader_lost).map(|ended| ended.factor_first().0).boxed();
         let mut progress_ticker = tokio::time::interval_at(Instant::now() + progress_interval, progress_interval);
         progress_ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -161,7 +160,7 @@ impl WatchStream {
             progress_timer: None,
             progress_backoff: PROGRESS_BACKOFF_MIN,
             progress_ticker,
-            history_read_limit: Lane::default(),
+            history_read_limit: HistoryReadLimit::default(),
             terminated,
             ended: false,
         })
@@ -379,7 +378,7 @@ impl WatchStream {
     fn progress(&self) -> Option<Revision> {
         // The last revision whose events were dispatched to the watches. It is read before the watches' own progress,
         // so that events that are dispatched later do not count.
-        let mut progress = self.engine.watches().map_or(Revision(0), |hub| hub.dispatched());
+        let mut progress = self.engine.watches().map_or(Revision(0), |registry| registry.dispatched());
         let mut latest_resume_point = Revision(0);
         for (watch, _) in self.watches.values().filter_map(|entry| entry.source.as_ref()) {
             let watch = watch.lock();

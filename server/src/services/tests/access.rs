@@ -51,7 +51,7 @@ async fn auth_dry_run_denies_no_request_and_counts_would_be_denials() {
     add_users(&node).await;
     change(&node, Change::SetMode(AccessMode::Rehearsal.into())).await;
     let counted = || {
-        let text = node.metrics.encode(&node.engine.figures()).unwrap();
+        let text = node.metrics.encode(&node.engine.scrape_gauges()).unwrap();
         let line = text.lines().find(|line| line.starts_with("d_engine_rehearsed_refusals_total ")).unwrap();
         line.rsplit(' ').next().unwrap().parse::<u64>().unwrap()
     };

@@ -174,7 +174,7 @@ async fn a_denied_request_changes_nothing_and_shows_nothing_on_a_member_that_sta
     let state = || {
         let store = cluster.leader.kv.current();
         let counts = (store.last_lease(), store.lease_count(), store.session_count());
-        (store.revision(), store.state().knows_counters, counts, store.auth_store().list_users_and_roles(None, None))
+        (store.revision(), store.state().uses_counters, counts, store.auth_store().list_users_and_roles(None, None))
     };
     let before = state();
     let current = || samples.iter().filter(|sample| sample.auth_source == AuthSource::Current);

@@ -439,7 +439,7 @@ async fn a_client_that_never_reads_is_not_read_from_and_others_are_served() {
     exchange.send((1..=READS).map(read).collect()).await;
     let mut other = Exchange::open(&node).await;
     let answered = || {
-        let text = node.metrics.encode(&Figures::default()).unwrap();
+        let text = node.metrics.encode(&ScrapeGauges::default()).unwrap();
         let line =
             text.lines().find_map(|line| line.strip_prefix("d_engine_requests_total{method=\"Kv/Get\",code=\"Ok\"} "));
         line.map_or(0, |count| count.parse::<u64>().unwrap())

@@ -101,7 +101,7 @@ async fn a_watch_tells_what_changes_and_what_was_there_before() {
     let deleted = v1::KeyValue { key: "k".into(), mod_revision: 4, ..Default::default() };
     assert_eq!((event.kv.as_ref(), &event.previous.as_ref().unwrap().value[..]), (Some(&deleted), &b"2"[..]));
 
-    let text = node.metrics.encode(&Figures::default()).unwrap();
+    let text = node.metrics.encode(&ScrapeGauges::default()).unwrap();
     assert!(text.contains("d_engine_watches 1") && text.contains("d_engine_watch_events_total 2"), "{text}");
 }
 
@@ -196,7 +196,7 @@ async fn watches_that_share_answers_come_and_go_alone() {
             watches.send(leaves, Some(Action::Cancel(v1::WatchCancel {}))).await;
             assert_eq!(code(&watches.ended(leaves).await), Some(ErrorCode::Cancelled));
         }
-        let text = node.metrics.encode(&Figures::default()).unwrap();
+        let text = node.metrics.encode(&ScrapeGauges::default()).unwrap();
         assert!(text.contains(&format!("d_engine_watches {}\n", ids.len())), "{} in {text}", ids.len());
         // Watches that are woken a moment later get an answer of their own, and are merged then.
         loop {
@@ -245,7 +245,7 @@ async fn thousands_of_watches_share_a_stream_and_each_stream_gets_its_own() {
         }
     }
     drop(streams);
-    let gone = || node.metrics.encode(&Figures::default()).unwrap().contains("d_engine_watches 0");
+    let gone = || node.metrics.encode(&ScrapeGauges::default()).unwrap().contains("d_engine_watches 0");
     until("all watches have ended", gone).await;
 }
 

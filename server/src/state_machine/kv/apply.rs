@@ -413,7 +413,7 @@ impl Store {
             Command::Compact(oldest) | Command::EtcdCompact(oldest) => {
                 // Record that the cluster uses commands above the base feature level. One flag covers both etcd's
                 // compactions and etcd's transactions, because a member supports either both or neither.
-                self.state.newer_commands |= matches!(command, Command::EtcdCompact(_));
+                self.state.uses_etcd_commands |= matches!(command, Command::EtcdCompact(_));
                 self.compact(oldest)?;
                 Ok(self.compacted_reply())
             }

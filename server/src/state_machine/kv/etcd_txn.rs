@@ -61,7 +61,7 @@ impl Store {
     ) -> Result<v1::PlanReply, KvError> {
         self.consume_first_revision(changes);
         // Record that the cluster uses commands above the base feature level.
-        self.state.newer_commands = true;
+        self.state.uses_etcd_commands = true;
         let (initial, mut budget) = (self.etcd_txn_budget, self.etcd_txn_budget);
         // `at_next_revision` advances the store's revision only if the plan changes a key.
         let reply = self.at_next_revision(changes, |writer| writer.execute_plan(plan, &mut budget));

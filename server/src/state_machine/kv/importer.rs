@@ -43,7 +43,7 @@ impl StoreImporter {
         let mut store = Store::default();
         // Marks the commands of etcd's API as already in use. The first such command would otherwise wait for every
         // member to confirm that it supports them, which is unnecessary because this release creates all members.
-        store.state.newer_commands = true;
+        store.state.uses_etcd_commands = true;
         Ok(Self { store, versions, changes: Vec::new(), changes_bytes: 0, records: BTreeMap::new() })
     }
 
@@ -102,7 +102,7 @@ impl StoreImporter {
     /// Applies a change of users or roles.
     pub(crate) fn apply_auth_change(&mut self, change: access_change::Change) -> Result<(), AccessError> {
         // Records that the cluster uses users and roles, which every member must therefore support.
-        self.store.state.knows_users = true;
+        self.store.state.uses_auth = true;
         let auth_store = Arc::make_mut(&mut self.store.auth_store);
         auth_store.apply_change(&v1::AccessChange { change: Some(change) })?;
         self.records.extend(auth_store.take_dirty_records().map(|record| (record.key, record)));

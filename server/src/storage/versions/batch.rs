@@ -325,10 +325,10 @@ fn write_state(state: &StoreState, sink: &mut impl BatchSink) -> Result<(), rock
     if state.epoch != Epoch(0) {
         sink.put(EPOCH_KEY, &encoding::encode_epoch(state.epoch))?;
     }
-    if state.newer_commands {
-        sink.put(ETCD_LEVEL_KEY, &encoding::encode_etcd_level_marker(state.knows_users))?;
+    if state.uses_etcd_commands {
+        sink.put(ETCD_LEVEL_KEY, &encoding::encode_etcd_level_marker(state.uses_auth))?;
     }
-    if state.knows_counters {
+    if state.uses_counters {
         sink.put(encoding::INCREMENT_USED_KEY, &encoding::encode_increment_marker())?;
     }
     Ok(())
@@ -401,7 +401,7 @@ mod tests {
             let changes = Arc::new(vec![Change::deletion(&key, Revision(revision), None)]);
             let (lease, session) = (RecordKey::Lease(LeaseId(revision)), RecordKey::Session(SessionId(revision)));
             let records = [lease, session].map(|key| Record { key, value: None }).into();
-            let state = StoreState { epoch: Epoch(1), newer_commands: true, ..StoreState::default() };
+            let state = StoreState { epoch: Epoch(1), uses_etcd_commands: true, ..StoreState::default() };
             let submission = Submission { changes, records, state };
             let shared = vec![IndexPart::MassDeletion(Arc::clone(&submission.changes))];
             let index = if rng.bool() { shared } else { IndexPart::encoded(&submission) };

@@ -394,9 +394,9 @@ pub(super) fn decode_state(mut record: &[u8]) -> Result<StoreState, DecodeError>
         last_session,
         // The caller fills these in from the epoch record and the feature level markers.
         epoch: Epoch(0),
-        newer_commands: false,
-        knows_users: false,
-        knows_counters: false,
+        uses_etcd_commands: false,
+        uses_auth: false,
+        uses_counters: false,
     })
 }
 
@@ -603,9 +603,9 @@ mod tests {
         }
         let full = StoreState {
             epoch: Epoch(0),
-            newer_commands: false,
-            knows_users: false,
-            knows_counters: false,
+            uses_etcd_commands: false,
+            uses_auth: false,
+            uses_counters: false,
             position: Some(position(17)),
             store_time: Duration::new(5, 6),
             membership: Some((position(3), Bytes::from_static(b"members"))),

@@ -75,12 +75,12 @@ pub struct StoreState {
     pub epoch: Epoch,
     /// Whether a command above the base feature level was applied, such as an etcd transaction. If so, every
     /// member supports the commands of etcd's API. An increment of a counter does not set this flag.
-    pub newer_commands: bool,
+    pub uses_etcd_commands: bool,
     /// Whether users or roles were ever changed. If so, every member supports them.
-    pub knows_users: bool,
+    pub uses_auth: bool,
     /// Whether an `Increment` command, which atomically adds to a key's integer value (a *counter*), was ever applied.
     /// If so, every member can apply increments.
-    pub knows_counters: bool,
+    pub uses_counters: bool,
 }
 
 impl StoreState {
@@ -88,9 +88,9 @@ impl StoreState {
     /// that a release supports, and includes all lower levels.
     pub(crate) fn feature_level(&self) -> FeatureLevel {
         match self {
-            Self { knows_counters: true, .. } => FeatureLevel::Counters,
-            Self { knows_users: true, .. } => FeatureLevel::Users,
-            Self { newer_commands: true, .. } => FeatureLevel::Etcd,
+            Self { uses_counters: true, .. } => FeatureLevel::Counters,
+            Self { uses_auth: true, .. } => FeatureLevel::Users,
+            Self { uses_etcd_commands: true, .. } => FeatureLevel::Etcd,
             _ => FeatureLevel::Base,
         }
     }
@@ -99,10 +99,10 @@ impl StoreState {
     pub(crate) fn raise_feature_level(&mut self, level: FeatureLevel) {
         match level {
             FeatureLevel::Base => {}
-            FeatureLevel::Etcd => self.newer_commands = true,
+            FeatureLevel::Etcd => self.uses_etcd_commands = true,
             // `Bcrypt` needs no flag of its own: the store derives that level from its users' password hashes.
-            FeatureLevel::Users | FeatureLevel::Bcrypt => (self.newer_commands, self.knows_users) = (true, true),
-            FeatureLevel::Counters => self.knows_counters = true,
+            FeatureLevel::Users | FeatureLevel::Bcrypt => (self.uses_etcd_commands, self.uses_auth) = (true, true),
+            FeatureLevel::Counters => self.uses_counters = true,
         }
     }
 }

@@ -1,4 +1,4 @@
-//! A state machine with a hub, and a reference state machine that remembers every change.
+//! A state machine with a registry, and a reference state machine that remembers every change.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,17 +10,17 @@ use fastrand::Rng;
 use parking_lot::RwLock;
 use prost::Message;
 
-use crate::consensus::Poison;
-use crate::metrics::{Figures, Metrics};
+use crate::consensus::FatalError;
+use crate::metrics::{Metrics, ScrapeGauges};
 use crate::state_machine::kv::KvStateMachine;
 use crate::state_machine::{CommittedEntry, EntryContent, StateMachine, StoreTime};
 use crate::storage::LogPosition;
 use crate::storage::versions::{Change, VersionStore};
-use crate::watch::{Hub, HubSettings};
+use crate::watch::{RegistrySettings, WatchRegistry};
 
 /// Bounds so small that a short test crosses all of them many times.
-pub(super) fn tiny() -> HubSettings {
-    HubSettings {
+pub(super) fn tiny() -> RegistrySettings {
+    RegistrySettings {
         watches_max: 1000,
         window_bytes_max: 4 << 10,
         chunk_bytes: 1 << 10,
@@ -30,7 +30,7 @@ pub(super) fn tiny() -> HubSettings {
 
 pub(super) struct Fixture {
     pub(super) kv: Arc<KvStateMachine>,
-    pub(super) hub: Hub,
+    pub(super) registry: WatchRegistry,
     pub(super) metrics: Arc<Metrics>,
     /// Every change, added before a watch can see it.
     pub(super) all_changes: Arc<RwLock<Vec<Change>>>,
@@ -40,14 +40,14 @@ pub(super) struct Fixture {
 }
 
 impl Fixture {
-    pub(super) fn new(settings: HubSettings, recent_bytes: usize) -> Self {
+    pub(super) fn new(settings: RegistrySettings, recent_bytes: usize) -> Self {
         let directories = [(); 2].map(|()| tempfile::tempdir().unwrap());
         let kv = KvStateMachine::load(VersionStore::open_tiny(directories[0].path()).unwrap()).unwrap();
         let kv = Arc::new(kv.with_change_cache_bytes(recent_bytes));
         let reference = KvStateMachine::open(directories[1].path()).unwrap();
         let metrics = Arc::new(Metrics::new());
-        let hub = Hub::start(kv.clone(), settings, metrics.clone(), &Poison::default());
-        Self { kv, hub, metrics, all_changes: Arc::default(), reference, index: 0, _directories: directories }
+        let registry = WatchRegistry::start(kv.clone(), settings, metrics.clone(), &FatalError::default());
+        Self { kv, registry, metrics, all_changes: Arc::default(), reference, index: 0, _directories: directories }
     }
 
     /// Applies an entry. Blocks while the history on disk is far behind.
@@ -70,7 +70,7 @@ impl Fixture {
 
     /// The value of a metric.
     pub(super) fn count(&self, name: &str) -> u64 {
-        let text = self.metrics.encode(&Figures::default()).unwrap();
+        let text = self.metrics.encode(&ScrapeGauges::default()).unwrap();
         let line = text.lines().find_map(|line| line.strip_prefix(&format!("d_engine_{name} ")));
         line.unwrap_or_else(|| panic!("no {name} in {text}")).parse().unwrap()
     }

@@ -11,14 +11,14 @@ use super::fixture::{Fixture, random_commands, random_watch, tiny};
 use super::validator::Validator;
 use super::{seeded, within};
 use crate::storage::versions::Change;
-use crate::watch::{Hub, Lane, Update, Watch};
+use crate::watch::{HistoryReadLimit, Update, Watch, WatchRegistry};
 
 const ENTRIES: usize = 600;
 const WATCHERS: usize = 48;
 
 struct Watcher {
-    hub: Hub,
-    lane: Lane,
+    registry: WatchRegistry,
+    history_read_limit: HistoryReadLimit,
     all_changes: Arc<RwLock<Vec<Change>>>,
     revisions: watch::Receiver<Revision>,
     /// The last revision of the test, once known.
@@ -31,7 +31,7 @@ impl Watcher {
     async fn run(mut self) {
         loop {
             let create = self.begin();
-            let watch = self.hub.watch(&create, &self.lane).unwrap();
+            let watch = self.registry.watch(&create, &self.history_read_limit).unwrap();
             let validator = Validator::new(create, watch.from());
             self.follow(watch, validator).await;
             if self.last.borrow().is_some() && self.random.bool() {
@@ -60,7 +60,7 @@ impl Watcher {
                 return;
             }
             if self.random.u32(..10) == 0 {
-                watch = self.hub.watch(&validator.resume(), &self.lane).unwrap();
+                watch = self.registry.watch(&validator.resume(), &self.history_read_limit).unwrap();
             }
             if self.random.u32(..6) == 0 {
                 self.dawdle().await;
@@ -97,12 +97,12 @@ async fn every_watch_gets_everything_once_and_in_order_however_slow_it_is_and_wh
     let mut random = seeded();
     let mut fixture = Fixture::new(tiny(), 6 << 10);
     let (over, last) = watch::channel(None);
-    let lanes: Vec<Lane> = (0..WATCHERS / 4).map(|_| Lane::default()).collect();
+    let history_read_limits: Vec<HistoryReadLimit> = (0..WATCHERS / 4).map(|_| HistoryReadLimit::default()).collect();
     let watchers: Vec<_> = (0..WATCHERS)
         .map(|number| {
             let watcher = Watcher {
-                hub: fixture.hub.clone(),
-                lane: lanes[number % lanes.len()].clone(),
+                registry: fixture.registry.clone(),
+                history_read_limit: history_read_limits[number % history_read_limits.len()].clone(),
                 all_changes: fixture.all_changes.clone(),
                 revisions: fixture.kv.revisions(),
                 last: last.clone(),
@@ -127,10 +127,10 @@ async fn every_watch_gets_everything_once_and_in_order_however_slow_it_is_and_wh
         assert!(fixture.count(metric) > 0, "no {metric}: the test is too tame");
         println!("{metric} {}", fixture.count(metric));
     }
-    assert_eq!((fixture.hub.size().0, fixture.count("watches")), (0, 0), "watches were left behind");
+    assert_eq!((fixture.registry.size().0, fixture.count("watches")), (0, 0), "watches were left behind");
 }
 
-/// Without watches, the hub skips all changes; a watch that begins in the middle of that misses nothing.
+/// Without watches, the registry skips all changes; a watch that begins in the middle of that misses nothing.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_only_watch_gets_everything_from_where_it_begins() {
     let mut random = seeded();
@@ -140,7 +140,7 @@ async fn the_only_watch_gets_everything_from_where_it_begins() {
         let last = fixture.revision().get();
         let from_revision = [0, last, last + 1][random.usize(..3)];
         let create = v1::WatchCreate { range: Some(v1::KeyRange::default()), from_revision, ..Default::default() };
-        let mut watch = fixture.hub.watch(&create, &Lane::default()).unwrap();
+        let mut watch = fixture.registry.watch(&create, &HistoryReadLimit::default()).unwrap();
         let mut validator = Validator::new(create, watch.from());
         fixture.apply(vec![super::fixture::put("zz", "")]);
         while validator.through() < fixture.revision() {

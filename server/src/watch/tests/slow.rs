@@ -10,7 +10,7 @@ use tokio::sync::oneshot;
 use super::fixture::{Fixture, put, tiny, watch};
 use super::validator::Validator;
 use super::within;
-use crate::watch::{HubSettings, Lane, Update, Watch};
+use crate::watch::{HistoryReadLimit, RegistrySettings, Update, Watch};
 
 const FAST: usize = 10_000;
 
@@ -23,14 +23,19 @@ async fn check_next(watch: &mut Watch, validator: &mut Validator, fixture: &Fixt
 
 #[tokio::test(flavor = "multi_thread")]
 async fn one_slow_watch_among_ten_thousand_fast_ones_delays_no_other_and_loses_nothing() {
-    let settings = HubSettings { watches_max: FAST + 1, ..tiny() };
+    let settings = RegistrySettings { watches_max: FAST + 1, ..tiny() };
     let bytes_max = settings.window_bytes_max;
     let mut fixture = Fixture::new(settings, 8 << 10);
     let create = watch(b"k", b"l");
-    let mut slow = fixture.hub.watch(&create, &Lane::default()).unwrap();
-    assert!(fixture.hub.size().1 <= bytes_max);
+    let mut slow = fixture.registry.watch(&create, &HistoryReadLimit::default()).unwrap();
+    assert!(fixture.registry.size().1 <= bytes_max);
     let mut fast: Vec<_> = (0..FAST)
-        .map(|_| (fixture.hub.watch(&create, &Lane::default()).unwrap(), Validator::new(create.clone(), Revision(1))))
+        .map(|_| {
+            (
+                fixture.registry.watch(&create, &HistoryReadLimit::default()).unwrap(),
+                Validator::new(create.clone(), Revision(1)),
+            )
+        })
         .collect();
     for round in 0..60_u32 {
         fixture.apply(vec![put(format!("k{}", round % 7), vec![b'v'; 100]), put("other", "")]);
@@ -40,7 +45,7 @@ async fn one_slow_watch_among_ten_thousand_fast_ones_delays_no_other_and_loses_n
                 check_next(watch, validator, &fixture).await;
             }
         }
-        assert!(fixture.hub.size().1 <= bytes_max, "{:?}", fixture.hub.size());
+        assert!(fixture.registry.size().1 <= bytes_max, "{:?}", fixture.registry.size());
     }
     assert_eq!(fixture.count("watch_overruns_total"), 0, "fast ones were taken for slow");
     let mut validator = Validator::new(create, Revision(1));
@@ -49,16 +54,16 @@ async fn one_slow_watch_among_ten_thousand_fast_ones_delays_no_other_and_loses_n
     }
     assert!(fixture.count("watch_history_reads_total") > 0);
     drop((slow, fast));
-    assert_eq!(fixture.hub.size().0, 0);
+    assert_eq!(fixture.registry.size().0, 0);
 }
 
 /// A deleted value may be large, and is not counted for a watch that does not ask for it.
 #[tokio::test]
 async fn previous_values_are_kept_only_for_watches_that_ask_for_them() {
-    let mut fixture = Fixture::new(HubSettings { window_bytes_max: 1 << 20, ..tiny() }, 1 << 20);
+    let mut fixture = Fixture::new(RegistrySettings { window_bytes_max: 1 << 20, ..tiny() }, 1 << 20);
     let watches = [false, true].map(|previous| {
         let create = v1::WatchCreate { no_puts: true, previous, ..watch(b"k", b"l") };
-        (previous, fixture.hub.watch(&create, &Lane::default()).unwrap())
+        (previous, fixture.registry.watch(&create, &HistoryReadLimit::default()).unwrap())
     });
     fixture.apply(vec![put("k", "v")]);
     fixture.apply(vec![Command::Delete(v1::DeleteRequest { key: "k".into(), ..Default::default() })]);
@@ -74,9 +79,10 @@ async fn previous_values_are_kept_only_for_watches_that_ask_for_them() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn equal_watches_share_one_delivery_and_its_encoding() {
-    let mut fixture = Fixture::new(HubSettings { window_bytes_max: 1 << 20, ..tiny() }, 1 << 20);
+    let mut fixture = Fixture::new(RegistrySettings { window_bytes_max: 1 << 20, ..tiny() }, 1 << 20);
     let create = watch(b"k", b"l");
-    let mut watches: Vec<_> = (0..3).map(|_| fixture.hub.watch(&create, &Lane::default()).unwrap()).collect();
+    let mut watches: Vec<_> =
+        (0..3).map(|_| fixture.registry.watch(&create, &HistoryReadLimit::default()).unwrap()).collect();
     fixture.apply(vec![put("k", "v")]);
     let mut frames = Vec::new();
     for watch in &mut watches {
@@ -87,14 +93,14 @@ async fn equal_watches_share_one_delivery_and_its_encoding() {
     assert_eq!(frames.len(), 1);
 }
 
-/// The hub is blocked in the middle of very many changes, by a lock on the window of a group.
+/// The registry is blocked in the middle of very many changes, by a lock on the window of a group.
 #[tokio::test(flavor = "multi_thread")]
 async fn watches_begin_and_end_while_very_many_changes_are_given_out() {
-    let mut fixture = Fixture::new(HubSettings { window_bytes_max: 1 << 20, ..tiny() }, 1 << 20);
+    let mut fixture = Fixture::new(RegistrySettings { window_bytes_max: 1 << 20, ..tiny() }, 1 << 20);
     let create = watch(b"k", b"l");
-    let waiting = fixture.hub.watch(&create, &Lane::default()).unwrap();
-    let group = fixture.hub.groups().remove(0);
-    let other = fixture.hub.watch(&watch(b"x", b"y"), &Lane::default()).unwrap();
+    let waiting = fixture.registry.watch(&create, &HistoryReadLimit::default()).unwrap();
+    let group = fixture.registry.groups().remove(0);
+    let other = fixture.registry.watch(&watch(b"x", b"y"), &HistoryReadLimit::default()).unwrap();
     let (release, held) = sync_channel::<()>(1);
     let (locked, is_locked) = oneshot::channel();
     std::thread::spawn(move || {
@@ -108,7 +114,7 @@ async fn watches_begin_and_end_while_very_many_changes_are_given_out() {
     within(is_locked).await.unwrap();
     fixture.apply((0..9).map(|number| put(format!("k{number}"), "v")).collect());
     within(async {
-        while fixture.hub.taken() != Some(Revision(9)) {
+        while fixture.registry.taken() != Some(Revision(9)) {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     })
@@ -116,8 +122,8 @@ async fn watches_begin_and_end_while_very_many_changes_are_given_out() {
 
     drop(other);
     let late = v1::WatchCreate { from_revision: 5, ..watch(b"k3", b"k8") };
-    let begun = fixture.hub.watch(&late, &Lane::default()).unwrap();
-    assert_eq!(fixture.hub.size().0, 2);
+    let begun = fixture.registry.watch(&late, &HistoryReadLimit::default()).unwrap();
+    assert_eq!(fixture.registry.size().0, 2);
     drop(release);
     fixture.apply(vec![put("k4", "w")]);
     for (mut watch, create) in [(waiting, create), (begun, late)] {

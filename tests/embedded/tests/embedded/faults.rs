@@ -177,7 +177,7 @@ async fn nothing_is_read_from_an_engine_between_its_fault_and_its_end() {
     client.put("key", "value").await.unwrap();
     let consensus = client.engine().unwrap().consensus().clone();
     assert_eq!(client.get_eventual("key").await.unwrap().unwrap(), "value");
-    consensus.poison().fail(d_engine::server::consensus::StartError::Panicked { task: "a task of this test" });
+    consensus.fatal_error().fail(d_engine::server::consensus::StartError::Panicked { task: "a task of this test" });
     is_refused(&client, "a task of this test panicked").await;
     assert!(!engine.is_leader() && engine.leader_info().is_none());
     drop(consensus);

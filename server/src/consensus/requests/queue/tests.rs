@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::*;
 use crate::consensus::requests::proposal::{Command, EntryRequirements, Recipient};
-use crate::consensus::requests::{Gathering, Ticket};
+use crate::consensus::requests::{CompletionQueue, OperationTag};
 use crate::limits::PENDING_BYTES_DEFAULT;
 
 const LARGE: usize = 1 << 20;
@@ -17,7 +17,7 @@ const LEASES: u16 = 0;
 /// A queue whose commands are known by their client and their serial number.
 struct Fixture {
     queue: Queue,
-    clients: BTreeMap<u16, (Gathering, u64)>,
+    clients: BTreeMap<u16, (CompletionQueue, u64)>,
     in_flight: VecDeque<Reservation>,
 }
 
@@ -29,49 +29,50 @@ impl Fixture {
     /// Proposes commands of one size, and returns how many were rejected.
     fn push(&mut self, client: u16, count: usize, bytes: usize, extra_cost: u32) -> usize {
         static ZEROS: [u8; LARGE] = [0; LARGE];
-        let (gathering, serial) = self.clients.entry(client).or_default();
+        let (completion_queue, serial) = self.clients.entry(client).or_default();
         let command = |_| {
             *serial += 1;
-            let ticket = Ticket { id: client.into(), serial: *serial };
-            Command { ticket, encoded: Bytes::from_static(&ZEROS[..bytes]), extra_cost }
+            let tag = OperationTag { id: client.into(), serial: *serial };
+            Command { tag, encoded: Bytes::from_static(&ZEROS[..bytes]), extra_cost }
         };
         let commands = (0..count).map(command).collect();
-        let proposal = Proposal::new(commands, EntryRequirements::NONE, Recipient::Many(gathering.shared().clone()));
+        let proposal =
+            Proposal::new(commands, EntryRequirements::NONE, Recipient::Many(completion_queue.shared().clone()));
         let connection = ProposalFlow::Connection(SocketAddr::from(([127, 0, 0, 1], client)));
         let flow = if client == LEASES { ProposalFlow::Leases } else { connection };
         self.queue.push(flow, proposal, Instant::now()).map_or(0, |rest| rest.commands.len())
     }
 
     /// Makes entries while the queue allows it, and returns their commands.
-    fn propose(&mut self) -> Vec<Ticket> {
-        let mut tickets = Vec::new();
+    fn propose(&mut self) -> Vec<OperationTag> {
+        let mut tags = Vec::new();
         while let Some((proposals, reservation)) = self.queue.next_entry(Instant::now()) {
-            tickets.extend(proposals.iter().flat_map(|proposal| &proposal.commands).map(|command| command.ticket));
+            tags.extend(proposals.iter().flat_map(|proposal| &proposal.commands).map(|command| command.tag));
             self.in_flight.push_back(reservation);
         }
-        tickets
+        tags
     }
 
     /// Finishes the oldest entry, and returns the commands that are proposed then.
-    fn step(&mut self) -> Vec<Ticket> {
+    fn step(&mut self) -> Vec<OperationTag> {
         if let Some(reservation) = self.in_flight.pop_front() {
             self.queue.finish(&reservation, None);
         }
         self.propose()
     }
 
-    fn run_to_end(&mut self) -> Vec<Ticket> {
-        let mut tickets = self.propose();
+    fn run_to_end(&mut self) -> Vec<OperationTag> {
+        let mut tags = self.propose();
         while !self.in_flight.is_empty() {
-            tickets.extend(self.step());
+            tags.extend(self.step());
         }
         assert!(self.queue.bytes() == 0 && self.queue.flows.is_empty() && self.queue.turns.is_empty());
-        tickets
+        tags
     }
 }
 
-fn clients(tickets: &[Ticket]) -> Vec<u64> {
-    tickets.iter().map(|ticket| ticket.id).collect()
+fn clients(tags: &[OperationTag]) -> Vec<u64> {
+    tags.iter().map(|tag| tag.id).collect()
 }
 
 #[test]
@@ -103,8 +104,8 @@ fn busy_clients_get_equal_cost_whatever_the_size_of_their_commands() {
         fixture.push(client, (8 << 20) / cost(bytes), bytes, 0);
     }
     let mut served = [0; 3];
-    for ticket in fixture.run_to_end() {
-        let client = usize::try_from(ticket.id).unwrap() - 1;
+    for tag in fixture.run_to_end() {
+        let client = usize::try_from(tag.id).unwrap() - 1;
         served[client] += cost(sizes[client]);
         let lead = served.iter().max().unwrap() - served.iter().min().unwrap();
         assert!(lead <= 2 * cost(200_000), "{served:?}");
@@ -120,7 +121,7 @@ fn an_endless_stream_of_small_writes_does_not_starve_a_large_one() {
         fixture.push(client, 1, 1000, 0);
         let (proposals, reservation) = fixture.queue.next_entry(Instant::now()).unwrap();
         fixture.queue.finish(&reservation, None);
-        proposals[0].commands[0].ticket.id == 1
+        proposals[0].commands[0].tag.id == 1
     });
     assert!(is_served);
 }
@@ -150,7 +151,7 @@ fn unapplied_renewals_are_bounded_and_leave_room_for_writes() {
     fixture.push(1, 1, SMALL, 0);
     assert_eq!(clients(&fixture.propose()), [1]);
     for _ in 0..100 {
-        let command = Command { ticket: Ticket { id: 0, serial: 0 }, encoded: Bytes::new(), extra_cost: 0 };
+        let command = Command { tag: OperationTag { id: 0, serial: 0 }, encoded: Bytes::new(), extra_cost: 0 };
         let timed_out = Recipient::One(Some(tokio::sync::oneshot::channel().0));
         fixture.queue.push(
             ProposalFlow::Leases,
@@ -190,17 +191,17 @@ fn a_client_that_uses_up_the_memory_is_rejected_and_a_light_one_is_not() {
 #[test]
 fn each_command_is_proposed_once_and_in_the_order_of_its_client() {
     let mut rng = fastrand::Rng::with_seed(crate::seed::seed());
-    let (mut fixture, mut tickets) = (Fixture::new(), Vec::new());
+    let (mut fixture, mut tags) = (Fixture::new(), Vec::new());
     for _ in 0..2000 {
         let (count, bytes) = [(1, SMALL), (rng.usize(1..100), SMALL), (1, rng.usize(..LARGE))][rng.usize(..3)];
         assert_eq!(fixture.push(rng.u16(..6), count, bytes, rng.u32(..2) * 5000), 0);
         while rng.bool() || fixture.queue.bytes() > PENDING_BYTES_DEFAULT / 2 {
-            tickets.extend(fixture.step());
+            tags.extend(fixture.step());
         }
     }
-    tickets.extend(fixture.run_to_end());
+    tags.extend(fixture.run_to_end());
     for (client, (_, proposed)) in &fixture.clients {
-        let serials = tickets.iter().filter(|ticket| ticket.id == u64::from(*client)).map(|ticket| ticket.serial);
+        let serials = tags.iter().filter(|tag| tag.id == u64::from(*client)).map(|tag| tag.serial);
         assert!(serials.eq(1..=*proposed), "client {client}");
     }
 }

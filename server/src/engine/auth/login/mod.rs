@@ -79,9 +79,9 @@ impl Engine {
     async fn issue_token(&self, request: &v1::LoginRequest, deadline: Deadline) -> Result<String, EngineError> {
         self.check_running()?;
         // This member may lag behind, and not know yet that the password was set or revoked. So first try a
-        // linearizable read barrier (`catch_up`), with a short timeout.
+        // linearizable read barrier, with a short timeout.
         let timeout = LOGIN_QUORUM_TIMEOUT.min(deadline.saturating_duration_since(Deadline::now()) / 2);
-        let has_caught_up = self.catch_up(Deadline::now() + timeout).await.is_ok();
+        let has_caught_up = self.wait_for_read_barrier(Deadline::now() + timeout).await.is_ok();
         let freshness = &self.inner.password_auth.freshness;
         // The barrier may have failed only because a short deadline cut its timeout, or because the quorum is slow.
         // Neither means that the quorum is lost, so in these cases wait for the barrier until the request's deadline.
@@ -89,7 +89,7 @@ impl Engine {
         let needs_longer_wait = timeout < LOGIN_QUORUM_TIMEOUT || freshness.quorum_is_slow();
         if !has_caught_up && needs_longer_wait && self.inner.consensus.leader().is_some() {
             let began = Deadline::now();
-            self.catch_up(deadline).await?;
+            self.wait_for_read_barrier(deadline).await?;
             // Records how long the barrier took, which `quorum_is_slow` uses for later logins.
             freshness.record_passed_barrier(began);
         } else if !has_caught_up {
@@ -111,7 +111,7 @@ impl Engine {
                 }
                 // This member sees a wrong password, or that authentication is disabled (`UsersOff`). Either may be
                 // stale, so catch up, and check again below.
-                Ok(None) | Err(EngineError::UsersOff) => self.catch_up(deadline).await?,
+                Ok(None) | Err(EngineError::UsersOff) => self.wait_for_read_barrier(deadline).await?,
                 Err(error) => return Err(error),
             }
         }

@@ -116,7 +116,10 @@ impl Engine {
         let freshness = Arc::clone(&self.inner.password_auth.freshness);
         let task = freshness.keep_caught_up(self.inner.consensus.clone(), Arc::clone(&self.inner.kv));
         // `guard` turns a panic of the task into a fatal error of the node.
-        self.inner.tasks.lock().spawn(self.inner.consensus.poison().guard("the check of provisional tokens", task));
+        self.inner
+            .tasks
+            .lock()
+            .spawn(self.inner.consensus.fatal_error().guard("the check of provisional tokens", task));
     }
 
     /// Fails with a retryable error if the request relies on a provisional token and this member is not caught up.

@@ -73,7 +73,7 @@ impl Engine {
     ) -> Result<v1::ShowAccessResponse, EngineError> {
         self.authorize_requirement(RequiredPermission::Authenticated)?;
         // Waits until this member has applied all committed changes. That wait needs none of the caller's permissions.
-        self.with_all_permissions().catch_up(deadline).await?;
+        self.with_all_permissions().wait_for_read_barrier(deadline).await?;
         let sees_all = match self.authorize_admin() {
             // This member cannot check the caller's permissions yet. The caller may be an administrator, who must not
             // get a partial list, so the request fails.

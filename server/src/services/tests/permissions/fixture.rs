@@ -145,7 +145,7 @@ impl TestCluster {
         let before_users = leader.applied();
         leader.add_users().await;
         let clients = leader.clients().await;
-        behind.engine.catch_up(soon()).await.unwrap();
+        behind.engine.wait_for_read_barrier(soon()).await.unwrap();
         let holds = vec![pause_apply(&behind_hold), pause_apply_from(&empty_hold, LogIndex(before_users.get() + 1))];
 
         leader.change(Change::SetPassword(user("revoked"))).await;
@@ -158,7 +158,7 @@ impl TestCluster {
             let members = member.engine.consensus().membership_changes();
             until("the member to be added", || members.borrow().members.len() == 4).await;
         }
-        follower.engine.catch_up(soon()).await.unwrap();
+        follower.engine.wait_for_read_barrier(soon()).await.unwrap();
         for member in [&follower, &behind, &empty] {
             until("the leader to be known", || member.engine.leader().is_some()).await;
         }

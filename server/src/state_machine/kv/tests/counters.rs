@@ -108,7 +108,7 @@ fn a_transaction_with_a_failing_increment_changes_nothing() {
     let Some(Reply::Error(error)) = apply(&mut store, Command::Txn(all)).reply else { panic!("it was applied") };
     assert_eq!(error.code.cast_signed(), ErrorCode::OutOfBounds.number());
     assert_eq!((store.key_count(), store.lease_count(), store.revision().get()), (0, 0, 0));
-    assert!(store.state().knows_counters, "the log has it all the same");
+    assert!(store.state().uses_counters, "the log has it all the same");
 }
 
 #[test]
@@ -131,5 +131,5 @@ fn support_for_counters_survives_a_restart() {
     machine.apply(&entry(1, &[Command::Increment(by(1)).into()])).unwrap();
     machine.flush().unwrap();
     drop(machine);
-    assert!(open().current().state().knows_counters);
+    assert!(open().current().state().uses_counters);
 }

@@ -32,7 +32,7 @@ fn the_first_plan_uses_up_a_revision_and_leaves_nothing_else() {
     let mut store = Store::default();
     assert_eq!(apply(&mut store, Command::Plan(v1::Plan::default())).revision, 1);
     assert_eq!(apply(&mut store, Command::Plan(v1::Plan::default())).revision, 1);
-    assert!(contents(&store).is_empty() && store.state().newer_commands);
+    assert!(contents(&store).is_empty() && store.state().uses_etcd_commands);
     assert_eq!(apply(&mut store, Command::Plan(plan(vec![put("k", "1")]))).revision, 2);
 }
 
@@ -92,7 +92,7 @@ fn a_store_goes_on_from_a_greater_revision_without_a_history() {
     assert_eq!(raise(999).revision, 1000, "it never goes back");
     assert!(matches!(raise(u64::MAX).reply, Some(Reply::Error(_))), "no revision would be left");
     assert_eq!(apply(&mut store, Command::Plan(plan(vec![put("l", "2")]))).revision, 1001);
-    assert_eq!((contents(&store).len(), store.state().newer_commands), (2, true));
+    assert_eq!((contents(&store).len(), store.state().uses_etcd_commands), (2, true));
 }
 
 /// Every member, and every replay of a stored log, must reject the same plans.

@@ -18,9 +18,9 @@ fn final_state() -> StoreState {
         last_lease: LeaseId(7),
         last_session: SessionId(8),
         epoch: Epoch(0),
-        newer_commands: false,
-        knows_users: false,
-        knows_counters: false,
+        uses_etcd_commands: false,
+        uses_auth: false,
+        uses_counters: false,
     }
 }
 

@@ -26,13 +26,13 @@ use tokio::time::MissedTickBehavior;
 
 use super::WatchError;
 use super::blocking::{CHANGES_AT_ONCE_MAX, block_in_place_if_many};
-use super::catch_up::Lane;
+use super::catch_up::HistoryReadLimit;
 use super::delivery::Delivery;
 use super::filter::WatchFilter;
 use super::group::{Group, WatchId};
 use super::index::GroupIndex;
 use super::stream::Watch;
-use crate::consensus::Poison;
+use crate::consensus::FatalError;
 use crate::limits;
 use crate::metrics::Metrics;
 use crate::state_machine::kv::{KvError, KvStateMachine};
@@ -51,9 +51,9 @@ async fn retain_mass_deletion(changes: Arc<Vec<Change>>) {
     block_in_place_if_many(changes.len(), || drop(changes));
 }
 
-/// The limits of a hub.
+/// The limits of a registry.
 #[derive(Clone, Debug)]
-pub struct HubSettings {
+pub struct RegistrySettings {
     /// The most concurrent watches.
     pub watches_max: usize,
     /// Bytes that the windows of all groups keep.
@@ -64,7 +64,7 @@ pub struct HubSettings {
     pub bookmark_period: Duration,
 }
 
-impl Default for HubSettings {
+impl Default for RegistrySettings {
     fn default() -> Self {
         Self {
             watches_max: limits::WATCHES_MAX,
@@ -75,20 +75,20 @@ impl Default for HubSettings {
     }
 }
 
-/// All watches of a node. Clones share the hub, which ends when the last clone and the last watch are gone.
+/// All watches of a node. Clones share the registry, which ends when the last clone and the last watch are gone.
 #[derive(Clone)]
-pub struct Hub {
-    shared: Arc<HubShared>,
+pub struct WatchRegistry {
+    shared: Arc<RegistryShared>,
 }
 
 /// The state that the watches and the dispatching task share.
-pub(super) struct HubShared {
+pub(super) struct RegistryShared {
     pub(super) kv: Arc<KvStateMachine>,
-    pub(super) settings: HubSettings,
+    pub(super) settings: RegistrySettings,
     pub(super) metrics: Arc<Metrics>,
     /// Limits how many watches read the history on disk at the same time.
     pub(super) history_readers: Arc<Semaphore>,
-    state: Mutex<HubState>,
+    state: Mutex<RegistryState>,
     /// A copy of `state.dispatched` that is read without the lock, and updated only after the deliveries are added:
     /// once a revision is visible here, the windows hold everything up to it.
     dispatched: AtomicU64,
@@ -101,8 +101,8 @@ pub(super) struct HubShared {
     stopping: watch::Sender<bool>,
 }
 
-/// The mutable state of a hub, under one lock.
-struct HubState {
+/// The mutable state of a registry, under one lock.
+struct RegistryState {
     /// Finds the groups that watch a key. Copy-on-write: a very large entry is dispatched without the lock, and a watch
     /// that begins or ends meanwhile changes a copy.
     index: Arc<GroupIndex>,
@@ -123,16 +123,26 @@ struct Windows {
     bytes: usize,
 }
 
-impl Hub {
+impl WatchRegistry {
     /// Begins to follow the store. Runs a task on the current runtime.
     #[must_use]
-    pub fn start(kv: Arc<KvStateMachine>, settings: HubSettings, metrics: Arc<Metrics>, poison: &Poison) -> Self {
+    pub fn start(
+        kv: Arc<KvStateMachine>,
+        settings: RegistrySettings,
+        metrics: Arc<Metrics>,
+        fatal_error: &FatalError,
+    ) -> Self {
         let revisions = kv.revisions();
         let dispatched = *revisions.borrow();
-        let state =
-            HubState { index: Arc::default(), dispatched, watches: 0, last_watch_id: 0, windows: Windows::default() };
+        let state = RegistryState {
+            index: Arc::default(),
+            dispatched,
+            watches: 0,
+            last_watch_id: 0,
+            windows: Windows::default(),
+        };
         let period = settings.bookmark_period;
-        let shared = Arc::new(HubShared {
+        let shared = Arc::new(RegistryShared {
             kv,
             settings,
             metrics,
@@ -145,16 +155,15 @@ impl Hub {
         });
         let dispatching = dispatch_all(StopOnDrop(Arc::downgrade(&shared)), revisions, period);
         // The guard turns a panic of the task into a fatal error of the node.
-        tokio::spawn(poison.guard("watch delivery", dispatching));
+        tokio::spawn(fatal_error.guard("watch delivery", dispatching));
         Self { shared }
     }
 
-    /// Begins a watch. The watches of one consumer share one `Lane`, a semaphore that limits their concurrent reads
-    /// of the history.
+    /// Begins a watch. The watches of one consumer share one `HistoryReadLimit`.
     ///
     /// # Errors
     /// [`WatchError`], if the request is invalid, starts at a compacted revision, or exceeds the limit on watches.
-    pub fn watch(&self, create: &v1::WatchCreate, history_read_limit: &Lane) -> Result<Watch, WatchError> {
+    pub fn watch(&self, create: &v1::WatchCreate, history_read_limit: &HistoryReadLimit) -> Result<Watch, WatchError> {
         let filter = WatchFilter::from_request(create)?;
         if self.shared.is_stopping() {
             return Err(WatchError::Stopping);
@@ -197,7 +206,7 @@ impl Hub {
         self.shared.state.lock().index.groups().cloned().collect()
     }
 
-    /// The revision up to which changes were taken from the store; `None` while the hub's state is locked.
+    /// The revision up to which changes were taken from the store; `None` while the registry's state is locked.
     #[cfg(test)]
     pub(super) fn taken(&self) -> Option<Revision> {
         self.shared.state.try_lock().map(|state| state.dispatched)
@@ -213,20 +222,20 @@ impl Hub {
     pub(crate) fn stopped(&self) -> impl Future<Output = ()> + Send + use<> {
         let mut stopping = self.shared.stopping.subscribe();
         async move {
-            // A hub that is gone has stopped.
+            // A registry that is gone has stopped.
             let _ = stopping.wait_for(|stopping| *stopping).await;
         }
     }
 }
 
-impl fmt::Debug for Hub {
+impl fmt::Debug for WatchRegistry {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (watches, stopped) = (self.shared.state.lock().watches, self.shared.is_stopping());
-        f.debug_struct("Hub").field("watches", &watches).field("stopped", &stopped).finish_non_exhaustive()
+        f.debug_struct("WatchRegistry").field("watches", &watches).field("stopped", &stopped).finish_non_exhaustive()
     }
 }
 
-impl HubShared {
+impl RegistryShared {
     /// Adds a watch to the group with this filter, and creates that group if there is none.
     fn join(&self, filter: WatchFilter) -> Result<(Arc<Group>, WatchId), WatchError> {
         let mut state = self.state.lock();
@@ -289,7 +298,7 @@ impl HubShared {
             Some(entries) => {
                 let has_changes = !entries.is_empty();
                 for changes in entries {
-                    HubState::dispatch_entry(&mut state, changes, &mut to_wake);
+                    RegistryState::dispatch_entry(&mut state, changes, &mut to_wake);
                     state.windows.evict(self.settings.window_bytes_max, &mut dropped);
                 }
                 has_changes
@@ -328,7 +337,7 @@ impl HubShared {
     }
 }
 
-impl HubState {
+impl RegistryState {
     /// Dispatches the changes of one log entry to the groups that watch them. While there are very many, `state` is
     /// unlocked, so that watches can begin and end.
     fn dispatch_entry(state: &mut MutexGuard<'_, Self>, changes: Arc<Vec<Change>>, to_wake: &mut Vec<Waker>) {
@@ -418,13 +427,13 @@ fn wake(to_wake: Vec<Waker>) {
     to_wake.into_iter().for_each(Waker::wake);
 }
 
-/// The dispatching task's reference to the hub. It is weak, so that the hub can end while the task waits. When the task
-/// ends, so do all watches.
-struct StopOnDrop(Weak<HubShared>);
+/// The dispatching task's reference to the registry. It is weak, so that the registry can end while the task waits.
+/// When the task ends, so do all watches.
+struct StopOnDrop(Weak<RegistryShared>);
 
 impl StopOnDrop {
-    /// `None` once the hub is gone or stopping.
-    fn upgrade_if_running(&self) -> Option<Arc<HubShared>> {
+    /// `None` once the registry is gone or stopping.
+    fn upgrade_if_running(&self) -> Option<Arc<RegistryShared>> {
         self.0.upgrade().filter(|shared| !shared.is_stopping())
     }
 }
@@ -438,7 +447,7 @@ impl Drop for StopOnDrop {
 }
 
 /// The dispatching task: dispatches each new revision of the store, and begins the periodic rounds of bookmarks.
-async fn dispatch_all(hub: StopOnDrop, mut revisions: watch::Receiver<Revision>, bookmark_period: Duration) {
+async fn dispatch_all(registry: StopOnDrop, mut revisions: watch::Receiver<Revision>, bookmark_period: Duration) {
     let mut bookmarks = tokio::time::interval(bookmark_period);
     bookmarks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut last_bookmarked = Revision(0);
@@ -448,15 +457,15 @@ async fn dispatch_all(hub: StopOnDrop, mut revisions: watch::Receiver<Revision>,
                 if changed.is_err() {
                     return;
                 }
-                while hub.upgrade_if_running().is_some_and(|hub| hub.dispatch()) {
+                while registry.upgrade_if_running().is_some_and(|registry| registry.dispatch()) {
                     tokio::task::yield_now().await;
                 }
             }
             _ = bookmarks.tick() => {
-                let Some(hub) = hub.upgrade_if_running() else { return };
-                let dispatched = hub.dispatched();
-                if hub.wants_bookmark.swap(false, Ordering::AcqRel) || dispatched != last_bookmarked {
-                    hub.bookmark();
+                let Some(registry) = registry.upgrade_if_running() else { return };
+                let dispatched = registry.dispatched();
+                if registry.wants_bookmark.swap(false, Ordering::AcqRel) || dispatched != last_bookmarked {
+                    registry.bookmark();
                     last_bookmarked = dispatched;
                 }
             }

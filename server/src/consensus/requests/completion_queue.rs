@@ -1,5 +1,5 @@
-//! A completion queue, [`Gathering`]. It collects the answers (responses) to many proposed commands of one caller, so
-//! that one log entry wakes the caller once. A [`Gathering`] also tells the proposer, which dequeues commands and
+//! A [`CompletionQueue`] collects the answers (responses) to many proposed commands of one caller, so
+//! that one log entry wakes the caller once. It also tells the proposer, which dequeues commands and
 //! batches them into log entries, whether the caller is still waiting, and which commands were withdrawn.
 
 use std::collections::BTreeSet;
@@ -12,23 +12,23 @@ use parking_lot::Mutex;
 
 use super::answer::Answer;
 
-/// Identifies a proposal to its caller.
+/// Identifies an operation, such as a proposal, to its caller.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Ticket {
+pub(crate) struct OperationTag {
     /// Chosen by the caller.
     pub(crate) id: u64,
-    /// Increases with each proposal of one [`Gathering`].
+    /// Increases with each proposal of one [`CompletionQueue`].
     pub(crate) serial: u64,
 }
 
 /// Collects the answers to a caller's proposals. Once it is dropped, the commands that are still queued are not
 /// proposed.
 #[derive(Debug, Default)]
-pub(crate) struct Gathering(Arc<SharedCompletionQueue>);
+pub(crate) struct CompletionQueue(Arc<SharedCompletionQueue>);
 
-impl Gathering {
+impl CompletionQueue {
     /// Appends the available answers to `answers`. If there are none, the next answer wakes the task.
-    pub(crate) fn poll_take(&self, context: &mut Context<'_>, answers: &mut Vec<(Ticket, Answer)>) -> Poll<()> {
+    pub(crate) fn poll_take(&self, context: &mut Context<'_>, answers: &mut Vec<(OperationTag, Answer)>) -> Poll<()> {
         let mut state = self.0.state.lock();
         if state.answers.is_empty() {
             match &mut state.waker {
@@ -51,8 +51,8 @@ impl Gathering {
         self.0.state.lock().answers.shrink_to_fit();
     }
 
-    /// Withdraws (cancels) the proposal whose [`Ticket`] has this `serial`, unless a log entry may already hold it.
-    /// Returns whether the proposal was withdrawn: then the command is never proposed, and gets no answer.
+    /// Withdraws (cancels) the proposal whose [`OperationTag`] has this `serial`, unless a log entry may already hold
+    /// it. Returns whether the proposal was withdrawn: then the command is never proposed, and gets no answer.
     #[must_use]
     pub(crate) fn withdraw(&self, serial: u64) -> bool {
         let mut state = self.0.state.lock();
@@ -70,7 +70,7 @@ impl Gathering {
     }
 }
 
-impl Drop for Gathering {
+impl Drop for CompletionQueue {
     fn drop(&mut self) {
         let mut state = self.0.state.lock();
         state.closed = true;
@@ -81,7 +81,7 @@ impl Drop for Gathering {
     }
 }
 
-/// The part of a `Gathering` that the caller shares with its pending proposals.
+/// The part of a `CompletionQueue` that the caller shares with its pending proposals.
 #[derive(Debug, Default)]
 pub(super) struct SharedCompletionQueue {
     state: Mutex<State>,
@@ -89,13 +89,13 @@ pub(super) struct SharedCompletionQueue {
 
 #[derive(Debug, Default)]
 struct State {
-    answers: Vec<(Ticket, Answer)>,
+    answers: Vec<(OperationTag, Answer)>,
     waker: Option<Waker>,
     /// The serial of the last dequeued proposal. One caller's proposals are dequeued in the order of their serials.
     last_dequeued: Option<u64>,
     /// Serials of withdrawn proposals that have not been dequeued yet.
     withdrawn: BTreeSet<u64>,
-    /// Whether the caller has dropped its `Gathering`.
+    /// Whether the caller has dropped its `CompletionQueue`.
     closed: bool,
 }
 
@@ -103,7 +103,7 @@ impl SharedCompletionQueue {
     /// Appends answers, and wakes the caller. Always consumes all of `answers`, even if the caller is gone. All
     /// callers with commands in one log entry take their answers in turn from one underlying iterator, so an answer
     /// that is left over would go to the next caller.
-    pub(super) fn respond(&self, answers: impl Iterator<Item = (Ticket, Answer)>) {
+    pub(super) fn respond(&self, answers: impl Iterator<Item = (OperationTag, Answer)>) {
         let mut state = self.state.lock();
         if state.closed {
             drop(state);
@@ -130,7 +130,7 @@ impl SharedCompletionQueue {
 pub(super) struct DequeueGuard<'a>(parking_lot::MutexGuard<'a, State>);
 
 impl DequeueGuard<'_> {
-    /// Whether the caller has dropped its [`Gathering`].
+    /// Whether the caller has dropped its [`CompletionQueue`].
     pub(super) fn is_caller_gone(&self) -> bool {
         self.0.closed
     }

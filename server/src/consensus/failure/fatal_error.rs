@@ -1,5 +1,5 @@
-//! Holds the fatal error that stops a node. Like a poisoned mutex, a node that has failed stays failed, and only its
-//! first error is kept. That error is a `StartError`, which despite its name also says why a running node had to stop.
+//! Holds the fatal error that stops a node. A node that has failed stays failed, and only its first error is kept.
+//! That error is a `StartError`, which despite its name also says why a running node had to stop.
 //!
 //! A task or thread that the whole node relies on runs under a guard. If the task panicked unguarded, the node would
 //! keep responding without it. So the guard makes the panic the node's fatal error. A single client's request has no
@@ -17,14 +17,14 @@ use tokio::sync::watch;
 use super::start_error::StartError;
 
 tokio::task_local! {
-    /// The [`Poison`] of the current task's node, for the tasks that openraft spawns, which cannot take it as an
+    /// The [`FatalError`] of the current task's node, for the tasks that openraft spawns, which cannot take it as an
     /// argument.
-    static CURRENT: Poison;
+    static CURRENT: FatalError;
 }
 
 /// The fatal error of one node. Clones share it.
 #[derive(Clone, Debug, Default)]
-pub struct Poison {
+pub struct FatalError {
     shared: Arc<Shared>,
 }
 
@@ -36,7 +36,7 @@ struct Shared {
     failure: watch::Sender<Option<StartError>>,
 }
 
-impl Poison {
+impl FatalError {
     /// Makes `reason` the node's failure, unless it already has one. [`StartError::Stopped`] marks a normal shutdown:
     /// the tasks that watch `failure` see it too, but it is not logged, and `has_failed` stays false.
     pub fn fail(&self, reason: StartError) {
@@ -67,7 +67,7 @@ impl Poison {
 
     /// Runs `future`. A panic becomes the node's failure, which names `task`.
     pub(crate) fn guard<F: Future>(&self, task: &'static str, future: F) -> impl Future<Output = F::Output> + use<F> {
-        let poison = self.clone();
+        let fatal_error = self.clone();
         // Lets the simulation delay the task whenever it is woken.
         #[cfg(simulation)]
         let future = crate::work::with_simulated_delays(task, future);
@@ -81,7 +81,7 @@ impl Poison {
             match AssertUnwindSafe(with_fault_point).catch_unwind().await {
                 Ok(output) => output,
                 Err(panic) => {
-                    poison.fail(StartError::Panicked { task });
+                    fatal_error.fail(StartError::Panicked { task });
                     resume_unwind(panic)
                 }
             }
@@ -90,16 +90,16 @@ impl Poison {
 
     /// As [`guard`](Self::guard), for a thread: keep the returned guard on that thread for as long as it runs.
     pub(crate) fn guard_thread(&self, task: &'static str) -> ThreadPanicGuard {
-        ThreadPanicGuard { poison: self.clone(), task }
+        ThreadPanicGuard { fatal_error: self.clone(), task }
     }
 
-    /// Runs `future` with this `Poison` in a task-local variable. The code that spawns openraft's tasks finds it there,
-    /// and so guards every openraft task that `future` starts, directly or not.
+    /// Runs `future` with this `FatalError` in a task-local variable. The code that spawns openraft's tasks finds it
+    /// there, and so guards every openraft task that `future` starts, directly or not.
     pub(crate) fn guard_openraft_tasks<F: Future>(self, future: F) -> impl Future<Output = F::Output> {
         CURRENT.scope(self, future)
     }
 
-    /// The [`Poison`] of the current task's node, if the task was spawned under
+    /// The [`FatalError`] of the current task's node, if the task was spawned under
     /// [`guard_openraft_tasks`](Self::guard_openraft_tasks).
     pub(crate) fn try_current() -> Option<Self> {
         CURRENT.try_with(Self::clone).ok()
@@ -108,7 +108,7 @@ impl Poison {
 
 /// Turns the panic of a thread into the node's failure.
 pub(crate) struct ThreadPanicGuard {
-    poison: Poison,
+    fatal_error: FatalError,
     task: &'static str,
 }
 
@@ -122,7 +122,7 @@ impl ThreadPanicGuard {
 impl Drop for ThreadPanicGuard {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            self.poison.fail(StartError::Panicked { task: self.task });
+            self.fatal_error.fail(StartError::Panicked { task: self.task });
         }
     }
 }
@@ -140,27 +140,27 @@ mod tests {
 
     #[tokio::test]
     async fn only_first_task_panic_is_recorded_as_failure() {
-        let poison = Poison::default();
-        tokio::spawn(poison.guard("well", async {})).await.unwrap();
-        assert!(poison.failure().borrow().is_none());
+        let fatal_error = FatalError::default();
+        tokio::spawn(fatal_error.guard("well", async {})).await.unwrap();
+        assert!(fatal_error.failure().borrow().is_none());
         for task in ["first", "second"] {
-            tokio::spawn(poison.guard(task, async { panic!("as this test wants it") })).await.unwrap_err();
+            tokio::spawn(fatal_error.guard(task, async { panic!("as this test wants it") })).await.unwrap_err();
         }
-        let failure = poison.failure().borrow().clone();
+        let failure = fatal_error.failure().borrow().clone();
         assert!(matches!(failure, Some(StartError::Panicked { task: "first" })), "{failure:?}");
     }
 
     #[test]
     fn thread_panic_is_recorded_as_failure() {
-        let poison = Poison::default();
-        let guard = poison.guard_thread("thread");
+        let fatal_error = FatalError::default();
+        let guard = fatal_error.guard_thread("thread");
         std::thread::spawn(move || {
             let _guard = guard;
             panic!("as this test wants it");
         })
         .join()
         .unwrap_err();
-        let failure = poison.failure().borrow().clone();
+        let failure = fatal_error.failure().borrow().clone();
         assert!(matches!(failure, Some(StartError::Panicked { task: "thread" })), "{failure:?}");
     }
 }
