@@ -163,7 +163,7 @@ pub struct ErrorDetail {
     /// With COMPACTED, the oldest available revision. With BEHIND and FUTURE_REVISION, the node's applied revision.
     #[prost(uint64, tag = "6")]
     pub revision: u64,
-    /// With FAILED_PRECONDITION: the caller lacks a permission, by its roles or by `tls.access_file`. Set since 0.4.0.
+    /// With FAILED_PRECONDITION: the caller lacks a permission, by its roles or by `tls.access_file`.
     #[prost(bool, tag = "7")]
     pub permission_denied: bool,
 }
@@ -466,7 +466,7 @@ pub struct IncrementResponse {
     #[prost(int64, tag = "2")]
     pub value: i64,
     /// The remaining TTL of the key in milliseconds: 0 if the key has no TTL or lease, and otherwise at least 1. Absent in a
-    /// transaction, from a member that is not the leader, and from a server before 0.8.0.
+    /// transaction, and from a member that is not the leader.
     #[prost(uint64, optional, tag = "3")]
     pub remaining_ms: ::core::option::Option<u64>,
 }
@@ -859,8 +859,7 @@ pub mod kv_client {
             req.extensions_mut().insert(GrpcMethod::new("d_engine.v1.Kv", "CompareAndSwap"));
             self.inner.unary(req, path, codec).await
         }
-        /// Atomically adds to the integer that a key holds as decimal text, and returns the new value. Requires version 0.4.0
-        /// on every member.
+        /// Atomically adds to the integer that a key holds as decimal text, and returns the new value.
         pub async fn increment(
             &mut self,
             request: impl tonic::IntoRequest<super::IncrementRequest>,
@@ -935,15 +934,11 @@ pub mod kv_server {
             &self,
             request: tonic::Request<super::CompareAndSwapRequest>,
         ) -> std::result::Result<tonic::Response<super::CompareAndSwapResponse>, tonic::Status>;
-        /// Atomically adds to the integer that a key holds as decimal text, and returns the new value. Requires version 0.4.0
-        /// on every member.
+        /// Atomically adds to the integer that a key holds as decimal text, and returns the new value.
         async fn increment(
             &self,
             request: tonic::Request<super::IncrementRequest>,
-        ) -> std::result::Result<tonic::Response<super::IncrementResponse>, tonic::Status> {
-            drop(request);
-            Err(tonic::Status::unimplemented("this server lacks the method"))
-        }
+        ) -> std::result::Result<tonic::Response<super::IncrementResponse>, tonic::Status>;
         /// Atomically applies one of two lists of operations. A transaction without writes is served as a read.
         async fn txn(
             &self,
@@ -1392,7 +1387,7 @@ pub struct StoredPassword {
     /// Identifies the password in tokens and in the Raft log. Assigned when the change is applied.
     #[prost(uint64, tag = "1")]
     pub number: u64,
-    /// The version byte 2, bcrypt's salt (16 bytes) and a salt for the token (16 bytes). The legacy hash of 0.3.0 has only
+    /// The version byte 2, bcrypt's salt (16 bytes) and a salt for the token (16 bytes). A legacy hash has only
     /// bcrypt's salt.
     #[prost(bytes = "bytes", tag = "2")]
     pub salt: ::prost::bytes::Bytes,
@@ -1473,8 +1468,8 @@ pub struct UserAccess {
     pub reads: bool,
     #[prost(bool, tag = "5")]
     pub writes: bool,
-    /// A valid password of the user has the legacy hash of 0.3.0, which also matches repetitions of the password. Setting
-    /// the password again replaces the hash, once every member is running 0.4.0 or later.
+    /// A valid password of the user has a legacy hash, which also matches repetitions of the password. Setting
+    /// the password again replaces the hash.
     #[prost(bool, tag = "6")]
     pub legacy_password_hash: bool,
 }
@@ -1863,6 +1858,7 @@ pub mod access_server {
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[doc(hidden)]
 pub struct ArchiveManifest {
     #[prost(fixed64, tag = "1")]
     pub cluster_id: u64,
@@ -1900,6 +1896,7 @@ pub struct ArchiveManifest {
     pub files: ::prost::alloc::vec::Vec<ArchiveFile>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[doc(hidden)]
 pub struct ArchiveFile {
     /// A file name without a directory.
     #[prost(string, tag = "1")]
@@ -1938,7 +1935,7 @@ pub struct MembersResponse {
     #[prost(message, optional, tag = "3")]
     pub leader: ::core::option::Option<LeaderHint>,
     /// The median of the voters' wall clocks, as Unix time in milliseconds; 0 until the responding node has heard the clocks
-    /// of a quorum. Absent from releases up to 0.4.0.
+    /// of a quorum. Absent from a node with a custom state machine.
     #[prost(uint64, optional, tag = "4")]
     pub unix_time_ms: ::core::option::Option<u64>,
 }
@@ -2057,7 +2054,6 @@ pub struct StatusResponse {
     /// none.
     #[prost(string, tag = "13")]
     pub alarm: ::prost::alloc::string::String,
-    /// Absent in responses from older versions.
     #[prost(message, optional, boxed, tag = "14")]
     pub load: ::core::option::Option<::prost::alloc::boxed::Box<NodeLoad>>,
 }
@@ -2099,8 +2095,7 @@ pub struct NodeLoad {
     /// The current store time; only the leader reports it.
     #[prost(uint64, optional, tag = "13")]
     pub store_time_ms: ::core::option::Option<u64>,
-    /// The alarms that `StatusResponse.alarm` joins into one text, and the warnings. Releases up to 0.4.0 report neither
-    /// this nor the following fields.
+    /// The alarms that `StatusResponse.alarm` joins into one text, and the warnings.
     #[prost(message, repeated, tag = "14")]
     pub alarms: ::prost::alloc::vec::Vec<Alarm>,
     /// The node's `cluster.leader_priority`.
@@ -2112,8 +2107,7 @@ pub struct NodeLoad {
     /// The highest feature level that this node's version supports.
     #[prost(uint32, tag = "17")]
     pub supported_feature_level: u32,
-    /// When the node's TLS certificate or one of its CAs expires, whichever is first, in seconds since 1970. 0 without TLS,
-    /// and in releases up to 0.7.0.
+    /// When the node's TLS certificate or one of its CAs expires, whichever is first, in seconds since 1970. 0 without TLS.
     #[prost(uint64, tag = "18")]
     pub certificate_expiry_unix_s: u64,
     /// Whether the node runs an application's state machine, whose commands may wait while a backup is saved.
@@ -3751,7 +3745,7 @@ pub mod clients_client {
             self
         }
         /// Measures the traffic of the responding node's clients for a time, and then returns the busiest ones. Any member
-        /// serves this request, even without a quorum. Requires the role root. Versions up to 0.3.0 return UNIMPLEMENTED.
+        /// serves this request, even without a quorum. Requires the role root.
         pub async fn top(
             &mut self,
             request: impl tonic::IntoRequest<super::TopRequest>,
@@ -3777,7 +3771,7 @@ pub mod clients_server {
     #[async_trait]
     pub trait Clients: std::marker::Send + std::marker::Sync + 'static {
         /// Measures the traffic of the responding node's clients for a time, and then returns the busiest ones. Any member
-        /// serves this request, even without a quorum. Requires the role root. Versions up to 0.3.0 return UNIMPLEMENTED.
+        /// serves this request, even without a quorum. Requires the role root.
         async fn top(
             &self,
             request: tonic::Request<super::TopRequest>,
@@ -3913,6 +3907,7 @@ pub mod clients_server {
 /// the plan. The chosen steps then run in order, and each sees the effects of earlier steps. On a store without a
 /// revision, any plan first consumes revision 1.
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[doc(hidden)]
 pub struct Plan {
     /// If all checks are true, or there are none, `then` is applied; otherwise `otherwise` is applied.
     #[prost(message, repeated, tag = "1")]
@@ -3924,6 +3919,7 @@ pub struct Plan {
 }
 /// True if it is true for every key in the range. For an empty range, numbers are 0 and every value comparison is false.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[doc(hidden)]
 pub struct PlanCheck {
     #[prost(message, optional, tag = "1")]
     pub range: ::core::option::Option<KeyRange>,
@@ -3933,6 +3929,7 @@ pub struct PlanCheck {
     pub target: ::core::option::Option<plan_check::Target>,
 }
 /// Nested message and enum types in `PlanCheck`.
+#[doc(hidden)]
 pub mod plan_check {
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
     pub enum Target {
@@ -3949,11 +3946,13 @@ pub mod plan_check {
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[doc(hidden)]
 pub struct PlanStep {
     #[prost(oneof = "plan_step::Step", tags = "1, 2, 3, 4")]
     pub step: ::core::option::Option<plan_step::Step>,
 }
 /// Nested message and enum types in `PlanStep`.
+#[doc(hidden)]
 pub mod plan_step {
     #[derive(Clone, PartialEq, ::prost::Oneof)]
     pub enum Step {
@@ -3968,6 +3967,7 @@ pub mod plan_step {
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[doc(hidden)]
 pub struct PlanPut {
     #[prost(bytes = "bytes", tag = "1")]
     pub key: ::prost::bytes::Bytes,
@@ -3985,6 +3985,7 @@ pub struct PlanPut {
     pub keep_lease: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[doc(hidden)]
 pub struct PlanDeletion {
     #[prost(message, optional, tag = "1")]
     pub range: ::core::option::Option<KeyRange>,
@@ -3993,6 +3994,7 @@ pub struct PlanDeletion {
 }
 /// Reads a range: counts its keys, filters them by the revision bounds, sorts them, and returns up to `limit` keys.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[doc(hidden)]
 pub struct Selection {
     /// The range is empty if its end is not greater than its start.
     #[prost(message, optional, tag = "1")]
@@ -4022,6 +4024,7 @@ pub struct Selection {
     pub create_revision_max: i64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[doc(hidden)]
 pub struct Selected {
     #[prost(message, repeated, tag = "1")]
     pub kvs: ::prost::alloc::vec::Vec<KeyValue>,
@@ -4035,6 +4038,7 @@ pub struct Selected {
 /// Compacts the history before a revision, and is rejected if that revision is already the oldest. The response is that
 /// of a compaction.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[doc(hidden)]
 pub struct Forget {
     #[prost(uint64, tag = "1")]
     pub before: u64,
@@ -4043,6 +4047,7 @@ pub struct Forget {
     pub raise: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[doc(hidden)]
 pub struct PlanReply {
     /// Whether all checks were true.
     #[prost(bool, tag = "1")]
@@ -4052,6 +4057,7 @@ pub struct PlanReply {
     pub results: ::prost::alloc::vec::Vec<PlanResult>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[doc(hidden)]
 pub struct PlanResult {
     /// The store's revision after the step.
     #[prost(uint64, tag = "1")]
@@ -4060,6 +4066,7 @@ pub struct PlanResult {
     pub result: ::core::option::Option<plan_result::Result>,
 }
 /// Nested message and enum types in `PlanResult`.
+#[doc(hidden)]
 pub mod plan_result {
     #[derive(Clone, PartialEq, ::prost::Oneof)]
     pub enum Result {
@@ -4074,11 +4081,13 @@ pub mod plan_result {
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[doc(hidden)]
 pub struct PlanPutResult {
     #[prost(message, optional, tag = "1")]
     pub previous: ::core::option::Option<KeyValue>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[doc(hidden)]
 pub struct PlanDeletionResult {
     #[prost(uint64, tag = "1")]
     pub deleted: u64,
@@ -4087,6 +4096,7 @@ pub struct PlanDeletionResult {
 }
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
+#[doc(hidden)]
 pub enum SelectionOrder {
     Key = 0,
     Version = 1,
@@ -4492,6 +4502,7 @@ pub mod session_server {
 }
 /// A change to the key-value store, as a log entry carries it. The requests inside have no `session`: it is here.
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[doc(hidden)]
 pub struct Command {
     /// Exactly-once, if set; on commands 1 to 7, and 23.
     #[prost(message, optional, tag = "16")]
@@ -4506,13 +4517,14 @@ pub struct Command {
     /// password, or 0 for an unauthenticated caller. Not part of the hash.
     #[prost(uint64, tag = "22")]
     pub author: u64,
-    /// With `session_register`: see `StoredSession.owner`. Versions up to 0.4.0 ignore it.
+    /// With `session_register`: see `StoredSession.owner`.
     #[prost(uint64, tag = "24")]
     pub session_owner: u64,
     #[prost(oneof = "command::Command", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 19, 20, 21, 23")]
     pub command: ::core::option::Option<command::Command>,
 }
 /// Nested message and enum types in `Command`.
+#[doc(hidden)]
 pub mod command {
     #[derive(Clone, PartialEq, ::prost::Oneof)]
     pub enum Command {
@@ -4562,6 +4574,7 @@ pub mod command {
 }
 /// Prolongs many leases at once.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[doc(hidden)]
 pub struct LeaseRenewals {
     #[prost(uint64, repeated, tag = "1")]
     pub leases: ::prost::alloc::vec::Vec<u64>,
@@ -4572,6 +4585,7 @@ pub struct LeaseRenewals {
 }
 /// What the leader knows of leases in its care whose deadline has come, or is about to. Answered as a tick is.
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[doc(hidden)]
 pub struct LeaseReview {
     /// Whose knowledge it is. Without effect in another term: other leaders may have renewed the leases since.
     #[prost(uint64, tag = "1")]
@@ -4580,6 +4594,7 @@ pub struct LeaseReview {
     pub leases: ::prost::alloc::vec::Vec<ReviewedLease>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[doc(hidden)]
 pub struct ReviewedLease {
     #[prost(uint64, tag = "1")]
     pub lease: u64,
@@ -4592,12 +4607,15 @@ pub struct ReviewedLease {
 }
 /// Does nothing but carry store time, so that what is due expires.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[doc(hidden)]
 pub struct Tick {}
 /// Has every member compute a hash of its state after the entry that carries this. Answered as a tick is.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[doc(hidden)]
 pub struct StateCheck {}
 /// The response to an applied command. Its headers are unset.
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[doc(hidden)]
 pub struct CommandReply {
     /// The store's revision after the command.
     #[prost(uint64, tag = "1")]
@@ -4606,6 +4624,7 @@ pub struct CommandReply {
     pub reply: ::core::option::Option<command_reply::Reply>,
 }
 /// Nested message and enum types in `CommandReply`.
+#[doc(hidden)]
 pub mod command_reply {
     #[derive(Clone, PartialEq, ::prost::Oneof)]
     pub enum Reply {
@@ -4647,14 +4666,17 @@ pub mod command_reply {
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[doc(hidden)]
 pub struct LeaseRenewed {
     /// For each lease asked for, its time to live; 0: there is no such lease.
     #[prost(uint64, repeated, tag = "1")]
     pub ttl_ms: ::prost::alloc::vec::Vec<u64>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[doc(hidden)]
 pub struct Ticked {}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[doc(hidden)]
 pub struct CommandError {
     /// A number of the ErrorCode table.
     #[prost(uint32, tag = "1")]
@@ -4671,6 +4693,7 @@ pub struct CommandError {
 /// Why a request was denied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
+#[doc(hidden)]
 pub enum Denial {
     Unspecified = 0,
     /// The request is not authenticated.
@@ -4878,7 +4901,7 @@ pub mod control_client {
             self
         }
         /// Renews leases, and announces each change of the leader or the members. Once the client has closed its side, the
-        /// stream ends after the last result. Older servers return UNIMPLEMENTED.
+        /// stream ends after the last result. A node with a custom state machine returns UNIMPLEMENTED.
         pub async fn exchange(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::ControlRequest>,
@@ -4909,7 +4932,7 @@ pub mod control_server {
             + std::marker::Send
             + 'static;
         /// Renews leases, and announces each change of the leader or the members. Once the client has closed its side, the
-        /// stream ends after the last result. Older servers return UNIMPLEMENTED.
+        /// stream ends after the last result. A node with a custom state machine returns UNIMPLEMENTED.
         async fn exchange(
             &self,
             request: tonic::Request<tonic::Streaming<super::ControlRequest>>,
@@ -5466,22 +5489,24 @@ pub mod pipeline_server {
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[doc(hidden)]
 pub struct ForwardedCall {
     /// On whose behalf the request is made, as in Command. A command has its own.
     #[prost(uint64, tag = "5")]
     pub author: u64,
     /// The remote end of the client's connection, as ip:port. The leader shares the log fairly between connections. Empty
-    /// if there is no such connection, and from version 0.3.0 or older.
+    /// if there is no such connection.
     #[prost(string, tag = "6")]
     pub client: ::prost::alloc::string::String,
-    /// Whether `author` counts for every kind of request, and the sender writes the request to its audit log. Versions up to
-    /// 0.4.0 do not set it: their `author` counts only for an `operation`, which they leave to the leader's audit log.
+    /// Confirms that `author` is valid, and that the sender writes the request to its audit log. The leader rejects any
+    /// request without it but a `disk_report`. A leader of 0.8.0 would run some of them with all permissions.
     #[prost(bool, tag = "10")]
     pub names_caller: bool,
     #[prost(oneof = "forwarded_call::Call", tags = "1, 2, 3, 4, 7, 8, 9, 11")]
     pub call: ::core::option::Option<forwarded_call::Call>,
 }
 /// Nested message and enum types in `ForwardedCall`.
+#[doc(hidden)]
 pub mod forwarded_call {
     #[derive(Clone, PartialEq, ::prost::Oneof)]
     pub enum Call {
@@ -5496,27 +5521,27 @@ pub mod forwarded_call {
         /// An operation that is no command; only its request counts.
         #[prost(message, tag = "4")]
         Operation(super::Operation),
-        /// A leader of version 0.3.0 or older rejects it as unsupported.
         #[prost(message, tag = "7")]
         DiskReport(super::DiskReport),
-        /// As `command`, for one that contains an increment. A leader of version 0.3.0 or older rejects it as unsupported,
-        /// whereas it would put a `command` into the log without being able to apply it.
+        /// As `command`. Only members of 0.8.0 send it, for a command that contains an increment.
         #[prost(bytes, tag = "8")]
         CounterCommand(::prost::bytes::Bytes),
-        /// The response is an empty `answered`. A leader of version 0.3.0 or older rejects it as unsupported.
+        /// The response is an empty `answered`.
         #[prost(message, tag = "9")]
         Placement(super::MemberPlacement),
-        /// Leases to be renewed, with holders to be checked. An older leader rejects it as unsupported.
+        /// Leases to be renewed, with holders to be checked.
         #[prost(message, tag = "11")]
         HolderRenewals(super::ControlRequest),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[doc(hidden)]
 pub struct ForwardedAnswer {
     #[prost(oneof = "forwarded_answer::Answer", tags = "1, 2, 3, 4, 5, 6, 7")]
     pub answer: ::core::option::Option<forwarded_answer::Answer>,
 }
 /// Nested message and enum types in `ForwardedAnswer`.
+#[doc(hidden)]
 pub mod forwarded_answer {
     #[derive(Clone, PartialEq, ::prost::Oneof)]
     pub enum Answer {
@@ -5542,6 +5567,7 @@ pub mod forwarded_answer {
 }
 /// Records the peer address of a member that does not run there yet: etcd's MemberAdd and MemberUpdate.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[doc(hidden)]
 pub struct MemberPlacement {
     #[prost(uint32, tag = "1")]
     pub id: u32,
@@ -5557,6 +5583,7 @@ pub struct MemberPlacement {
 }
 /// One measurement of a member's disk and memory.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[doc(hidden)]
 pub struct DiskReport {
     #[prost(uint32, tag = "1")]
     pub node: u32,
@@ -5571,19 +5598,20 @@ pub struct DiskReport {
     /// Set if the member has freed everything before this revision, and needs a further compaction.
     #[prost(uint64, optional, tag = "5")]
     pub compact_beyond: ::core::option::Option<u64>,
-    /// The size of the store at which the member's memory counts as full. Unset: the member knows no limit, or is of a
-    /// release up to 0.4.0.
+    /// The size of the store at which the member's memory counts as full. Unset: the member knows no limit.
     #[prost(uint64, optional, tag = "6")]
     pub store_capacity_bytes: ::core::option::Option<u64>,
 }
 /// The response to a DiskReport.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[doc(hidden)]
 pub struct FullDisks {
     /// The members that have no headroom on disk or in memory.
     #[prost(uint32, repeated, tag = "1")]
     pub nodes: ::prost::alloc::vec::Vec<u32>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[doc(hidden)]
 pub struct ForwardedError {
     #[prost(message, optional, tag = "1")]
     pub detail: ::core::option::Option<ErrorDetail>,
@@ -5591,6 +5619,7 @@ pub struct ForwardedError {
     pub message: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[doc(hidden)]
 pub struct StoredMembership {
     /// One voter set; two while a change is under way (joint consensus).
     #[prost(message, repeated, tag = "1")]
@@ -5600,11 +5629,13 @@ pub struct StoredMembership {
     pub members: ::prost::alloc::vec::Vec<StoredMember>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[doc(hidden)]
 pub struct VoterSet {
     #[prost(uint32, repeated, tag = "1")]
     pub ids: ::prost::alloc::vec::Vec<u32>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[doc(hidden)]
 pub struct StoredMember {
     #[prost(uint32, tag = "1")]
     pub id: u32,
@@ -5623,6 +5654,7 @@ pub struct StoredMember {
 /// The sender and the intended recipient. A node rejects messages addressed to another node, so that after a lost disk,
 /// a swapped directory or a reused address it can never vote or acknowledge under another node's identity.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[doc(hidden)]
 pub struct Route {
     /// 0: the sender belongs to no cluster yet.
     #[prost(fixed64, tag = "1")]
@@ -5637,11 +5669,11 @@ pub struct Route {
     #[prost(fixed64, tag = "5")]
     pub to_incarnation: u64,
     /// Drawn when the sender's process started: tells it from one with a copy of its data directory.
-    /// 0: it is of an earlier release, which does not say.
     #[prost(fixed64, tag = "6")]
     pub from_process: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[doc(hidden)]
 pub struct InitialMember {
     #[prost(uint32, tag = "1")]
     pub id: u32,
@@ -5655,6 +5687,7 @@ pub struct InitialMember {
 }
 /// Where a node is reached, each host:port.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[doc(hidden)]
 pub struct Addresses {
     #[prost(string, tag = "1")]
     pub peer: ::prost::alloc::string::String,
@@ -5666,6 +5699,7 @@ pub struct Addresses {
 }
 /// What a node reports about itself.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[doc(hidden)]
 pub struct Candidacy {
     #[prost(uint32, tag = "1")]
     pub priority: u32,
@@ -5680,6 +5714,7 @@ pub struct Candidacy {
     pub reachable: ::prost::alloc::vec::Vec<u32>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[doc(hidden)]
 pub struct HelloRequest {
     #[prost(uint32, tag = "1")]
     pub protocol_version: u32,
@@ -5693,6 +5728,7 @@ pub struct HelloRequest {
     pub addresses: ::core::option::Option<Addresses>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[doc(hidden)]
 pub struct HelloResponse {
     #[prost(uint32, tag = "1")]
     pub protocol_version: u32,
@@ -5709,7 +5745,7 @@ pub struct HelloResponse {
     pub client_address: ::prost::alloc::string::String,
     #[prost(string, tag = "7")]
     pub application_address: ::prost::alloc::string::String,
-    /// Unset: the responding node has leader priority 0, and is of a release up to 0.7.0.
+    /// Always set. A response without it is from a release older than 0.8.0, whose node is rejected.
     #[prost(message, optional, tag = "40")]
     pub candidacy: ::core::option::Option<Candidacy>,
     /// The incarnation under which the answering node's membership knows the sender; 0: not a member.
@@ -5729,24 +5765,12 @@ pub struct HelloResponse {
     /// Whether the answering node's own log says that it is a member, or was one.
     #[prost(bool, tag = "13")]
     pub was_added: bool,
-    /// Whether the answering node applies plans: see plan.proto.
-    #[prost(bool, tag = "14")]
-    pub applies_plans: bool,
     /// As Route.from_process, of the answering node.
     #[prost(fixed64, tag = "15")]
     pub process: u64,
     /// Where the answering node's membership has the sender, by its incarnation; empty: nowhere.
     #[prost(string, tag = "16")]
     pub known_address: ::prost::alloc::string::String,
-    /// Whether the answering node knows users: see access.proto.
-    #[prost(bool, tag = "17")]
-    pub knows_users: bool,
-    /// Whether the responding node can verify password hashes of version 2: see StoredPassword.
-    #[prost(bool, tag = "18")]
-    pub knows_bcrypt: bool,
-    /// Whether the responding node can apply increments.
-    #[prost(bool, tag = "19")]
-    pub knows_counters: bool,
     /// The members of `membership`, if the sender has no id yet (Route.from is 0). `joining`: it has never started.
     #[prost(message, repeated, tag = "20")]
     pub members: ::prost::alloc::vec::Vec<InitialMember>,
@@ -5762,17 +5786,16 @@ pub struct HelloResponse {
     /// Why the responding node, as the leader, last rejected a request to replace the sender's id; empty: it did not.
     #[prost(string, tag = "24")]
     pub replacement_rejection: ::prost::alloc::string::String,
-    /// The name of the responding node's state machine; empty: it is of a release up to 0.4.0.
+    /// The name of the responding node's state machine.
     #[prost(string, tag = "30")]
     pub state_machine: ::prost::alloc::string::String,
-    /// The last log entry that the responding node has applied; unset: it is of a release up to 0.4.0.
+    /// The last log entry that the responding node has applied. Always set, even if it is 0.
     #[prost(uint64, optional, tag = "31")]
     pub applied_index: ::core::option::Option<u64>,
-    /// The latest feature level that the responding node supports; 0: it is of a release up to 0.4.0. Such releases set and
-    /// read only `applies_plans`, `knows_users`, `knows_bcrypt` and `knows_counters`.
+    /// The latest feature level that the responding node supports.
     #[prost(uint32, tag = "32")]
     pub feature_level: u32,
-    /// The responding node's wall clock, as Unix time in milliseconds; 0 from releases up to 0.4.0.
+    /// The responding node's wall clock, as Unix time in milliseconds.
     #[prost(uint64, tag = "33")]
     pub unix_time_ms: u64,
     /// The last membership in the responding node's log, if the node runs where that has it; unset: the node has moved.
@@ -5787,10 +5810,10 @@ pub struct HelloResponse {
     /// The processes to which the responding node has all its connections open, and that node itself.
     #[prost(message, repeated, tag = "37")]
     pub connected: ::prost::alloc::vec::Vec<MemberProcess>,
-    /// Whether the responding node has fast links to a quorum without the sender. Releases up to 0.6.0 never set it.
+    /// Whether the responding node has fast links to a quorum without the sender.
     #[prost(bool, tag = "38")]
     pub has_fast_quorum: bool,
-    /// The version of the responding node's `Machine`; 0 if it has none, or is of a release up to 0.7.0.
+    /// The version of the responding node's `Machine`; 0 if it has none.
     #[prost(uint32, tag = "41")]
     pub machine_version: u32,
     #[prost(enumeration = "SnapshotPhase", tag = "42")]
@@ -5798,6 +5821,7 @@ pub struct HelloResponse {
 }
 /// One run of a member.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[doc(hidden)]
 pub struct MemberProcess {
     #[prost(uint32, tag = "1")]
     pub id: u32,
@@ -5806,6 +5830,7 @@ pub struct MemberProcess {
     pub process: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[doc(hidden)]
 pub struct LogId {
     #[prost(uint64, tag = "1")]
     pub term: u64,
@@ -5813,6 +5838,7 @@ pub struct LogId {
     pub index: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[doc(hidden)]
 pub struct Vote {
     #[prost(uint64, tag = "1")]
     pub term: u64,
@@ -5824,6 +5850,7 @@ pub struct Vote {
 }
 /// One log entry as it stands in the log; the payload is the log's own encoding.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[doc(hidden)]
 pub struct LogEntry {
     #[prost(message, optional, tag = "1")]
     pub id: ::core::option::Option<LogId>,
@@ -5831,6 +5858,7 @@ pub struct LogEntry {
     pub payload: ::prost::bytes::Bytes,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[doc(hidden)]
 pub struct AppendRequest {
     /// On the first request of a stream.
     #[prost(message, optional, tag = "1")]
@@ -5844,34 +5872,35 @@ pub struct AppendRequest {
     #[prost(message, optional, tag = "5")]
     pub committed: ::core::option::Option<LogId>,
     /// No quorum has responded to the sender for an election timeout, so another member may lead by now. The receiver
-    /// follows the request, but does not count it as contact with a leader. Releases up to 0.4.0 never set it.
+    /// follows the request, but does not count it as contact with a leader.
     #[prost(bool, tag = "6")]
     pub has_lost_quorum: bool,
     /// On a heartbeat over a slow link: asks the receiver to keep its promise for this many milliseconds longer.
     #[prost(uint64, tag = "7")]
     pub extension_ms: u64,
     /// On the first request of an `Append` stream: the sender needs no response that only repeats the previous match.
-    /// Releases up to 0.6.0 respond to every request.
+    /// Only a follower of 0.8.0 reads it: later ones always omit such responses.
     #[prost(bool, tag = "8")]
     pub omit_repeated_matches: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[doc(hidden)]
 pub struct AppendResponse {
     /// For how many milliseconds from the request on the follower helps nobody else to lead.
-    /// 0: it follows another leader, or is of the first release, which does not say.
+    /// 0: it follows another leader.
     #[prost(uint64, tag = "4")]
     pub promise_ms: u64,
-    /// How much of the requested extension the follower adds to `promise_ms`. Releases up to 0.6.0 add none.
+    /// How much of the requested extension the follower adds to `promise_ms`.
     #[prost(uint64, tag = "5")]
     pub extension_ms: u64,
-    /// The follower has limited the extension, because it has fast links to a quorum without the sender. Releases up to 0.7.0
-    /// never do.
+    /// The follower has limited the extension, because it has fast links to a quorum without the sender.
     #[prost(bool, tag = "6")]
     pub has_fast_quorum: bool,
     #[prost(oneof = "append_response::Result", tags = "1, 2, 3")]
     pub result: ::core::option::Option<append_response::Result>,
 }
 /// Nested message and enum types in `AppendResponse`.
+#[doc(hidden)]
 pub mod append_response {
     #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
     pub struct Matched {
@@ -5892,6 +5921,7 @@ pub mod append_response {
     }
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[doc(hidden)]
 pub struct VoteRequest {
     #[prost(message, optional, tag = "1")]
     pub route: ::core::option::Option<Route>,
@@ -5904,6 +5934,7 @@ pub struct VoteRequest {
     pub leadership_transfer: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[doc(hidden)]
 pub struct VoteResponse {
     #[prost(message, optional, tag = "1")]
     pub vote: ::core::option::Option<Vote>,
@@ -5913,6 +5944,7 @@ pub struct VoteResponse {
     pub last_log: ::core::option::Option<LogId>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[doc(hidden)]
 pub struct TransferLeaderRequest {
     #[prost(message, optional, tag = "1")]
     pub route: ::core::option::Option<Route>,
@@ -5927,17 +5959,20 @@ pub struct TransferLeaderRequest {
     pub is_manual: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[doc(hidden)]
 pub struct TransferLeaderResponse {}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[doc(hidden)]
 pub struct ReadIndexRequest {
     #[prost(message, optional, tag = "1")]
     pub route: ::core::option::Option<Route>,
     /// The sender's vote at a moment after the reads began. If it equals the leader's, the sender counts towards the quorum
-    /// that confirms them. Unset: the leader asks the voters.
+    /// that confirms them.
     #[prost(message, optional, tag = "2")]
     pub vote: ::core::option::Option<Vote>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[doc(hidden)]
 pub struct ReadIndexResponse {
     #[prost(uint64, tag = "1")]
     pub index: u64,
@@ -5946,6 +5981,7 @@ pub struct ReadIndexResponse {
     pub store_time_ns: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[doc(hidden)]
 pub struct StateHashRequest {
     #[prost(message, optional, tag = "1")]
     pub route: ::core::option::Option<Route>,
@@ -5954,6 +5990,7 @@ pub struct StateHashRequest {
     pub index: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[doc(hidden)]
 pub struct StateHashResponse {
     /// Unset: the node has no hash of that moment.
     #[prost(fixed64, optional, tag = "1")]
@@ -5963,6 +6000,7 @@ pub struct StateHashResponse {
     pub kind: u32,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[doc(hidden)]
 pub struct DivergedRequest {
     #[prost(message, optional, tag = "1")]
     pub route: ::core::option::Option<Route>,
@@ -5975,13 +6013,16 @@ pub struct DivergedRequest {
     pub kind: u32,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[doc(hidden)]
 pub struct DivergedResponse {}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[doc(hidden)]
 pub struct SnapshotRequest {
     #[prost(oneof = "snapshot_request::Part", tags = "1, 2")]
     pub part: ::core::option::Option<snapshot_request::Part>,
 }
 /// Nested message and enum types in `SnapshotRequest`.
+#[doc(hidden)]
 pub mod snapshot_request {
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
     pub enum Part {
@@ -5992,6 +6033,7 @@ pub mod snapshot_request {
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[doc(hidden)]
 pub struct SnapshotBegin {
     #[prost(message, optional, tag = "1")]
     pub route: ::core::option::Option<Route>,
@@ -6007,6 +6049,7 @@ pub struct SnapshotBegin {
     pub state_machine: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[doc(hidden)]
 pub struct SnapshotChunk {
     /// Position in the manifest's list, and in the file.
     #[prost(uint32, tag = "1")]
@@ -6019,11 +6062,13 @@ pub struct SnapshotChunk {
     pub crc32c: u32,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[doc(hidden)]
 pub struct SnapshotResponse {
     #[prost(oneof = "snapshot_response::Result", tags = "1, 2, 3")]
     pub result: ::core::option::Option<snapshot_response::Result>,
 }
 /// Nested message and enum types in `SnapshotResponse`.
+#[doc(hidden)]
 pub mod snapshot_response {
     #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
     pub struct Resume {
@@ -6048,6 +6093,7 @@ pub mod snapshot_response {
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[doc(hidden)]
 pub struct ForwardRequest {
     /// In the first message, which has nothing else.
     #[prost(message, optional, tag = "1")]
@@ -6063,6 +6109,7 @@ pub struct ForwardRequest {
     pub number: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[doc(hidden)]
 pub struct ForwardResponse {
     /// An encoded ForwardedAnswer.
     #[prost(bytes = "bytes", tag = "1")]
@@ -6074,8 +6121,9 @@ pub struct ForwardResponse {
 /// What a member does about its next snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
+#[doc(hidden)]
 pub enum SnapshotPhase {
-    /// None is due, or the member is of a release up to 0.7.0.
+    /// None is due.
     Unspecified = 0,
     /// It waits for its turn.
     Due = 1,
@@ -6104,6 +6152,7 @@ impl SnapshotPhase {
     }
 }
 /// Generated client implementations.
+#[doc(hidden)]
 pub mod peer_client {
     #![allow(unused_variables, dead_code, missing_docs, clippy::wildcard_imports, clippy::let_unit_value)]
     use tonic::codegen::http::Uri;
@@ -6356,6 +6405,7 @@ pub mod peer_client {
 }
 /// Generated server implementations.
 #[cfg(feature = "server")]
+#[doc(hidden)]
 pub mod peer_server {
     #![allow(unused_variables, dead_code, missing_docs, clippy::wildcard_imports, clippy::let_unit_value)]
     use tonic::codegen::*;
@@ -6858,6 +6908,7 @@ pub mod peer_server {
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[doc(hidden)]
 pub struct SnapshotManifest {
     /// Drawn when the snapshot was made: a transfer that broke goes on only with the files of this very snapshot.
     #[prost(fixed64, tag = "1")]
@@ -6878,6 +6929,7 @@ pub struct SnapshotManifest {
     pub files: ::prost::alloc::vec::Vec<SnapshotFile>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[doc(hidden)]
 pub struct SnapshotFile {
     /// Below the snapshot's directory, parts divided by '/'.
     #[prost(string, tag = "1")]
@@ -6888,6 +6940,7 @@ pub struct SnapshotFile {
     pub crc32c: u32,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[doc(hidden)]
 pub struct StoredLease {
     #[prost(uint64, tag = "1")]
     pub ttl_ms: u64,
@@ -6902,6 +6955,7 @@ pub struct StoredLease {
     pub kept: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[doc(hidden)]
 pub struct StoredSession {
     #[prost(uint64, tag = "1")]
     pub ttl_ms: u64,
@@ -6917,12 +6971,13 @@ pub struct StoredSession {
     #[prost(uint64, tag = "5")]
     pub user: u64,
     /// Who opened it: 1 for a caller with all permissions, the number of a user, or the hash of a certificate's names with
-    /// the highest bit set. 0: a caller without credentials, or it is unknown. Checked before a command is proposed. Versions
-    /// up to 0.4.0 do not record it, so it has no effect on how a command is applied, and no part in the state's hash.
+    /// the highest bit set. 0: a caller without credentials, or it is unknown. Checked before a command is proposed. A stored
+    /// session may lack it, so it has no effect on how a command is applied, and no part in the state's hash.
     #[prost(uint64, tag = "6")]
     pub owner: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[doc(hidden)]
 pub struct StoredAnswer {
     #[prost(uint64, tag = "1")]
     pub sequence: u64,
@@ -6933,11 +6988,13 @@ pub struct StoredAnswer {
     pub reply: ::prost::bytes::Bytes,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[doc(hidden)]
 pub struct StoredAccess {
     #[prost(oneof = "stored_access::Record", tags = "1, 2, 3")]
     pub record: ::core::option::Option<stored_access::Record>,
 }
 /// Nested message and enum types in `StoredAccess`.
+#[doc(hidden)]
 pub mod stored_access {
     #[derive(Clone, PartialEq, ::prost::Oneof)]
     pub enum Record {
@@ -6950,6 +7007,7 @@ pub mod stored_access {
     }
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[doc(hidden)]
 pub struct StoredSwitch {
     #[prost(enumeration = "AccessMode", tag = "1")]
     pub mode: i32,
@@ -6960,6 +7018,7 @@ pub struct StoredSwitch {
     pub last_number: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[doc(hidden)]
 pub struct StoredUser {
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,

@@ -9,6 +9,7 @@ mod power_cuts;
 mod predecessors;
 mod promises;
 mod snapshots;
+mod too_old;
 mod unfinished_changes;
 
 use std::fs;
@@ -28,6 +29,7 @@ use super::*;
 use crate::clock::Moment;
 use crate::cluster::{TEST_TIMEOUT, consensus_config, listen, member, poll_pause, until, until_some, within};
 use crate::config::RaftNodeConfig;
+use crate::config::consensus::{Persistence, Timings};
 use crate::engine::{CustomEngine, ReadPolicy};
 use crate::log_reader::read_log;
 use crate::metrics::Metrics;
@@ -208,6 +210,7 @@ impl Node {
         let address = listener.local_addr().unwrap().to_string();
         let config = ConsensusConfig {
             timings,
+            leader_timeout: timings.leader_timeout_min(),
             persistence,
             pending_bytes_max: 1 << 20,
             ..consensus_config(id, members, &RaftNodeConfig::default(), snapshots.path())

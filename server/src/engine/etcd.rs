@@ -24,9 +24,7 @@ use super::read::responses::{MemoryAllowance, WHOLE_POOL_COST};
 use super::read::{RangeRead, read_barrier};
 use super::write::OnFollower;
 use super::{Deadline, Engine, EngineError, WAITING_IN_QUEUE, deadline_exceeded};
-use crate::config::EtcdMemberInfo;
-use crate::consensus::Member;
-use crate::limits::{ACCEPT_PLANS_PAUSE, CALL_TIMEOUT_MAX, REQUEST_BYTES_MAX};
+use crate::limits::{ACCEPT_PLANS_PAUSE, CALL_TIMEOUT_MAX};
 use crate::state_machine::kv::{self, CollectedRange, KvError, ReadMemoryBudget, ReadPoint, RequiredPermission};
 use crate::work::{cooperative_yield, return_after_yield};
 
@@ -36,7 +34,6 @@ const DEFER_AFTER_BYTES: usize = 16 << 20;
 /// takes about as much at its limits on response bytes (`PLAN_ANSWER_BYTES_MAX`) and on keys read (`PLAN_KEYS_MAX`).
 const PLAN_PAST_BYTES_MAX: usize = 64 << 20;
 
-#[doc(hidden)]
 impl Engine {
     /// Ensures that the store's revision is at least 1, as it is in a new etcd cluster. If it is 0, an empty plan uses
     /// up the first revision, unless the caller may not even send an empty plan: that caller's request will be denied,
@@ -44,7 +41,7 @@ impl Engine {
     ///
     /// # Errors
     /// As [`plan`](Self::plan).
-    pub async fn have_revision(&self, deadline: Deadline) -> Result<(), EngineError> {
+    pub(crate) async fn have_revision(&self, deadline: Deadline) -> Result<(), EngineError> {
         cooperative_yield().await;
         if self.revision() > Revision(0) {
             return Ok(());
@@ -72,7 +69,7 @@ impl Engine {
     ///
     /// # Errors
     /// As [`get`](Self::get).
-    pub async fn catch_up(&self, deadline: Deadline) -> Result<(), EngineError> {
+    pub(crate) async fn wait_for_read_barrier(&self, deadline: Deadline) -> Result<(), EngineError> {
         cooperative_yield().await;
         self.check_running()?;
         self.retry_while_not_applied(deadline, || {
@@ -93,7 +90,7 @@ impl Engine {
     ///
     /// # Errors
     /// As [`get`](Self::get).
-    pub async fn select<T: Send + 'static>(
+    pub(crate) async fn select<T: Send + 'static>(
         &self,
         selection: v1::Selection,
         linearizable: bool,
@@ -167,7 +164,7 @@ impl Engine {
     ///
     /// # Errors
     /// As [`get`](Self::get).
-    pub async fn hash_keys(
+    pub(crate) async fn hash_keys(
         &self,
         revision: Revision,
         deadline: Deadline,
@@ -189,7 +186,7 @@ impl Engine {
     ///
     /// # Errors
     /// As [`put`](Self::put), but any member accepts the request; `Unavailable` while a member is too old to apply it.
-    pub async fn plan(
+    pub(crate) async fn plan(
         &self,
         plan: v1::Plan,
         deadline: Deadline,
@@ -227,24 +224,12 @@ impl Engine {
         permitted.inspect_err(|error| self.audit_permission_check("Kv/Txn", Some(plan), Err(error)))
     }
 
-    /// Evaluates a read-only plan against a single state: linearizably, or from this node's own state.
+    /// Evaluates a read-only plan against a single state: linearizably, or from this node's own state. The plan is
+    /// shared, so that a caller can read again without copying it.
     ///
     /// # Errors
     /// As [`get`](Self::get).
-    pub async fn read_plan(
-        &self,
-        plan: v1::Plan,
-        linearizable: bool,
-        deadline: Deadline,
-    ) -> Result<(Option<v1::ResponseHeader>, v1::PlanReply), EngineError> {
-        return_after_yield(
-            self.read_shared_etcd_txn(Arc::new(plan), linearizable, deadline, MemoryAllowance::UNLIMITED).await,
-        )
-        .await
-    }
-
-    /// As [`read_plan`](Self::read_plan), for a caller that may read again: no attempt copies the plan.
-    pub(crate) async fn read_shared_etcd_txn(
+    pub(crate) async fn read_plan(
         &self,
         plan: Arc<v1::Plan>,
         linearizable: bool,
@@ -254,7 +239,7 @@ impl Engine {
         self.check_request_size(prost::Message::encoded_len(&*plan))?;
         let plan_copy = reads_past_revision(&plan).then(|| Arc::clone(&plan));
         let read = RangeRead::<Arc<v1::Plan>, _, _> {
-            evaluate_current: |store, plan, allowance| store.read_plan_with_memory_limit(plan, allowance.bytes_max),
+            evaluate_current: |store, plan, allowance| store.read_plan(plan, allowance.bytes_max),
             // Never runs: the default `options` below read the current state.
             evaluate_past: |_, _, _| Err(KvError::NotReadOnly.into()),
             allowance: allowance.clone(),
@@ -277,7 +262,7 @@ impl Engine {
     ///
     /// # Errors
     /// As [`plan`](Self::plan); `Compacted` and `FutureRevision`.
-    pub async fn forget(
+    pub(crate) async fn forget(
         &self,
         before: Revision,
         deadline: Deadline,
@@ -293,12 +278,12 @@ impl Engine {
     ///
     /// # Errors
     /// As [`get`](Self::get).
-    pub async fn all_leases(
+    pub(crate) async fn all_leases(
         &self,
         deadline: Deadline,
     ) -> Result<(Option<v1::ResponseHeader>, Vec<LeaseId>), EngineError> {
         cooperative_yield().await;
-        self.catch_up(deadline).await?;
+        self.wait_for_read_barrier(deadline).await?;
         // After that barrier, an eventual read is up to date. The default options ask for the current store, so the
         // read point is never `Past`.
         match self.wait_for_read_point(v1::Consistency::Eventual, v1::ReadOptions::default(), deadline).await?.0 {
@@ -337,17 +322,9 @@ impl Engine {
         }
     }
 
-    /// Checks a request against `etcd.request_bytes_max`. A limit above the default applies only if no started member
-    /// runs an older release, which could not receive so large a log entry. A member is known to run a newer release if
-    /// it has published an etcd member name in its `application_address`.
+    /// Checks a request against `etcd.request_bytes_max`.
     pub(super) fn check_request_size(&self, bytes: usize) -> Result<(), EngineError> {
-        let accepts_large_entries = |(member, _is_voter): &(Member, bool)| {
-            !member.has_started() || EtcdMemberInfo::parse(&member.application_address).is_some()
-        };
-        let mut max = self.inner.extra_config.request_bytes_max;
-        if bytes > REQUEST_BYTES_MAX && !self.consensus().membership().members.values().all(accepts_large_entries) {
-            max = max.min(REQUEST_BYTES_MAX);
-        }
+        let max = self.inner.config.request_bytes_max;
         if bytes > max { Err(EngineError::TooLarge { bytes, max: max as u64 }) } else { Ok(()) }
     }
 

@@ -59,8 +59,7 @@ pub(crate) use admin::custom::CustomAdmin;
 pub use admin::status::VERSION;
 pub(crate) use auth::caller::Caller;
 pub(crate) use auth::jwt::JwtVerifier;
-#[doc(hidden)]
-pub use custom::CustomEngine;
+pub(crate) use custom::CustomEngine;
 pub use error::EngineError;
 pub(crate) use lease::streams::KeepAliveApi;
 pub(crate) use machine::{LeaderTasks, Submission, Submitter};
@@ -68,12 +67,12 @@ pub(crate) use operation::{UNARY_METHODS, decode_unary_request, encode_unary_res
 pub(crate) use pipeline::{GRPC_ENVELOPE_BYTES, Pipeline, ResponseBatch, ResponseCount};
 pub(crate) use read::responses::{MemoryPermit, ResponseMemory, ResponsePools, SMALL_RESPONSE_BYTES_MAX};
 
-use crate::consensus::{Consensus, LeaderInfo, Poison, StartError};
+use crate::consensus::{Consensus, FatalError, LeaderInfo, StartError};
 use crate::limits::RANGES_AT_ONCE_MAX;
 use crate::metrics::Metrics;
 use crate::state_machine::kv::{KvStateMachine, Store};
 use crate::tls::OwnCertificates;
-use crate::watch::{Hub, HubSettings};
+use crate::watch::{RegistrySettings, WatchRegistry};
 use admin::backup::Backups;
 use admin::check;
 use admin::check::ConsistencyChecker;
@@ -92,11 +91,11 @@ pub type Deadline = tokio::time::Instant;
 
 /// The default read consistency, and whether a request may override it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ReadPolicy {
+pub(crate) struct ReadPolicy {
     /// The consistency of a request that names none.
-    pub default: v1::Consistency,
+    pub(crate) default: v1::Consistency,
     /// Whether a request may ask for another consistency.
-    pub allow_client_override: bool,
+    pub(crate) allow_client_override: bool,
 }
 
 impl ReadPolicy {
@@ -113,25 +112,20 @@ impl ReadPolicy {
 
 /// The settings of an engine: its background tasks, and the features that it offers to callers.
 #[derive(Clone, Debug)]
-pub struct EngineConfig {
+pub(crate) struct EngineConfig {
     /// How reads are served.
-    pub read_policy: ReadPolicy,
+    pub(crate) read_policy: ReadPolicy,
     /// Whether this node serves watches.
-    pub watches_enabled: bool,
+    pub(crate) watches_enabled: bool,
     /// Whether leases, and keys with a TTL, may be created through this node.
-    pub leases_enabled: bool,
+    pub(crate) leases_enabled: bool,
     /// How long past revisions are kept, in store time; `None`: until a client compacts them.
-    pub history_retention: Option<Duration>,
+    pub(crate) history_retention: Option<Duration>,
     /// How often the leader runs a consistency check of the members' states; `None`: only on request.
-    pub check_interval: Option<Duration>,
+    pub(crate) check_interval: Option<Duration>,
     /// Directories whose size is part of the status. If a consistency check finds that this node's state has diverged
     /// from the others', that is recorded in the first directory.
-    pub data_directories: Vec<PathBuf>,
-}
-
-/// Settings beyond [`EngineConfig`], which cannot gain fields because applications may list them all.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct ExtraEngineConfig {
+    pub(crate) data_directories: Vec<PathBuf>,
     /// `etcd.request_bytes_max`
     pub(crate) request_bytes_max: usize,
     /// `raft.state_machine.history.retained_revisions`
@@ -158,9 +152,8 @@ struct Inner {
     consensus: Consensus,
     kv: Arc<KvStateMachine>,
     /// `None`: watches are disabled.
-    watches: Option<Hub>,
+    watches: Option<WatchRegistry>,
     config: EngineConfig,
-    extra_config: ExtraEngineConfig,
     /// The storage quota; 0: there is none.
     store_bytes_max: AtomicU64,
     /// Proposes the log entries that expire leases and client sessions when no other entries flow.
@@ -212,65 +205,58 @@ struct Inner {
 impl Engine {
     /// Connects a consensus node with its state machine. Must be called within a tokio runtime.
     #[must_use]
-    #[doc(hidden)]
-    pub fn new(consensus: Consensus, kv: Arc<KvStateMachine>, config: EngineConfig, metrics: Arc<Metrics>) -> Self {
-        let extra_config =
-            ExtraEngineConfig { request_bytes_max: crate::limits::REQUEST_BYTES_MAX, ..ExtraEngineConfig::default() };
-        Self::with_extra_config(consensus, kv, config, extra_config, metrics)
-    }
-
-    /// As [`new`](Self::new), with further settings.
-    pub(crate) fn with_extra_config(
+    pub(crate) fn new(
         consensus: Consensus,
         kv: Arc<KvStateMachine>,
         config: EngineConfig,
-        extra_config: ExtraEngineConfig,
         metrics: Arc<Metrics>,
     ) -> Self {
         let build_inner = |engine: &Weak<Inner>| {
-            // `poison` holds the node's fatal error. Its `guard` turns a panic of the named task into that error.
-            let poison = consensus.poison();
+            let fatal_error = consensus.fatal_error();
             let mut tasks = JoinSet::new();
-            let watches =
-                config.watches_enabled.then(|| Hub::start(kv.clone(), HubSettings::default(), metrics.clone(), poison));
+            let watches = config
+                .watches_enabled
+                .then(|| WatchRegistry::start(kv.clone(), RegistrySettings::default(), metrics.clone(), fatal_error));
             let lessor = Arc::new(Lessor::new(consensus.clone(), kv.clone()));
             let expirer = Expirer::start(consensus.clone(), kv.clone(), lessor.clone(), &mut tasks);
-            let renewal_queue = RenewalQueue::start(engine.clone(), metrics.clone(), poison, &mut tasks);
-            let revision_times = RevisionTimes::start(kv.clone(), poison, &mut tasks);
+            let renewal_queue = RenewalQueue::start(engine.clone(), metrics.clone(), fatal_error, &mut tasks);
+            let revision_times = RevisionTimes::start(kv.clone(), fatal_error, &mut tasks);
             if let Some(retention) = config.history_retention {
                 let (consensus, kv, revision_times) = (consensus.clone(), kv.clone(), revision_times.clone());
-                let retained_revisions = extra_config.retained_revisions;
+                let retained_revisions = config.retained_revisions;
                 let compactor = Compactor { consensus, kv, revision_times, retention, retained_revisions };
-                tasks.spawn(poison.guard("history compaction", compactor.run()));
+                tasks.spawn(fatal_error.guard("history compaction", compactor.run()));
             }
             let weak_kv = Arc::downgrade(&kv);
             // Unsent responses may keep overwritten values alive, so the pools track how much was overwritten.
             let replaced_bytes = move || weak_kv.upgrade().map_or(0, |kv| kv.replaced_bytes());
             let responses = ResponsePools::new(replaced_bytes, &metrics);
-            tasks.spawn(poison.guard("the response memory pool", responses.clone().run()));
+            tasks.spawn(fatal_error.guard("the response memory pool", responses.clone().run()));
             let headroom =
                 Arc::new(Headroom::new(consensus.clone(), &kv, revision_times.clone(), &config, metrics.clone()));
-            tasks.spawn(poison.guard("disk space monitoring", headroom.clone().run()));
-            tasks.spawn(poison.guard("state hashing", check::hash_states(kv.clone(), consensus.clone())));
+            tasks.spawn(fatal_error.guard("disk space monitoring", headroom.clone().run()));
+            tasks.spawn(fatal_error.guard("state hashing", check::hash_states(kv.clone(), consensus.clone())));
             let directory = config.data_directories.first().cloned();
-            tasks.spawn(poison.guard("divergence detection", check::stop_if_diverged(consensus.clone(), directory)));
+            tasks.spawn(
+                fatal_error.guard("divergence detection", check::stop_if_diverged(consensus.clone(), directory)),
+            );
             if let Some(interval) = config.check_interval {
                 let checking = check::check_periodically(engine.clone(), interval);
-                tasks.spawn(poison.guard("the periodic consistency check", checking));
+                tasks.spawn(fatal_error.guard("the periodic consistency check", checking));
             }
-            tasks.spawn(poison.guard("alarm monitoring", admin::alarms::publish_periodically(engine.clone())));
+            tasks.spawn(fatal_error.guard("alarm monitoring", admin::alarms::publish_periodically(engine.clone())));
             // Registers the counters of the consistency checks.
             metrics.compares_states();
             let consistency_checker = ConsistencyChecker::new(consensus.clone(), metrics.clone());
             let backups = Backups::new(metrics.clone(), config.data_directories.first());
-            tasks.spawn(poison.guard("freeing recent changes", free_idle_changes(Arc::downgrade(&kv))));
-            tasks.spawn(fail_on_write_error(Arc::downgrade(&kv), poison.clone()));
+            tasks.spawn(fatal_error.guard("freeing recent changes", free_idle_changes(Arc::downgrade(&kv))));
+            tasks.spawn(fail_on_write_error(Arc::downgrade(&kv), fatal_error.clone()));
+            let password_auth = PasswordAuth::new(&config);
             Inner {
                 consensus,
                 kv,
                 watches,
                 config,
-                extra_config,
                 store_bytes_max: AtomicU64::new(0),
                 expirer,
                 lessor,
@@ -285,7 +271,7 @@ impl Engine {
                 revision_times,
                 consistency_checker,
                 backups,
-                password_auth: PasswordAuth::new(&extra_config),
+                password_auth,
                 dry_run_logged_at: AtomicU64::new(0),
                 audit_log: OnceLock::new(),
                 jwt_verifier: OnceLock::new(),
@@ -349,8 +335,7 @@ impl Engine {
 
     /// The watches of this node, unless they are disabled.
     #[must_use]
-    #[doc(hidden)]
-    pub fn watches(&self) -> Option<&Hub> {
+    pub(crate) fn watches(&self) -> Option<&WatchRegistry> {
         self.inner.watches.as_ref()
     }
 
@@ -419,14 +404,14 @@ fn header(consensus: &Consensus, epoch: Epoch, revision: Revision) -> Option<v1:
 
 /// Fails the node once the state machine can no longer write to disk. Applying the next entry would detect that too,
 /// but there may be no entry for a long time.
-async fn fail_on_write_error(kv: Weak<KvStateMachine>, poison: Poison) {
+async fn fail_on_write_error(kv: Weak<KvStateMachine>, fatal_error: FatalError) {
     // The failure channel belongs to the history on disk. Installing a snapshot replaces the history and closes that
     // channel, so the loop subscribes again.
     while let Some(mut failure) = kv.upgrade().map(|kv| kv.failure()) {
         if let Ok(failure) = failure.wait_for(Option::is_some).await
             && let Some(failure) = failure.clone()
         {
-            poison.fail(StartError::Storage(Arc::new(failure)));
+            fatal_error.fail(StartError::Storage(Arc::new(failure)));
             return;
         }
     }

@@ -3,6 +3,7 @@
 mod alarms;
 mod behind;
 mod counters;
+mod forwarding;
 mod member_changes;
 mod pacing;
 mod pipeline;
@@ -22,10 +23,10 @@ use tokio::sync::oneshot;
 
 use super::*;
 use crate::cluster::{
-    TEST_TIMEOUT, consensus_config, engine_config as config, listen, member, poll_pause, stable_config, until,
-    until_plans_are_accepted, until_some, within,
+    TEST_TIMEOUT, consensus_config, engine_config as config, listen, member, plain_port, poll_pause, stable_config,
+    until, until_plans_are_accepted, until_some, within,
 };
-use crate::services::serve;
+use crate::services::serve_clients;
 use crate::state_machine::{StateMachine, StoreTime};
 use crate::storage::MemoryStorageEngine;
 use crate::storage::layout::BACKUP_STAGING_DIRECTORY;
@@ -87,7 +88,14 @@ impl Cluster {
             let shutdown = async {
                 let _ = stopped.await;
             };
-            tokio::spawn(serve(listener, engine.clone(), peers, &node_config, None, metrics, shutdown));
+            tokio::spawn(serve_clients(
+                plain_port(listener),
+                engine.clone(),
+                Some(peers),
+                &node_config,
+                metrics,
+                shutdown,
+            ));
             started.push(Node { engine, kv, address, _serving: serving, _directory: directory });
         }
         Self(started)
@@ -249,6 +257,25 @@ async fn time_to_live_and_list_show_what_was_granted() {
     let past = v1::ReadOptions { revision: 1, ..Default::default() };
     let request = v1::LeaseListRequest { read: Some(past), ..Default::default() };
     assert_eq!(code(leader.engine.leases(request, soon()).await), Some(ErrorCode::InvalidArgument));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn incomplete_requests_and_lease_reads_at_a_past_revision_are_rejected() {
+    let cluster = Cluster::start(1).await;
+    let (leader, _) = cluster.roles().await;
+    let (engine, lease) = (&leader.engine, leader.grant(LONG_MS).await.get());
+    leader.put("k").await;
+    for (revision, expected) in [(0, None), (1, Some(ErrorCode::InvalidArgument))] {
+        let read = Some(v1::ReadOptions { revision, ..Default::default() });
+        let one = engine.lease_time_to_live(v1::LeaseTimeToLiveRequest { lease, keys: true, read }, soon()).await;
+        let all = engine.leases(v1::LeaseListRequest { read, ..Default::default() }, soon()).await;
+        assert_eq!((code(one), code(all)), (expected, expected), "revision {revision}");
+    }
+    let renewed = engine.renew_lease(v1::LeaseRenewRequest::default(), soon()).await;
+    assert_eq!(code(renewed), Some(ErrorCode::InvalidArgument));
+    let read = engine.lease_time_to_live(v1::LeaseTimeToLiveRequest::default(), soon()).await;
+    assert_eq!(code(read), Some(ErrorCode::LeaseNotFound));
+    assert_eq!(code(engine.compact(v1::CompactRequest::default(), soon()).await), Some(ErrorCode::InvalidArgument));
 }
 
 #[tokio::test(flavor = "multi_thread")]

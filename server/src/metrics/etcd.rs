@@ -14,7 +14,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::Histogram;
 use prost_reflect::{DescriptorPool, MethodDescriptor};
 
-use super::{Metrics, add, add_with};
+use super::{Metrics, ScrapeGauges, add, add_with};
 use crate::config::{ETCD_VERSION, RaftNodeConfig};
 
 /// gRPC's status codes as Go names them, in the order of their numbers.
@@ -112,7 +112,7 @@ impl Metrics {
     /// The metrics of a node with this configuration.
     pub(crate) fn for_config(config: &RaftNodeConfig) -> Self {
         let mut metrics = Self::new();
-        if config.metrics.etcd_names {
+        if config.monitoring.etcd_metrics {
             // A `max_bytes` of 0 means that there is no storage quota.
             metrics.add_etcd_names(config.store.max_bytes != 0);
         }
@@ -185,14 +185,12 @@ impl EtcdMetrics {
         }
     }
 
-    /// Sets the values that are read at a scrape. `puts` and `deletes` are running totals. These values are not in
-    /// `Figures`, which holds the other gauges of a scrape, because adding a field to that public struct would break
-    /// its users.
-    pub(crate) fn set_scrape_values(&self, is_learner: bool, (puts, deletes): (u64, u64)) {
-        self.is_learner.set(i64::from(is_learner));
+    /// Takes the values that are read at a scrape.
+    pub(super) fn update(&self, gauges: &ScrapeGauges) {
+        self.is_learner.set(i64::from(gauges.is_learner));
         // A counter cannot be set, so it is raised to the total.
-        self.puts.inner().fetch_max(puts, Ordering::Relaxed);
-        self.deletes.inner().fetch_max(deletes, Ordering::Relaxed);
+        self.puts.inner().fetch_max(gauges.puts, Ordering::Relaxed);
+        self.deletes.inner().fetch_max(gauges.deletes, Ordering::Relaxed);
     }
 
     pub(crate) fn record_rpc_start(&self, method: GrpcMethod) {
@@ -219,18 +217,17 @@ mod tests {
     use std::collections::BTreeSet;
 
     use super::*;
-    use crate::metrics::Figures;
 
     /// The metrics of a node that exports etcd's names if `etcd_names` is true. A `quota` of 0 means no storage quota.
     fn metrics(etcd_names: bool, quota: u64) -> Metrics {
         let mut config = RaftNodeConfig::default();
-        (config.metrics.etcd_names, config.store.max_bytes) = (etcd_names, quota);
+        (config.monitoring.etcd_metrics, config.store.max_bytes) = (etcd_names, quota);
         Metrics::for_config(&config)
     }
 
     /// The names of the series that are not d-engine's own.
     fn names(metrics: &Metrics) -> BTreeSet<String> {
-        let text = metrics.encode(&Figures::default()).unwrap();
+        let text = metrics.encode(&ScrapeGauges::default()).unwrap();
         let types = text.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split_once(' '));
         let names = types.map(|(name, kind)| format!("{name}{}", if kind == "counter" { "_total" } else { "" }));
         names.filter(|name| !name.starts_with("d_engine_")).collect()

@@ -86,7 +86,7 @@ pub fn check(config: &RaftNodeConfig) -> Result<Vec<String>, NodeError> {
 /// Reads the JWT keys, if JWT authentication is configured.
 pub(super) fn load_jwt_verifier(config: &RaftNodeConfig) -> Result<Option<JwtVerifier>, NodeError> {
     let Some(path) = &config.access.jwt_key_file else { return Ok(None) };
-    let verifier = JwtVerifier::load(path, &config.access.jwt_user_claim, &config.jwt);
+    let verifier = JwtVerifier::load(path, &config.access);
     verifier.map(Some).map_err(|problem| NodeError::Access {
         key: "access.jwt_key_file",
         path: path.clone(),
@@ -146,7 +146,7 @@ pub(super) fn data_directory_is_usable(root: &Path) -> Result<Option<String>, No
     if !has_etcd_data {
         return Ok(None);
     }
-    // Earlier releases started on a directory with etcd's data, and their nodes must keep starting.
+    // A node whose own data already lies beside etcd's must keep starting.
     if has_node_data(&effective_data_directory(root)) {
         return Ok(Some(format!(
             "the data directory {} also contains etcd's data, which d-engine does not serve, and on which etcd could \

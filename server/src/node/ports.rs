@@ -50,14 +50,14 @@ impl Ports {
         let mut ports = Self { shutdown_guard, ..Self::default() };
         if let Some(address) = listen_address {
             ports.address = Some(bind(&mut ports.client, address).await?);
-            bind_all(&mut ports.client, &config.extra_addresses.client).await?;
-            bind_all(&mut ports.plain, &config.extra_addresses.plain).await?;
+            bind_all(&mut ports.client, &config.cluster.extra_listen_addresses).await?;
+            bind_all(&mut ports.plain, &config.cluster.plain_listen_addresses).await?;
             bind_all(&mut ports.peer, &config.peer.listen_addresses).await?;
         }
         if let Some(address) = &config.monitoring.listen_address {
             ports.monitoring_address = Some(bind(&mut ports.monitoring, address).await?);
         }
-        bind_all(&mut ports.monitoring, &config.extra_addresses.monitoring).await?;
+        bind_all(&mut ports.monitoring, &config.monitoring.extra_listen_addresses).await?;
         Ok(ports)
     }
 
@@ -69,7 +69,7 @@ impl Ports {
         stop_flag: &watch::Receiver<bool>,
     ) -> Option<ServeFuture> {
         let serve = |listener| {
-            monitoring::serve_node(listener, monitored.clone(), metrics.clone(), stop_signal(stop_flag.clone())).boxed()
+            monitoring::serve(listener, monitored.clone(), metrics.clone(), stop_signal(stop_flag.clone())).boxed()
         };
         serve_all(self.monitoring.drain(..).map(serve).collect(), self.shutdown_guard.clone())
     }
@@ -95,9 +95,8 @@ impl Ports {
         let shared_peers = match peers_have_own_ports {
             true => {
                 let (ports, stop_requested) = (with_tls(self.peer, tls.peers.as_ref()), stop_signal(stop_flag.clone()));
-                serving.push(
-                    services::serve_only_peers(ports, peer_service, config, metrics.clone(), stop_requested).boxed(),
-                );
+                serving
+                    .push(services::serve_peers(ports, peer_service, config, metrics.clone(), stop_requested).boxed());
                 None
             }
             false => Some(peer_service),

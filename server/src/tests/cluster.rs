@@ -14,9 +14,10 @@ use tokio::net::TcpListener;
 use crate::config::RaftNodeConfig;
 use crate::consensus::{ConsensusConfig, SnapshotPolicy};
 use crate::engine::{EngineConfig, ReadPolicy};
+use crate::services::BoundPort;
 use crate::state_machine::kv::KvStateMachine;
 use crate::state_machine::{AppliedState, CommittedEntry, StateMachine};
-use crate::storage::{LogPosition, StorageError};
+use crate::storage::{FileIoGate, LogPosition, StorageError};
 
 /// How long a test waits for an event that normally comes at once.
 pub(crate) const TEST_TIMEOUT: Duration = Duration::from_secs(60);
@@ -49,7 +50,7 @@ pub(crate) async fn poll_pause() {
 
 /// Waits for the entry that a new cluster proposes by itself, which would otherwise land among those of the test.
 pub(crate) async fn until_plans_are_accepted(kv: &KvStateMachine) {
-    until("the new cluster accepts plans", || kv.current().state().newer_commands).await;
+    until("the new cluster accepts plans", || kv.current().state().uses_etcd_commands).await;
 }
 
 /// Long timeouts: a busy machine must not depose the leader. Nothing waits for a lease to end: the first election needs
@@ -71,6 +72,10 @@ pub(crate) fn engine_config() -> EngineConfig {
         history_retention: None,
         check_interval: None,
         data_directories: Vec::new(),
+        request_bytes_max: crate::limits::REQUEST_BYTES_MAX,
+        retained_revisions: 0,
+        token_ttl: Duration::ZERO,
+        token_idle_timeout: Duration::ZERO,
     }
 }
 
@@ -80,6 +85,11 @@ pub(crate) async fn listen() -> TcpListener {
     let own = Ipv4Addr::new(127, fastrand::u8(1..255), fastrand::u8(..), fastrand::u8(1..255));
     let host = if cfg!(target_os = "linux") { own } else { Ipv4Addr::LOCALHOST };
     TcpListener::bind((host, 0)).await.unwrap()
+}
+
+/// The ports of a node that listens only here, without TLS.
+pub(crate) fn plain_port(listener: TcpListener) -> Vec<BoundPort> {
+    vec![BoundPort { listener, tls: None }]
 }
 
 /// The voter that listens on this port.
@@ -102,17 +112,20 @@ pub(crate) fn consensus_config(
         client_address: itself.map(|member| member.address.clone()).unwrap_or_default(),
         application_address: String::new(),
         timings: config.raft.timings(),
-        persistence: config.raft.persistence.promise(),
+        persistence: config.raft.persistence.durability(),
         pending_bytes_max: config.raft.backpressure.max_pending_bytes,
         snapshot_directory: directory.join("snapshots"),
         snapshot_policy: SnapshotPolicy::OFF,
+        self_replacement: false,
+        leader_timeout: config.raft.timings().leader_timeout_min(),
+        file_io_gate: FileIoGate::default(),
     }
 }
 
 /// While it holds a channel, the next entry from that index on is not applied until the channel's sender is dropped.
 pub(crate) type ApplyGate = Arc<Mutex<Option<(LogIndex, Receiver<()>)>>>;
 
-/// A store that can be paused. Like a wrapper written for an earlier release, it has no name, and runs beside plain
+/// A store that can be paused. It has no name, and runs beside plain
 /// stores.
 pub(crate) struct PausableStore {
     kv: Arc<KvStateMachine>,

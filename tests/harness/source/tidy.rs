@@ -169,16 +169,9 @@ const RETIRED_TYPES: &[(&str, &str)] = &[
     ("Truth", "reference"),
 ];
 
-/// Released names, which keep their retired word: the start of the paths that may use the name, and the name.
-const RELEASED_NAMES: &[(&str, &str)] = &[
-    ("server/src/", "CHECK_PATIENCE"),
-    ("server/src/config/", "Place"),
-    ("server/src/consensus/election/transfer.rs", "patience"),
-    ("server/src/consensus/handle.rs", "accused"),
-    ("server/src/consensus/handle.rs", "reigning"),
-    // The last release's CLI tests import it.
-    ("tests/harness/wait.rs", "PATIENCE"),
-];
+/// The names with a retired word that rustdoc shows to users: the start of the paths that may use one, and the name.
+const PUBLIC_NAMES: [(&str, &str); 2] =
+    [("server/src/config/", "Place"), ("server/src/consensus/election/transfer.rs", "patience")];
 
 /// The modules that leave fsync to `storage/durable_file.rs`.
 const NO_FSYNC_IN: [&str; 3] = ["server/src/consensus", "server/src/node", "server/src/tls"];
@@ -255,7 +248,6 @@ pub fn check(files: &[SourceFile]) -> Vec<Violation> {
     for file in files {
         edges(file, &mut violations);
         parts(file, &mut violations);
-        common_imports(file, &mut violations);
         foreign_modules(file, &mut violations);
         left_overs(file, &mut violations);
         length(file, &mut violations);
@@ -302,20 +294,6 @@ fn edges(file: &SourceFile, violations: &mut Vec<Violation>) {
                 let rule = format!("`{name}` belongs to {} only", edge.allowed.join(" and "));
                 violations.push(Violation { path: file.path.clone(), line, rule });
             }
-        }
-    }
-}
-
-/// `d_engine_proto` re-exports these modules only for applications that were written against a release.
-fn common_imports(file: &SourceFile, violations: &mut Vec<Violation>) {
-    const COMMON: [&str; 6] = ["clock", "net", "program_log", "secret", "text", "variables"];
-    if !has_extension(file, "rs") || quotes_violations(file) || file.path.starts_with("tests/released/") {
-        return;
-    }
-    for (line, text) in code(file) {
-        for module in named_after(text, "d_engine_proto::").into_iter().filter(|named| COMMON.contains(named)) {
-            let rule = format!("import `{module}` from `d_engine_common`");
-            violations.push(Violation { path: file.path.clone(), line, rule });
         }
     }
 }
@@ -472,10 +450,10 @@ fn retired_identifiers(file: &SourceFile, violations: &mut Vec<Violation>) {
     if !uses_standard_terms(file) {
         return;
     }
-    let is_released = |name| RELEASED_NAMES.iter().any(|(path, known)| *known == name && file.path.starts_with(path));
+    let is_public = |name| PUBLIC_NAMES.iter().any(|(path, known)| *known == name && file.path.starts_with(path));
     for (line, name) in identifiers(&file.text) {
         if let Some((retired, standard)) = retired_term(name)
-            && !is_released(name)
+            && !is_public(name)
         {
             let rule = format!("`{name}` uses the retired term `{retired}`: write {standard}");
             violations.push(Violation { path: file.path.clone(), line, rule });

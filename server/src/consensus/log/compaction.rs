@@ -43,7 +43,7 @@ use tokio::time::MissedTickBehavior;
 
 use super::applier::{ApplyProgress, Raft};
 use crate::clock::Moment;
-use crate::consensus::failure::{Poison, StartError};
+use crate::consensus::failure::{FatalError, StartError};
 use crate::consensus::snapshots::{Snapshot, SnapshotCatchUpTracker, SnapshotStore};
 use crate::consensus::types::{LogId, to_log_position};
 use crate::limits::{
@@ -56,15 +56,15 @@ use crate::storage::StorageError;
 
 /// When a node builds snapshots automatically, and how much of the log it retains behind them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct SnapshotPolicy {
+pub(crate) struct SnapshotPolicy {
     /// Whether automatic snapshots are enabled. Otherwise the log grows without bound.
-    pub enabled: bool,
+    pub(crate) enabled: bool,
     /// A snapshot is due after this many entries have been applied since the last snapshot.
-    pub log_entries_max: u64,
+    pub(crate) log_entries_max: u64,
     /// A snapshot is due after this many bytes have been applied since the last snapshot, or since startup.
-    pub log_bytes_max: u64,
+    pub(crate) log_bytes_max: u64,
     /// Entries retained for lagging members; fewer if the entries are large.
-    pub retained_log_entries: u64,
+    pub(crate) retained_log_entries: u64,
 }
 
 impl SnapshotPolicy {
@@ -220,12 +220,13 @@ impl PurgeProgress {
 }
 
 impl CompactionTask {
-    pub(crate) fn start(self, poison: &Poison) -> Compactor {
+    pub(crate) fn start(self, fatal_error: &FatalError) -> Compactor {
         let (requests, incoming) = mpsc::channel(1);
         let snapshots = Arc::clone(&self.snapshots);
         let (phase_tx, phase) = watch::channel(SnapshotPhase::Unspecified);
         // The guard turns a panic of the task into a fatal error of the node.
-        let task = tokio::spawn(poison.guard("log compaction", self.run(incoming, phase_tx, poison.failure())));
+        let task =
+            tokio::spawn(fatal_error.guard("log compaction", self.run(incoming, phase_tx, fatal_error.failure())));
         Compactor { requests, snapshots, phase, task: Mutex::new(Some(task)) }
     }
 

@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 
 use super::network::Peers;
 use crate::consensus::election::{HealthProblem, LAG_SAMPLE_INTERVAL, LeaderLag, responsive_members};
-use crate::consensus::failure::Poison;
+use crate::consensus::failure::FatalError;
 use crate::consensus::log::{Raft, StallMonitor};
 use crate::consensus::snapshots::SnapshotStore;
 
@@ -29,7 +29,7 @@ pub(crate) struct NodeHealth {
     /// Weak, so that no task keeps a directory locked after the node has stopped.
     pub(crate) snapshots: Weak<SnapshotStore>,
     /// Holds the node's fatal error, if it has one.
-    pub(crate) poison: Poison,
+    pub(crate) fatal_error: FatalError,
 }
 
 impl NodeHealth {
@@ -49,7 +49,7 @@ impl NodeHealth {
             latency.quorum_is_slow().then_some(HealthProblem::SlowLinks),
             // A node may not campaign just after a restart, or after its disk was rolled back.
             (!failover.may_campaign()).then_some(HealthProblem::Restarted),
-            self.poison.failure().borrow().is_some().then_some(HealthProblem::Failed),
+            self.fatal_error.failure().borrow().is_some().then_some(HealthProblem::Failed),
             // This node cannot commit entries as the leader, or receives none as a follower.
             replication.problem().map(|_| HealthProblem::ReplicationStalled),
             self.snapshots.upgrade().filter(|it| it.is_current_corrupt()).map(|_| HealthProblem::CorruptSnapshot),
@@ -92,7 +92,7 @@ impl NodeHealth {
                 lag.needs_applied_indexes(committed)
             };
             voters.retain(|id| needs_applied_indexes && !pending.contains(id));
-            requests.extend(voters.iter().map(|id| self.fetch_applied_index(*id, committed)));
+            requests.extend(voters.iter().map(|id| self.fetch_applied_index(*id)));
             pending.append(&mut voters);
             let collecting = async {
                 while let Some((id, applied, round_trip)) = requests.next().await {
@@ -124,9 +124,8 @@ impl NodeHealth {
     /// Returns a voter's ID, its applied index (0 if it does not respond), and the round trip to it (zero unless its
     /// link is slow). The lag measurement subtracts the round trip, so that a distant voter does not seem slow to
     /// apply.
-    async fn fetch_applied_index(&self, id: u32, committed: u64) -> (u32, u64, Duration) {
-        // An earlier release does not report its progress, and is assumed to keep up.
-        let applied = self.peers.probe_member(id).await.map_or(0, |hello| hello.applied_index.unwrap_or(committed));
+    async fn fetch_applied_index(&self, id: u32) -> (u32, u64, Duration) {
+        let applied = self.peers.probe_member(id).await.map_or(0, |hello| hello.applied_index());
         let round_trip = self.peers.latency.round_trip_if_slow(id).filter(|_| !without!("report-delay"));
         (id, applied, round_trip.unwrap_or_default())
     }

@@ -6,6 +6,7 @@
 //!
 //! Transport:
 //! - `network`: `Peers`, which sends this node's requests, and `ConfirmedReadIndex`, the result of a `ReadIndex` round.
+//! - `probes`: the hellos that only ask for a node's identity and status.
 //! - `links`: the HTTP/2 connections to other nodes, by address.
 //! - `persistent_connections`: keeps the connections to all members open, so that an election needs no DNS lookup.
 //! - `timeouts`: an adaptive request timeout for each peer address.
@@ -32,6 +33,7 @@
 //! - `confinement`: limits whom a node may contact if it starts at an unexpected address, because it may be a clone.
 //! - `predecessor`: fences a process that returns after another process has taken over its node ID.
 //! - `levels`: the feature level (the set of supported commands) that each member last reported.
+//! - `too_old`: rejects the nodes whose release is too old to run beside this one.
 //!
 //! Monitoring:
 //! - `health`: the problems that make this node a poor leader.
@@ -60,6 +62,7 @@ mod links;
 mod network;
 mod persistent_connections;
 pub(crate) mod predecessor;
+mod probes;
 mod repeated_warning;
 mod replication_monitor;
 mod silent_leader;
@@ -67,6 +70,7 @@ mod snapshot_sender;
 mod snapshot_turns;
 mod state_hash;
 mod timeouts;
+mod too_old;
 mod transfer_monitor;
 pub(crate) mod wire;
 
@@ -74,17 +78,15 @@ pub(crate) use address_book::AddressBook;
 pub(crate) use addresses::Addresses;
 pub(crate) use discovery::DiscoveryClient;
 pub(crate) use exited::until_quorum_has_exited;
-pub use forwarder::ForwardError;
-pub(crate) use forwarder::{Forwarder, coalesce_packets};
+pub(crate) use forwarder::{ForwardError, Forwarder, coalesce_packets};
 pub(crate) use health::NodeHealth;
 pub(crate) use heartbeats::ReadIndexHeartbeats;
 pub(crate) use identity::{CandidateProcessIds, LocalIdentity};
-pub(crate) use levels::reported_feature_level;
 pub(crate) use links::Links;
 pub(crate) use network::{ConfirmedReadIndex, Peers};
 pub(crate) use persistent_connections::maintain_peer_connections;
 pub(crate) use repeated_warning::RateLimitedWarning;
 pub(crate) use replication_monitor::ReplicationMonitor;
-pub use state_hash::StateHash;
-pub(crate) use state_hash::StateHashes;
+pub(crate) use state_hash::{StateHash, StateHashes};
+pub(crate) use too_old::{TOO_OLD, is_too_old};
 pub(crate) use transfer_monitor::TransferMonitor;

@@ -391,7 +391,6 @@ async fn a_mistake_ends_the_stream_and_names_the_remedy_after_what_was_answered(
             vec![operation(7, waiting()), operation(7, OperationRequest::Put(put("k", "v")))],
             "operation 7 is already in flight",
         ),
-        (vec![v1::Operation { id: 7, ..Default::default() }], "has no request"),
     ] {
         let mut exchange = Exchange::open(&node).await;
         exchange.send([vec![operation(5, read())], violation].concat()).await;
@@ -417,7 +416,7 @@ async fn malformed_operations_end_only_their_own_stream() {
     let node = Node::start().await;
     // Truncated, longer than the message, a wrong nested wire type, and an unknown field before an invalid operation.
     for bytes in
-        [b"\x0a\x05\x08".as_slice(), b"\x0a\xff\xff\xff\xff\x0f\x00", b"\x0a\x02\x0d\x01", b"\x7a\x01x\x0a\x02\x08\x07"]
+        [b"\x0a\x05\x08".as_slice(), b"\x0a\xff\xff\xff\xff\x0f\x00", b"\x0a\x02\x0d\x01", b"\x7a\x01x\x0a\x02\x10\x07"]
     {
         let mut client = tonic::client::Grpc::new(node.channel().await);
         client.ready().await.unwrap();
@@ -440,7 +439,7 @@ async fn a_client_that_never_reads_is_not_read_from_and_others_are_served() {
     exchange.send((1..=READS).map(read).collect()).await;
     let mut other = Exchange::open(&node).await;
     let answered = || {
-        let text = node.metrics.encode(&Figures::default()).unwrap();
+        let text = node.metrics.encode(&ScrapeGauges::default()).unwrap();
         let line =
             text.lines().find_map(|line| line.strip_prefix("d_engine_requests_total{method=\"Kv/Get\",code=\"Ok\"} "));
         line.map_or(0, |count| count.parse::<u64>().unwrap())
@@ -598,5 +597,15 @@ async fn every_operation_gets_exactly_one_true_answer() {
         }
     }
     // Nothing has leaked: the stream still works.
+    assert!(matches!(exchange.round_trip(OperationRequest::Put(put("k", "v"))).await, Reply::Put(_)));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_unknown_operation_fails_alone() {
+    let node = Node::start().await;
+    let mut exchange = Exchange::open(&node).await;
+    exchange.send(vec![v1::Operation { id: 7, ..Default::default() }]).await;
+    let (id, reply) = exchange.next().await;
+    assert_eq!((id, error_of(&reply).0, error_of(&reply).1), (7, ErrorCode::Unsupported, Outcome::NotApplied));
     assert!(matches!(exchange.round_trip(OperationRequest::Put(put("k", "v"))).await, Reply::Put(_)));
 }

@@ -373,7 +373,7 @@ impl From<KvError> for v1::CommandError {
 
 /// Why a read at a past revision failed.
 #[derive(Debug, thiserror::Error)]
-pub enum ReadError {
+pub(crate) enum ReadError {
     /// The store rejected the request.
     #[error(transparent)]
     Refused(#[from] KvError),
@@ -391,18 +391,6 @@ pub enum ReadError {
     /// The read was cancelled, because the caller stopped waiting.
     #[error("the read was cancelled")]
     GivenUp,
-}
-
-impl ReadError {
-    /// The error code that clients receive.
-    #[must_use]
-    pub fn code(&self) -> ErrorCode {
-        match self {
-            Self::Refused(rejected) => rejected.code(),
-            Self::Storage(_) => ErrorCode::Internal,
-            Self::NotWritten { .. } | Self::GivenUp => ErrorCode::DeadlineExceeded,
-        }
-    }
 }
 
 /// A key formatted for messages: escaped, and truncated if it is long.

@@ -27,7 +27,6 @@ use super::error::{KvError, ReadError};
 use super::interval::KeyInterval;
 use super::read::KeySource;
 use super::store::Store;
-use crate::limits::CALL_TIMEOUT_DEFAULT;
 use crate::storage::versions::{Cursor, KeyVersion, ScanOrder, VersionStore};
 
 /// Bytes of changes that are fetched from the cache in one step. No log entry can be applied during a step.
@@ -40,7 +39,7 @@ const SCANNED_KEY_COST: u64 = 2000;
 const SCANNED_BYTE_COST: u64 = 4;
 
 /// A valid past revision, which may not have been written to the history yet.
-pub struct PastRevision {
+pub(crate) struct PastRevision {
     pub(super) revision: Revision,
     /// A clone of the store at a later revision.
     pub(super) newer_store: Arc<Store>,
@@ -62,13 +61,14 @@ impl PastRevision {
     ///
     /// # Errors
     /// [`ReadError::NotWritten`] if `timeout` passes first; [`ReadError::Storage`] if writing the history has failed.
-    pub fn wait(self, timeout: Duration) -> Result<PastStore, ReadError> {
+    #[cfg(test)]
+    pub(crate) fn wait(self, timeout: Duration) -> Result<PastStore, ReadError> {
         let not_cancellable = None;
         let past = self.into_memory_only_store().allow_disk_reads(timeout, not_cancellable.clone());
         past.wait_for_history(past.revision())?;
         // A read may also have to wait for later changes to be written. Allow it at least the default timeout of a
         // request, even if `timeout` is short.
-        Ok(past.allow_disk_reads(timeout.max(CALL_TIMEOUT_DEFAULT), not_cancellable))
+        Ok(past.allow_disk_reads(timeout.max(crate::limits::CALL_TIMEOUT_DEFAULT), not_cancellable))
     }
 
     /// A store whose reads fail with [`ReadError::GivenUp`] if they need the disk.
@@ -80,7 +80,7 @@ impl PastRevision {
 /// The store at a past revision. Every read may block on the disk, and leaves the response header to the caller. A read
 /// fails with [`KvError::Compacted`] if the revision is compacted meanwhile. Drop this soon, since it holds a clone of
 /// the store.
-pub struct PastStore {
+pub(crate) struct PastStore {
     /// The revision, and the sources from which it is read.
     past: PastRevision,
     /// How long a read waits for the history to be written; `None`: it must not use the disk.
@@ -111,7 +111,7 @@ impl PastStore {
 
     /// The revision at which this store is read.
     #[must_use]
-    pub fn revision(&self) -> Revision {
+    pub(crate) fn revision(&self) -> Revision {
         self.past.revision
     }
 
@@ -227,8 +227,7 @@ impl PastStore {
         while visited_through < last {
             self.check_cancelled()?;
             // The cached changes, grouped by the log entry that made them.
-            let entries =
-                self.past.change_cache.changes_after_up_to_bytes(visited_through, CACHE_STEP_BYTES).unwrap_or_default();
+            let entries = self.past.change_cache.changes_after(visited_through, CACHE_STEP_BYTES).unwrap_or_default();
             if let Some(newest) = entries.last().and_then(|changes| changes.last()) {
                 let changes = entries.iter().flat_map(|changes| changes.iter());
                 for change in changes.filter(|change| visited_through < change.revision() && change.revision() <= last)

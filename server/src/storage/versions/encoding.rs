@@ -48,7 +48,7 @@ pub(super) const EPOCH_KEY: &[u8] = b"n";
 pub(super) const ETCD_LEVEL_KEY: &[u8] = b"o";
 
 /// Key of the marker for the feature level of `Increment`, the command that atomically adds to a key's integer value (a
-/// *counter*). Releases before 0.4.0 cannot apply that command.
+/// *counter*).
 pub(super) const INCREMENT_USED_KEY: &[u8] = b"p";
 
 const INDEX_TAG: u8 = b'e';
@@ -394,9 +394,9 @@ pub(super) fn decode_state(mut record: &[u8]) -> Result<StoreState, DecodeError>
         last_session,
         // The caller fills these in from the epoch record and the feature level markers.
         epoch: Epoch(0),
-        newer_commands: false,
-        knows_users: false,
-        knows_counters: false,
+        uses_etcd_commands: false,
+        uses_auth: false,
+        uses_counters: false,
     })
 }
 
@@ -603,9 +603,9 @@ mod tests {
         }
         let full = StoreState {
             epoch: Epoch(0),
-            newer_commands: false,
-            knows_users: false,
-            knows_counters: false,
+            uses_etcd_commands: false,
+            uses_auth: false,
+            uses_counters: false,
             position: Some(position(17)),
             store_time: Duration::new(5, 6),
             membership: Some((position(3), Bytes::from_static(b"members"))),

@@ -17,9 +17,7 @@ use super::database::Database;
 use super::encoding::IndexEntry;
 use super::history::{self, ChangesPage, ChangesQuery};
 use super::write_behind::{BufferLimits, WriteBehind};
-use super::{
-    Change, CorruptionFlag, Cursor, KeyVersion, RecordKey, ScanOrder, StoreState, Submission, generations, loader,
-};
+use super::{CorruptionFlag, Cursor, KeyVersion, RecordKey, ScanOrder, StoreState, Submission, generations, loader};
 use crate::storage::space::HistoryUsage;
 use crate::storage::{LogPosition, StorageError, descriptors};
 
@@ -79,7 +77,7 @@ impl VersionStore {
     ///
     /// # Errors
     /// As [`open`](Self::open).
-    pub fn open_newest(path: &Path) -> Result<Self, StorageError> {
+    pub(crate) fn open_newest(path: &Path) -> Result<Self, StorageError> {
         generations::finish_install(path)?;
         Self::open(path)
     }
@@ -88,14 +86,11 @@ impl VersionStore {
     /// copy. A crash leaves either the complete old directory or the complete new one. If `path` is open, its owner
     /// must [retire](Self::retire) it.
     ///
+    /// `path` is replaced only once `validate` has accepted the copy.
+    ///
     /// # Errors
-    /// As [`open`](Self::open).
-    pub fn install(path: &Path, from: &Path) -> Result<Self, StorageError> {
-        Self::install_validated(path, from, |_| Ok(())).map(|(installed, ())| installed)
-    }
-
-    /// As [`install`](Self::install), but `path` is replaced only once `validate` has accepted the copy.
-    pub(crate) fn install_validated<T>(
+    /// As [`open`](Self::open), or the error of `validate`.
+    pub(crate) fn install<T>(
         path: &Path,
         from: &Path,
         validate: impl FnOnce(&Self) -> Result<T, StorageError>,
@@ -115,7 +110,7 @@ impl VersionStore {
     }
 
     /// Removes the directory once this store is dropped. Call this after another store has replaced it.
-    pub fn retire(&self) {
+    pub(crate) fn retire(&self) {
         if let Some(open) = &self.open {
             open.database.remove_on_drop();
         }
@@ -129,7 +124,7 @@ impl VersionStore {
 
     /// The path of the directory.
     #[must_use]
-    pub fn path(&self) -> &Path {
+    pub(crate) fn path(&self) -> &Path {
         &self.path
     }
 
@@ -169,7 +164,7 @@ impl VersionStore {
 
     /// Whether [`submit`](Self::submit) would wait now.
     #[must_use]
-    pub fn is_full(&self) -> bool {
+    pub(crate) fn is_full(&self) -> bool {
         self.open.as_ref().is_some_and(|open| open.write_behind.is_full())
     }
 
@@ -178,24 +173,13 @@ impl VersionStore {
     ///
     /// # Errors
     /// [`StorageError::Corrupt`] or [`StorageError::Io`].
-    pub fn recovered_records(&self) -> Result<Vec<(RecordKey, Bytes)>, StorageError> {
+    pub(crate) fn recovered_records(&self) -> Result<Vec<(RecordKey, Bytes)>, StorageError> {
         history::read_records(&self.open_store()?.database)
     }
 
-    /// The changes of the keys from `start` (inclusive) to `end` (exclusive; `None`: unbounded) that were made by the
-    /// revisions from `first` to `last` inclusive, sorted by revision and then by key.
-    ///
-    /// Also returns the revision up to which the changes are complete. That is `last`, unless `last` is not written
-    /// yet, or more than `bytes_max` bytes were scanned or are returned. In that case no further revision is started,
-    /// but a single revision that exceeds the limit is still returned whole. If `first` is not written yet, the
-    /// returned revision is before `first`. Changes include the previous version only if `before` is set.
-    ///
-    /// Blocks on the disk. The caller checks afterwards that `first` was not compacted meanwhile: the history
-    /// of compacted revisions has holes.
-    ///
-    /// # Errors
-    /// [`StorageError::Corrupt`] or [`StorageError::Io`].
-    pub fn changes(
+    /// As [`find_changes`](Self::find_changes), with unlimited memory.
+    #[cfg(test)]
+    pub(crate) fn changes(
         &self,
         start: &[u8],
         end: Option<&[u8]>,
@@ -203,7 +187,7 @@ impl VersionStore {
         last: Revision,
         before: bool,
         bytes_max: usize,
-    ) -> Result<(Vec<Change>, Revision), StorageError> {
+    ) -> Result<(Vec<super::Change>, Revision), StorageError> {
         let query = ChangesQuery {
             start,
             end,
@@ -215,7 +199,18 @@ impl VersionStore {
         self.find_changes(query).map(|found| (found.changes, found.through))
     }
 
-    /// As [`changes`](Self::changes), but stops before memory runs out.
+    /// The changes that match `query`, sorted by revision and then by key.
+    ///
+    /// Also returns the revision up to which the changes are complete. That is the last revision of the query, unless
+    /// it is not written yet, memory runs low, or more than `bytes_max` bytes were scanned or are returned. In that
+    /// case no further revision is started, but a single revision that exceeds the limit is still returned whole. If
+    /// the first revision is not written yet, the returned revision is before it.
+    ///
+    /// Blocks on the disk. The caller checks afterwards that the first revision was not compacted meanwhile: the
+    /// history of compacted revisions has holes.
+    ///
+    /// # Errors
+    /// [`StorageError::Corrupt`] or [`StorageError::Io`].
     pub(crate) fn find_changes(&self, mut query: ChangesQuery<'_>) -> Result<ChangesPage, StorageError> {
         let OpenStore { write_behind, database } = self.open_store()?;
         // Read the written revision before the database: later writes must not count as covered.
@@ -231,7 +226,7 @@ impl VersionStore {
 
     /// The last log entry whose submission is durable.
     #[must_use]
-    pub fn durable(&self) -> Option<LogPosition> {
+    pub(crate) fn durable(&self) -> Option<LogPosition> {
         self.open.as_ref()?.write_behind.durable()
     }
 
@@ -246,7 +241,7 @@ impl VersionStore {
 
     /// Subscribes to the error that has stopped all writes; `None` while there is none.
     #[must_use]
-    pub fn failure(&self) -> watch::Receiver<Option<StorageError>> {
+    pub(crate) fn failure(&self) -> watch::Receiver<Option<StorageError>> {
         match self.open_store() {
             Ok(open) => open.write_behind.failure(),
             Err(closed) => watch::channel(Some(closed)).1,
@@ -297,7 +292,7 @@ impl VersionStore {
     ///
     /// # Errors
     /// [`StorageError::Io`], also when `into` exists.
-    pub fn checkpoint(&self, into: &Path) -> Result<StoreState, StorageError> {
+    pub(crate) fn checkpoint(&self, into: &Path) -> Result<StoreState, StorageError> {
         // The checkpoint flushes only what is written, not what is still queued.
         self.flush()?;
         self.open_store()?.database.checkpoint(into).inspect_err(|error| self.corruption_flag().set_if_corrupt(error))
@@ -305,7 +300,7 @@ impl VersionStore {
 
     /// The error for records that are individually valid, but inconsistent with each other.
     #[must_use]
-    pub fn contradiction(&self, message: String) -> StorageError {
+    pub(crate) fn contradiction(&self, message: String) -> StorageError {
         StorageError::Corrupt { what: "history".to_owned(), path: self.path().to_owned(), message }
     }
 
@@ -330,7 +325,7 @@ impl VersionStore {
     ///
     /// # Errors
     /// [`StorageError::Corrupt`] or [`StorageError::Io`].
-    pub fn get(&self, key: &[u8], revision: Revision) -> Result<Option<KeyVersion>, StorageError> {
+    pub(crate) fn get(&self, key: &[u8], revision: Revision) -> Result<Option<KeyVersion>, StorageError> {
         history::read_visible_version(&self.open_store()?.database, key, revision)
     }
 

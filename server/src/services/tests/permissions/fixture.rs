@@ -27,7 +27,7 @@ use tonic::{Request, Status, Streaming};
 use super::samples::CONTROL;
 use crate::cluster::{
     ApplyGate, PausableStore, TEST_TIMEOUT, consensus_config, engine_config, listen, member, pause_apply,
-    pause_apply_from, stable_config, until, until_plans_are_accepted,
+    pause_apply_from, plain_port, stable_config, until, until_plans_are_accepted,
 };
 use crate::config::{AuditScope, TlsConfig};
 use crate::consensus::Consensus;
@@ -36,7 +36,7 @@ use crate::metrics::Metrics;
 use crate::services::authenticator::Authenticator;
 use crate::services::deadline::DeadlinePolicy;
 use crate::services::dispatcher::Dispatcher;
-use crate::services::{etcd, serve};
+use crate::services::{etcd, serve_clients};
 use crate::state_machine::kv::KvStateMachine;
 use crate::storage::MemoryStorageEngine;
 use crate::tls::{AccessFile, CertificateIdentity, ConnectionInfo};
@@ -145,7 +145,7 @@ impl TestCluster {
         let before_users = leader.applied();
         leader.add_users().await;
         let clients = leader.clients().await;
-        behind.engine.catch_up(soon()).await.unwrap();
+        behind.engine.wait_for_read_barrier(soon()).await.unwrap();
         let holds = vec![pause_apply(&behind_hold), pause_apply_from(&empty_hold, LogIndex(before_users.get() + 1))];
 
         leader.change(Change::SetPassword(user("revoked"))).await;
@@ -158,7 +158,7 @@ impl TestCluster {
             let members = member.engine.consensus().membership_changes();
             until("the member to be added", || members.borrow().members.len() == 4).await;
         }
-        follower.engine.catch_up(soon()).await.unwrap();
+        follower.engine.wait_for_read_barrier(soon()).await.unwrap();
         for member in [&follower, &behind, &empty] {
             until("the leader to be known", || member.engine.leader().is_some()).await;
         }
@@ -200,7 +200,7 @@ impl Member {
             [&b"\x30\x2a\x30\x05\x06\x03\x2b\x65\x70\x03\x21\x00"[..], signing_key().public_key().as_ref()].concat();
         let pem = format!("-----BEGIN PUBLIC KEY-----\n{}\n-----END PUBLIC KEY-----\n", BASE64_STANDARD.encode(key));
         std::fs::write(path("jwt.pem"), pem).unwrap();
-        engine.set_jwt_verifier(JwtVerifier::load(&path("jwt.pem"), "username", &config.jwt).unwrap());
+        engine.set_jwt_verifier(JwtVerifier::load(&path("jwt.pem"), &config.access).unwrap());
         std::fs::write(path("access.toml"), ACCESS_FILE).unwrap();
         let file = AccessFile::load(&TlsConfig { access_file: Some(path("access.toml")), ..TlsConfig::default() });
 
@@ -223,7 +223,7 @@ impl Member {
         let shutdown = async {
             let _ = stopped.await;
         };
-        tokio::spawn(serve(listener, engine.clone(), peers, &config, None, metrics, shutdown));
+        tokio::spawn(serve_clients(plain_port(listener), engine.clone(), Some(peers), &config, metrics, shutdown));
         Self { name, engine, kv, port, in_process, _serving: (stop, draining), directory }
     }
 
