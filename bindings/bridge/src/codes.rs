@@ -1,6 +1,6 @@
 //! Errors as messages. Their numbers are those of `proto/vocabulary.toml`.
 
-use d_engine_client::{Cache, Error, ErrorKind, HoldState, Leader, LossReason, Outcome, Revision};
+use d_engine_client::{Error, ErrorKind, HoldState, Leader, LossReason, Outcome, Revision};
 use d_engine_proto::v1::{self, answer::Reply};
 
 use crate::error::BridgeError;
@@ -24,19 +24,6 @@ pub fn message(error: &Error) -> v1::OperationError {
         }),
         message: error.to_string(),
     }
-}
-
-/// Encodes the error that keeps a cache from updating. `None` while the cache is updated or waits out an outage, and
-/// after its client was closed: the application did that itself. A cache that has not loaded always has an error, so ask
-/// before you read its keys.
-#[must_use]
-pub fn cache_failure(cache: &Cache) -> Option<v1::OperationError> {
-    if !cache.is_loaded() {
-        return cache.try_view().err().as_ref().map(message);
-    }
-    let error = cache.error().filter(|error| error.kind() != ErrorKind::Closed)?;
-    let text = format!("the cache is no longer updated, and keeps retrying: {error}");
-    Some(v1::OperationError { message: text, ..message(&error) })
 }
 
 pub(crate) fn leader(leader: &Leader) -> v1::LeaderHint {
@@ -79,22 +66,31 @@ pub fn reply(kind: ErrorKind, outcome: v1::Outcome, message: &str) -> Reply {
     Reply::Error(local_error(kind, outcome, message.to_owned()))
 }
 
-fn local_error(kind: ErrorKind, outcome: v1::Outcome, message: String) -> v1::OperationError {
+pub(crate) fn local_error(kind: ErrorKind, outcome: v1::Outcome, message: String) -> v1::OperationError {
     let detail = v1::ErrorDetail { code: kind.number(), outcome: outcome.into(), ..v1::ErrorDetail::default() };
     v1::OperationError { detail: Some(detail), message }
+}
+
+impl From<BridgeError> for v1::OperationError {
+    fn from(error: BridgeError) -> Self {
+        local_error(error.kind(), v1::Outcome::NotApplied, error.to_string())
+    }
 }
 
 impl BridgeError {
     /// The code of this error in an answer.
     #[must_use]
     pub fn code(&self) -> i32 {
-        let kind = match self {
+        self.kind().number()
+    }
+
+    fn kind(&self) -> ErrorKind {
+        match self {
             Self::Closed => ErrorKind::Closed,
             Self::Forked { .. } => ErrorKind::UsedAfterFork,
             Self::Full { .. } => ErrorKind::QueueFull,
             Self::NoRuntime(_) => ErrorKind::ResourceExhausted,
             Self::Malformed(_) => ErrorKind::InvalidArgument,
-        };
-        kind.number()
+        }
     }
 }

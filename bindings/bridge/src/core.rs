@@ -1,17 +1,19 @@
 //! The client as it answers the operations of a queue.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use d_engine_client::{Cache, CancellationToken, Client, HoldState, RegistrationState, Revision, TraceContext};
+use d_engine_client::{Cache, CacheView, CancellationToken, Client, Error, HoldState, KeyRange, KeyValue, RegistrationState, Revision, TraceContext};
+use d_engine_proto::defaults;
 use d_engine_proto::v1::{self, answer, operation};
 
 use crate::backlog::Backlog;
 use crate::codes;
-use crate::messages::{ClientRequest, Reply};
+use crate::messages::{ClientReply, ClientRequest, Close, Closed, EndBlock, Opened, Reply, Verdict, key_value};
 use crate::notices::Notices;
-use crate::resources::{Handles, RELEASE};
+use crate::resources::{Handles, RELEASE, ResourceError};
 use crate::runtime::IoThread;
 
 /// The request of an operation.
@@ -99,12 +101,13 @@ impl ClientCore {
     /// Releases get 5 seconds, even if `timeout` is shorter. The host's queues must stay open meanwhile, so that blocks
     /// can end.
     pub async fn close_within(&self, timeout: Duration) -> bool {
-        self.close_inside(timeout, &[]).await
+        self.close_inside(Some(timeout), &[]).await
     }
 
     /// The same for a caller that is inside the `blocks` of these handles. They are not waited for, and release
-    /// what they hold when they end.
-    pub async fn close_inside(&self, timeout: Duration, blocks: &[u64]) -> bool {
+    /// what they hold when they end. Without a `timeout`, the default of all languages applies.
+    pub async fn close_inside(&self, timeout: Option<Duration>, blocks: &[u64]) -> bool {
+        let timeout = timeout.unwrap_or(Duration::from_millis(defaults::CLIENT_CLOSE_TIMEOUT_MS));
         self.skip_wait(blocks);
         let begun = Instant::now();
         self.backlog.begun().await;
@@ -113,6 +116,18 @@ impl ClientCore {
         let finished = self.client.close_and_release_within(left(timeout), left(RELEASE)).await;
         self.notices().end();
         finished
+    }
+
+    /// Serves a request to close. Its cancellation ends the wait for blocks and calls.
+    async fn close_until(&self, Close { timeout_ms, inside }: Close, cancel: CancellationToken) -> Reply {
+        let blocks: Vec<u64> = inside.iter().map(|block| block.handle).collect();
+        let mut graceful = pin!(self.close_inside(timeout_ms.map(Duration::from_millis), &blocks));
+        let finished = match cancel.run_until_cancelled(&mut graceful).await {
+            Some(finished) => finished,
+            // The close with the earliest deadline ends the waits of the others.
+            None => tokio::join!(graceful, self.close_within(Duration::ZERO)).0,
+        };
+        Reply::Client(ClientReply::Closed(Closed { finished }))
     }
 }
 
@@ -172,32 +187,16 @@ impl ClientCore {
         self.handles.skip_wait(blocks);
     }
 
-    /// Ends a block, and releases its hold in the background unless a request has done so. Returns the error of the block
-    /// if the hold was lost.
-    ///
-    /// Once the client is closed, the process may be about to exit, so this waits up to a second for the release.
+    /// Ends a block as the request of that name does, for a host that cannot make or await a request. It releases in
+    /// the background. Once the client is closed, the process may be about to exit, so it waits up to a second for that.
     #[must_use]
-    pub fn end_work(&self, handle: u64) -> Option<v1::OperationError> {
-        let _ = self.io_thread.enter(|| self.handles.end_work(handle));
-        self.block_error(handle)
+    pub fn end_block(&self, block: EndBlock) -> Verdict {
+        self.io_thread.enter(move || self.handles.end_block_now(&block)).unwrap_or_default()
     }
 
     /// Ends all blocks of a host that can no longer run them. It releases nothing: closing the client does.
     pub fn abandon_work(&self) {
         let _ = self.io_thread.enter(|| self.handles.abandon_work());
-    }
-
-    /// The error of [`end_work`](Self::end_work), for a nested block whose outer block continues. A block that has
-    /// finished under its lock has none, even if closing the client has told it to stop.
-    #[must_use]
-    pub fn block_error(&self, handle: u64) -> Option<v1::OperationError> {
-        unfinished_block(self.handles.actual_state(handle))
-    }
-
-    /// The error of a block that the host has cancelled halfway, because of a loss or because the client is closing.
-    #[must_use]
-    pub fn cancellation_error(&self, handle: u64) -> Option<v1::OperationError> {
-        self.block_error(handle).or_else(|| unfinished_block(self.hold_state(handle)))
     }
 
     /// For finalizers: forgets a handle once nothing needs it. That is when a hold or a registration has ended, or the last
@@ -212,9 +211,48 @@ impl ClientCore {
     }
 }
 
-/// The outcome is that of the work, which the client cannot know.
-fn unfinished_block(state: HoldState) -> Option<v1::OperationError> {
-    state.loss().map(|_| codes::block_error(state, "ended", v1::Outcome::Unknown))
+/// Reads of caches. They fail if the cache has an error or has not loaded, if it or its client was closed, and for keys
+/// outside its range.
+#[expect(clippy::missing_errors_doc, reason = "they are the same for all")]
+impl ClientCore {
+    /// Reads one key, and returns it with the revision of the cache.
+    pub fn cache_get(&self, handle: u64, key: &[u8]) -> Result<(Revision, Option<KeyValue>), v1::OperationError> {
+        self.read_cache(handle, |view| Ok((view.revision(), view.get(key)?.cloned())))
+    }
+
+    /// Returns all keys of a cache, after checking that it covers `range`.
+    pub fn cache_view(&self, handle: u64, range: &KeyRange) -> Result<CacheView, v1::OperationError> {
+        self.read_cache(handle, |view| view.range(range).map(|_| view.clone()))
+    }
+
+    /// Reads a range into a message, which has either the revision and the keys, or the failure. An empty bound stands
+    /// for that of the cache.
+    #[must_use]
+    pub fn cached(&self, handle: u64, range: &KeyRange) -> Opened {
+        let read = self.read_cache(handle, |view| {
+            let kvs = view.range(range)?.cloned().map(key_value).collect();
+            Ok(Opened { revision: view.revision().get(), kvs, ..Opened::default() })
+        });
+        read.unwrap_or_else(|failure| Opened { failure: Some(failure), ..Opened::default() })
+    }
+
+    /// Why a cache has stopped updating. `None` during an outage, and before it has loaded.
+    #[must_use]
+    pub fn cache_error(&self, handle: u64) -> Option<v1::OperationError> {
+        match self.cache(handle) {
+            Some(cache) => cache.error().as_ref().map(codes::message),
+            None => Some(ResourceError::UnknownHandle.into_message()),
+        }
+    }
+
+    fn read_cache<T>(
+        &self,
+        handle: u64,
+        read: impl FnOnce(&CacheView) -> Result<T, Error>,
+    ) -> Result<T, v1::OperationError> {
+        let cache = self.cache(handle).ok_or_else(|| ResourceError::UnknownHandle.into_message())?;
+        cache.view().and_then(|view| read(&view)).map_err(|error| codes::message(&error))
+    }
 }
 
 impl Core for ClientCore {
@@ -229,7 +267,8 @@ impl Core for ClientCore {
         }
         let request = match request {
             Request::Protocol(request) => request,
-            // Boxed, as this future is large and rarely needed.
+            // Boxed, as these futures are large and rarely needed.
+            Request::Client(ClientRequest::Close(close)) => return Box::pin(self.close_until(close, cancel)).await,
             Request::Client(request) => return Box::pin(self.handles.call(&client, request, timeout, cancel)).await,
         };
         let mut call = client.request(request);

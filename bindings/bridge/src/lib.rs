@@ -1,5 +1,5 @@
-//! The common base of all language bindings. It carries the calls of the Rust client across the FFI, and adds no
-//! behaviour.
+//! The common base of all language bindings. It carries the calls of the Rust client across the FFI, and makes the
+//! decisions that must be the same in every language, such as how a block ends (`resources::blocks`).
 //!
 //! ```text
 //!   host                      bridge                                Rust client
@@ -29,6 +29,7 @@ pub mod messages;
 mod notices;
 mod once;
 mod options;
+mod pages;
 mod poll;
 mod process;
 mod queue;

@@ -1,9 +1,10 @@
 //! The completion queue, through which other languages submit and cancel operations and receive their answers.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{HashMap, HashSet, VecDeque};
 use std::fmt;
 use std::future::poll_fn;
 use std::io::{Read, Write};
+use std::mem::{Discriminant, discriminant};
 use std::ops::{ControlFlow, Deref};
 use std::panic::AssertUnwindSafe;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -26,13 +27,13 @@ use crate::backlog::{Backlog, Entry};
 use crate::codes;
 use crate::core::{Core, Request, Submission};
 use crate::error::BridgeError;
-use crate::messages::{Operation, Operations, Reply};
+use crate::messages::{ClientRequest, Operation, Operations, Reply};
 use crate::ready::{self, Reader};
 use crate::runtime::IoThread;
 use crate::trace;
 
 /// Limit of the operations of one queue that are in flight or whose answers wait to be drained. Further ones are
-/// rejected.
+/// rejected. One wait or release of each kind on each handle does not count, so that a host never has to retry those.
 pub const OPERATIONS_MAX: usize = 1 << 17;
 
 // Fields of `v1::AnswerBatch` and `v1::Answer`.
@@ -103,6 +104,9 @@ struct State {
     answered: usize,
     /// Number of accepted operations whose answers were not drained yet.
     operations: usize,
+    /// The slots of those operations, and the slots of the answers that wait to be drained.
+    slots: HashSet<Slot>,
+    answered_slots: Vec<Slot>,
     driver: Option<Waker>,
     closed: bool,
     /// The queue was dropped, so it will never be drained.
@@ -115,6 +119,39 @@ struct Accepted {
     id: u64,
     /// `None`: cancel the operation with this id.
     submission: Option<Submission>,
+    /// The slot that it asks for. Once it is in the inbox, the slot that it has.
+    slot: Option<Slot>,
+    /// The queue had no room for it, which the driver responds.
+    is_rejected: bool,
+}
+
+/// Room for one operation beyond [`OPERATIONS_MAX`]: a kind of request, and its handle.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+struct Slot(Discriminant<ClientRequest>, u64);
+
+impl Slot {
+    fn of(id: u64, request: &ClientRequest) -> Option<Self> {
+        use ClientRequest as Of;
+        let handle = match request {
+            Of::NextUpdate(of)
+            | Of::Lost(of)
+            | Of::Release(of)
+            | Of::Forget(of)
+            | Of::NextLeader(of)
+            | Of::WatchCache(of)
+            | Of::WaitRegistered(of)
+            | Of::NextTerm(of) => of.handle,
+            Of::Finish(of) => of.handle,
+            Of::EndBlock(of) => of.handle,
+            Of::NextState(of) => of.handle,
+            Of::Reach(of) => of.handle,
+            Of::NextNotice(_) | Of::Close(_) => 0,
+            // It opens a handle at once. Leader-only work must not fail to start because of a passing overload.
+            Of::Candidate(_) => id,
+            _ => return None,
+        };
+        Some(Self(discriminant(request), handle))
+    }
 }
 
 impl Accepted {
@@ -122,6 +159,7 @@ impl Accepted {
     fn of(operation: Operation) -> Option<Self> {
         let Operation { id, timeout_us, trace, traceparent, request, namespace, client_request } = operation;
         let timeout = (timeout_us != 0).then(|| Duration::from_micros(timeout_us));
+        let slot = client_request.as_ref().filter(|_| request.is_none()).and_then(|request| Slot::of(id, request));
         let request = match (request, client_request) {
             (Some(operation::Request::Cancel(_)), _) => None,
             (Some(request), _) => Some(Request::Protocol(request)),
@@ -129,7 +167,7 @@ impl Accepted {
         };
         let trace = trace.map_or_else(|| trace::parse_traceparent(&traceparent), |trace| trace::span(&trace));
         let submission = request.map(|request| Submission { request, timeout, namespace, trace });
-        (id != 0).then_some(Self { id, submission })
+        (id != 0).then_some(Self { id, submission, slot, is_rejected: false })
     }
 }
 
@@ -253,7 +291,8 @@ impl Submitter {
     ///
     /// # Errors
     /// After [`BridgeError::Closed`] and [`BridgeError::Malformed`] nothing was accepted, after [`BridgeError::Full`]
-    /// only the cancellations.
+    /// only the cancellations. A batch with an operation that [does not count](OPERATIONS_MAX) is never rejected as
+    /// full: its other operations get `QueueFull` as their answer.
     pub fn submit(&self, operations: &[u8]) -> Result<(), BridgeError> {
         self.begin(decode(operations)?)
     }
@@ -275,7 +314,7 @@ impl Submitter {
     /// As [`submit`](Self::submit).
     pub fn submit_and_wait(&self, operations: &[u8], timeout: Duration) -> Result<Option<Vec<u8>>, BridgeError> {
         match <[Accepted; 1]>::try_from(accept(decode(operations)?)?) {
-            Ok([Accepted { id, submission: Some(submission @ Submission { request: Request::Protocol(_), .. }) }]) => {
+            Ok([Accepted { id, submission: Some(submission @ Submission { request: Request::Protocol(_), .. }), .. }]) => {
                 self.call_here(id, submission, timeout)
             }
             Ok(batch) => self.enqueue(batch.into()).map(|()| None),
@@ -291,8 +330,8 @@ impl Submitter {
             if state.closed {
                 return Err(BridgeError::Closed);
             }
-            if state.operations >= OPERATIONS_MAX {
-                return Err(BridgeError::Full { operations: state.operations });
+            if state.counted() >= OPERATIONS_MAX {
+                return Err(BridgeError::Full { operations: state.counted() });
             }
             state.operations += 1;
             state.on_submitters += 1;
@@ -323,20 +362,12 @@ impl Submitter {
     }
 
     fn enqueue(&self, mut batch: Vec<Accepted>) -> Result<(), BridgeError> {
-        let calls = batch.iter().filter(|accepted| accepted.submission.is_some()).count();
         let (driver, taken) = {
             let mut state = self.shared.state.lock();
             if state.closed {
                 return Err(BridgeError::Closed);
             }
-            let taken = if calls > 0 && state.operations + calls > OPERATIONS_MAX {
-                // Cancellations are accepted all the same: they make room.
-                batch.retain(|accepted| accepted.submission.is_none());
-                Err(BridgeError::Full { operations: state.operations })
-            } else {
-                state.operations += calls;
-                Ok(())
-            };
+            let taken = state.admit(&mut batch);
             state.inbox.extend(batch);
             state.entry = state.entry.take().or_else(|| self.backlog.enter());
             (state.driver.take(), taken)
@@ -368,6 +399,32 @@ impl Drop for Submitter {
 }
 
 impl State {
+    /// The number of operations that count against [`OPERATIONS_MAX`].
+    fn counted(&self) -> usize {
+        self.operations - self.slots.len()
+    }
+
+    /// Makes room for the operations of a batch. If there is none, only the cancellations are left in it: they make room.
+    fn admit(&mut self, batch: &mut Vec<Accepted>) -> Result<(), BridgeError> {
+        let (counted, slots_before) = (self.counted(), self.slots.len());
+        for accepted in batch.iter_mut() {
+            accepted.slot = accepted.slot.filter(|slot| self.slots.insert(*slot));
+        }
+        let calls = batch.iter().filter(|accepted| accepted.submission.is_some()).count();
+        let with_slot = self.slots.len() - slots_before;
+        if calls > with_slot && counted + calls - with_slot > OPERATIONS_MAX {
+            if with_slot == 0 {
+                batch.retain(|accepted| accepted.submission.is_none());
+                return Err(BridgeError::Full { operations: counted });
+            }
+            for accepted in batch {
+                accepted.is_rejected = accepted.slot.is_none();
+            }
+        }
+        self.operations += calls;
+        Ok(())
+    }
+
     /// Whether the driver has more calls to take, now or later.
     fn has_calls_for_driver(&self) -> bool {
         !self.inbox.is_empty() || !self.started.is_empty() || self.on_submitters > 0
@@ -382,6 +439,9 @@ impl State {
             return self.has_ended().then_some(Drained::Ended);
         }
         self.operations -= std::mem::take(&mut self.answered);
+        for slot in self.answered_slots.drain(..) {
+            self.slots.remove(&slot);
+        }
         // The next answers will probably take as much memory.
         let next = Vec::with_capacity(self.answers.len().min(64 << 10));
         Some(Drained::Answers(std::mem::replace(&mut self.answers, next)))
@@ -396,9 +456,9 @@ async fn drive<C: Core>(core: Arc<C>, shared: Arc<Shared>) {
     let unpolled = &AtomicUsize::new(0);
     let mut entries = Vec::new();
     let mut calls = FuturesUnordered::new();
-    let mut tokens: HashMap<u64, CancellationToken> = HashMap::new();
+    let mut tokens: HashMap<u64, (CancellationToken, Option<Slot>)> = HashMap::new();
     let (mut inbox, mut started) = (VecDeque::new(), Vec::new());
-    let (mut answers, mut answered) = (Vec::new(), 0);
+    let (mut answers, mut answered, mut answered_slots) = (Vec::new(), 0, Vec::new());
     // Ready with `Continue` when the turn is used up.
     let mut turn = |context: &mut Context<'_>| {
         let (mut starts_left, mut completions_left) = (OPERATIONS_PER_TURN_MAX, OPERATIONS_PER_TURN_MAX);
@@ -411,6 +471,7 @@ async fn drive<C: Core>(core: Arc<C>, shared: Arc<Shared>) {
                 if answered > 0 {
                     let was_empty = state.answered == 0;
                     state.answered += answered;
+                    state.answered_slots.append(&mut answered_slots);
                     if state.answers.is_empty() {
                         std::mem::swap(&mut state.answers, &mut answers);
                     } else {
@@ -435,20 +496,25 @@ async fn drive<C: Core>(core: Arc<C>, shared: Arc<Shared>) {
             }
             // Before the inbox, which may cancel them.
             for Started { id, token, call } in started.drain(..) {
-                tokens.insert(id, token);
+                tokens.insert(id, (token, None));
                 calls.push(call.map(move |reply| (id, Ok(reply))).right_future());
             }
             let starts = inbox.len().min(starts_left);
             starts_left -= starts;
-            for Accepted { id, submission } in inbox.drain(..starts) {
+            for Accepted { id, submission, slot, is_rejected } in inbox.drain(..starts) {
                 let Some(submission) = submission else {
-                    if let Some(token) = tokens.get(&id) {
+                    if let Some((token, _)) = tokens.get(&id) {
                         token.cancel();
                     }
                     continue;
                 };
+                if is_rejected {
+                    put_answer(&mut answers, id, &queue_full());
+                    answered += 1;
+                    continue;
+                }
                 let token = CancellationToken::new();
-                tokens.insert(id, token.clone());
+                tokens.insert(id, (token.clone(), slot));
                 unpolled.fetch_add(1, Ordering::Relaxed);
                 let call = AssertUnwindSafe(async move {
                     unpolled.fetch_sub(1, Ordering::Relaxed);
@@ -460,7 +526,7 @@ async fn drive<C: Core>(core: Arc<C>, shared: Arc<Shared>) {
                 && let Poll::Ready(Some((id, reply))) = calls.poll_next_unpin(context)
             {
                 completions_left -= 1;
-                tokens.remove(&id);
+                answered_slots.extend(tokens.remove(&id).and_then(|(_, slot)| slot));
                 let reply = reply.unwrap_or_else(|_| panicked());
                 put_answer(&mut answers, id, &reply);
                 answered += 1;
@@ -505,6 +571,11 @@ fn put_answer(answers: &mut Vec<u8>, id: u64, reply: &Reply) {
     let seven = |shift: u32| (length >> shift).to_le_bytes()[0] & 0x7f;
     let encoded = [seven(0) | 0x80, seven(7) | 0x80, seven(14) | 0x80, seven(21) | 0x80, seven(28)];
     answers[length_at..length_at + LENGTH_BYTES].copy_from_slice(&encoded);
+}
+
+fn queue_full() -> Reply {
+    let message = BridgeError::Full { operations: OPERATIONS_MAX }.to_string();
+    codes::reply(ErrorKind::QueueFull, v1::Outcome::NotApplied, &message).into()
 }
 
 /// The answer to a call that panicked: a bug of the client must neither end the host's process nor leave a caller

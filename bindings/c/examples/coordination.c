@@ -34,9 +34,9 @@ static void print_events(const d_engine_watch *watch, size_t expected) {
 int main(void) {
     d_engine_client *client = NULL;
     d_engine_answer *answer = NULL;
-    // Longer timeouts than the defaults, which are 5 seconds for a call and 1 second for a connection.
-    d_engine_client_options patient = {.size = sizeof patient, .call_timeout_ms = 60000, .connect_timeout_ms = 20000};
-    int code = d_engine_client_new(&patient, &client, &answer);
+    // A longer timeout than the default of 5 seconds.
+    d_engine_client_options patient = {.size = sizeof patient, .call_timeout_ms = 60000};
+    int code = d_engine_client_connect(&patient, &client, &answer);
     d_engine_answer_free(checked(code, answer));
 
     // Remove what an earlier run has left behind.
@@ -57,11 +57,11 @@ int main(void) {
     d_engine_swap_options leased = {.size = sizeof leased, .lease = lease};
     for (int attempt = 1; attempt <= 2; attempt++) {
         code = d_engine_compare_and_swap(client, d_engine_text("workers/1"), NULL, d_engine_text("10.0.0.1"), &leased, &answer);
-        checked(code, answer);
-        if (d_engine_answer_succeeded(answer)) {
-            printf("registered\n");
-        } else {
+        if (code == D_ENGINE_MISMATCH) {
             print("already registered:", *d_engine_answer_key_value(answer));
+        } else {
+            checked(code, answer);
+            printf("registered\n");
         }
         d_engine_answer_free(answer);
     }

@@ -3,13 +3,13 @@
 use std::ffi::{CStr, CString, c_char};
 use std::ptr;
 
-use d_engine_bridge::messages::{ClientReply, LastRun, Reply, Update, Values};
+use d_engine_bridge::messages::{ClientReply, LastRun, Page, Reply, Update, Values};
 use d_engine_bridge::{BridgeError, OpenError, codes};
 use d_engine_client::Error;
 use d_engine_proto::v1::{self, answer};
 
 use crate::bytes::{InvalidBytes, d_engine_bytes};
-use crate::code::{D_ENGINE_INTERNAL, D_ENGINE_INVALID_ARGUMENT};
+use crate::code::{D_ENGINE_INTERNAL, D_ENGINE_INVALID_ARGUMENT, D_ENGINE_MISMATCH};
 use crate::ffi::{NullPointer, deref, free};
 
 /// Success. Functions that fail return one of the codes below; D_ENGINE_INVALID_ARGUMENT also for a null pointer.
@@ -39,11 +39,11 @@ pub struct d_engine_answer {
     outcome: i32,
     permission_denied: bool,
     pub(crate) revision: u64,
-    pub(crate) succeeded: bool,
     lease: u64,
     deleted: u64,
     counter: i64,
     pub(crate) last_run: Option<Box<LastRun>>,
+    pub(crate) cursor: Option<CString>,
     kvs: Vec<d_engine_key_value>,
     events: Vec<d_engine_event>,
     /// Owns the bytes that they point to.
@@ -115,11 +115,11 @@ impl Default for d_engine_answer {
             outcome: D_ENGINE_APPLIED,
             permission_denied: false,
             revision: 0,
-            succeeded: true,
             lease: 0,
             deleted: 0,
             counter: 0,
             last_run: None,
+            cursor: None,
             kvs: Vec::new(),
             events: Vec::new(),
             _held: Held::default(),
@@ -155,7 +155,17 @@ impl d_engine_answer {
 
     pub(crate) fn failed(code: i32, message: String, outcome: i32, revision: u64) -> Box<Self> {
         let message = CString::new(message.replace('\0', "\u{fffd}")).unwrap_or_default();
-        Box::new(Self { code, message, outcome, revision, succeeded: false, ..Self::default() })
+        Box::new(Self { code, message, outcome, revision, ..Self::default() })
+    }
+
+    pub(crate) fn invalid(message: String) -> Box<Self> {
+        Self::failed(D_ENGINE_INVALID_ARGUMENT, message, D_ENGINE_NOT_APPLIED, 0)
+    }
+
+    /// Turns a response into the error of a request that has changed nothing. Its contents stay readable.
+    pub(crate) fn not_applied(self, code: i32, message: &str) -> Self {
+        let message = CString::new(message.replace('\0', "\u{fffd}")).unwrap_or_default();
+        Self { code, message, outcome: D_ENGINE_NOT_APPLIED, ..self }
     }
 
     pub(crate) fn panicked() -> Box<Self> {
@@ -178,6 +188,10 @@ impl From<Reply> for Box<d_engine_answer> {
                 let kvs = entries.into_iter().map(|entry| entry.kv.unwrap_or_default()).collect();
                 return d_engine_answer::default().at(header.unwrap_or_default().revision, kvs);
             }
+            Reply::Client(ClientReply::Page(Page { header, kvs, cursor, .. })) => {
+                let cursor = CString::new(cursor).ok().filter(|cursor| !cursor.is_empty());
+                return d_engine_answer { cursor, ..Default::default() }.at(header.unwrap_or_default().revision, kvs);
+            }
             Reply::Client(_) => return Self::default(),
         };
         let one = |kv: Option<v1::KeyValue>| kv.into_iter().collect();
@@ -193,8 +207,10 @@ impl From<Reply> for Box<d_engine_answer> {
             Of::DeleteRange(delete) => {
                 (delete.header, delete.previous, d_engine_answer { deleted: delete.deleted, ..done })
             }
+            Of::CompareAndSwap(swap) if swap.succeeded => (swap.header, Vec::new(), done),
             Of::CompareAndSwap(swap) => {
-                (swap.header, one(swap.current), d_engine_answer { succeeded: swap.succeeded, ..done })
+                let mismatch = done.not_applied(D_ENGINE_MISMATCH, "the key did not have the expected value");
+                (swap.header, one(swap.current), mismatch)
             }
             Of::Increment(sum) => (sum.header, Vec::new(), d_engine_answer { counter: sum.value, ..done }),
             Of::LeaseGrant(lease) => (lease.header, Vec::new(), d_engine_answer { lease: lease.lease, ..done }),
@@ -210,7 +226,7 @@ impl From<Reply> for Box<d_engine_answer> {
 impl From<NullPointer> for Box<d_engine_answer> {
     fn from(_: NullPointer) -> Self {
         let message = "a null pointer was given instead of a client, a queue or a place for the result";
-        d_engine_answer::failed(D_ENGINE_INVALID_ARGUMENT, message.to_owned(), D_ENGINE_NOT_APPLIED, 0)
+        d_engine_answer::invalid(message.to_owned())
     }
 }
 
@@ -224,7 +240,7 @@ impl From<InvalidBytes> for Box<d_engine_answer> {
                 format!("the length or the number {len} of keys, values or names is too large: was it negative?")
             }
         };
-        d_engine_answer::failed(D_ENGINE_INVALID_ARGUMENT, message, D_ENGINE_NOT_APPLIED, 0)
+        d_engine_answer::invalid(message)
     }
 }
 
@@ -305,11 +321,19 @@ pub unsafe extern "C" fn d_engine_answer_revision(answer: *const d_engine_answer
     unsafe { read(answer, 0, |answer| answer.revision) }
 }
 
-/// Whether a compare-and-swap has written the key. True for every other successful request.
+/// Whether the request has succeeded: the answer is not null, and its code is D_ENGINE_OK.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn d_engine_answer_succeeded(answer: *const d_engine_answer) -> bool {
     // SAFETY: the answer was not freed.
-    unsafe { read(answer, false, |answer| answer.succeeded) }
+    unsafe { read(answer, false, |answer| answer.code == D_ENGINE_OK) }
+}
+
+/// The cursor for the page after this one, as text that is safe in a URL. Null after the last page, and for any other
+/// answer. Valid until the answer is freed.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn d_engine_answer_cursor(answer: *const d_engine_answer) -> *const c_char {
+    // SAFETY: the answer was not freed.
+    unsafe { read(answer, ptr::null(), |answer| answer.cursor.as_deref().map_or(ptr::null(), CStr::as_ptr)) }
 }
 
 /// The number of keys that were deleted, by a deletion or by revoking a lease.

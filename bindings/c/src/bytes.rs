@@ -4,6 +4,7 @@ use std::ffi::{CStr, c_char};
 use std::{ptr, slice};
 
 use d_engine_client::{Bytes, KeyRange};
+use d_engine_proto::v1;
 
 /// The bytes of a key or a value; may be empty. The struct borrows the bytes and never owns them.
 #[repr(C)]
@@ -90,18 +91,22 @@ pub unsafe extern "C" fn d_engine_text(text: *const c_char) -> d_engine_bytes {
     d_engine_bytes::of(unsafe { CStr::from_ptr(text) }.to_bytes())
 }
 
-/// A range of keys, in byte order. A zeroed struct means every key. Create other ranges with d_engine_prefix or
-/// d_engine_between. It does not own the bytes that it refers to.
+/// A range of keys, in byte order. Create it with d_engine_prefix, d_engine_between, d_engine_keys_from or
+/// d_engine_all_keys. It does not own the bytes that it refers to. In a read, an empty bound means no bound, and so a
+/// zeroed struct means every key. A deletion rejects an empty bound.
 #[repr(C)]
 #[derive(Clone, Copy, Debug)]
 pub struct d_engine_keys {
     /// The first key, or the common prefix of all keys.
     pub start: d_engine_bytes,
-    /// The end of the range (exclusive). Empty means no upper bound.
+    /// The end of the range (exclusive).
     pub end: d_engine_bytes,
     /// Whether start is a prefix.
     pub prefix: bool,
 }
+
+/// The first possible key, because no key is empty.
+const FIRST_KEY: &[u8] = b"\0";
 
 impl d_engine_keys {
     /// # Safety
@@ -109,7 +114,27 @@ impl d_engine_keys {
     pub(crate) unsafe fn to_range(self) -> Result<KeyRange, InvalidBytes> {
         // SAFETY: as the caller promises.
         let (start, end) = unsafe { (self.start.to_bytes()?, self.end.to_bytes()?) };
-        Ok(if self.prefix { KeyRange::prefix(start) } else { KeyRange::between(start, end) })
+        Ok(match (self.prefix, end == KeyRange::OPEN_END) {
+            (true, _) => KeyRange::prefix(start),
+            (false, true) if start == FIRST_KEY => KeyRange::all(),
+            (false, true) => KeyRange::from(start),
+            (false, false) => KeyRange::between(start, end),
+        })
+    }
+
+    /// The bounds of a deletion, in which only a deliberate range is open.
+    ///
+    /// # Safety
+    /// As [`d_engine_bytes::as_slice`].
+    pub(crate) unsafe fn to_deletion(self) -> Result<v1::KeyRange, InvalidBytes> {
+        // SAFETY: as the caller promises.
+        let (start, end) = unsafe { (self.start.to_bytes()?, self.end.to_bytes()?) };
+        if !self.prefix {
+            return Ok(v1::KeyRange { start, end });
+        }
+        // No key follows those with a prefix of only 0xff bytes.
+        let v1::KeyRange { start, end } = KeyRange::prefix(start).into();
+        Ok(v1::KeyRange { start, end: if end.is_empty() { Bytes::from_static(KeyRange::OPEN_END) } else { end } })
     }
 }
 
@@ -123,4 +148,16 @@ pub extern "C" fn d_engine_prefix(prefix: d_engine_bytes) -> d_engine_keys {
 #[unsafe(no_mangle)]
 pub extern "C" fn d_engine_between(start: d_engine_bytes, end: d_engine_bytes) -> d_engine_keys {
     d_engine_keys { start, end, prefix: false }
+}
+
+/// start and all keys after it. Its bytes must outlive the result.
+#[unsafe(no_mangle)]
+pub extern "C" fn d_engine_keys_from(start: d_engine_bytes) -> d_engine_keys {
+    d_engine_between(start, d_engine_bytes::of(KeyRange::OPEN_END))
+}
+
+/// Every key. Deleting everything takes this range.
+#[unsafe(no_mangle)]
+pub extern "C" fn d_engine_all_keys() -> d_engine_keys {
+    d_engine_keys_from(d_engine_bytes::of(FIRST_KEY))
 }

@@ -1,11 +1,10 @@
 //! Caches: local copies of intervals, kept up to date.
 
-use std::ptr;
 use std::time::Duration;
 
-use ::d_engine_client::{Cache, CacheState};
-use d_engine_bridge::messages::{ClientRequest, Handle, Opened, Reach, key_value};
-use d_engine_bridge::{BridgeError, ForkGuard, codes};
+use ::d_engine_client::CacheState;
+use d_engine_bridge::messages::{ClientRequest, Handle, Reach, key_value};
+use d_engine_bridge::ForkGuard;
 
 use crate::answer::d_engine_answer;
 use crate::bytes::{d_engine_bytes, d_engine_keys};
@@ -16,7 +15,7 @@ use crate::watches::d_engine_watch;
 
 /// A local copy of a range of keys, kept up to date. Reading it sends no request and never waits. It is thread-safe.
 #[derive(Debug)]
-pub struct d_engine_cache(ForkGuard<Resource>);
+pub struct d_engine_cache(pub(crate) ForkGuard<Resource>);
 
 /// The cache receives changes as they happen.
 pub const D_ENGINE_FRESH: i32 = 1;
@@ -85,27 +84,12 @@ pub unsafe extern "C" fn d_engine_cache_wait_loaded(
     unsafe { d_engine_cache_wait(cache, 0, timeout_ms, answer) }
 }
 
-/// The cache that was opened through a queue, or null if the handle has none. Freeing it ends the handle.
-#[unsafe(no_mangle)]
-pub unsafe extern "C" fn d_engine_cache_of(client: *const d_engine_client, handle: u64) -> *mut d_engine_cache {
-    // SAFETY: the client was not freed.
-    let core = unsafe { deref(client) }.ok().and_then(|client| client.0.get().ok());
-    core.filter(|core| core.cache(handle).is_some()).map_or(ptr::null_mut(), |core| {
-        let resource = Resource::new(core, Opened { handle, ..Opened::default() });
-        Box::into_raw(Box::new(d_engine_cache(ForkGuard::new(resource))))
-    })
-}
-
-/// The answer to a read, before it has the keys: a success, or why the cache has ended or not loaded.
-fn answer_of(cache: &Cache) -> d_engine_answer {
-    codes::cache_failure(cache).map_or_else(d_engine_answer::default, |failure| *Box::<d_engine_answer>::from(failure))
-}
-
 /// Reads a key from the cache: d_engine_answer_key_value returns null if it does not exist. The answer's revision is
 /// that of the cache, which has all changes up to it. Free the response.
 ///
 /// Reads succeed during an outage. After an error such as a revoked permission, and until its cause is gone, they
-/// return that error. The answer then still has the last, stale contents.
+/// return that error, and no keys. They return D_ENGINE_UNAVAILABLE until the cache has loaded, D_ENGINE_CLOSED after
+/// its client was closed, and D_ENGINE_INVALID_ARGUMENT for a key outside its range.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn d_engine_cache_get(
     cache: *const d_engine_cache,
@@ -115,16 +99,15 @@ pub unsafe extern "C" fn d_engine_cache_get(
     // SAFETY: the cache was not freed, the key lives until this returns, and the answer has room.
     unsafe {
         ffi_call(answer, || {
-            let cache = deref(cache)?.0.get()?.cache().ok_or(BridgeError::Closed)?;
-            let (answer, view) = (answer_of(&cache), cache.view());
-            let found = view.get(key.as_slice()?).cloned().map(key_value);
-            Ok(answer.at(view.revision().get(), found.into_iter().collect()))
+            let Resource { core, opened } = deref(cache)?.0.get()?;
+            let (revision, found) = core.cache_get(opened.handle, key.as_slice()?)?;
+            Ok(d_engine_answer::default().at(revision.get(), found.into_iter().map(key_value).collect()))
         })
     }
 }
 
-/// Reads a range from the cache, all keys as of one revision; d_engine_answer_key_values returns them. Free the
-/// answer. Fails like d_engine_cache_get.
+/// Reads a range from the cache, all keys as of one revision; d_engine_answer_key_values returns them. With
+/// d_engine_all_keys, it reads all that is cached. Free the answer. Fails like d_engine_cache_get.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn d_engine_cache_range(
     cache: *const d_engine_cache,
@@ -134,12 +117,32 @@ pub unsafe extern "C" fn d_engine_cache_range(
     // SAFETY: as for `d_engine_cache_get`.
     unsafe {
         ffi_call(answer, || {
-            let cache = deref(cache)?.0.get()?.cache().ok_or(BridgeError::Closed)?;
-            let (answer, view) = (answer_of(&cache), cache.view());
-            let found = view.range(&keys.to_range()?).cloned().map(key_value).collect();
-            Ok(answer.at(view.revision().get(), found))
+            let Resource { core, opened } = deref(cache)?.0.get()?;
+            let read = core.cached(opened.handle, &keys.to_range()?);
+            read.failure.map_or_else(|| Ok(d_engine_answer::default().at(read.revision, read.kvs)), |error| Err(error.into()))
         })
     }
+}
+
+/// Returns the error that has stopped the updates of a cache while its state is D_ENGINE_ENDED, and otherwise
+/// D_ENGINE_OK. It never waits. answer may be null; otherwise free it.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn d_engine_cache_error(cache: *const d_engine_cache, answer: *mut *mut d_engine_answer) -> i32 {
+    // SAFETY: the cache was not freed, and the answer has room.
+    unsafe {
+        ffi_call(answer, || {
+            let Resource { core, opened } = deref(cache)?.0.get()?;
+            Ok(core.cache_error(opened.handle).map_or_else(Box::default, Into::into))
+        })
+    }
+}
+
+/// The revision up to which a cache has all changes. 0 if it has not loaded, is null or was inherited by a fork.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn d_engine_cache_revision(cache: *const d_engine_cache) -> u64 {
+    // SAFETY: the cache was not freed.
+    let resource = unsafe { deref(cache) }.ok().and_then(|cache| cache.0.get().ok());
+    resource.and_then(Resource::cache).map_or(0, |cache| cache.revision().get())
 }
 
 /// D_ENGINE_FRESH, D_ENGINE_STALE or D_ENGINE_ENDED.
@@ -173,10 +176,10 @@ pub unsafe extern "C" fn d_engine_cache_wait(
 }
 
 /// Follows the changes of a cache. The answer has the cache's current keys, and d_engine_watch_next then returns the
-/// later changes, with the previous values. After a compaction or a restore, and for a slow reader, the changes are
-/// the difference between two states. The watch ends with the cache. For a lazy cache, this first waits for the load,
-/// without a timeout. answer may be null; otherwise free it. On failure the watch is null; otherwise free it with
-/// d_engine_watch_free.
+/// later changes, with the previous values. After a compaction, a restore or an error of the cache, and for a slow
+/// reader, the changes are the difference between two states. The watch ends only when the cache is freed or its client
+/// is closed. This first waits until the cache can be read, without a timeout. answer may be null; otherwise free it. On
+/// failure the watch is null; otherwise free it with d_engine_watch_free.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn d_engine_cache_watch(
     cache: *const d_engine_cache,

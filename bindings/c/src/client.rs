@@ -6,7 +6,7 @@ use std::ptr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ::d_engine_client::{Bytes, CancellationToken, Revision};
+use ::d_engine_client::{Bytes, CancellationToken};
 use d_engine_bridge::messages::Reply;
 use d_engine_bridge::{ClientCore, Core as _, ForkGuard, Options, Request, Submission};
 use d_engine_proto::v1::answer;
@@ -134,17 +134,43 @@ pub unsafe extern "C" fn d_engine_client_new(
     answer: *mut *mut d_engine_answer,
 ) -> i32 {
     // SAFETY: the options have the size that they say, their texts end with zeroes, and results have room.
+    unsafe { ffi_call(answer, || create(options, client, |_| Ok(()))) }
+}
+
+/// Like d_engine_client_new, but also waits up to the call timeout for a member to respond, so that a wrong address or
+/// password fails at once. Returns D_ENGINE_UNAVAILABLE or D_ENGINE_DEADLINE_EXCEEDED if no member responds, and
+/// D_ENGINE_UNAUTHENTICATED if the credentials are wrong or missing.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn d_engine_client_connect(
+    options: *const d_engine_client_options,
+    client: *mut *mut d_engine_client,
+    answer: *mut *mut d_engine_answer,
+) -> i32 {
+    let check = |core: &ClientCore| Ok(core.io_thread().run(core.client().check_connection())??);
+    // SAFETY: as for `d_engine_client_new`.
+    unsafe { ffi_call(answer, || create(options, client, check)) }
+}
+
+/// Creates a client, and hands it out if it passes `check`.
+///
+/// # Safety
+/// As for `d_engine_client_new`.
+unsafe fn create(
+    options: *const d_engine_client_options,
+    client: *mut *mut d_engine_client,
+    check: impl FnOnce(&ClientCore) -> Result<(), Box<d_engine_answer>>,
+) -> Result<Box<d_engine_answer>, Box<d_engine_answer>> {
+    // SAFETY: as the caller promises.
     unsafe {
-        ffi_call(answer, || {
-            let client = out_pointer(client)?;
-            let given = self::options(options)?;
-            let logger = Logger::new(given.log, given.log_context, given.quiet);
-            let core = read(given)?.open_with(|builder| builder.observer(logger.clone()))?;
-            let owner = Owner { core: Arc::new(core), logger };
-            *client = Box::into_raw(Box::new(d_engine_client(ForkGuard::new(Arc::new(owner)))));
-            Ok(Box::default())
-        })
+        let client = out_pointer(client)?;
+        let given = self::options(options)?;
+        let logger = Logger::new(given.log, given.log_context, given.quiet);
+        let core = read(given)?.open_with(|builder| builder.observer(logger.clone()))?;
+        let owner = Owner { core: Arc::new(core), logger };
+        check(&owner)?;
+        *client = Box::into_raw(Box::new(d_engine_client(ForkGuard::new(Arc::new(owner)))));
     }
+    Ok(Box::default())
 }
 
 /// Makes a blocking call, with the same operations as a queue. Without a timeout, the client's call timeout applies,
@@ -238,33 +264,6 @@ pub unsafe extern "C" fn d_engine_client_stats(client: *const d_engine_client, s
             ptr::copy_nonoverlapping((&raw const read).cast::<u8>(), stats.cast(), read.size);
             Ok(Box::default())
         })
-    }
-}
-
-/// Whether a lease, a lock or a leadership that was opened through a queue is still held.
-#[unsafe(no_mangle)]
-pub unsafe extern "C" fn d_engine_client_holds(client: *const d_engine_client, handle: u64) -> bool {
-    // SAFETY: the client was not freed.
-    let core = unsafe { deref(client) }.ok().and_then(|client| client.0.get().ok());
-    core.is_some_and(|core| core.is_held(handle))
-}
-
-/// The revision up to which a watch that was opened through a queue has nothing left to deliver, apart from the last
-/// update, which may still be on its way, or 0 if there is no such watch.
-#[unsafe(no_mangle)]
-pub unsafe extern "C" fn d_engine_client_cursor(client: *const d_engine_client, handle: u64) -> u64 {
-    // SAFETY: the client was not freed.
-    let core = unsafe { deref(client) }.ok().and_then(|client| client.0.get().ok());
-    core.and_then(|core| core.cursor(handle)).map_or(0, Revision::get)
-}
-
-/// Ends a resource that was opened through a queue, without waiting for the servers, and even if the queue is full. An
-/// unknown handle does nothing.
-#[unsafe(no_mangle)]
-pub unsafe extern "C" fn d_engine_client_forget(client: *const d_engine_client, handle: u64) {
-    // SAFETY: the client was not freed.
-    if let Some(core) = unsafe { deref(client) }.ok().and_then(|client| client.0.get().ok()) {
-        core.forget(handle);
     }
 }
 

@@ -4,8 +4,7 @@ use std::ffi::{CStr, c_char};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::ptr;
 
-use crate::answer::{D_ENGINE_NOT_APPLIED, d_engine_answer};
-use crate::code::D_ENGINE_INVALID_ARGUMENT;
+use crate::answer::d_engine_answer;
 
 /// A required pointer is null.
 #[derive(Clone, Copy, Debug)]
@@ -68,7 +67,7 @@ pub(crate) unsafe fn text(text: *const c_char) -> String {
 }
 
 /// Reads options whose first field is their size. An older program passes a shorter struct; the fields that it does not
-/// know are zero.
+/// know are zero. A newer program passes a longer one, whose further fields must be zero, or they would be ignored.
 ///
 /// # Safety
 /// It is null, or points to as many bytes as its first field says. `T` is a C struct, for which all zeroes are a valid
@@ -78,6 +77,13 @@ pub(crate) unsafe fn options<T: Default>(options: *const T) -> Result<T, Box<d_e
     if !options.is_null() {
         // SAFETY: the size is limited to what the caller has passed, and to the room in `read`.
         unsafe { ptr::copy_nonoverlapping(options.cast::<u8>(), (&raw mut read).cast(), shared_size(options)?) };
+        // SAFETY: the caller has passed as many bytes as the size says.
+        let is_set = |offset| unsafe { options.cast::<u8>().add(offset).read() } != 0;
+        // SAFETY: the size is there, however short the struct is.
+        if (size_of::<T>()..unsafe { options.cast::<usize>().read() }).any(is_set) {
+            let message = "an option is set that this version of the library does not have: upgrade the library";
+            return Err(d_engine_answer::invalid(message.to_owned()));
+        }
     }
     Ok(read)
 }
@@ -95,7 +101,7 @@ pub(crate) unsafe fn shared_size<T>(of: *const T) -> Result<usize, Box<d_engine_
             "the size field of a struct is {size}: set it to the size of the struct, not of a pointer, as in \
              {{.size = sizeof options}}"
         );
-        return Err(d_engine_answer::failed(D_ENGINE_INVALID_ARGUMENT, message, D_ENGINE_NOT_APPLIED, 0));
+        return Err(d_engine_answer::invalid(message));
     }
     Ok(size.min(size_of::<T>()))
 }

@@ -1,16 +1,17 @@
 //! Blocking calls for keys.
 
-use ::d_engine_client::{Consistency, Revision};
-use d_engine_bridge::messages::{ClientRequest, key_value};
-use d_engine_bridge::{Core as _, Request};
+use std::ffi::c_char;
+use std::time::Instant;
+
+use ::d_engine_client::Consistency;
+use d_engine_bridge::Request;
+use d_engine_bridge::messages::{ClientReply, ClientRequest, RangePage, Reply};
 use d_engine_proto::v1::{self, operation};
 
-use crate::answer::{D_ENGINE_NOT_APPLIED, d_engine_answer};
-use crate::bytes::{copy_all, d_engine_bytes, d_engine_keys};
+use crate::answer::d_engine_answer;
+use crate::bytes::{InvalidBytes, copy_all, d_engine_bytes, d_engine_keys};
 use crate::client::{ask, d_engine_client, timeout};
-use crate::code::{D_ENGINE_INVALID_ARGUMENT, D_ENGINE_MISMATCH};
-use crate::ffi::{deref, ffi_call, options};
-use crate::trace;
+use crate::ffi::{deref, ffi_call, options, text};
 
 /// Returns the latest committed value, without relying on clocks.
 pub const D_ENGINE_LINEARIZABLE: i32 = 1;
@@ -86,6 +87,27 @@ pub struct d_engine_range_options {
     pub descending: bool,
     /// Omit the values.
     pub keys_only: bool,
+}
+
+impl d_engine_range_options {
+    /// The request for the first page.
+    ///
+    /// # Safety
+    /// As [`d_engine_keys::to_range`].
+    unsafe fn page(self, keys: d_engine_keys) -> Result<RangePage, InvalidBytes> {
+        let Self { revision, min_revision, limit, consistency, descending, keys_only, .. } = self;
+        let order = if descending { v1::RangeOrder::Descending } else { v1::RangeOrder::Ascending };
+        let request = v1::RangeRequest {
+            // SAFETY: as the caller promises.
+            range: Some(unsafe { keys.to_range() }?.into()),
+            read: Some(v1::ReadOptions { consistency, min_revision, revision }),
+            limit,
+            order: order.into(),
+            keys_only,
+            count_only: false,
+        };
+        Ok(RangePage { request: Some(request), ..RangePage::default() })
+    }
 }
 
 /// Options of a deletion.
@@ -192,33 +214,42 @@ pub unsafe extern "C" fn d_engine_range(
     // SAFETY: as for `d_engine_put`.
     unsafe {
         ffi_call(answer, || {
-            let core = deref(client)?.0.get()?;
-            let (client, given) = (core.client(), self::options(options)?);
-            let mut client = timeout(given.timeout_ms).map_or_else(|| client.clone(), |timeout| client.within(timeout));
-            if let Some(parent) = trace::current() {
-                client = client.in_span(parent);
-            }
-            let mut range = client.range(keys.to_range()?).limit(given.limit);
-            range = range.revision(Revision(given.revision)).min_revision(Revision(given.min_revision));
-            if let Some(consistency) = consistency(given.consistency)? {
-                range = range.consistency(consistency);
-            }
-            if given.descending {
-                range = range.descending();
-            }
-            if given.keys_only {
-                range = range.keys_only();
-            }
-            let (revision, kvs) = core.io_thread().run(async {
-                let (mut revision, mut kvs) = (0, Vec::new());
-                let mut pages = range.pages();
-                while let Some(page) = pages.next().await? {
-                    revision = page.header.revision.get();
-                    kvs.extend(page.kvs.into_iter().map(key_value));
+            let (core, given) = (deref(client)?.0.get()?, self::options(options)?);
+            let deadline = timeout(given.timeout_ms).and_then(|timeout| Instant::now().checked_add(timeout));
+            let (mut request, mut kvs) = (given.page(keys)?, Vec::new());
+            loop {
+                let left = deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
+                let reply = ask(core, Request::Client(ClientRequest::RangePage(request.clone())), left)?;
+                // No other reply answers it.
+                let Reply::Client(ClientReply::Page(page)) = reply else { return Err(d_engine_answer::panicked()) };
+                kvs.extend(page.kvs);
+                if page.cursor.is_empty() {
+                    return Ok(d_engine_answer::default().at(page.header.unwrap_or_default().revision, kvs));
                 }
-                Ok::<_, ::d_engine_client::Error>((revision, kvs))
-            })??;
-            Ok(d_engine_answer::default().at(revision, kvs))
+                request.cursor = page.cursor;
+            }
+        })
+    }
+}
+
+/// Reads one page of a range: up to the limit in the options, and at most 10000 keys and 1 MiB, or one larger key. cursor
+/// is null for the first page. For the next, pass the same keys and options, and d_engine_answer_cursor of this page. All
+/// pages are as of the revision of the first. Returns D_ENGINE_COMPACTED once the servers no longer keep that, and
+/// D_ENGINE_INVALID_ARGUMENT for a cursor that is not of this range. options may be null. Free the answer.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn d_engine_range_page(
+    client: *const d_engine_client,
+    keys: d_engine_keys,
+    cursor: *const c_char,
+    options: *const d_engine_range_options,
+    answer: *mut *mut d_engine_answer,
+) -> i32 {
+    // SAFETY: as for `d_engine_put`; the cursor is null or a string.
+    unsafe {
+        ffi_call(answer, || {
+            let (core, given) = (deref(client)?.0.get()?, self::options(options)?);
+            let request = RangePage { cursor: text(cursor), limit_per_page: true, ..given.page(keys)? };
+            Ok(ask(core, Request::Client(ClientRequest::RangePage(request)), timeout(given.timeout_ms))?.into())
         })
     }
 }
@@ -232,7 +263,7 @@ pub(crate) fn consistency(number: i32) -> Result<Option<Consistency>, Box<d_engi
         D_ENGINE_EVENTUAL => Some(Consistency::Eventual),
         _ => {
             let message = format!("{number} is not a consistency: use linearizable, lease or eventual");
-            return Err(d_engine_answer::failed(D_ENGINE_INVALID_ARGUMENT, message, D_ENGINE_NOT_APPLIED, 0));
+            return Err(d_engine_answer::invalid(message));
         }
     })
 }
@@ -257,8 +288,9 @@ pub unsafe extern "C" fn d_engine_delete(
     }
 }
 
-/// Atomically deletes the keys in a range; d_engine_answer_deleted returns their number. options and answer may be
-/// null; free the answer.
+/// Atomically deletes the keys in a range; d_engine_answer_deleted returns their number. An empty prefix or bound,
+/// as from an unset variable, returns D_ENGINE_INVALID_ARGUMENT: for an open range, use d_engine_keys_from or
+/// d_engine_all_keys. options and answer may be null; free the answer.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn d_engine_delete_range(
     client: *const d_engine_client,
@@ -270,16 +302,16 @@ pub unsafe extern "C" fn d_engine_delete_range(
     unsafe {
         ffi_call(answer, || {
             let given = self::options(options)?;
-            let (range, return_previous) = (Some(keys.to_range()?.into()), given.return_previous);
+            let (range, return_previous) = (Some(keys.to_deletion()?), given.return_previous);
             let delete = v1::DeleteRangeRequest { range, return_previous, session: None };
             call(client, operation::Request::DeleteRange(delete), given.timeout_ms)
         })
     }
 }
 
-/// Sets key to value if it holds expected; a null expected means that the key must not exist. A mismatch is not an
-/// error: then d_engine_answer_succeeded is false, and d_engine_answer_key_value returns the current value. But if
-/// answer is null, a mismatch returns D_ENGINE_MISMATCH. options and answer may be null; free the answer.
+/// Sets key to value if it holds expected; a null expected means that the key must not exist. Otherwise it returns
+/// D_ENGINE_MISMATCH, and d_engine_answer_key_value returns the current value. options and answer may be null; free the
+/// answer.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn d_engine_compare_and_swap(
     client: *const d_engine_client,
@@ -300,12 +332,7 @@ pub unsafe extern "C" fn d_engine_compare_and_swap(
                 lease: given.lease,
                 session: None,
             };
-            let swapped = call(client, operation::Request::CompareAndSwap(swap), given.timeout_ms)?;
-            if answer.is_null() && !swapped.succeeded {
-                let message = "the key did not have the expected value".to_owned();
-                return Err(d_engine_answer::failed(D_ENGINE_MISMATCH, message, D_ENGINE_NOT_APPLIED, 0));
-            }
-            Ok(swapped)
+            call(client, operation::Request::CompareAndSwap(swap), given.timeout_ms)
         })
     }
 }

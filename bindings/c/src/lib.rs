@@ -22,6 +22,8 @@ pub mod leases;
 pub mod locks;
 pub mod log;
 pub mod once;
+/// cbindgen:ignore
+pub mod private;
 pub mod queue;
 pub mod registrations;
 mod resource;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use ::d_engine_client::{HoldState, LossReason};
 use d_engine_bridge::ForkGuard;
-use d_engine_bridge::messages::{Claim, ClientRequest, Opened};
+use d_engine_bridge::messages::{Claim, ClientRequest, EndBlock};
 
 use crate::answer::d_engine_answer;
 use crate::bytes::d_engine_bytes;
@@ -58,9 +58,8 @@ pub struct d_engine_lock_options {
     pub timeout_ms: u64,
     /// The TTL after which the lock is freed if this process dies. 0 means 10 seconds.
     pub ttl_ms: u64,
-    /// Do not wait. If another client holds the lock, the lock is null and no error is returned. d_engine_lock_now
-    /// returns an error instead.
-    pub at_once: bool,
+    /// Must be false.
+    pub reserved: bool,
     /// The maximum number of holders, up to 1000, which makes the lock a semaphore. 0 means 1. If the current holders
     /// use another number, the request fails with D_ENGINE_FAILED_PRECONDITION.
     pub permits: u64,
@@ -108,9 +107,12 @@ unsafe fn acquire(
     // SAFETY: as the caller promises.
     unsafe {
         let lock = out_pointer(lock)?;
-        let d_engine_lock_options { timeout_ms, ttl_ms, at_once, permits, label, .. } = self::options(options)?;
+        let d_engine_lock_options { timeout_ms, ttl_ms, reserved, permits, label, .. } = self::options(options)?;
+        if reserved {
+            return Err(d_engine_answer::invalid("the reserved option of a lock is set: to acquire a lock without waiting, call d_engine_lock_now".to_owned()));
+        }
         let (permits, label) = ((permits != 0).then_some(permits), text(label).into());
-        let claim = Claim { name: name.to_bytes()?, ttl_ms, at_once, now, permits, label, ..Claim::default() };
+        let claim = Claim { name: name.to_bytes()?, ttl_ms, now, permits, label, ..Claim::default() };
         open(client, ClientRequest::Lock(claim), timeout(timeout_ms), lock, d_engine_lock)
     }
 }
@@ -123,19 +125,6 @@ pub unsafe extern "C" fn d_engine_lock_token(lock: *const d_engine_lock) -> d_en
     resource.map_or_else(d_engine_token::default, |resource| d_engine_token {
         epoch: resource.opened.epoch,
         revision: resource.opened.revision,
-    })
-}
-
-/// Gives access to a lock, a leadership or a kept lease that was opened through a queue, also after the client was
-/// freed. Its token is all zero. Freeing it ends the handle. Returns null if the client is null or was inherited by a
-/// fork.
-#[unsafe(no_mangle)]
-pub unsafe extern "C" fn d_engine_lock_of(client: *const d_engine_client, handle: u64) -> *mut d_engine_lock {
-    // SAFETY: the client was not freed.
-    let core = unsafe { deref(client) }.ok().and_then(|client| client.0.get().ok());
-    core.map_or(std::ptr::null_mut(), |core| {
-        let resource = Resource::new(core, Opened { handle, ..Opened::default() });
-        Box::into_raw(Box::new(d_engine_lock(ForkGuard::new(resource))))
     })
 }
 
@@ -183,7 +172,8 @@ pub unsafe extern "C" fn d_engine_lock_end_work(lock: *const d_engine_lock, answ
     unsafe {
         ffi_call(answer, || {
             let Resource { core, opened } = deref(lock)?.0.get()?;
-            Ok(core.end_work(opened.handle).map_or_else(Box::default, Into::into))
+            let verdict = core.end_block(EndBlock { handle: opened.handle, ..EndBlock::default() });
+            Ok(verdict.error.map_or_else(Box::default, Into::into))
         })
     }
 }

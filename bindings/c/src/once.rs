@@ -12,6 +12,9 @@ use crate::locks::d_engine_lock;
 use crate::resource::open;
 use crate::tokens::d_engine_token;
 
+/// What d_engine_once returns to every caller but the winner. Only the C library has this code.
+pub const D_ENGINE_SKIPPED: i32 = 1000;
+
 /// Options of d_engine_once.
 #[repr(C)]
 #[derive(Clone, Copy, Debug, Default)]
@@ -57,9 +60,9 @@ pub struct d_engine_run_record {
 
 /// Claims a job for the time for which it was scheduled, as Unix time in milliseconds. One caller wins that time, and no
 /// caller wins an earlier one afterwards. The winner gets a run, which is a lock: do the work, call d_engine_once_finish,
-/// and then d_engine_lock_free. Every other caller also gets D_ENGINE_OK, but a null run. Returns
-/// D_ENGINE_FAILED_PRECONDITION if the time is more than a minute ahead of the cluster's clock. The name must be UTF-8.
-/// options and answer may be null; free the answer.
+/// and then d_engine_lock_free. Every other caller gets D_ENGINE_SKIPPED and a null run, and
+/// d_engine_answer_run_record says why. Returns D_ENGINE_FAILED_PRECONDITION if the time is more than a minute ahead of the
+/// cluster's clock. The name must be UTF-8. options and answer may be null; free the answer.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn d_engine_once(
     client: *const d_engine_client,
@@ -76,7 +79,10 @@ pub unsafe extern "C" fn d_engine_once(
             let d_engine_once_options { timeout_ms, ttl_ms, overlap, takeover, label, .. } = self::options(options)?;
             let (name, label) = (name.to_bytes()?, text(label).into());
             let claim = ClaimRun { name, scheduled_ms, ttl_ms, label, overlap, takeover, ..ClaimRun::default() };
-            open(client, ClientRequest::Once(claim), timeout(timeout_ms), run, d_engine_lock)
+            let claimed = open(client, ClientRequest::Once(claim), timeout(timeout_ms), run, d_engine_lock)?;
+            let Some(last) = claimed.last_run.as_ref().filter(|_| run.is_null()) else { return Ok(claimed) };
+            let message = format!("this run of the job is skipped ({}): the last run is by {}", last.skip_reason, last.holder);
+            Err(Box::new(claimed.not_applied(D_ENGINE_SKIPPED, &message)))
         })
     }
 }

@@ -117,20 +117,9 @@ pub unsafe extern "C" fn d_engine_registration_state(
     }
 }
 
-/// The same as d_engine_registration_state, for a registration that was opened through a queue.
-#[unsafe(no_mangle)]
-pub unsafe extern "C" fn d_engine_client_registration_state(
-    client: *const d_engine_client,
-    handle: u64,
-    error: *mut *mut d_engine_answer,
-) -> i32 {
-    // SAFETY: the client was not freed, and the error has room.
-    unsafe { state(deref(client).ok().and_then(|client| client.0.get().ok()).map(|core| (&*core.core, handle)), error) }
-}
-
 /// # Safety
 /// `error` is null, or has room for a pointer.
-unsafe fn state(registration: Option<(&ClientCore, u64)>, error: *mut *mut d_engine_answer) -> i32 {
+pub(crate) unsafe fn state(registration: Option<(&ClientCore, u64)>, error: *mut *mut d_engine_answer) -> i32 {
     // SAFETY: as the caller promises.
     let error = unsafe { out_pointer(error) };
     let Some((core, handle)) = registration else { return D_ENGINE_REGISTRATION_CLOSED };

@@ -59,7 +59,7 @@ impl Drop for Resource {
     }
 }
 
-/// Opens a resource, and puts it into `place`; null if it is a lock that somebody else holds.
+/// Opens a resource, and puts it into `place`; null if it is a run that another client has won.
 ///
 /// # Safety
 /// The client is null or was not freed.

@@ -66,7 +66,10 @@ static const struct field range[] = {
     {INSIDE, 1, 0, interval, 0},      {INSIDE, 2, 0, read_options, 0}, {NUMBER, 3, "limit", 0, 0},
     {FLAG, 4, "descending", 0, 0},    {FLAG, 5, "keys_only", 0, 0},    {FLAG, 6, "count_only", 0, 0},
     {0}};
-static const struct field range_answer[] = {{MESSAGES, 2, "kvs", key_value, 0}, {0}};
+static const struct field range_answer[] = {{MESSAGES, 2, "kvs", key_value, 0}, {FLAG, 4, "more", 0, 0}, {0}};
+static const struct field range_page[] = {
+    {INSIDE, 1, 0, range, 0}, {BYTES, 2, "cursor", 0, 0}, {FLAG, 3, "limit_per_page", 0, 0}, {0}};
+static const struct field page[] = {{MESSAGES, 2, "kvs", key_value, 0}, {BYTES, 4, "cursor", 0, 0}, {0}};
 static const struct field count_answer[] = {{NUMBER, 3, "count", 0, 0}, {0}};
 static const struct field delete[] = {{BYTES, 1, "key", 0, 0}, {FLAG, 2, "return_previous", 0, 0}, {0}};
 static const struct field delete_range[] = {{INSIDE, 1, 0, interval, 0}, {FLAG, 2, "return_previous", 0, 0}, {0}};
@@ -167,7 +170,7 @@ static const struct operation {
     {"get", 6, get, get_answer, 0},
     {"get_many", 7, get_many, get_many_answer, 0},
     {"get_values", 117, get_many, get_values_answer, 0},
-    {"range", 8, range, range_answer, 0},
+    {"range_page", 128, range_page, page, "limit_per_page"},
     {"count", 8, range, count_answer, "count_only"},
     {"delete", 9, delete, delete_answer, 0},
     {"delete_range", 10, delete_range, delete_answer, 0},
@@ -195,6 +198,7 @@ static const struct operation {
     {"cache", 113, interval, opened, 0},
     {"lazy_cache", 124, interval, opened, 0},
     {"watch_cache", 118, of_handle, opened, 0},
+    {"close", 130, nothing, nothing, 0},
 };
 enum { OPERATIONS = sizeof operations / sizeof *operations };
 
@@ -243,8 +247,24 @@ json_t *text_of(const uint8_t *data, size_t len) {
     return string;
 }
 
+// Writes the bounds of `all` and `prefix` as the guide says. The scenarios have no prefix that ends beyond ASCII.
+static void set_bounds(json_t *deletion) {
+    json_t *prefix = json_object_get(deletion, "prefix");
+    if (json_is_true(json_object_get(deletion, "all"))) {
+        json_object_set_new(deletion, "start", json_stringn("\0", 1));
+        json_object_set_new(deletion, "end", json_stringn("\0open", 5));
+    } else if (prefix) {
+        struct buffer end = bytes_of(prefix);
+        if (end.len) end.data[end.len - 1]++;
+        json_object_set(deletion, "start", prefix);
+        json_object_set_new(deletion, "end", text_of(end.data, end.len));
+        free(end.data);
+    }
+}
+
 static struct buffer encode(json_t *object, const struct field *fields) {
     struct buffer message = {0}, inside;
+    if (fields == delete_range) set_bounds(object);
     for (const struct field *field = fields; field->kind != END; field++) {
         if (field->kind == INSIDE) {
             inside = encode(object, field->fields);
@@ -409,7 +429,8 @@ static void open_client(json_int_t id, const char *name, json_t *with) {
     d_engine_client_free(clients[i].client);
     clients[i].queue = NULL;
     clients[i].client = NULL;
-    int32_t code = d_engine_client_new(&options, &clients[i].client, &answer);
+    bool connects = json_is_true(json_object_get(with, "connect"));
+    int32_t code = (connects ? d_engine_client_connect : d_engine_client_new)(&options, &clients[i].client, &answer);
     free(endpoints.data);
     if (code != D_ENGINE_OK) {
         say(id, "error", json_pack("{s:i, s:i, s:i, s:s}", "code", code, "outcome", d_engine_answer_outcome(answer),
@@ -464,6 +485,20 @@ static void call(json_int_t id, const char *name, size_t client, json_int_t time
     if (code != D_ENGINE_OK) say_code(id, code);
 }
 
+// Whether a range in the response of a transaction was cut short, which the guide tells applications to check.
+static bool is_cut_short(const json_t *transaction) {
+    bool found = false;
+    json_t *result;
+    size_t i;
+    json_array_foreach(json_object_get(transaction, "results"), i, result) {
+        json_t *read = json_object_get(result, "range");
+        found |= json_is_true(json_object_get(read, "more")) && !json_array_size(json_object_get(read, "kvs"));
+        found |= is_cut_short(json_object_get(result, "txn"));
+        json_object_del(read, "more");
+    }
+    return found;
+}
+
 static void tell(size_t client) {
     if (d_engine_queue_drain(clients[client].queue, 0, &clients[client].answers) != D_ENGINE_OK) return;
     const uint8_t *at = clients[client].answers.data, *end = at + clients[client].answers.len;
@@ -479,7 +514,12 @@ static void tell(size_t client) {
         json_t *answer = json_object();
         decode(answer, at, at + len, failed ? failure : operations[asked[id].operation].answer);
         if (asked[id].block) begin_block(clients[client].client, answer);
-        say(id, failed ? "error" : "answer", answer);
+        if (is_cut_short(answer)) {
+            json_decref(answer);
+            say_code(id, D_ENGINE_INVALID_ARGUMENT);
+        } else {
+            say(id, failed ? "error" : "answer", answer);
+        }
         at = next;
     }
 }
@@ -540,7 +580,7 @@ static void obey(const char *text, size_t len) {
         say(id, "answer", json_pack("{s:i, s:o}", "schema", 1, "can", can));
     } else if (!strcmp(verb, "open")) {
         open_client(id, name, with);
-    } else if (!strcmp(verb, "close")) {
+    } else if (!strcmp(verb, "close") && json_object_get(with, "within_ms")) {
         uint64_t inside = (uint64_t)json_integer_value(json_object_get(with, "inside"));
         if (inside) d_engine_lock_skip_wait(lock_of(clients[client].client, inside));
         call_blocking(id, verb, clients[client].client, 0, with);

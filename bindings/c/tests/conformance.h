@@ -1,6 +1,6 @@
 // What the two ways to call the library share: the queue in conformance.c, and the blocking functions in
 // conformance_blocking.c.
-#include <d_engine.h>
+#include <d_engine_private.h>
 #include <jansson.h>
 
 // The handle of a resource is its address; those of a queue count from 1.
@@ -21,7 +21,7 @@ void say(json_int_t id, const char *what, json_t *said);
 // Marks work as running under the handle of an answer, if it has one.
 void begin_block(const d_engine_client *client, const json_t *answer);
 
-// Whether an operation reads the client's memory, which takes a function even for the handle of a queue.
+// Whether an operation takes a function even in the driver of the queue: it reads the client's memory, or several pages.
 bool is_local(const char *name);
 
 // Runs an operation by its blocking function, in a thread of its own. Returns false, and does nothing, if there is

@@ -38,6 +38,8 @@ static d_engine_bytes held(struct task *task, const json_t *text) {
 static d_engine_bytes bytes(struct task *task, const char *name) { return held(task, json_object_get(task->with, name)); }
 
 static d_engine_keys interval(struct task *task) {
+    if (flag(task, "all")) return d_engine_all_keys();
+    if (json_object_get(task->with, "prefix")) return d_engine_prefix(bytes(task, "prefix"));
     d_engine_bytes start = bytes(task, "start");
     return d_engine_between(start, bytes(task, "end"));
 }
@@ -106,15 +108,29 @@ static int32_t get_values(struct task *task, d_engine_answer **answer, json_t *s
     return code;
 }
 
+static d_engine_range_options listing(const struct task *task) {
+    return (d_engine_range_options){.size = sizeof(d_engine_range_options),
+                                    .timeout_ms = task->timeout_ms,
+                                    .revision = number(task, "revision"),
+                                    .min_revision = number(task, "min_revision"),
+                                    .limit = number(task, "limit"),
+                                    .consistency = consistency(task),
+                                    .descending = flag(task, "descending"),
+                                    .keys_only = flag(task, "keys_only")};
+}
+
+static int32_t range_page(struct task *task, d_engine_answer **answer, json_t *said) {
+    d_engine_range_options options = listing(task);
+    const char *cursor = json_string_value(json_object_get(task->with, "cursor"));
+    int32_t code = d_engine_range_page(task->client, interval(task), cursor, &options, answer);
+    cursor = d_engine_answer_cursor(*answer);
+    json_object_set_new(said, "kvs", key_values(*answer));
+    json_object_set_new(said, "cursor", json_string(cursor ? cursor : ""));
+    return code;
+}
+
 static int32_t range(struct task *task, d_engine_answer **answer, json_t *said) {
-    d_engine_range_options options = {.size = sizeof options,
-                                      .timeout_ms = task->timeout_ms,
-                                      .revision = number(task, "revision"),
-                                      .min_revision = number(task, "min_revision"),
-                                      .limit = number(task, "limit"),
-                                      .consistency = consistency(task),
-                                      .descending = flag(task, "descending"),
-                                      .keys_only = flag(task, "keys_only")};
+    d_engine_range_options options = listing(task);
     int32_t code = d_engine_range(task->client, interval(task), &options, answer);
     json_object_set_new(said, "kvs", key_values(*answer));
     return code;
@@ -135,9 +151,9 @@ static int32_t compare_and_swap(struct task *task, d_engine_answer **answer, jso
     d_engine_bytes key = bytes(task, "key"), value = bytes(task, "value"), expected = bytes(task, "expected");
     bool missing = json_is_null(json_object_get(task->with, "expected"));
     int32_t code = d_engine_compare_and_swap(task->client, key, missing ? NULL : &expected, value, &options, answer);
-    json_object_set_new(said, "succeeded", json_boolean(d_engine_answer_succeeded(*answer)));
+    json_object_set_new(said, "succeeded", json_boolean(code == D_ENGINE_OK));
     json_object_set_new(said, "current", key_value(d_engine_answer_key_value(*answer)));
-    return code;
+    return code == D_ENGINE_MISMATCH ? D_ENGINE_OK : code;
 }
 
 static int32_t increment(struct task *task, d_engine_answer **answer, json_t *said) {
@@ -227,7 +243,8 @@ static int32_t once(struct task *task, d_engine_answer **answer, json_t *said) {
     json_object_set_new(said, "run", record);
     give(said, "handle", (uintptr_t)run);
     give(said, "lease", d_engine_answer_lease(*answer));
-    return code;
+    assert((code == D_ENGINE_OK) == (run != NULL));
+    return code == D_ENGINE_SKIPPED ? D_ENGINE_OK : code;
 }
 
 static int32_t finish(struct task *task, d_engine_answer **answer, json_t *said) {
@@ -304,7 +321,8 @@ static int32_t cached(struct task *task, d_engine_answer **answer, json_t *said)
         if (waited != D_ENGINE_OK) return waited;
         d_engine_answer_free(*answer);
     }
-    int32_t code = d_engine_cache_range(opened, d_engine_prefix(d_engine_text("")), answer);
+    int32_t code = json_object_get(task->with, "key") ? d_engine_cache_get(opened, bytes(task, "key"), answer)
+                                                      : d_engine_cache_range(opened, d_engine_all_keys(), answer);
     json_object_set_new(said, "loaded", json_boolean(d_engine_cache_is_loaded(opened)));
     json_object_set_new(said, "kvs", key_values(*answer));
     return code;
@@ -326,7 +344,8 @@ static int32_t release(struct task *task, d_engine_answer **answer, json_t *said
 static int32_t close_client(struct task *task, d_engine_answer **answer, json_t *said) {
     (void)answer, (void)said;
     // Calls that were cut off report that themselves.
-    d_engine_client_close(task->client, number(task, "within_ms"));
+    // The blocking function has no default timeout.
+    d_engine_client_close(task->client, json_object_get(task->with, "within_ms") ? number(task, "within_ms") : LONG_MS);
     return D_ENGINE_OK;
 }
 
@@ -341,6 +360,7 @@ static const struct {
     {"get", get},
     {"get_values", get_values},
     {"range", range},
+    {"range_page", range_page},
     {"delete", deletion},
     {"delete_range", deletion},
     {"compare_and_swap", compare_and_swap},
@@ -388,7 +408,7 @@ static void *run(void *argument) {
     return NULL;
 }
 
-bool is_local(const char *name) { return !strcmp(name, "registration_state") || !strcmp(name, "cached"); }
+bool is_local(const char *name) { return !strcmp(name, "registration_state") || !strcmp(name, "cached") || !strcmp(name, "range"); }
 
 bool call_blocking(json_int_t id, const char *name, const d_engine_client *client, json_int_t timeout_ms, json_t *with) {
     size_t i = 0, functions_len = sizeof functions / sizeof *functions;

@@ -71,6 +71,7 @@ STEPS: dict[str, dict[str, list[Step]]] = {
     "c": COMMON
     | {
         "Read, write and list 1": ["admin", "users/ada admin", DONE],
+        "Read, write and list 2": ["users/ada", DONE],
         "Follow changes 1": ["watching", *CHANGES],
         "Hold a lock 1": [LOCKED, DONE],
         "Handle errors 1": ["not booked, and safe to repeat: .+", "the block has failed with 20"],
@@ -209,6 +210,11 @@ IMPORT = re.compile(r"^(?:import|#include) .*\n", re.M)
 MANIFEST = "// swift-tools-version"
 
 
+def guide_of(language: str) -> str:
+    """The text of a language's guide."""
+    return (ROOT / f"docs/guides/{language}.md").read_text()
+
+
 def fenced(language: str, text: str) -> list[str]:
     """The blocks of one language in a text."""
     return re.findall(rf"^```{language}\n(.*?)^```", text, re.M | re.S)
@@ -221,7 +227,7 @@ def blocks(language: str, guide: str) -> dict[str, str]:
         heading = section.partition("\n")[0]
         codes = [code for code in fenced(language, section) if not code.startswith(MANIFEST)]
         found |= {f"{heading} {position}": code for position, code in enumerate(codes, 1)}
-    if list(found) != list(STEPS[language]):
+    if set(found) != set(STEPS[language]):
         sys.exit(f"{language}.md has the blocks\n{list(found)}\nbut {__file__} has steps for\n{list(STEPS[language])}")
     return found
 
@@ -254,7 +260,7 @@ def wrap(language: str, name: str, code: str) -> tuple[str, str]:
 
 def write(language: str, file: Path) -> None:
     """Writes the program, and for Swift also the guide's manifest, as package/Package.swift beside it."""
-    guide = (ROOT / f"docs/guides/{language}.md").read_text()
+    guide = guide_of(language)
     codes = blocks(language, guide)
     codes[SECURE] = codes[SECURE].replace('"db1.example.org:9081"', SECURE_ADDRESS[language])
     if SECURE_ADDRESS[language] not in codes[SECURE]:
@@ -365,12 +371,12 @@ def run(language: str, command: list[str]) -> None:
         kv("put", key, value)
     process, log = None, Path("program.log")
     with secure_server(), ExitStack() as processes:
-        for number, (name, steps) in enumerate(STEPS[language].items()):
+        for number, name in enumerate(blocks(language, guide_of(language))):
             if process is None or process.poll() is not None:
                 process = processes.enter_context(running(command, log))
             print(number, file=process.stdin, flush=True)
             try:
-                follow(language, steps, process, log)
+                follow(language, STEPS[language][name], process, log)
             except Failure as failure:
                 sys.exit(f'{log.read_text()}\ndocs/guides/{language}.md, block "{name}": {failure}')
     print(f"the {len(STEPS[language])} blocks of docs/guides/{language}.md do what the guide says")

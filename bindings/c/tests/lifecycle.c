@@ -2,7 +2,7 @@
 // needs no server: the client calls a port of this program, which does not listen.
 #include <arpa/inet.h>
 #include <assert.h>
-#include <d_engine.h>
+#include <d_engine_private.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>

@@ -51,6 +51,7 @@ impl Waiting {
                 (Answer { id, client_reply: Some(ClientReply::Update(lost)), ..Answer::default() }, None)
             }
             (reply, client_reply) => {
+                let is_page = matches!(client_reply, Some(ClientReply::Page(_)));
                 let opened = match client_reply {
                     Some(ClientReply::Opened(Opened { handle, .. })) => Some(handle),
                     _ => None,
@@ -63,6 +64,7 @@ impl Waiting {
                         | Reply::LeaseTimeToLive(_)
                         | Reply::LeaseList(_),
                     ) => Outcome::NotApplied,
+                    _ if is_page => Outcome::NotApplied,
                     // What was opened ends again.
                     _ if opened.is_some() => Outcome::NotApplied,
                     _ => Outcome::Unknown,

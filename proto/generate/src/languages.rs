@@ -45,26 +45,40 @@ pub(crate) fn go(vocabulary: &Vocabulary) -> String {
 pub(crate) fn swift(vocabulary: &Vocabulary) -> String {
     let mut out = format!(
         "{NOTICE}\nextension DEngineError {{\n    \
-         /// What a call can fail with. The numbers are the same in every language.\n    \
-         public enum Kind: Int32, Sendable {{\n"
+         /// What a call can fail with. The numbers are the same in every language. Later versions add kinds, so a\n    \
+         /// `switch` needs a `default`.\n    \
+         public struct Kind: RawRepresentable, Hashable, Sendable, CustomStringConvertible {{\n        \
+         /// The number of the kind.\n        public let rawValue: Int32\n\n        \
+         /// The kind with this number.\n        \
+         public init(rawValue: Int32) {{ self.rawValue = rawValue }}\n\n        \
+         /// The kind of an error with this code, or ``unrecognized`` if this version does not know the code.\n        \
+         public init(code: Int32) {{ self = Self.names[code] == nil ? .unrecognized : Self(rawValue: code) }}\n\n        \
+         /// The name of the kind, such as `leaseNotFound`.\n        \
+         public var description: String {{ Self.names[rawValue] ?? String(rawValue) }}\n\n"
     );
-    for row in vocabulary.of_closed_enums() {
+    for row in &vocabulary.errors {
         let name = match row.camel().as_str() {
             "internal" => "`internal`".to_owned(),
             name => name.to_owned(),
         };
-        writeln!(out, "        /// {}\n        case {name} = {}", row.meaning, row.number).unwrap();
+        writeln!(out, "        /// {}", row.meaning).unwrap();
+        writeln!(out, "        public static let {name} = Kind(rawValue: {})", row.number).unwrap();
     }
-    out + "    }\n}\n"
+    out += "\n        private static let names: [Int32: String] = [\n";
+    for row in &vocabulary.errors {
+        writeln!(out, "            {}: {:?},", row.number, row.camel()).unwrap();
+    }
+    out + "        ]\n    }\n}\n"
 }
 
 /// `kotlin/src/main/kotlin/dengine/ErrorKind.kt`
 pub(crate) fn kotlin(vocabulary: &Vocabulary) -> String {
     let mut out = format!(
-        "{NOTICE}\npackage dengine\n\n/** What a caller acts on. */\npublic enum class ErrorKind(\n    \
+        "{NOTICE}\npackage dengine\n\n/** What a caller acts on. Later versions add kinds, so a `when` needs an `else`. */\n\
+         public enum class ErrorKind(\n    \
          /** The same in every language. */\n    public val number: Int,\n) {{\n"
     );
-    for row in vocabulary.of_closed_enums() {
+    for row in &vocabulary.errors {
         writeln!(out, "    /** {} */\n    {}({}),\n", row.meaning, row.screaming(), row.number).unwrap();
     }
     let outages = vocabulary.outages(|row| row.screaming(), ", ");
@@ -105,11 +119,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_new_error_adds_no_case_in_kotlin_or_swift() {
+    fn a_new_error_gets_a_kind_in_kotlin_and_swift() {
         let mut vocabulary = Vocabulary::read("../vocabulary.toml".as_ref());
-        let before = (kotlin(&vocabulary), swift(&vocabulary));
-        vocabulary.errors.push(toml::from_str("name = 'New'\nnumber = 106\nmeaning = ''\nremedy = ''").unwrap());
-        assert_eq!((kotlin(&vocabulary), swift(&vocabulary)), before);
-        assert!(go(&vocabulary).contains("ErrNew"));
+        vocabulary.errors.push(toml::from_str("name = 'New'\nnumber = 199\nmeaning = ''\nremedy = ''").unwrap());
+        assert!(kotlin(&vocabulary).contains("NEW(199)"));
+        assert!(swift(&vocabulary).contains("static let new = Kind(rawValue: 199)"));
     }
 }

@@ -55,11 +55,6 @@ impl Vocabulary {
         read
     }
 
-    /// The errors of 0.4.0. Kotlin's and Swift's enums stay at these: a further case breaks an exhaustive `when` or `switch`.
-    pub(crate) fn of_closed_enums(&self) -> impl Iterator<Item = &ErrorRow> {
-        self.errors.iter().filter(|row| matches!(row.number, 1..=22 | 100..=105))
-    }
-
     /// What servers send.
     pub(crate) fn of_servers(&self) -> impl Iterator<Item = &ErrorRow> {
         self.errors.iter().filter(|row| row.grpc.is_some())

@@ -14,6 +14,8 @@ use crate::platform;
 use crate::process::CmdExt as _;
 
 const HEADER: &str = "bindings/c/include/d_engine.h";
+/// What only the Go client calls.
+const PRIVATE_HEADER: &str = "bindings/c/include/d_engine_private.h";
 const SWIFT_HEADER: &str = "swift/Sources/CDEngine/CDEngine.h";
 /// The prefixes of the functions in those headers.
 const EXPORTED: [&str; 3] = ["d_engine_", "uniffi_d_engine_", "ffi_d_engine_"];
@@ -49,7 +51,7 @@ pub fn build(x: &Checkout, to: &Path) -> Result<()> {
 
 /// Puts the libraries that cargo has built into a directory, with the header and the licences.
 fn assemble(x: &Checkout, built: &Path, to: &Path) -> Result<()> {
-    x.install_into(&[HEADER], to)?;
+    x.install_into(&[HEADER, PRIVATE_HEADER], to)?;
     x.remove_path(to.join("libd_engine.a"))?;
     if built.join("libd_engine.so").exists() {
         x.install(built.join("libd_engine.so"), to.join("libd_engine.so"), 0o755)?;
@@ -76,7 +78,8 @@ fn hide_rust_symbols(x: &Checkout, archive: &Path, to: &Path) -> Result<()> {
         (cmd!(x, "ld"), cmd!(x, "objcopy"))
     };
     let work = tempfile::tempdir()?;
-    let (object, headers) = (work.path().join("d_engine.o"), x.read_file(HEADER)? + &x.read_file(SWIFT_HEADER)?);
+    let object = work.path().join("d_engine.o");
+    let headers = x.read_file(HEADER)? + &x.read_file(PRIVATE_HEADER)? + &x.read_file(SWIFT_HEADER)?;
     // Without groups: of those that two objects have, a linker keeps one, and the other object would miss its own.
     // `--gc-sections` is left to the application's link. Here, GNU ld would make weak references strong, and LLD would
     // drop the unwind tables.
@@ -119,8 +122,10 @@ pub fn install_built(x: &Checkout, built: &Path, prefix: &Path) -> Result<()> {
 pub fn install_from(x: &Checkout, library: &Path, prefix: &Path) -> Result<()> {
     let (version, to, built) = (x.version()?, x.destination(prefix), x.at(library));
     // An unchanged header keeps its modification time, so that its users are not compiled again.
-    if !same_content(&built.path("d_engine.h"), &to.join("include/d_engine.h")) {
-        built.install_into(&["d_engine.h"], to.join("include"))?;
+    for header in ["d_engine.h", "d_engine_private.h"] {
+        if !same_content(&built.path(header), &to.join("include").join(header)) {
+            built.install_into(&[header], to.join("include"))?;
+        }
     }
     built.install_into(&["libd_engine.a"], to.join("lib"))?;
     let mut private = SYSTEM_LIBRARIES.join(" ");
@@ -175,7 +180,8 @@ fn check_guide(x: &Checkout) -> Result<()> {
 /// A directory like that of `build`, with the libraries of the stage `build`.
 pub fn test_library(x: &Checkout) -> Result<PathBuf> {
     let archive = x.debug().join("libd_engine.a");
-    let inputs = [archive.as_path(), Path::new(HEADER), Path::new(SWIFT_HEADER), Path::new("bindings/licences")];
+    let [header, private, swift, licences] = [HEADER, PRIVATE_HEADER, SWIFT_HEADER, "bindings/licences"].map(Path::new);
+    let inputs = [archive.as_path(), header, private, swift, licences];
     super::cached(x, "c-library", &inputs, |to| assemble(x, &x.debug(), to))
 }
 
@@ -193,7 +199,7 @@ fn compile_tests(x: &Checkout, library: &Path, work: &Path) -> Result<()> {
     let sanitized = &["-fsanitize=address"];
     compile("lifecycle", "tests/lifecycle.c", sanitized)?;
     compile("closing", "tests/closing.c", sanitized)?;
-    compile("without_answer", "tests/without_answer.c", sanitized)?;
+    compile("codes", "tests/codes.c", sanitized)?;
     compile("checked", "examples/coordination.c", sanitized)?;
     compile("coordination", "examples/coordination.c", &[])?;
 
@@ -217,8 +223,8 @@ fn check(x: &Checkout, library: &Path) -> Result<()> {
     println!("forks, and use at the wrong time: AddressSanitizer: no errors");
     run("closing")?;
     println!("freeing all handles releases them, also while the process exits");
-    run("without_answer")?;
-    println!("without a response, the error code says whether a request was applied");
+    run("codes")?;
+    println!("the error code alone says whether a request was applied");
     run("second_library")?;
     println!("an application can use a second library that is written in Rust");
 

@@ -9,7 +9,7 @@ use tokio::sync::Mutex as AsyncMutex;
 use tokio::task::JoinSet;
 
 use super::{Handles, Resource, ResourceError};
-use crate::messages::{Claim, ClientReply, FinishRun, Opened};
+use crate::messages::{Claim, ClientReply, Handle, Opened};
 use crate::once;
 use crate::replies::held;
 
@@ -20,7 +20,7 @@ impl Handles {
     pub(super) async fn lock(
         self: &Arc<Self>,
         client: &Client,
-        Claim { name, value, ttl_ms, at_once, now, permits, label }: Claim,
+        Claim { name, value, ttl_ms, now, permits, label }: Claim,
         timeout: Option<Duration>,
         cancel: CancellationToken,
     ) -> Result<ClientReply, ResourceError> {
@@ -37,12 +37,7 @@ impl Handles {
             lock = lock.timeout(timeout);
         }
         self.claim(cancel, async move {
-            let guard = match (now, at_once) {
-                (true, _) => Some(lock.acquire_now().await?),
-                (false, true) => lock.try_acquire().await?,
-                (false, false) => Some(lock.acquire().await?),
-            };
-            let Some(guard) = guard else { return Ok((Opened::default(), None)) };
+            let guard = if now { lock.acquire_now().await? } else { lock.acquire().await? };
             Ok((held(guard.token(), guard.lease(), guard.key()), Some(Resource::Lock(Arc::new(guard)))))
         })
         .await
@@ -70,16 +65,13 @@ impl Handles {
 
     pub(super) async fn next_term(
         self: &Arc<Self>,
-        FinishRun { handle, failed, error }: FinishRun,
+        Handle { handle }: Handle,
         cancel: CancellationToken,
     ) -> Result<ClientReply, ResourceError> {
         let (Resource::Candidate(candidate), _) = self.find(handle)? else { return Err(ResourceError::UnknownHandle) };
         let cancelled = cancel.clone();
         let campaign = async move {
             let mut candidate = candidate.lock().await;
-            if failed {
-                candidate.note_failure(&String::from_utf8_lossy(&error));
-            }
             let leadership = cancelled.run_until_cancelled(candidate.next_term()).await.transpose()?;
             Ok(leadership.map(elected).unwrap_or_default())
         };

@@ -1,15 +1,11 @@
 //! The lifetime of a resource. Besides the host's reference, a running block, a hold or a subscription keeps it alive.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use d_engine_client::{HoldState, RegistrationState, WorkGuard};
 use futures_util::FutureExt;
 
-use super::{Entry, Handles, Resource, release_in_background};
-
-/// How long the end of a block waits for its release after the client was closed.
-const LAST_RELEASE: Duration = Duration::from_secs(1);
+use super::{Entry, Handles, Resource};
 
 /// The state of the host's use of a held resource: open, running a block, or released.
 #[derive(Debug)]
@@ -34,12 +30,9 @@ impl Handles {
         work.map(|work| entry.usage = Usage::Working(work)).is_ok()
     }
 
-    pub(crate) fn end_work(&self, handle: u64) {
-        if let Some((resource, usage @ (Usage::Open | Usage::Working(_)))) = self.begin_release(handle) {
-            release_in_background(resource, if self.notices.has_ended() { LAST_RELEASE } else { Duration::ZERO });
-            // Only now, or a closing client might not wait for the release.
-            drop(usage);
-        }
+    /// Whether a release has begun.
+    pub(super) fn is_releasing(&self, handle: u64) -> bool {
+        self.entries.lock().get(&handle).is_some_and(|entry| matches!(entry.usage, Usage::Released))
     }
 
     /// Records that a release begins. Closing the client waits for a block until the returned usage is dropped.

@@ -1,6 +1,7 @@
 //! The resources that a host has opened and uses by handles: watches, leases that are kept alive, locks, leaderships,
 //! runs of jobs, candidates and observers of elections, caches and registrations.
 
+mod blocks;
 mod claims;
 mod lifetime;
 
@@ -28,9 +29,8 @@ use crate::messages::{
     Register, Reply, StateChange, Update, Values, key_value,
 };
 use crate::notices::Notices;
-use crate::once;
-use crate::poll::poll_for;
 use crate::replies::{cache_update, leads, message, status};
+use crate::{once, pages};
 
 /// The open resources of a client, by handle.
 #[derive(Debug)]
@@ -60,6 +60,9 @@ struct Entry {
 
 /// Time for a release, unless the host sets a timeout.
 pub(crate) const RELEASE: Duration = Duration::from_secs(5);
+
+/// How often a subscription that waits for its cache to recover checks it. The cache itself retries every few seconds.
+const RECOVERY_CHECK: Duration = Duration::from_millis(250);
 
 #[derive(Clone, Debug)]
 enum Resource {
@@ -160,8 +163,10 @@ impl<S: TryStream<Error = Error> + Unpin> SharedStream<S> {
 }
 
 /// Why a client request failed.
-enum ResourceError {
+pub(crate) enum ResourceError {
     Call(Error),
+    /// The request is malformed.
+    Invalid(&'static str),
     /// There is no such handle, or it is of another kind.
     UnknownHandle,
     Cancelled,
@@ -181,26 +186,28 @@ impl From<Error> for ResourceError {
     }
 }
 
-impl From<Result<ClientReply, ResourceError>> for Reply {
-    fn from(result: Result<ClientReply, ResourceError>) -> Self {
-        match result {
-            Ok(reply) => Self::Client(reply),
-            Err(ResourceError::Call(error)) => v1::answer::Reply::Error(codes::message(&error)).into(),
-            Err(ResourceError::Cancelled) => not_applied(ErrorKind::Cancelled, "the wait was cancelled"),
-            Err(ResourceError::ReleaseUnfinished) => {
-                let message = "the wait was cancelled: the release continues, at most until the lease expires";
-                codes::reply(ErrorKind::Cancelled, v1::Outcome::Unknown, message).into()
+impl ResourceError {
+    pub(crate) fn into_message(self) -> v1::OperationError {
+        use v1::Outcome::{NotApplied, Unknown};
+        let (kind, outcome, message) = match self {
+            Self::Call(error) => return codes::message(&error),
+            Self::Invalid(message) => (ErrorKind::InvalidArgument, NotApplied, message),
+            Self::Cancelled => (ErrorKind::Cancelled, NotApplied, "the wait was cancelled"),
+            Self::ReleaseUnfinished => (
+                ErrorKind::Cancelled,
+                Unknown,
+                "the wait was cancelled: the release continues, at most until the lease expires",
+            ),
+            Self::ClaimInterrupted(kind) => {
+                (kind, Unknown, "the claim was interrupted: if it had won the scheduled time, that run is abandoned")
             }
-            Err(ResourceError::ClaimInterrupted(kind)) => {
-                let message = "the claim was interrupted: if it had won the scheduled time, that run is abandoned";
-                codes::reply(kind, v1::Outcome::Unknown, message).into()
+            Self::TimedOut => (ErrorKind::DeadlineExceeded, NotApplied, "the wait timed out"),
+            Self::Closed => (ErrorKind::Closed, NotApplied, "the client was closed"),
+            Self::UnknownHandle => {
+                (ErrorKind::Closed, NotApplied, "the watch, cache, election or registration was closed")
             }
-            Err(ResourceError::TimedOut) => not_applied(ErrorKind::DeadlineExceeded, "the wait timed out"),
-            Err(ResourceError::Closed) => not_applied(ErrorKind::Closed, "the client was closed"),
-            Err(ResourceError::UnknownHandle) => {
-                not_applied(ErrorKind::Closed, "the watch, cache, election or registration was closed")
-            }
-        }
+        };
+        codes::local_error(kind, outcome, message.to_owned())
     }
 }
 
@@ -239,14 +246,18 @@ impl Handles {
             ClientRequest::WatchFromSnapshot(create) => self.watch_from_snapshot(&timed_client(), create).await,
             ClientRequest::Cache(range) => self.fill_cache(&timed_client(), range).await,
             ClientRequest::LazyCache(range) => {
-                Ok(self.opened(Resource::Cache(client.cache(interval(range)).lazy().0), Opened::default()))
+                Ok(self.opened(Resource::Cache(client.cache(interval(range)).lazy()), Opened::default()))
             }
             ClientRequest::WatchCache(Handle { handle }) => wait(timeout, &cancel, self.watch_cache(handle)).await,
             ClientRequest::KeepLease(lease) => self.keep_lease(client, &lease, timeout).await,
             ClientRequest::Lock(claim) => self.lock(client, claim, timeout, cancel).await,
             ClientRequest::Campaign(claim) => self.campaign(client, claim, timeout, cancel).await,
             ClientRequest::Candidate(claim) => Ok(self.candidate(client, &claim)),
-            ClientRequest::NextTerm(last_work) => self.next_term(last_work, cancel).await,
+            ClientRequest::NextTerm(candidate) => self.next_term(candidate, cancel).await,
+            ClientRequest::EndBlock(block) => Ok(ClientReply::Verdict(self.end_block(&block, &cancel).await)),
+            ClientRequest::RangePage(page) => pages::range(client, page, timeout).await,
+            ClientRequest::LeasePage(page) => pages::leases(client, page, timeout).await,
+            ClientRequest::Close(_) => Err(ResourceError::Invalid("only the core closes its client")),
             ClientRequest::Observe(claim) => match timed_client().election(claim.name).observe().await {
                 Ok(observer) => Ok(self.opened(Resource::Observer(SharedStream::new(observer)), Opened::default())),
                 Err(error) => Err(error.into()),
@@ -255,14 +266,14 @@ impl Handles {
                 Ok(leader) => Ok(ClientReply::Leader(leader.map_or_else(Leader::default, leads))),
                 Err(error) => Err(error.into()),
             },
-            ClientRequest::Release(Handle { handle }) => self.release(handle, None, timeout, &cancel).await,
+            ClientRequest::Release(Handle { handle }) => self.release(handle, None, timeout, &cancel).await.map(done),
             ClientRequest::Once(claim) => match once::request(client, &claim, timeout) {
                 Some(request) => self.once(request, cancel).await,
-                None => return not_applied(ErrorKind::InvalidArgument, "the name of the job is not valid UTF-8"),
+                None => Err(ResourceError::Invalid("the name of the job is not valid UTF-8")),
             },
             ClientRequest::Finish(FinishRun { handle, failed, error }) => {
                 let result = if failed { Err(String::from_utf8_lossy(&error).into_owned()) } else { Ok(()) };
-                self.release(handle, Some(result), timeout, &cancel).await
+                self.release(handle, Some(result), timeout, &cancel).await.map(done)
             }
             ClientRequest::Proclaim(proclaim) => self.proclaim(&timed_client(), proclaim).await,
             ClientRequest::Forget(Handle { handle }) => {
@@ -285,7 +296,7 @@ impl Handles {
             ClientRequest::GetValues(keys) => get_values(client, keys, timeout).await,
             ClientRequest::NextNotice(_) => wait(timeout, &cancel, self.next_notice()).await,
         };
-        result.into()
+        result.map_or_else(|error| answer::Reply::Error(error.into_message()).into(), Reply::Client)
     }
 
     fn opened(&self, resource: Resource, opened: Opened) -> ClientReply {
@@ -309,7 +320,7 @@ impl Handles {
         let is_released = matches!(usage, Usage::Released);
         if !is_released && (resource.is_claimed() || matches!(resource, Resource::Registration(_))) {
             // Dropping it here might not release it yet: a wait for its loss may refer to it a moment longer.
-            release_in_background(resource, Duration::ZERO);
+            release_in_background(resource);
         }
         gone.cancel();
     }
@@ -413,8 +424,18 @@ impl Handles {
     }
 
     async fn watch_cache(&self, handle: u64) -> Result<ClientReply, ResourceError> {
-        self.reach(Reach { handle, revision: 0 }).await?;
-        let (view, changes) = self.cache(handle).ok_or(ResourceError::UnknownHandle)?.view_and_changes();
+        let (Resource::Cache(cache), gone) = self.find(handle)? else {
+            return Err(ResourceError::UnknownHandle);
+        };
+        let readable = async {
+            loop {
+                match cache.loaded().await.and_then(|()| cache.view_and_changes()) {
+                    Err(error) if error.kind() != ErrorKind::Closed => tokio::time::sleep(RECOVERY_CHECK).await,
+                    read => return read,
+                }
+            }
+        };
+        let (view, changes) = gone.run_until_cancelled(readable).await.ok_or(ResourceError::UnknownHandle)??;
         let kvs = view.iter().cloned().map(key_value).collect();
         let opened = Opened { revision: view.revision().get(), kvs, ..Opened::default() };
         Ok(self.opened(Resource::CacheChanges(Arc::new(AsyncMutex::new(changes)), handle), opened))
@@ -487,12 +508,12 @@ impl Handles {
         result: Option<Result<(), String>>,
         timeout: Option<Duration>,
         cancel: &CancellationToken,
-    ) -> Result<ClientReply, ResourceError> {
+    ) -> Result<(), ResourceError> {
         // An unknown handle was released before.
-        let Some((resource, usage)) = self.begin_release(handle) else { return Ok(ClientReply::Done(Done {})) };
+        let Some((resource, usage)) = self.begin_release(handle) else { return Ok(()) };
         // The cluster is probably unreachable, and a successor may be at work already.
         if resource.actual_state() == HoldState::Lost(LossReason::Expired) {
-            release_in_background(resource, Duration::ZERO);
+            release_in_background(resource);
             return Err(self.hold_error(handle).map_or(ResourceError::UnknownHandle, ResourceError::Call));
         }
         let was_released = resource.hold_state() == HoldState::Released;
@@ -524,7 +545,7 @@ impl Handles {
         if self.hold_state(handle).loss().is_none() {
             self.forget(handle);
         }
-        Ok(ClientReply::Done(Done {}))
+        Ok(())
     }
 
     async fn lost(&self, handle: u64) -> Result<ClientReply, ResourceError> {
@@ -546,10 +567,9 @@ impl Handles {
 
     async fn next_update(&self, handle: u64) -> Result<ClientReply, ResourceError> {
         let (resource, gone) = self.find(handle)?;
-        if let Resource::CacheChanges(changes, cache) = resource {
+        if let Resource::CacheChanges(changes, _) = resource {
             let batch = gone.run_until_cancelled(async { changes.lock().await.next_batch().await }).await.flatten();
-            let failure = || self.cache(cache).and_then(|cache| cache.last_error()).map(ResourceError::Call);
-            return batch.map(cache_update).ok_or_else(|| failure().unwrap_or(ResourceError::UnknownHandle));
+            return batch.map(cache_update).ok_or(ResourceError::UnknownHandle);
         }
         let Resource::Watch(updates, _) = resource else { return Err(ResourceError::UnknownHandle) };
         let update = gone.run_until_cancelled(updates.next()).await.ok_or(ResourceError::UnknownHandle)??;
@@ -629,16 +649,16 @@ async fn release_resource(resource: Resource, budget: Duration) -> Result<(), Re
 }
 
 /// Like [`release_resource`], in the background. The release begins before this returns, as closing the client waits
-/// only for those that have begun. This thread waits up to `timeout` for it.
-fn release_in_background(resource: Resource, timeout: Duration) {
+/// only for those that have begun.
+fn release_in_background(resource: Resource) {
     let mut release = Box::pin(release_resource(resource, RELEASE));
-    if poll_for(timeout, release.as_mut()).is_pending() {
+    if release.as_mut().now_or_never().is_none() {
         tokio::spawn(release);
     }
 }
 
-fn not_applied(kind: ErrorKind, message: &str) -> Reply {
-    codes::reply(kind, v1::Outcome::NotApplied, message).into()
+fn done((): ()) -> ClientReply {
+    ClientReply::Done(Done {})
 }
 
 fn interval(v1::KeyRange { start, end }: v1::KeyRange) -> KeyRange {

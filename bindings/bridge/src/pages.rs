@@ -1,0 +1,51 @@
+//! Pages of ranges and of the list of leases. A host only passes the cursor of each page on to the next request.
+
+use std::time::Duration;
+
+use d_engine_client::{Client, Paging};
+use d_engine_proto::v1::{self, answer, operation};
+
+use crate::messages::{ClientReply, LeasePage, Page, RangePage};
+use crate::resources::ResourceError;
+
+pub(crate) async fn range(
+    client: &Client,
+    RangePage { request, cursor, limit_per_page, through_compaction }: RangePage,
+    timeout: Option<Duration>,
+) -> Result<ClientReply, ResourceError> {
+    let paging = Paging { limit_is_total: !limit_per_page, through_compaction };
+    let (page, cursor) = client.request_page(request.unwrap_or_default(), &cursor, paging, timeout).await?;
+    let cursor = cursor.unwrap_or_default();
+    Ok(ClientReply::Page(Page { header: page.header, kvs: page.kvs, cursor, ..Page::default() }))
+}
+
+/// A cursor has the last lease, the rest of the limit, and the revision that the next page must have reached.
+pub(crate) async fn leases(
+    client: &Client,
+    LeasePage { request, cursor }: LeasePage,
+    timeout: Option<Duration>,
+) -> Result<ClientReply, ResourceError> {
+    let mut request = request.unwrap_or_default();
+    if !cursor.is_empty() {
+        let numbers: Option<Vec<u64>> = cursor.split('-').map(|number| number.parse().ok()).collect();
+        let Some(&[after, limit, revision]) = numbers.as_deref() else {
+            return Err(ResourceError::Invalid("the cursor is not that of a page of leases"));
+        };
+        (request.after, request.limit) = (after, limit);
+        request.read.get_or_insert_default().min_revision = revision;
+    }
+    let limit = request.limit;
+    let mut call = client.request(operation::Request::LeaseList(request));
+    if let Some(timeout) = timeout {
+        call = call.timeout(timeout);
+    }
+    // No other reply answers it.
+    let answer::Reply::LeaseList(v1::LeaseListResponse { header, leases, more }) = call.await? else {
+        return Err(ResourceError::Closed);
+    };
+    let rest = limit.saturating_sub(leases.len() as u64);
+    let last = leases.last().filter(|_| more && (limit == 0 || rest > 0));
+    let revision = header.unwrap_or_default().revision;
+    let cursor = last.map(|last| format!("{}-{rest}-{revision}", last.lease)).unwrap_or_default();
+    Ok(ClientReply::Page(Page { header, leases, cursor, ..Page::default() }))
+}

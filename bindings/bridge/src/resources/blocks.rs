@@ -1,0 +1,84 @@
+//! The end of a block. For every language, this decides what is recorded and released, and whether the block reports the
+//! result of its work or an error.
+
+use std::pin::pin;
+use std::task::Poll;
+use std::time::Duration;
+
+use d_engine_client::{CancellationToken, HoldState};
+use d_engine_proto::v1::Outcome;
+use futures_util::FutureExt;
+
+use super::{Handles, Resource, ResourceError};
+use crate::codes;
+use crate::messages::{EndBlock, Verdict, WorkEnd};
+use crate::poll::poll_for;
+
+/// How long the end of a block waits for its release after the client was closed.
+const LAST_RELEASE: Duration = Duration::from_secs(1);
+
+impl Handles {
+    /// Records the result of a run, releases, and returns the verdict. After `cancel`, the release continues in the
+    /// background.
+    pub(crate) async fn end_block(&self, block: &EndBlock, cancel: &CancellationToken) -> Verdict {
+        let (handle, end) = (block.handle, block.end());
+        let error = String::from_utf8_lossy(&block.error);
+        // Unlike the actual state, this includes a closing client's request to stop.
+        let reported = self.hold_state(handle);
+        let was_stopped = reported.loss().is_some();
+        let result = match end {
+            WorkEnd::Returned => Some(Ok(())),
+            WorkEnd::Failed => Some(Err(error.to_string())),
+            WorkEnd::None | WorkEnd::Cancelled => None,
+        };
+        let is_run = matches!(self.find(handle), Ok((Resource::Run(_), _)));
+        // A release that has failed is retried anyway. Closing the client would wait for a second one.
+        let released =
+            if self.is_releasing(handle) { Ok(()) } else { self.release(handle, result, None, cancel).await };
+        // The release may be the first to learn of a loss.
+        let actual = self.actual_state(handle);
+        let was_lost = actual.loss().is_some();
+
+        if block.candidate != 0 {
+            let work_failed = end != WorkEnd::Returned && !was_stopped;
+            if work_failed {
+                self.note_failure(block.candidate, &error);
+            }
+            // Work that was told to stop may have returned only for that reason.
+            return Verdict { error: None, campaign_again: work_failed || was_stopped || was_lost, work_failed };
+        }
+        // The outcome is that of the work, which the client cannot know.
+        let unfinished = |state: HoldState| Some(codes::block_error(state, "ended", Outcome::Unknown));
+        let error = match end {
+            _ if was_lost => unfinished(actual),
+            WorkEnd::Failed | WorkEnd::Cancelled if was_stopped => unfinished(reported),
+            WorkEnd::Returned if is_run => released.err().map(ResourceError::into_message),
+            // A lease that cannot be released expires.
+            _ => None,
+        };
+        Verdict { error, ..Verdict::default() }
+    }
+
+    /// Like [`end_block`](Self::end_block), but waits for the release only after the client was closed, because the
+    /// process may then be about to exit.
+    pub(crate) fn end_block_now(&self, block: &EndBlock) -> Verdict {
+        let cancel = CancellationToken::new();
+        let mut ending = pin!(self.end_block(block, &cancel));
+        let timeout = if self.notices.has_ended() { LAST_RELEASE } else { Duration::ZERO };
+        if let Poll::Ready(verdict) = poll_for(timeout, ending.as_mut()) {
+            return verdict;
+        }
+        cancel.cancel();
+        // It waits for nothing but the release.
+        ending.now_or_never().unwrap_or_default()
+    }
+
+    fn note_failure(&self, candidate: u64, error: &str) {
+        // A candidate is locked only while it campaigns, which it does not during its own term.
+        if let Ok((Resource::Candidate(candidate), _)) = self.find(candidate)
+            && let Ok(mut candidate) = candidate.try_lock()
+        {
+            candidate.note_failure(error);
+        }
+    }
+}
