@@ -91,17 +91,19 @@ pub use recipes::{
 pub use requests::{
     ChangeMember, ChangeMemberResponse, CheckFinding, CheckResponse, Compact, CompactResponse, Compare, CompareAndSwap,
     CompareAndSwapResponse, Delete, DeleteRange, DeleteRangeResponse, DeleteResponse, Get, GetMany, GetManyResponse,
-    GetResponse, MemberCheck, Op, Pages, Put, PutResponse, Range, RangeResponse, Relation, Request, Snapshot,
-    TransferLeadership, TransferLeadershipResponse, Txn, TxnCall, TxnResponse, TxnResult,
+    GetResponse, MemberCheck, Op, Pages, Put, PutResponse, Range, RangeCutShort, RangePage, RangeResponse, Relation,
+    Request, Snapshot, TransferLeadership, TransferLeadershipResponse, Txn, TxnCall, TxnResponse, TxnResult,
 };
 pub use requests::{Increment, IncrementResponse};
+#[doc(hidden)]
+pub use requests::{Paging, RANGE_CUT_SHORT};
 pub use types::{
     Consistency, Error, ErrorKind, Header, HoldState, IntoBytes, KeyRange, KeyValue, Leader, LeaseState, LossReason,
     Member, MemberRole, Members, NodeRole, NodeStatus, Outcome, WatchEvent, WatchEvents, WatchUpdate,
 };
 pub use watch::{
-    Cache, CacheCall, CacheChange, CacheChanges, CacheState, CacheView, LazyCache, SnapshotWatch, SnapshotWatchCall,
-    Watch, WatchStream,
+    Cache, CacheCall, CacheChange, CacheChanges, CacheState, CacheView, SnapshotWatch, SnapshotWatchCall, Watch,
+    WatchStream,
 };
 
 pub use bytes::Bytes;

@@ -350,6 +350,8 @@ pub mod defaults {
     pub const CLIENT_CALL_TIMEOUT_MS: u64 = 5000;
     /// Requests in flight at once; further requests wait until their deadline.
     pub const CLIENT_CALLS_IN_FLIGHT_MAX: u64 = 65536;
+    /// Time that closing a client gives running work and requests, in milliseconds.
+    pub const CLIENT_CLOSE_TIMEOUT_MS: u64 = 5000;
     /// Time after which a request stops waiting for a connection, and tries another node.
     pub const CLIENT_CONNECT_TIMEOUT_MS: u64 = 1000;
     /// TTL of the lease behind a lock or a leadership, in milliseconds.

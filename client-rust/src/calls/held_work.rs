@@ -11,7 +11,8 @@ use super::hold::Hold;
 use crate::types::HoldState;
 
 /// Runs `work`, and drops it when `ended` resolves, which must check `hold` at every poll. Returns `None` unless the
-/// hold lasted until the work had finished.
+/// hold lasted until the work had finished. Work that a closing client has told to stop may have returned early, so it
+/// has not finished either.
 pub(crate) async fn while_held<T>(
     hold: &Arc<Hold>,
     ended: impl Future<Output = ()>,
@@ -26,7 +27,7 @@ pub(crate) async fn while_held<T>(
     };
     // Enclosing exclusive work must not resume either, if its own hold has ended.
     exclusive::checkpoint().await;
-    result.filter(|_| hold.actual_state() == HoldState::Held)
+    result.filter(|_| hold.state() == HoldState::Held)
 }
 
 /// Makes a stream [cooperate](exclusive::poll_cooperatively).

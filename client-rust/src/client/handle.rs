@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use d_engine_proto::v1;
+use d_engine_proto::{defaults, v1};
 use tokio::runtime::Handle;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -18,6 +18,7 @@ use crate::protocol::{Idempotency, Unary};
 use crate::topology::ServedBy;
 use crate::types::{Error, IntoBytes, Leader};
 
+const CLOSE_TIMEOUT: Duration = Duration::from_millis(defaults::CLIENT_CLOSE_TIMEOUT_MS);
 /// How long [`Client::close_within`] gives the tasks of a closed client to end, even if its `timeout` is shorter.
 const TASK_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -25,6 +26,9 @@ const TASK_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 ///
 /// Clones are cheap and share connections and cluster metadata. Background tasks stop when the last clone is dropped or
 /// [`close`](Self::close) is called. A request in flight keeps the client alive.
+///
+/// [`namespace`](Self::namespace), [`within`](Self::within), [`cancelled_by`](Self::cancelled_by) and
+/// [`in_span`](Self::in_span) return views, which share the client but cannot close it. Closing a view only logs a warning.
 ///
 /// Background tasks run on the Tokio runtime in which the client is built. Requests may come from any thread or
 /// runtime, but that runtime must keep running. When it shuts down, the client is closed.
@@ -34,12 +38,13 @@ const TASK_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 pub struct Client {
     owner: Arc<Owner>,
     scope: Scope,
+    is_view: bool,
 }
 
 /// Stops the background tasks when the last clone is dropped.
 struct Owner {
     shared: Arc<Shared>,
-    /// Whether [`Client::close`] was called.
+    /// Whether [`Client::abort`] was called.
     closing: AtomicBool,
 }
 
@@ -70,7 +75,11 @@ impl Client {
 
     pub(crate) fn start(seeds: Vec<Address>, settings: Settings, login: Option<Login>, runtime: &Handle) -> Self {
         let shared = Shared::start(seeds, settings, login, runtime);
-        Self { owner: Arc::new(Owner { shared, closing: AtomicBool::new(false) }), scope: Scope::default() }
+        Self {
+            owner: Arc::new(Owner { shared, closing: AtomicBool::new(false) }),
+            scope: Scope::default(),
+            is_view: false,
+        }
     }
 
     /// Returns a client that is confined to the keys under `prefix`. The prefix is added to every key and range of a
@@ -141,8 +150,8 @@ impl Client {
     /// use d_engine_client::KeyRange;
     /// use std::time::Duration;
     ///
-    /// let services = client.within(Duration::from_secs(3)).range(KeyRange::prefix("services/")).all().await?;
-    /// assert!(services.is_empty());
+    /// let services = client.within(Duration::from_secs(3)).range(KeyRange::prefix("services/")).await?;
+    /// assert!(services.kvs.is_empty());
     /// # Ok(()) }) }
     /// ```
     #[must_use]
@@ -159,17 +168,42 @@ impl Client {
         self.scoped(|scope| scope.in_span(parent))
     }
 
+    /// Closes the client and all its clones gracefully, as [`close_within`](Self::close_within) does with 5 seconds.
+    /// Returns true if all work and all requests have finished. If the future is dropped, even before it was polled,
+    /// closing continues in the background.
+    ///
+    /// ```
+    /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/support/example.rs"));
+    /// # fn main() { run(async |client| {
+    /// use d_engine_client::ErrorKind;
+    ///
+    /// client.put("greeting", "hello").await?;
+    /// assert!(client.close().await, "no request was in flight");
+    /// assert_eq!(client.get("greeting").await.unwrap_err().kind(), ErrorKind::Closed);
+    /// # Ok(()) }) }
+    /// ```
+    #[must_use = "await it, so that requests finish and locks are released; `abort` closes without waiting"]
+    pub fn close(&self) -> impl Future<Output = bool> + Send {
+        let deadline = Instant::now() + CLOSE_TIMEOUT;
+        let finishes =
+            self.may_close().then(|| FinishClosing(self, CloseDeadlines { work: deadline, releases: deadline }));
+        async move { finishes.is_some() && self.close_within(CLOSE_TIMEOUT).await }
+    }
+
     /// Closes the client and all its clones, without waiting: connections close, requests in flight fail with
     /// [`ErrorKind::Closed`] and their outcome, and new requests fail at once. Calling it again does nothing. To let
-    /// requests finish first, use [`close_within`](Self::close_within).
+    /// requests finish first, use [`close`](Self::close).
     ///
     /// Locks, leaderships and kept leases are [lost](crate::LossReason::ClientClosed) at once. Registered keys, locks and
     /// leaderships are then released in the background, for at most 5 seconds, and requests and watches end only after
-    /// that. Use `close_within` if the runtime is about to end. A lock whose work has not ended within a second is
+    /// that. Use `close` if the runtime is about to end. A lock whose work has not ended within a second is
     /// released by that work, or expires. It expires if a write is in flight. The keys of a kept lease always stay until its TTL has passed.
     ///
     /// [`ErrorKind::Closed`]: crate::ErrorKind::Closed
-    pub fn close(&self) {
+    pub fn abort(&self) {
+        if !self.may_close() {
+            return;
+        }
         let shared = self.shared();
         shared.in_flight.stop_admitting();
         if !self.owner.closing.swap(true, Ordering::Relaxed) {
@@ -189,18 +223,6 @@ impl Client {
     ///
     /// Returns once all tasks of the client have ended. The result is true if all work and all requests have finished.
     /// If the future is dropped, closing continues in the background.
-    ///
-    /// ```
-    /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/support/example.rs"));
-    /// # fn main() { run(async |client| {
-    /// use d_engine_client::ErrorKind;
-    /// use std::time::Duration;
-    ///
-    /// client.put("greeting", "hello").await?;
-    /// assert!(client.close_within(Duration::from_secs(10)).await, "no call was in flight");
-    /// assert_eq!(client.get("greeting").await.unwrap_err().kind(), ErrorKind::Closed);
-    /// # Ok(()) }) }
-    /// ```
     pub async fn close_within(&self, timeout: Duration) -> bool {
         self.close_and_release_within(timeout, timeout).await
     }
@@ -209,8 +231,19 @@ impl Client {
     /// `for_releases`, even if that is longer. Intended for language bindings.
     #[doc(hidden)]
     pub async fn close_and_release_within(&self, timeout: Duration, for_releases: Duration) -> bool {
+        if !self.may_close() {
+            return false;
+        }
         let closed = Box::pin(self.close_in_time(bounded(timeout), bounded(for_releases)));
         self.shared().network.tasks.with_runtime(closed).await
+    }
+
+    fn may_close(&self) -> bool {
+        if self.is_view {
+            let subject = "closing a namespace or another view of a client has no effect";
+            self.shared().warn(subject, "close the client that was built");
+        }
+        !self.is_view
     }
 
     async fn close_in_time(&self, timeout: Duration, for_releases: Duration) -> bool {
@@ -224,6 +257,15 @@ impl Client {
         let ended_by = deadline.max(Instant::now() + TASK_SHUTDOWN_TIMEOUT);
         let ended = Box::pin(tokio::time::timeout_at(ended_by, shared.network.tasks.ended())).await;
         finished && ended.is_ok()
+    }
+
+    /// Waits until a member has responded, as [`ClientBuilder::connect`] does. Intended for language bindings.
+    ///
+    /// # Errors
+    /// The same as for `connect`.
+    #[doc(hidden)]
+    pub async fn check_connection(&self) -> Result<(), Error> {
+        self.ask_members(self.call_timeout()).await.map(drop)
     }
 
     /// Returns the last leader known to this client.
@@ -259,7 +301,7 @@ impl Client {
     }
 
     fn scoped(&self, change: impl FnOnce(Scope) -> Scope) -> Self {
-        Self { owner: Arc::clone(&self.owner), scope: change(self.scope.clone()) }
+        Self { owner: Arc::clone(&self.owner), scope: change(self.scope.clone()), is_view: true }
     }
 
     /// The timeout of a call that has no timeout of its own.

@@ -320,7 +320,7 @@ impl ClientBuilder {
     /// `Unauthenticated` if the user name or the password is wrong or missing.
     pub async fn connect(self) -> Result<Client, Error> {
         let client = self.build()?;
-        client.ask_members(client.settings().call_timeout).await?;
+        client.check_connection().await?;
         Ok(client)
     }
 

@@ -14,7 +14,7 @@ use super::claimant::printable;
 use super::election::{Election, Leadership};
 use super::queue::{is_recoverable, pause};
 use crate::connection::FAILED_PERIOD;
-use crate::types::{Error, ErrorKind, IntoBytes};
+use crate::types::{Error, ErrorKind, HoldState, IntoBytes};
 
 /// The pause after the first failure of the work. It doubles with each further one.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
@@ -52,6 +52,20 @@ impl Candidate {
         }
     }
 
+    /// Ends a term whose work has ended with `result`, and resigns. Returns true if the work is finished: it has
+    /// succeeded, and neither a loss nor a closing client had told it to stop. A failure is [noted](Self::note_failure),
+    /// unless such a stop has probably caused it.
+    pub async fn end_term(&mut self, term: &Leadership, result: Result<(), &str>) -> bool {
+        let state = term.hold_state();
+        if let (Err(error), None) = (result, state.loss()) {
+            self.note_failure(error);
+        }
+        // A leadership that cannot be released expires, so only a loss matters.
+        let resigned = term.claim.release("leadership", None).await;
+        let was_lost = resigned.is_err_and(|error| error.kind() == ErrorKind::LeaseNotFound);
+        result.is_ok() && state == HoldState::Held && !was_lost
+    }
+
     /// Campaigns until it is elected. Dropping the future withdraws the candidate.
     ///
     /// # Errors
@@ -64,6 +78,9 @@ impl Candidate {
                 let deadline = client.deadline(delay);
                 let paused = Box::pin(deadline.wait(std::future::pending::<()>()));
                 let _ = client.shared().network.tasks.with_runtime(paused).await;
+            }
+            if client.shared().claims.closing().is_cancelled() {
+                return Err(client.shared().explain(Error::closed("campaign")));
             }
             let generation = client.shared().generation();
             let error = match self.election.campaign(&self.value).await {
@@ -122,7 +139,7 @@ impl Election {
     /// | The work succeeds | Resigns, and returns its result |
     /// | The client is closed or [cancelled](crate::Client::cancelled_by) | Drops the work, resigns, and returns `None` |
     ///
-    /// Dropping the future resigns in the background. The election's [`timeout`](Self::timeout) does not apply.
+    /// Dropping the future resigns in the background.
     ///
     /// ```
     /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/support/example.rs"));
@@ -138,13 +155,17 @@ impl Election {
     /// ```
     ///
     /// # Errors
-    /// Only permanent errors, such as `InvalidArgument` for a name that is too long, or `WrongCluster`. A denied
-    /// permission, a wrong password and an exceeded quota are logged and retried.
+    /// Only permanent errors, such as `InvalidArgument` for a name that is too long or an election with a
+    /// [`timeout`](Self::timeout), or `WrongCluster`. A denied permission, a wrong password and an exceeded quota are
+    /// logged and retried.
     pub async fn lead<T, E: Display, F: Future<Output = Result<T, E>>>(
         &self,
         value: impl IntoBytes,
         mut work: impl FnMut(Arc<Leadership>) -> F,
     ) -> Result<Option<T>, Error> {
+        if self.timeout.is_some() {
+            return Err(Error::invalid("lead", "it campaigns without a timeout: remove the timeout of the election"));
+        }
         let mut candidate = self.candidate(value);
         let cancel = self.client.scope().cancel.clone().unwrap_or_default();
         let mut stopped = pin!(cancel.run_until_cancelled(self.client.shared().claims.closing().cancelled()));
@@ -158,17 +179,16 @@ impl Election {
                 },
             };
             let working = cancel.run_until_cancelled(term.0.while_leader(async { work(Arc::clone(&term.0)).await }));
-            let result = working.await.flatten().and_then(|result| {
-                // The work has probably failed only because its requests were cancelled too.
-                result
-                    .map_err(|error| (!cancel.is_cancelled()).then(|| candidate.note_failure(&error.to_string())))
-                    .ok()
-            });
-            // A leadership that cannot be released expires, so only a loss matters.
-            let resigned = term.0.claim.release("leadership", None).await;
-            let was_lost = resigned.is_err_and(|error| error.kind() == ErrorKind::LeaseNotFound);
-            if result.is_some() && !was_lost {
-                return Ok(result);
+            let result = working.await.flatten().map(|result| result.map_err(|error| error.to_string()));
+            match result {
+                Some(Ok(result)) => {
+                    if candidate.end_term(&term.0, Ok(())).await {
+                        return Ok(Some(result));
+                    }
+                }
+                // After a cancellation, the work has probably failed only because its requests were cancelled too.
+                Some(Err(error)) if !cancel.is_cancelled() => _ = candidate.end_term(&term.0, Err(&error)).await,
+                _ => drop(term.0.claim.release("leadership", None).await),
             }
         }
     }

@@ -60,12 +60,6 @@ impl Election {
         self
     }
 
-    /// Has no effect: [`campaign`](Self::campaign) always waits through outages.
-    #[must_use]
-    pub fn through_outages(self) -> Self {
-        self
-    }
-
     /// Waits until all earlier candidates are gone, and becomes the leader. Observers then receive `value`. To run
     /// work whenever this process leads, use [`lead`](Self::lead).
     ///
@@ -75,6 +69,7 @@ impl Election {
     /// The same as for [`Lock::acquire`](crate::Lock::acquire).
     pub async fn campaign(&self, value: impl IntoBytes) -> Result<Leadership, Error> {
         let (operation, queue) = ("campaign", self.queue.clone());
+        queue.check_name(operation)?;
         let value = value_of(operation, 1, value.into_bytes())?;
         let request = ClaimRequest { operation, noun: "leadership of", queue, permits: 1, value, ttl: self.ttl };
         let (claim, token) = Claim::win(&self.client, &request, self.timeout).await?;
@@ -86,14 +81,9 @@ impl Election {
     /// # Errors
     /// The same as for [`Client::range`].
     pub async fn leader(&self) -> Result<Option<ElectionLeader>, Error> {
-        let mut pages = self.client.range(self.queue.range()).pages();
-        let mut first: Option<(KeyValue, Epoch)> = None;
-        while let Some(page) = pages.next().await? {
-            let so_far = first.iter().map(|(kv, _)| kv);
-            let found = self.queue.first(so_far.chain(&page.kvs)).cloned();
-            first = found.map(|kv| (kv, page.header.epoch));
-        }
-        Ok(first.map(|(kv, epoch)| ElectionLeader::of(&kv, epoch)))
+        self.queue.check_name("leader")?;
+        let read = self.client.range(self.queue.range()).await?;
+        Ok(self.queue.first(&read.kvs).map(|kv| ElectionLeader::of(kv, read.header.epoch)))
     }
 
     /// Observes the leader: first the current one, then every change of the leader or its value. A slow reader may miss
@@ -102,6 +92,7 @@ impl Election {
     /// # Errors
     /// The same as for [`Client::cache`].
     pub async fn observe(&self) -> Result<ElectionObserver, Error> {
+        self.queue.check_name("observe")?;
         let cache = self.client.cache(self.queue.range()).await?;
         let status = cache.watch_status();
         let observation =
@@ -213,10 +204,11 @@ impl Leadership {
     }
 
     /// Like [`proclaim`](Self::proclaim), but with the [timeout](Client::within) and the
-    /// [cancellation](Client::cancelled_by) of `client`.
+    /// [cancellation](Client::cancelled_by) of `client`. Intended for language bindings.
     ///
     /// # Errors
     /// The same as for [`proclaim`](Self::proclaim).
+    #[doc(hidden)]
     pub async fn proclaim_by(&self, client: &Client, value: impl IntoBytes) -> Result<(), Error> {
         let check = || self.hold_state().check("proclaim", "leadership");
         check()?;
@@ -317,7 +309,10 @@ impl Observation {
         stream::unfold(Some(self), |observation| async move {
             let mut observation = observation?;
             loop {
-                let leader = observation.leader();
+                let leader = match observation.leader() {
+                    Ok(leader) => leader,
+                    Err(error) => return Some((Err(error), None)),
+                };
                 if observation.reported.as_ref() != Some(&leader) {
                     observation.reported = Some(leader.clone());
                     return Some((Ok(leader), Some(observation)));
@@ -331,10 +326,10 @@ impl Observation {
         .boxed()
     }
 
-    fn leader(&self) -> Option<ElectionLeader> {
+    fn leader(&self) -> Result<Option<ElectionLeader>, Error> {
         // The client has received responses, so it knows the epoch, and it accepts responses of that epoch only.
         let epoch = self.client.shared().state.lock().topology.epoch();
-        self.queue.first(self.cache.view().iter()).map(|kv| ElectionLeader::of(kv, epoch))
+        Ok(self.queue.first(self.cache.view()?.iter()).map(|kv| ElectionLeader::of(kv, epoch)))
     }
 }
 

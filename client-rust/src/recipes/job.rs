@@ -20,7 +20,7 @@ use super::fencing::FencingToken;
 use super::job_history::{History, MissReason};
 use super::queue::Queue;
 use crate::client::Client;
-use crate::requests::{Op, Range};
+use crate::requests::Op;
 use crate::types::{Error, KeyRange, KeyValue};
 
 const PREFIX: &str = "once/";
@@ -165,7 +165,7 @@ impl JobKeys {
 
     /// Finds the keys of the runs in progress among keys in ascending order.
     pub(super) fn holders_in<'a>(&self, kvs: &'a [KeyValue]) -> Vec<&'a KeyValue> {
-        let KeyRange { start, end } = self.holders.range();
+        let KeyRange { start, end, .. } = self.holders.range();
         let below = kvs[kvs.partition_point(|kv| kv.key < start)..].iter().take_while(|kv| kv.key < end);
         below.filter(|kv| self.holders.is_entry(kv)).collect()
     }
@@ -178,17 +178,6 @@ pub(super) fn store(key: &Bytes, value: String, retention: Option<Duration>) -> 
         Some(retention) => Op::put(key, value).ttl(retention),
         None => Op::put(key, value),
     }
-}
-
-/// Reads all pages of a range, and returns its keys with the epoch and the revision that they reflect.
-pub(super) async fn read_all(range: Range) -> Result<(Vec<KeyValue>, Epoch, Revision), Error> {
-    let (mut pages, mut kvs, mut first) = (range.pages(), Vec::new(), None);
-    while let Some(page) = pages.next().await? {
-        first = first.or(Some(page.header));
-        kvs.extend(page.kvs);
-    }
-    let header = first.unwrap_or_default();
-    Ok((kvs, header.epoch, header.revision))
 }
 
 /// 0 for a time before 1970.
@@ -206,7 +195,7 @@ impl Client {
     /// the job that is named `prefix` gets that job.
     ///
     /// # Errors
-    /// The same as for [`Range::all`].
+    /// The same as for [`range`](Self::range).
     pub async fn jobs(&self, prefix: &str) -> Result<BTreeMap<String, RunRecord>, Error> {
         let read = |end: &str| self.range(KeyRange::prefix(format!("{PREFIX}{prefix}{end}"))).all();
         let kvs = match read("").await {

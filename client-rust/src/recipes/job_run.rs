@@ -1,5 +1,6 @@
 //! A run that a caller has won, and the recording of its result.
 
+use std::fmt::Display;
 use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,7 +13,7 @@ use super::cluster_clock::ClusterClock;
 use super::job::{JobKeys, RunRecord, RunStatus, store};
 use super::job_history::History;
 use super::lock::LockGuard;
-use super::queue::pause;
+use super::queue::{lease_ended, pause};
 use crate::calls::{CLEANUP_TIMEOUT, Hold, HoldUse, KeyState, bounded};
 use crate::client::Client;
 use crate::lease::LeaseKeeper;
@@ -29,7 +30,7 @@ const OPERATION: &str = "finish";
 /// [overlap](crate::Once::overlap). Even then its lease is renewed until the run is finished or dropped, so that no
 /// other run starts beside it if the cluster has kept the lease.
 ///
-/// Dropping it without [`finish`](Self::finish) abandons the run.
+/// Dropping it without [`execute`](Self::execute) or [`finish`](Self::finish) abandons the run.
 #[derive(Debug)]
 #[must_use = "dropping it abandons the run"]
 pub struct JobRun {
@@ -63,6 +64,28 @@ impl JobRun {
     #[must_use]
     pub fn until_expiry(&self) -> Duration {
         self.guard.claim.hold().until_expiry()
+    }
+
+    /// Runs `work` [while the run is held](LockGuard::while_held), and [records](Self::finish) its result. If the run is
+    /// lost or the client is closed, the work is dropped and the run is abandoned.
+    ///
+    /// # Errors
+    /// `LeaseNotFound` if the run was lost or the client was closed; otherwise the error of the work; otherwise as
+    /// [`finish`](Self::finish).
+    pub async fn execute<T, E: From<Error> + Display>(&self, work: impl Future<Output = Result<T, E>>) -> Result<T, E> {
+        // A closing client also waits until the result is recorded.
+        let _running = self.guard.claim.begin_work();
+        let Some(result) = self.while_held(work).await else {
+            let stop = self.hold_state().check("execute", "run").err().unwrap_or_else(lease_ended);
+            // A run that cannot be released expires.
+            let _ = self.guard.claim.release("run", None).await;
+            return Err(stop.into());
+        };
+        let outcome = result.as_ref().map(drop).map_err(E::to_string);
+        match self.finish(outcome).await {
+            Err(error) if result.is_ok() || error.kind() == ErrorKind::LeaseNotFound => Err(error.into()),
+            _ => result,
+        }
     }
 
     /// Records the result, and releases the run's lease. Only the first call records anything. It succeeds once the

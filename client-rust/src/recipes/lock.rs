@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use d_engine_proto::{Epoch, LeaseId, defaults};
+use d_engine_proto::{LeaseId, defaults};
 
 use super::claimant::{LockStatus, this_process, value_of};
 use super::fencing::FencingToken;
@@ -71,29 +71,25 @@ impl Lock {
     }
 
     /// Sets the value of the holder's key, which identifies the holder to other clients. It replaces the default: the
-    /// user, host, process and [label](Self::label). A semaphore stores its number of permits before the value, and
-    /// allows at most 1024 bytes.
+    /// user, host and process. It cannot be combined with a [label](Self::label). A semaphore stores its number of permits
+    /// before the value, and allows at most 1024 bytes.
     pub fn value(mut self, value: impl IntoBytes) -> Self {
         self.value = Some(value.into_bytes());
-        self
-    }
-
-    /// Has no effect: [`acquire`](Self::acquire) always waits through outages.
-    pub fn through_outages(self) -> Self {
         self
     }
 
     /// Acquires the lock or one permit of the semaphore. Waiters are served in the order of their requests.
     ///
     /// A waiter keeps its place through outages, however long they last. If the cluster ends its lease, it rejoins the end
-    /// of the queue. Without a timeout, it fails like any other request if no node has ever responded to this client.
+    /// of the queue. It also waits for a cluster that has not started yet: to fail early instead, build the client with
+    /// [`connect`](crate::ClientBuilder::connect).
     ///
     /// Dropping the future gives up the place in the queue.
     ///
     /// # Errors
     /// `DeadlineExceeded` if the timeout passed; `FailedPrecondition` if the holders use another number of
-    /// [permits](Self::permits); `InvalidArgument` if an option is out of range; otherwise as [`Client::put`]. After an
-    /// error, the lock is not held and the place in the queue is given up.
+    /// [permits](Self::permits); `InvalidArgument` for an empty name or an invalid option; otherwise as [`Client::put`].
+    /// After an error, the lock is not held and the place in the queue is given up.
     pub async fn acquire(self) -> Result<LockGuard, Error> {
         let request = self.request()?;
         let (claim, token) = Claim::win(&self.client, &request, self.timeout).await?;
@@ -117,22 +113,6 @@ impl Lock {
         .await
     }
 
-    /// Like [`acquire_now`](Self::acquire_now), but returns `None` if another client holds the lock. Check for `None`
-    /// explicitly: `?` does not.
-    ///
-    /// Dropping the future releases the lock if it was acquired.
-    ///
-    /// # Errors
-    /// The same as for [`acquire`](Self::acquire).
-    pub async fn try_acquire(self) -> Result<Option<LockGuard>, Error> {
-        let request = self.request()?;
-        within(&self.client, OPERATION, self.timeout, async {
-            let won = Claim::try_win(&self.client, &request).await?;
-            Ok(won.map(|(claim, token)| LockGuard { claim, token }))
-        })
-        .await
-    }
-
     /// Reads who holds the name and who waits for it, with the client's default consistency. The options of this lock
     /// do not matter: it also shows a semaphore or an election of the same name.
     ///
@@ -147,15 +127,12 @@ impl Lock {
     /// ```
     ///
     /// # Errors
-    /// The same as for [`Range::all`](crate::Range::all).
+    /// The same as for [`Client::range`].
     pub async fn status(&self) -> Result<LockStatus, Error> {
-        let mut pages = self.client.range(self.queue.range()).pages();
-        let (mut entries, mut epoch) = (Vec::new(), Epoch(0));
-        while let Some(page) = pages.next().await? {
-            epoch = page.header.epoch;
-            entries.extend(page.kvs.into_iter().filter(|kv| self.queue.is_entry(kv)));
-        }
-        Ok(LockStatus::of_keys(entries, epoch))
+        self.queue.check_name("status")?;
+        let mut read = self.client.range(self.queue.range()).await?;
+        read.kvs.retain(|kv| self.queue.is_entry(kv));
+        Ok(LockStatus::of_keys(read.kvs, read.header.epoch))
     }
 
     /// Validates the options, and builds the request.
@@ -165,7 +142,11 @@ impl Lock {
         if !(1..=Self::PERMITS_MAX).contains(&permits) {
             return invalid(format!("the number of permits is {permits}: it must be from 1 to {}", Self::PERMITS_MAX));
         }
+        self.queue.check_name(OPERATION)?;
         check_label(OPERATION, &self.label)?;
+        if self.value.is_some() && !self.label.is_empty() {
+            return invalid("the lock has a value, which leaves no place for a label: remove one of them".to_owned());
+        }
         if let Some(value) = self.value.as_ref().filter(|value| permits > 1 && value.len() > SEMAPHORE_VALUE_BYTES_MAX)
         {
             let bytes = value.len();
@@ -284,7 +265,7 @@ impl LockGuard {
     }
 
     /// Runs `work` while the lock is held, and drops it when the lock is lost or released. Returns `None` unless the lock
-    /// was held until the work had finished. It does not release the lock.
+    /// was held until the work had finished, and the client had not begun to close. It does not release the lock.
     ///
     /// Once [`is_held`](Self::is_held) is false, the work is not polled again. If it is running at that moment, it stops
     /// at its next request for keys or leases, which is not sent, or when it next awaits a watch, a cache or an
@@ -376,12 +357,14 @@ impl Client {
     /// ```
     /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/support/example.rs"));
     /// # fn main() { run(async |client| {
+    /// use d_engine_client::ErrorKind;
+    ///
     /// let uploads = client.semaphore("locks/uploads", 2);
     /// let first = uploads.clone().acquire().await?;
     /// let _second = uploads.clone().acquire().await?;
-    /// assert!(uploads.clone().try_acquire().await?.is_none());
+    /// assert!(uploads.clone().acquire_now().await.is_err_and(|error| error.kind() == ErrorKind::Locked));
     /// first.release().await?;
-    /// assert!(uploads.try_acquire().await?.is_some());
+    /// let _third = uploads.acquire_now().await?;
     /// # Ok(()) }) }
     /// ```
     pub fn semaphore(&self, name: impl IntoBytes, permits: u32) -> Lock {

@@ -18,7 +18,7 @@ use tokio::sync::OwnedSemaphorePermit;
 use super::claimant::{printable, this_process};
 use super::cluster_clock::ClusterClock;
 use super::fencing::FencingToken;
-use super::job::{JobKeys, RunRecord, RunStatus, UNIX_MS_MAX, from_unix_ms, read_all, store, unix_ms};
+use super::job::{JobKeys, RunRecord, RunStatus, UNIX_MS_MAX, from_unix_ms, store, unix_ms};
 use super::job_history::{History, MissReason};
 use super::job_run::JobRun;
 use super::lock::{CLAIM_TTL, LockGuard, check_label};
@@ -58,7 +58,7 @@ pub struct Once {
 #[derive(Debug)]
 #[must_use = "only the winner may run the job"]
 pub enum OnceResult {
-    /// The caller has won: it runs the job, and then calls [`JobRun::finish`].
+    /// The caller has won: it runs the job with [`JobRun::execute`].
     Won(Box<JobRun>),
     /// The caller must not run the job.
     Skipped {
@@ -70,7 +70,7 @@ pub enum OnceResult {
 }
 
 impl OnceResult {
-    /// The warning that the caller should log, after the name of the job and the scheduled time. A skip has no warning
+    /// The warning that the client has logged, after the name of the job and the scheduled time. A skip has no warning
     /// only if its time is running or has succeeded elsewhere. A winner is warned of the missed times that it has
     /// found.
     #[must_use]
@@ -221,7 +221,7 @@ impl Once {
         self
     }
 
-    /// Claims the scheduled time.
+    /// Claims the scheduled time, and logs a [warning](OnceResult::warning) if a run is skipped or was missed.
     ///
     /// If the future is dropped, or an error has an unknown outcome, the time may have been won. That run is abandoned.
     ///
@@ -247,7 +247,13 @@ impl Once {
             let late = late.with_message("timed out: the winner was still running, or the cluster did not respond");
             Err(with_outage(late, progress.outage.take()))
         });
-        result.map_err(|error| if progress.unused_leases.is_empty() { error } else { error.in_doubt() })
+        let result =
+            result.map_err(|error| if progress.unused_leases.is_empty() { error } else { error.in_doubt() })?;
+        if let Some(warning) = result.warning() {
+            let (name, time) = (printable(self.name.as_bytes()), utc(self.scheduled));
+            self.client.shared().warn(&format!("job \"{name}\" at {time}"), &warning);
+        }
+        Ok(result)
     }
 
     /// Reads the job's keys and tries to win, in a loop. Apart from errors, each further round follows a run that
@@ -310,18 +316,16 @@ impl Once {
     async fn next_step(&self, progress: &mut Progress) -> Result<Step, Error> {
         let range = self.client.range(self.keys.range()).min_revision(progress.seen);
         // A stale read could show a run that has ended, and this time would be skipped for nothing.
-        let read = match read_all(range.clone().consistency(Consistency::Linearizable)).await {
+        let read = match range.clone().consistency(Consistency::Linearizable).await {
             // The servers may enforce another consistency.
-            Err(error) if error.kind() == ErrorKind::FailedPrecondition && !error.is_permission_denied() => {
-                read_all(range).await
-            }
+            Err(error) if error.kind() == ErrorKind::FailedPrecondition && !error.is_permission_denied() => range.await,
             read => read,
         };
-        let (kvs, epoch, revision) = read.map_err(|error| {
+        let read = read.map_err(|error| {
             error.for_operation(OPERATION, &format!("could not read job \"{}\"", printable(self.name.as_bytes())))
         })?;
-        progress.seen = revision;
-        self.decide(&kvs, epoch, &progress.unused_leases)
+        progress.seen = read.header.revision;
+        self.decide(&read.kvs, read.header.epoch, &progress.unused_leases)
     }
 
     fn decide(&self, kvs: &[KeyValue], epoch: Epoch, unused_leases: &[LeaseId]) -> Result<Step, Error> {
@@ -472,12 +476,12 @@ impl Client {
     /// ```
     /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/support/example.rs"));
     /// # fn main() { run(async |client| {
-    /// # async fn send_report(_: d_engine_client::FencingToken) -> Result<(), String> { Ok(()) }
+    /// # async fn send_report(_: d_engine_client::FencingToken) -> Result<(), d_engine_client::Error> { Ok(()) }
     /// # let midnight = std::time::UNIX_EPOCH + std::time::Duration::from_secs(1_767_225_600);
     /// use d_engine_client::OnceResult;
     ///
     /// match client.once("report", midnight).claim().await? {
-    ///     OnceResult::Won(run) => run.finish(send_report(run.token()).await).await?,
+    ///     OnceResult::Won(run) => run.execute(send_report(run.token())).await?,
     ///     OnceResult::Skipped { reason, record } => println!("{}: {}", reason.name(), record.holder),
     /// }
     /// # Ok(()) }) }
@@ -508,6 +512,32 @@ fn is_outage(error: &Error) -> bool {
     error.kind() != ErrorKind::LeaseNotFound && is_recoverable(error)
 }
 
+/// The time in the format of RFC 3339, with milliseconds only if it has some.
+fn utc(time: SystemTime) -> String {
+    let (ms, is_leap) =
+        (unix_ms(time), |year: u64| year.is_multiple_of(4) && (!year.is_multiple_of(100) || year.is_multiple_of(400)));
+    let (mut year, mut month, mut day) = (1970, 0, ms / 86_400_000);
+    loop {
+        let days = [31, 28 + u64::from(is_leap(year)), 31, 30, 31, 30, 31, 31, 30, 31, 30, 31][month];
+        let Some(later) = day.checked_sub(days) else { break };
+        (year, month, day) = (year + u64::from(month == 11), (month + 1) % 12, later);
+    }
+    let (hour, minute, second) = (ms / 3_600_000 % 24, ms / 60_000 % 60, ms / 1000 % 60);
+    let fraction = if ms.is_multiple_of(1000) { String::new() } else { format!(".{:03}", ms % 1000) };
+    format!("{year}-{:02}-{:02}T{hour:02}:{minute:02}:{second:02}{fraction}Z", month + 1, day + 1)
+}
+
 fn rejected(message: String) -> Error {
     Error::new(OPERATION, ErrorKind::FailedPrecondition, Outcome::NotApplied, message)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_scheduled_time_is_logged_in_utc() {
+        assert_eq!(utc(from_unix_ms(1_767_225_600_000)), "2026-01-01T00:00:00Z");
+        assert_eq!(utc(from_unix_ms(1_709_251_199_007)), "2024-02-29T23:59:59.007Z");
+    }
 }

@@ -56,6 +56,14 @@ impl Queue {
         &self.prefix[..self.prefix.len() - 1]
     }
 
+    /// Rejects an empty name. It is usually a variable that was not set, and would exclude none of the real holders.
+    pub(super) fn check_name(&self, operation: &'static str) -> Result<(), Error> {
+        if self.name().is_empty() {
+            return Err(Error::invalid(operation, "the name of the lock, semaphore or election is empty"));
+        }
+        Ok(())
+    }
+
     pub(crate) fn range(&self) -> KeyRange {
         KeyRange::prefix(&self.prefix)
     }
@@ -110,15 +118,7 @@ pub(crate) struct Claim {
 type Attempt = Result<(Claim, FencingToken), (QueueEntry, Blockers)>;
 
 impl Claim {
-    /// Returns a claim if the name is free.
-    pub(super) async fn try_win(
-        client: &Client,
-        request: &ClaimRequest,
-    ) -> Result<Option<(Self, FencingToken)>, Error> {
-        Ok(Self::attempt(client, request).await?.ok())
-    }
-
-    /// As [`try_win`](Self::try_win), but fails with an error of this `kind` that names the holders: `Locked`, or
+    /// Returns a claim if the name is free, or fails with an error of this `kind` that names the holders: `Locked`, or
     /// `DeadlineExceeded` for a timeout of zero.
     pub(super) async fn win_at_once(
         client: &Client,
@@ -158,8 +158,7 @@ impl Claim {
 
     /// Joins a queue, and waits for this claimant's turn. Dropping the future leaves the queue.
     ///
-    /// It waits through outages, and joins again if it has lost its entry. But without a `timeout`, a client that has
-    /// never reached its cluster gets the error of its first request, as there may be no node at the addresses.
+    /// It waits through outages, and joins again if it has lost its entry.
     pub(super) async fn win(
         client: &Client,
         request: &ClaimRequest,
@@ -172,7 +171,6 @@ impl Claim {
                 return Self::win_at_once(client, request, ErrorKind::DeadlineExceeded).await;
             }
             let (mut lease, mut retries) = (None, 0);
-            let has_reached_cluster = || client.shared().state.lock().topology.is_discovered();
             loop {
                 let generation = client.shared().generation();
                 let joined = Self::join_again(client, request, &mut lease).await;
@@ -187,8 +185,7 @@ impl Claim {
                     },
                     Err(error) => error,
                 };
-                let may_retry = timeout.is_some() || has_reached_cluster();
-                if !may_retry || !(is_recoverable(&error) || client.shared().is_followed_restore(&error, generation)) {
+                if !(is_recoverable(&error) || client.shared().is_followed_restore(&error, generation)) {
                     return Err(error);
                 }
                 outage = Some(error);

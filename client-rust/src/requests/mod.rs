@@ -9,7 +9,9 @@ mod counter;
 mod maintenance;
 mod membership;
 mod nodes;
+mod page;
 mod range;
+mod range_checks;
 mod raw;
 mod read;
 mod txn;
@@ -19,11 +21,12 @@ pub use counter::{Increment, IncrementResponse};
 pub use maintenance::{Compact, CompactResponse};
 pub use membership::{ChangeMember, ChangeMemberResponse, TransferLeadership, TransferLeadershipResponse};
 pub use nodes::{CheckFinding, CheckResponse, MemberCheck, Snapshot};
-pub use range::{Pages, Range, RangeResponse};
+pub use page::Paging;
+pub use range::{Pages, Range, RangePage, RangeResponse};
 pub use raw::Request;
 pub use read::{Get, GetMany, GetManyResponse, GetResponse};
 pub(crate) use read::{ReadOptions, read_methods, rest_of_limit};
-pub use txn::{Compare, Op, Relation, Txn, TxnCall, TxnResponse, TxnResult};
+pub use txn::{Compare, Op, RANGE_CUT_SHORT, RangeCutShort, Relation, Txn, TxnCall, TxnResponse, TxnResult};
 pub use write::{
     CompareAndSwap, CompareAndSwapResponse, Delete, DeleteRange, DeleteRangeResponse, DeleteResponse, Put, PutResponse,
 };

@@ -1,18 +1,19 @@
-//! Reads of key ranges, page by page.
+//! Reads of key ranges: as a whole, page by page, or one page at a time with a cursor.
 
 use std::future::IntoFuture;
 
-use d_engine_proto::{Revision, v1};
+use d_engine_proto::v1;
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, Stream, stream};
 
-use super::read::{ReadOptions, rest_of_limit};
+use super::page::Paging;
+use super::read::ReadOptions;
 use super::read_methods;
 use crate::client::Client;
-use crate::types::{Error, ErrorKind, Header, KeyRange, KeyValue};
+use crate::types::{Error, Header, KeyRange, KeyValue};
 
-/// A read of a range of keys at one revision. Await it for the first page, whose size is [limited](Client::range), or
-/// use [`pages`](Self::pages) or [`all`](Self::all).
+/// A read of a range of keys at one revision. Await it for all keys, or read them in parts with [`pages`](Self::pages)
+/// or [`page`](Self::page).
 #[derive(Clone, Debug)]
 #[must_use = "a request is sent when awaited"]
 pub struct Range {
@@ -26,18 +27,17 @@ pub struct Range {
     read: ReadOptions,
 }
 
-/// One page of a range.
+/// The keys of a range, or of one of its [pages](Range::pages).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RangeResponse {
-    /// The responding node, and the revision that the page reflects. Read further pages at this revision for a
-    /// consistent result.
+    /// The responding node, and the revision that the keys reflect.
     pub header: Header,
     /// The keys, in the requested order.
     pub kvs: Vec<KeyValue>,
-    /// Number of keys in the range. Known only if the page contains all of them, or for
+    /// Number of keys in the range. Known only if `kvs` contains all of them, or for
     /// [`count_only`](Range::count_only).
     pub count: Option<u64>,
-    /// The part of the range after this page, or `None` if this is the last page.
+    /// The part of the range after `kvs`, if a limit or the end of a page has left keys out.
     pub rest: Option<KeyRange>,
 }
 
@@ -46,7 +46,7 @@ impl RangeResponse {
         let rest = response.more.then(|| {
             let (start, end) =
                 if descending { (range.start.clone(), response.next) } else { (response.next, range.end.clone()) };
-            KeyRange { start, end }
+            KeyRange::between(start, end)
         });
         Self {
             header: response.header.unwrap_or_default().into(),
@@ -57,10 +57,21 @@ impl RangeResponse {
     }
 }
 
+/// One page of a range; see [`Range::page`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RangePage {
+    /// The responding node, and the revision that the page reflects.
+    pub header: Header,
+    /// The keys, in the requested order.
+    pub kvs: Vec<KeyValue>,
+    /// The cursor of the next page, or `None` if this is the last page. It is opaque text that is safe in a URL.
+    pub cursor: Option<String>,
+}
+
 impl Range {
     read_methods!();
 
-    /// Returns at most this many keys, over all pages.
+    /// Returns at most this many keys in total. For [`page`](Self::page), it is the size of the page. 0 means no limit.
     pub fn limit(mut self, keys: u64) -> Self {
         self.limit = keys;
         self
@@ -78,16 +89,15 @@ impl Range {
         self
     }
 
-    /// Returns only the number of keys in the whole range.
+    /// Returns only the number of keys in the whole range. Cannot be combined with a [`limit`](Self::limit).
     pub fn count_only(mut self) -> Self {
         self.count_only = true;
         self
     }
 
-    /// Makes [`pages`](Self::pages) and [`all`](Self::all) continue if the revision of the first page is compacted
-    /// before the last page is read. Reading resumes after the last key, at the current revision. Each key is returned
-    /// at most once, but the pages then reflect more than one revision. Has no effect on a read at a past
-    /// [`revision`](Self::revision).
+    /// Continues if the revision of the first page is compacted before the last page is read. Reading resumes after the
+    /// last key, at the current revision. Each key is returned at most once, but the keys then reflect more than one
+    /// revision. Cannot be combined with a past [`revision`](Self::revision).
     pub fn through_compaction(mut self) -> Self {
         self.through_compaction = true;
         self
@@ -97,28 +107,55 @@ impl Range {
     /// as long as they are configured to. An application that takes longer between the first page and the last gets the
     /// error `Compacted`, unless it reads [`through_compaction`](Self::through_compaction).
     #[must_use]
-    pub fn pages(mut self) -> Pages {
-        self.through_compaction &= self.read.revision == Revision(0);
-        Pages { next: Some(self) }
+    pub fn pages(self) -> Pages {
+        Pages { range: self, cursor: Some(String::new()) }
     }
 
-    /// Reads the whole range at one revision into memory, page by page. The timeout applies to each page.
+    /// Reads one page: the first without a `cursor`, and otherwise the one after the page that returned the cursor. A page
+    /// has at most [`limit`](Self::limit) keys, and at most 10 000 keys and 1 MiB, or a single larger key. All pages
+    /// reflect the revision of the first, as those of [`pages`](Self::pages) do. Any client can continue with a cursor.
+    ///
+    /// ```
+    /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/support/example.rs"));
+    /// # fn main() { run(async |client| {
+    /// use d_engine_client::KeyRange;
+    ///
+    /// for user in ["a", "b", "c"] {
+    ///     client.put(format!("users/{user}"), "active").await?;
+    /// }
+    /// let users = || client.range(KeyRange::prefix("users/")).limit(2);
+    /// let first = users().page(None).await?;
+    /// let second = users().page(first.cursor.as_deref()).await?;
+    /// assert_eq!((first.kvs.len(), second.kvs.len(), second.cursor), (2, 1, None));
+    /// # Ok(()) }) }
+    /// ```
     ///
     /// # Errors
-    /// The same as for [`Client::get`], and also `Compacted` if the revision of the first page is compacted before the
-    /// last page was read, see [`pages`](Self::pages).
-    pub async fn all(self) -> Result<Vec<KeyValue>, Error> {
-        let mut pages = self.pages();
-        let mut kvs = Vec::new();
-        while let Some(page) = pages.next().await? {
-            kvs.extend(page.kvs);
-        }
-        Ok(kvs)
+    /// The same as for [`Client::range`], and also `InvalidArgument` for a cursor that is not from this range.
+    pub async fn page(self, cursor: Option<&str>) -> Result<RangePage, Error> {
+        let paging = Paging { limit_is_total: false, ..self.paging() };
+        let (RangeResponse { header, kvs, .. }, cursor) = self.fetch(cursor.unwrap_or_default(), paging).await?;
+        Ok(RangePage { header, kvs, cursor })
     }
 
-    async fn fetch(&self) -> Result<RangeResponse, Error> {
-        let response = self.client.call(&mut self.message(), self.read.policy()).await?;
-        Ok(RangeResponse::of(response, &self.range, self.descending))
+    /// Like awaiting the range, but returns only its keys.
+    ///
+    /// # Errors
+    /// The same as for [`Client::range`].
+    pub async fn all(self) -> Result<Vec<KeyValue>, Error> {
+        Ok(self.await?.kvs)
+    }
+
+    fn paging(&self) -> Paging {
+        Paging { limit_is_total: true, through_compaction: self.through_compaction }
+    }
+
+    async fn fetch(&self, cursor: &str, paging: Paging) -> Result<(RangeResponse, Option<String>), Error> {
+        if self.count_only && self.limit != 0 {
+            return Err(Error::invalid("range", "a count covers the whole range: remove the limit"));
+        }
+        let (page, cursor) = self.client.request_page(self.message(), cursor, paging, Some(self.read.timeout)).await?;
+        Ok((RangeResponse::of(page, &self.range, self.descending), cursor))
     }
 
     fn message(&self) -> v1::RangeRequest {
@@ -132,18 +169,6 @@ impl Range {
             count_only: self.count_only,
         }
     }
-
-    /// The request for the page after `page`, at the same revision; `None` if there is none or the limit is reached.
-    fn after(mut self, page: &RangeResponse) -> Option<Self> {
-        self.range = page.rest.clone()?;
-        self.limit = rest_of_limit(self.limit, page.kvs.len())?;
-        let revision = page.header.revision;
-        // Revision 0 means the current one. A page has that revision only if the store is empty, and then nothing is
-        // left to read.
-        self.read.revision = revision;
-        self.read.min_revision = self.read.min_revision.max(revision);
-        Some(self)
-    }
 }
 
 impl IntoFuture for Range {
@@ -151,14 +176,27 @@ impl IntoFuture for Range {
     type IntoFuture = BoxFuture<'static, Self::Output>;
 
     fn into_future(self) -> Self::IntoFuture {
-        async move { self.fetch().await }.boxed()
+        async move {
+            let (mut whole, mut cursor) = self.fetch("", self.paging()).await?;
+            while let Some(next) = cursor.take() {
+                let page;
+                (page, cursor) = self.fetch(&next, self.paging()).await?;
+                whole.kvs.extend(page.kvs);
+                whole.count = page.rest.is_none().then_some(whole.kvs.len() as u64);
+                (whole.header, whole.rest) = (page.header, page.rest);
+            }
+            Ok(whole)
+        }
+        .boxed()
     }
 }
 
 /// The pages of a range, all at the revision of the first; see [`Range::pages`].
 #[derive(Clone, Debug)]
 pub struct Pages {
-    next: Option<Range>,
+    range: Range,
+    /// Empty before the first page, and `None` after the last.
+    cursor: Option<String>,
 }
 
 impl Pages {
@@ -167,22 +205,14 @@ impl Pages {
     /// Dropping the future loses nothing: the next call requests the page again.
     ///
     /// # Errors
-    /// The same as for [`Range::all`].
+    /// The same as for [`Client::range`].
     pub async fn next(&mut self) -> Result<Option<RangeResponse>, Error> {
-        let Some(request) = &mut self.next else { return Ok(None) };
-        let page = match request.fetch().await {
-            Err(error) if request.through_compaction && error.kind() == ErrorKind::Compacted => {
-                request.read.revision = Revision(0);
-                request.fetch().await?
-            }
-            page => page?,
-        };
-        self.next = self.next.take().and_then(|request| request.after(&page));
+        let Some(cursor) = &self.cursor else { return Ok(None) };
+        let (page, cursor) = self.range.fetch(cursor, self.range.paging()).await?;
+        self.cursor = cursor;
         Ok(Some(page))
     }
-}
 
-impl Pages {
     /// The pages as a stream, which ends with the last page or the first error.
     pub fn into_stream(self) -> impl Stream<Item = Result<RangeResponse, Error>> + Send + 'static {
         stream::try_unfold(self, |mut pages| async move { Ok(pages.next().await?.map(|page| (page, pages))) })
@@ -190,8 +220,8 @@ impl Pages {
 }
 
 impl Client {
-    /// Reads a range of keys. Awaiting it returns the first page, with at most 10 000 keys and 1 MiB, or a single
-    /// larger key; [`rest`](RangeResponse::rest) is the remaining range. [`all`](Range::all) reads everything.
+    /// Reads every key of a range, or as many as its [`limit`](Range::limit) allows, at one revision. A large range takes
+    /// several requests, and the timeout applies to each. To keep less in memory, use [`pages`](Range::pages).
     ///
     /// ```
     /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/support/example.rs"));
@@ -201,16 +231,14 @@ impl Client {
     /// for host in ["a", "b", "c"] {
     ///     client.put(format!("services/{host}"), "up").await?;
     /// }
-    /// let page = client.range(KeyRange::prefix("services/")).limit(2).await?;
-    /// assert_eq!(page.kvs.len(), 2);
-    /// assert!(page.rest.is_some());
-    /// let all = client.range(KeyRange::prefix("services/")).all().await?;
-    /// assert_eq!(all.len(), 3);
+    /// assert_eq!(client.range(KeyRange::prefix("services/")).await?.kvs.len(), 3);
+    /// assert_eq!(client.range(KeyRange::prefix("services/")).limit(2).await?.kvs.len(), 2);
     /// # Ok(()) }) }
     /// ```
     ///
     /// # Errors
-    /// The same as for [`get`](Self::get).
+    /// The same as for [`get`](Self::get), and also `Compacted` if the revision of the first page is compacted before the
+    /// last page was read: see [`pages`](Range::pages).
     pub fn range(&self, range: KeyRange) -> Range {
         Range {
             client: self.clone(),
@@ -241,20 +269,5 @@ mod tests {
         assert_eq!(RangeResponse::of(page(false, b""), &range, false).rest, None);
         assert_eq!(RangeResponse::of(page(true, b"f"), &range, false).rest, Some(KeyRange::between("f", "m")));
         assert_eq!(RangeResponse::of(page(true, b"f"), &range, true).rest, Some(KeyRange::between("a", "f")));
-    }
-
-    #[tokio::test]
-    async fn pages_go_on_at_the_first_revision_until_the_limit() {
-        let client = Client::builder().endpoints(["127.0.0.1:1"]).build().unwrap();
-        let request = client.range(KeyRange::prefix("k")).limit(3).min_revision(Revision(4));
-        let kv = KeyValue::from(v1::KeyValue::default());
-        let mut answer = RangeResponse::of(page(true, b"k2"), &request.range, false);
-        answer.header.revision = Revision(9);
-        answer.kvs = vec![kv.clone(), kv.clone()];
-        let next = request.after(&answer).unwrap();
-        assert_eq!((next.limit, next.read.revision, next.read.min_revision), (1, Revision(9), Revision(9)));
-        assert_eq!(next.range, KeyRange::between("k2", "l"));
-        answer.kvs = vec![kv];
-        assert!(next.after(&answer).is_none(), "the limit is reached");
     }
 }

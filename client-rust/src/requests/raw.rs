@@ -9,6 +9,7 @@ use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, TryFutureExt};
 
 use super::counter::{explain_older_server, has_increment};
+use super::range_checks::{has_range, mark_cut_ranges, prepare_deletion, prepare_txn};
 use super::read::served_by;
 use super::txn::is_read_only;
 use super::write::write;
@@ -39,7 +40,31 @@ impl IntoFuture for Request {
     type Output = Result<Reply, Error>;
     type IntoFuture = BoxFuture<'static, Self::Output>;
 
-    fn into_future(self) -> Self::IntoFuture {
+    fn into_future(mut self) -> Self::IntoFuture {
+        let prepared = match &mut self.request {
+            operation::Request::DeleteRange(delete) => prepare_deletion(v1::DeleteRangeRequest::OPERATION, delete),
+            operation::Request::Txn(txn) => prepare_txn(txn),
+            _ => Ok(()),
+        };
+        match (prepared, &self.request) {
+            (Err(error), _) => std::future::ready(Err(error)).boxed(),
+            (Ok(()), operation::Request::Txn(txn)) if has_range(txn) => {
+                let (sent, replied) = (txn.clone(), self.send());
+                Box::pin(async move {
+                    let mut reply = replied.await?;
+                    if let Reply::Txn(response) = &mut reply {
+                        mark_cut_ranges(&sent, response);
+                    }
+                    Ok(reply)
+                })
+            }
+            (Ok(()), _) => self.send(),
+        }
+    }
+}
+
+impl Request {
+    fn send(self) -> ReplyFuture {
         use operation::Request as Operation;
         let Self { client, request, timeout } = self;
         match request {
@@ -89,18 +114,25 @@ fn writes<R: Unary>(client: Client, mut request: R, timeout: Duration, reply: fn
 }
 
 fn reads<R: Unary>(client: Client, mut request: R, timeout: Duration, reply: fn(R::Reply) -> Reply) -> ReplyFuture {
+    Box::pin(async move {
+        let policy = read_policy(&client, &mut request, timeout)?;
+        client.call(&mut request, policy).await.map(reply)
+    })
+}
+
+/// Gives a read without a consistency the client's default, and returns the policy of its call.
+pub(super) fn read_policy<R: Unary>(client: &Client, request: &mut R, timeout: Duration) -> Result<CallPolicy, Error> {
     let mut consistency = client.settings().consistency;
     if let Some(options) = request.read_options() {
         let options = options.get_or_insert_default();
         let Ok(requested) = v1::Consistency::try_from(options.consistency) else {
             let message = format!("{} is not a consistency: use linearizable, lease or eventual", options.consistency);
-            return std::future::ready(Err(Error::invalid(R::OPERATION, message))).boxed();
+            return Err(Error::invalid(R::OPERATION, message));
         };
         consistency = Consistency::from_wire(requested).or(consistency);
         options.set_consistency(Consistency::to_wire(consistency));
     }
-    let policy = CallPolicy { served_by: served_by(consistency), idempotency: Idempotency::NoSideEffects, timeout };
-    Box::pin(async move { client.call(&mut request, policy).await.map(reply) })
+    Ok(CallPolicy { served_by: served_by(consistency), idempotency: Idempotency::NoSideEffects, timeout })
 }
 
 fn asks_any<R: Unary>(client: Client, mut request: R, timeout: Duration, reply: fn(R::Reply) -> Reply) -> ReplyFuture {
@@ -112,6 +144,9 @@ impl Client {
     /// Sends an operation given as a protocol message and returns the response message. Routing, retries, session and
     /// namespace are those of the operation's own method: session fields are overwritten, and a read without a
     /// consistency uses the client's default. Only one page of a range is read.
+    ///
+    /// A range deletion with an empty bound is rejected: use [`KeyRange::OPEN_END`](crate::KeyRange::OPEN_END). In a
+    /// transaction, a range that was [cut short](crate::RangeCutShort) has `more` set, and no keys.
     ///
     /// ```
     /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/support/example.rs"));

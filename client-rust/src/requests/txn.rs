@@ -1,5 +1,6 @@
 //! Transactions: conditions, and two lists of operations, one of which is applied atomically.
 
+use std::fmt;
 use std::future::IntoFuture;
 use std::time::Duration;
 
@@ -10,6 +11,7 @@ use futures_util::future::BoxFuture;
 
 use super::counter::{IncrementResponse, explain_older_server, has_increment};
 use super::range::RangeResponse;
+use super::range_checks::{is_cut_short, prepare_txn};
 use super::read::{GetResponse, ReadOptions};
 use super::read_methods;
 use super::write::{DeleteRangeResponse, DeleteResponse, PutResponse, ttl_ms, write};
@@ -94,13 +96,23 @@ impl Compare {
 }
 
 /// An operation of a transaction. It sees the writes of the operations before it.
+///
+/// An option that does not apply to the operation fails the transaction with `InvalidArgument`, before it is sent.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Op(txn_operation::Operation);
+pub struct Op {
+    operation: txn_operation::Operation,
+    /// Why an option was rejected.
+    misuse: Option<&'static str>,
+}
 
 impl Op {
+    fn of(operation: txn_operation::Operation) -> Self {
+        Self { operation, misuse: None }
+    }
+
     /// Writes a key. Two puts or increments of one key in a branch are rejected.
     pub fn put(key: impl IntoBytes, value: impl IntoBytes) -> Self {
-        Self(txn_operation::Operation::Put(v1::PutRequest {
+        Self::of(txn_operation::Operation::Put(v1::PutRequest {
             key: key.into_bytes(),
             value: value.into_bytes(),
             ..v1::PutRequest::default()
@@ -111,95 +123,101 @@ impl Op {
     /// nothing. Two puts or increments of one key in a branch are rejected.
     pub fn increment(key: impl IntoBytes, delta: i64) -> Self {
         let key = key.into_bytes();
-        Self(txn_operation::Operation::Increment(v1::IncrementRequest { key, delta, ..Default::default() }))
+        Self::of(txn_operation::Operation::Increment(v1::IncrementRequest { key, delta, ..Default::default() }))
     }
 
     /// Reads a key.
     pub fn get(key: impl IntoBytes) -> Self {
-        Self(txn_operation::Operation::Get(v1::GetRequest { key: key.into_bytes(), read: None }))
+        Self::of(txn_operation::Operation::Get(v1::GetRequest { key: key.into_bytes(), read: None }))
     }
 
-    /// Reads the first page of a range.
+    /// Reads a range. All ranges of a transaction together return at most 10 000 keys and 1 MiB, and the result of one that
+    /// does not fit is [`RangeCutShort`]. To read keys and delete them, use [`delete_range`](Self::delete_range) with
+    /// [`return_previous`](Self::return_previous): a read that is followed by an overlapping range deletion is rejected.
     #[must_use]
     pub fn range(range: KeyRange) -> Self {
         let range = Some(range.into());
-        Self(txn_operation::Operation::Range(v1::RangeRequest { range, ..v1::RangeRequest::default() }))
+        Self::of(txn_operation::Operation::Range(v1::RangeRequest { range, ..v1::RangeRequest::default() }))
     }
 
     /// Deletes a key.
     pub fn delete(key: impl IntoBytes) -> Self {
         let key = key.into_bytes();
-        Self(txn_operation::Operation::Delete(v1::DeleteRequest { key, ..Default::default() }))
+        Self::of(txn_operation::Operation::Delete(v1::DeleteRequest { key, ..Default::default() }))
     }
 
-    /// Deletes all keys of a range.
+    /// Deletes all keys of a range, as [`Client::delete_range`] does.
     #[must_use]
     pub fn delete_range(range: KeyRange) -> Self {
-        let range = Some(range.into());
-        Self(txn_operation::Operation::DeleteRange(v1::DeleteRangeRequest { range, ..Default::default() }))
+        let range = Some(range.for_deletion());
+        Self::of(txn_operation::Operation::DeleteRange(v1::DeleteRangeRequest { range, ..Default::default() }))
     }
 
     /// Applies a nested transaction.
     #[must_use]
     pub fn txn(txn: Txn) -> Self {
-        Self(txn_operation::Operation::Txn(txn.0))
+        Self { operation: txn_operation::Operation::Txn(txn.request), misuse: txn.misuse }
     }
 
-    /// For a put or a deletion: also returns the previous keys and values. Has no effect on other operations.
+    /// For a put or a deletion: also returns the previous keys and values.
     #[must_use]
     pub fn return_previous(mut self) -> Self {
-        match &mut self.0 {
+        match &mut self.operation {
             txn_operation::Operation::Put(put) => put.return_previous = true,
             txn_operation::Operation::Delete(delete) => delete.return_previous = true,
             txn_operation::Operation::DeleteRange(delete) => delete.return_previous = true,
-            _ => {}
+            _ => self.misuse = Some("`return_previous` applies only to a put or a deletion"),
         }
         self
     }
 
-    /// For a put: attaches the key to a lease. Has no effect on other operations.
+    /// For a put: attaches the key to a lease.
     #[must_use]
     pub fn lease(mut self, lease: LeaseId) -> Self {
-        if let txn_operation::Operation::Put(put) = &mut self.0 {
-            put.lease = lease.get();
+        match &mut self.operation {
+            txn_operation::Operation::Put(put) => put.lease = lease.get(),
+            _ => self.misuse = Some("`lease` applies only to a put"),
         }
         self
     }
 
-    /// For a put, or an increment that creates its key: gives the key a TTL. Has no effect on other operations.
+    /// For a put, or an increment that creates its key: gives the key a TTL.
     #[must_use]
     pub fn ttl(mut self, ttl: Duration) -> Self {
-        match &mut self.0 {
+        match &mut self.operation {
             txn_operation::Operation::Put(put) => put.ttl_ms = ttl_ms(ttl),
             txn_operation::Operation::Increment(increment) => increment.ttl_ms = ttl_ms(ttl),
-            _ => {}
+            _ => self.misuse = Some("`ttl` applies only to a put or an increment"),
         }
         self
     }
 
-    /// For an increment: the lowest allowed new value. Has no effect on other operations.
+    /// For an increment: the lowest allowed new value.
     #[must_use]
     pub fn min(mut self, min: i64) -> Self {
-        if let txn_operation::Operation::Increment(increment) = &mut self.0 {
-            increment.min = Some(min);
+        match &mut self.operation {
+            txn_operation::Operation::Increment(increment) => increment.min = Some(min),
+            _ => self.misuse = Some("`min` applies only to an increment"),
         }
         self
     }
 
-    /// For an increment: the highest allowed new value. Has no effect on other operations.
+    /// For an increment: the highest allowed new value.
     #[must_use]
     pub fn max(mut self, max: i64) -> Self {
-        if let txn_operation::Operation::Increment(increment) = &mut self.0 {
-            increment.max = Some(max);
+        match &mut self.operation {
+            txn_operation::Operation::Increment(increment) => increment.max = Some(max),
+            _ => self.misuse = Some("`max` applies only to an increment"),
         }
         self
     }
 
-    /// For a range: returns at most this many keys. Has no effect on other operations.
+    /// For a range: returns at most this many keys.
     #[must_use]
     pub fn limit(mut self, keys: u64) -> Self {
-        if let txn_operation::Operation::Range(range) = &mut self.0 {
-            range.limit = keys;
+        match &mut self.operation {
+            txn_operation::Operation::Range(range) => range.limit = keys,
+            _ => self.misuse = Some("`limit` applies only to a range read"),
         }
         self
     }
@@ -236,7 +254,11 @@ pub(crate) fn is_read_only(txn: &v1::TxnRequest) -> bool {
 /// # Ok(()) }) }
 /// ```
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Txn(v1::TxnRequest);
+pub struct Txn {
+    request: v1::TxnRequest,
+    /// Why an option of one of its operations was rejected.
+    misuse: Option<&'static str>,
+}
 
 impl Txn {
     /// A transaction without conditions or operations.
@@ -248,21 +270,23 @@ impl Txn {
     /// Adds a condition. All must hold.
     #[must_use]
     pub fn when(mut self, compare: Compare) -> Self {
-        self.0.compare.push(compare.0);
+        self.request.compare.push(compare.0);
         self
     }
 
     /// Adds an operation to be applied if all conditions hold.
     #[must_use]
     pub fn then(mut self, operation: Op) -> Self {
-        self.0.then.push(v1::TxnOperation { operation: Some(operation.0) });
+        self.misuse = self.misuse.or(operation.misuse);
+        self.request.then.push(v1::TxnOperation { operation: Some(operation.operation) });
         self
     }
 
     /// Adds an operation to be applied if a condition does not hold.
     #[must_use]
     pub fn otherwise(mut self, operation: Op) -> Self {
-        self.0.otherwise.push(v1::TxnOperation { operation: Some(operation.0) });
+        self.misuse = self.misuse.or(operation.misuse);
+        self.request.otherwise.push(v1::TxnOperation { operation: Some(operation.operation) });
         self
     }
 
@@ -270,7 +294,7 @@ impl Txn {
     /// level, and its retries need no session.
     #[must_use]
     pub fn is_read_only(&self) -> bool {
-        is_read_only(&self.0)
+        is_read_only(&self.request)
     }
 }
 
@@ -293,8 +317,8 @@ pub enum TxnResult {
     Put(PutResponse),
     /// Result of a get.
     Get(GetResponse),
-    /// Result of a range.
-    Range(RangeResponse),
+    /// Result of a range: all its keys up to its limit, or an error.
+    Range(Result<RangeResponse, RangeCutShort>),
     /// Result of a delete.
     Delete(DeleteResponse),
     /// Result of a delete of a range.
@@ -303,6 +327,30 @@ pub enum TxnResult {
     Txn(TxnResponse),
     /// Result of an increment.
     Increment(IncrementResponse),
+}
+
+/// The text of [`RangeCutShort`]. Intended for language bindings.
+pub const RANGE_CUT_SHORT: &str = "the range does not fit into the response of the transaction, whose other results are \
+                                   valid: set a smaller limit, or read the range outside the transaction, at its revision";
+
+/// The result of a range that did not fit into the response of its transaction. The transaction itself has succeeded.
+/// Read the keys with [`Client::range`], at the transaction's [`revision`](crate::Range::revision).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct RangeCutShort;
+
+impl fmt::Display for RangeCutShort {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(RANGE_CUT_SHORT)
+    }
+}
+
+impl std::error::Error for RangeCutShort {}
+
+impl From<RangeCutShort> for Error {
+    fn from(_: RangeCutShort) -> Self {
+        Self::invalid("range", RANGE_CUT_SHORT)
+    }
 }
 
 /// A transaction request; await it to send it.
@@ -324,7 +372,12 @@ impl IntoFuture for TxnCall {
 
     fn into_future(self) -> Self::IntoFuture {
         async move {
-            let Txn(mut request) = self.txn;
+            let Txn { mut request, misuse } = self.txn;
+            let is_past_write = self.read.revision != Revision(0) && !is_read_only(&request);
+            if let Some(misuse) = misuse.or(is_past_write.then_some("a write cannot be made at a past `revision`")) {
+                return Err(Error::invalid("transaction", misuse));
+            }
+            prepare_txn(&mut request)?;
             let sent = request.clone();
             let response = if is_read_only(&request) {
                 request.read = self.read.message();
@@ -356,11 +409,13 @@ fn answer(request: &v1::TxnRequest, response: v1::TxnResponse, header: Header) -
         let mut result = match (operation.operation.as_ref()?, result.result?) {
             (Operation::Put(_), Answer::Put(put)) => TxnResult::Put(put.into()),
             (Operation::Get(_), Answer::Get(get)) => TxnResult::Get(get.into()),
+            (Operation::Range(requested), Answer::Range(range)) if is_cut_short(requested, &range) => {
+                TxnResult::Range(Err(RangeCutShort))
+            }
             (Operation::Range(requested), Answer::Range(range)) => {
-                let interval = requested.range.clone().unwrap_or_default();
-                let interval = KeyRange { start: interval.start, end: interval.end };
+                let interval = KeyRange::of(requested.range.as_ref());
                 let descending = requested.order() == v1::RangeOrder::Descending;
-                TxnResult::Range(RangeResponse::of(range, &interval, descending))
+                TxnResult::Range(Ok(RangeResponse::of(range, &interval, descending)))
             }
             (Operation::Delete(_), Answer::Delete(delete)) => TxnResult::Delete(delete.into()),
             (Operation::DeleteRange(_), Answer::DeleteRange(delete)) => TxnResult::DeleteRange(delete.into()),
@@ -380,7 +435,8 @@ fn answer(request: &v1::TxnRequest, response: v1::TxnResponse, header: Header) -
         match &mut result {
             TxnResult::Put(put) => put.header = header,
             TxnResult::Get(get) => get.header = header,
-            TxnResult::Range(range) => range.header = header,
+            TxnResult::Range(Ok(range)) => range.header = header,
+            TxnResult::Range(Err(_)) => {}
             TxnResult::Delete(delete) => delete.header = header,
             TxnResult::DeleteRange(delete) => delete.header = header,
             TxnResult::Txn(txn) => txn.header = header,
@@ -392,8 +448,8 @@ fn answer(request: &v1::TxnRequest, response: v1::TxnResponse, header: Header) -
 }
 
 impl Client {
-    /// Applies a transaction atomically. A transaction without writes is served as a read. For a transaction with
-    /// writes, read options other than the timeout have no effect.
+    /// Applies a transaction atomically. A transaction without writes is served as a read. A transaction with writes
+    /// is always linearizable, and cannot have a past `revision`.
     ///
     /// Dropping the future leaves the outcome unknown.
     ///
@@ -411,7 +467,8 @@ impl Client {
     ///
     /// # Errors
     /// The same as for [`put`](Self::put) and [`increment`](Self::increment), and also `InvalidArgument` for two puts or
-    /// increments of one key in a branch, and for a result that is too large. In both cases nothing is applied.
+    /// increments of one key in a branch, for a [range read](Op::range) before an overlapping range deletion, and for a
+    /// result that is too large. In these cases nothing is applied.
     pub fn txn(&self, txn: Txn) -> TxnCall {
         TxnCall { client: self.clone(), txn, read: ReadOptions::of(self) }
     }
@@ -429,7 +486,7 @@ mod tests {
         assert!(read.is_read_only());
         assert!(Txn::new().then(Op::txn(read.clone())).is_read_only());
         for op in [Op::put("k", "v"), Op::increment("k", 1), Op::delete("k"), Op::delete_range(KeyRange::all())] {
-            assert!(!is_read(&op.0));
+            assert!(!is_read(&op.operation));
             assert!(!read.clone().otherwise(op.clone()).is_read_only());
             assert!(!Txn::new().then(Op::txn(Txn::new().otherwise(op))).is_read_only());
         }
@@ -437,14 +494,16 @@ mod tests {
 
     #[test]
     fn results_are_paired_with_the_branch_that_was_applied() {
-        let Txn(request) = Txn::new().then(Op::put("k", "v")).otherwise(Op::range(KeyRange::prefix("k")).limit(1));
+        let request = Txn::new().then(Op::put("k", "v")).otherwise(Op::range(KeyRange::prefix("k")).limit(1)).request;
         let result = |result| v1::TxnResult { result: Some(result) };
-        let page = v1::RangeResponse { more: true, next: Bytes::from_static(b"k2"), ..v1::RangeResponse::default() };
+        let kvs = vec![v1::KeyValue::default()];
+        let page =
+            v1::RangeResponse { kvs, more: true, next: Bytes::from_static(b"k2"), ..v1::RangeResponse::default() };
         let results = vec![result(txn_result::Result::Range(page))];
         let response = v1::TxnResponse { header: None, succeeded: false, results };
         let header = Header { revision: Revision(5), ..Header::default() };
         let paired = answer(&request, response.clone(), header).unwrap();
-        let TxnResult::Range(range) = &paired.results[0] else { panic!("{paired:?}") };
+        let TxnResult::Range(Ok(range)) = &paired.results[0] else { panic!("{paired:?}") };
         assert_eq!(range.header, header);
         assert_eq!(range.rest, Some(KeyRange::between("k2", "l")));
         let mismatched = v1::TxnResponse { succeeded: true, ..response };

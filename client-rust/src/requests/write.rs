@@ -9,15 +9,16 @@ use std::time::Duration;
 use d_engine_proto::{LeaseId, v1};
 use futures_util::future::BoxFuture;
 
+use super::range_checks::prepare_deletion;
 use crate::calls::CallPolicy;
 use crate::client::Client;
 use crate::protocol::{Idempotency, Unary};
 use crate::topology::ServedBy;
 use crate::types::{Error, Header, IntoBytes, KeyRange, KeyValue};
 
-/// Defines a write request around its protocol message, and how it is awaited.
+/// Defines a write request around its protocol message, and how it is awaited. `prepare` checks the message first.
 macro_rules! write_request {
-    ($(#[$doc:meta])* $name:ident($message:ident) -> $response:ident { $($methods:tt)* }) => {
+    ($(#[$doc:meta])* $name:ident($message:ident) -> $response:ident $(, prepare = $prepare:path,)? { $($methods:tt)* }) => {
         $(#[$doc])*
         #[derive(Clone, Debug)]
         #[must_use = "a request is sent when awaited"]
@@ -52,6 +53,7 @@ macro_rules! write_request {
 
             fn into_future(mut self) -> Self::IntoFuture {
                 Box::pin(async move {
+                    $($prepare(<d_engine_proto::v1::$message as Unary>::OPERATION, &mut self.request)?;)?
                     $crate::requests::write(&self.client, &mut self.request, self.timeout).await.map($response::from)
                 })
             }
@@ -91,8 +93,9 @@ write_request! {
             self
         }
 
-        /// Gives the key a TTL, in whole milliseconds from this write. The key is deleted when the TTL expires.
-        /// The next put of the key replaces or removes the TTL. Cannot be combined with [`lease`](Self::lease).
+        /// Gives the key a TTL, from 100 milliseconds to a year, counted from this write. The key is deleted when the
+        /// TTL expires. The next put of the key replaces or removes the TTL. Cannot be combined with
+        /// [`lease`](Self::lease).
         pub fn ttl(mut self, ttl: Duration) -> Self {
             self.request.ttl_ms = ttl_ms(ttl);
             self
@@ -155,7 +158,7 @@ impl From<v1::DeleteResponse> for DeleteResponse {
 
 write_request! {
     /// A delete of a range of keys; await it to send it.
-    DeleteRange(DeleteRangeRequest) -> DeleteRangeResponse {
+    DeleteRange(DeleteRangeRequest) -> DeleteRangeResponse, prepare = prepare_deletion, {
         /// Also returns the previous keys and values.
         pub fn return_previous(mut self) -> Self {
             self.request.return_previous = true;
@@ -305,27 +308,6 @@ impl Client {
         Put::of(self, request)
     }
 
-    /// Writes a key that expires after its TTL, unless it is overwritten first.
-    ///
-    /// ```
-    /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/support/example.rs"));
-    /// # fn main() { run(async |client| {
-    /// use std::time::Duration;
-    ///
-    /// client.put_with_ttl("cache/front-page", "<html>", Duration::from_millis(200)).await?;
-    /// let mut watch = client.watch("cache/front-page").await?;
-    /// while client.get("cache/front-page").await?.into_value().is_some() {
-    ///     watch.next().await;
-    /// }
-    /// # Ok(()) }) }
-    /// ```
-    ///
-    /// # Errors
-    /// The same as for [`put`](Self::put), and also `InvalidArgument` for a TTL below 100 milliseconds or above a year.
-    pub fn put_with_ttl(&self, key: impl IntoBytes, value: impl IntoBytes, ttl: Duration) -> Put {
-        self.put(key, value).ttl(ttl)
-    }
-
     /// Deletes a key. Deleting a key that does not exist is not an error.
     ///
     /// Dropping the future leaves the outcome unknown.
@@ -361,9 +343,10 @@ impl Client {
     /// ```
     ///
     /// # Errors
-    /// The same as for [`put`](Self::put).
+    /// The same as for [`put`](Self::put), and also `InvalidArgument` if the prefix, the start or the end is empty. Delete
+    /// every key with [`KeyRange::all`], and up to the last key with [`KeyRange::from`].
     pub fn delete_range(&self, range: KeyRange) -> DeleteRange {
-        DeleteRange::of(self, v1::DeleteRangeRequest { range: Some(range.into()), ..Default::default() })
+        DeleteRange::of(self, v1::DeleteRangeRequest { range: Some(range.for_deletion()), ..Default::default() })
     }
 
     /// Sets the key to `value` if its current value is `expected`. An `expected` of `None` requires that the key does

@@ -1,5 +1,7 @@
 //! Keys, values and key ranges.
 
+use std::hash::{Hash, Hasher};
+
 use bytes::Bytes;
 use d_engine_proto::{LeaseId, Revision, v1};
 
@@ -78,22 +80,34 @@ impl From<v1::KeyValue> for KeyValue {
 }
 
 /// A range of keys in byte order, from a first key (inclusive) to an end (exclusive).
-#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+///
+/// In a read, an empty prefix, start or end means no bound. A deletion rejects it, because it is usually a variable that
+/// was not set: delete with [`all`](Self::all) or [`from`](Self::from) instead. Ranges with the same bounds are equal.
+#[derive(Clone, Debug, Default)]
 pub struct KeyRange {
     /// The first key. Empty: no lower bound.
     pub(crate) start: Bytes,
     /// The first key after the range. Empty: no upper bound.
     pub(crate) end: Bytes,
+    /// Whether the caller has asked for a range without an end, rather than passed an empty value.
+    is_open: bool,
 }
 
 impl KeyRange {
+    /// The `end` with which a deletion that is passed to [`Client::request`](crate::Client::request) reaches the last key.
+    /// A `start` of one zero byte is the first key. The client replaces it with the protocol's empty bound.
+    ///
+    /// It is not etcd's single zero byte, which is also what an empty key becomes as an inclusive end.
+    pub const OPEN_END: &'static [u8] = b"\0open";
+    pub(crate) const FIRST_KEY: &'static [u8] = b"\0";
+
     /// Every key.
     #[must_use]
     pub fn all() -> Self {
-        Self::default()
+        Self { is_open: true, ..Self::default() }
     }
 
-    /// The keys that begin with `prefix`; all keys if it is empty.
+    /// The keys that begin with `prefix`.
     pub fn prefix(prefix: impl IntoBytes) -> Self {
         let start = prefix.into_bytes();
         // The end is the first key after all those with the prefix: without its trailing 0xff bytes, and with the last
@@ -103,7 +117,7 @@ impl KeyRange {
         if let Some(last) = end.last_mut() {
             *last += 1;
         }
-        Self { start, end: end.into() }
+        Self { is_open: end.is_empty() && !start.is_empty(), start, end: end.into() }
     }
 
     /// A single key.
@@ -116,25 +130,25 @@ impl KeyRange {
     /// client.put("limits", "10").await?;
     /// client.put("limits/cpu", "2").await?;
     /// let limits = client.cache(KeyRange::key("limits")).await?;
-    /// assert_eq!(limits.len(), 1);
+    /// assert_eq!(limits.len()?, 1);
     /// # Ok(()) }) }
     /// ```
     pub fn key(key: impl IntoBytes) -> Self {
         let start = key.into_bytes();
         // The next key in byte order is the same key followed by a zero byte.
         let end = [&start[..], &[0]].concat();
-        Self { start, end: end.into() }
+        Self::between(start, end)
     }
 
     /// `start` and all keys after it.
     pub fn from(start: impl IntoBytes) -> Self {
-        Self { start: start.into_bytes(), end: Bytes::new() }
+        let start = start.into_bytes();
+        Self { is_open: !start.is_empty(), start, end: Bytes::new() }
     }
 
-    /// The keys from `start` (inclusive) to `end` (exclusive). An empty `end` means no upper bound. The server rejects
-    /// an `end` before `start`.
+    /// The keys from `start` (inclusive) to `end` (exclusive). The server rejects an `end` before `start`.
     pub fn between(start: impl IntoBytes, end: impl IntoBytes) -> Self {
-        Self { start: start.into_bytes(), end: end.into_bytes() }
+        Self { start: start.into_bytes(), end: end.into_bytes(), is_open: false }
     }
 
     /// The start of the range (inclusive). Empty means no lower bound.
@@ -148,6 +162,43 @@ impl KeyRange {
     pub fn end(&self) -> &Bytes {
         &self.end
     }
+
+    /// The range of a protocol message.
+    pub(crate) fn of(message: Option<&v1::KeyRange>) -> Self {
+        message.map(|range| Self::between(&range.start, &range.end)).unwrap_or_default()
+    }
+
+    /// The message for a deletion, in which only a deliberately open range has no empty bound.
+    pub(crate) fn for_deletion(self) -> v1::KeyRange {
+        if !self.is_open {
+            return self.into();
+        }
+        let start = if self.start.is_empty() { Bytes::from_static(Self::FIRST_KEY) } else { self.start };
+        v1::KeyRange { start, end: Bytes::from_static(Self::OPEN_END) }
+    }
+
+    pub(crate) fn contains(&self, key: &[u8]) -> bool {
+        key >= &self.start[..] && (self.end.is_empty() || key < &self.end[..])
+    }
+
+    pub(crate) fn overlaps(&self, other: &Self) -> bool {
+        let first = (&self.start).max(&other.start);
+        self.contains(first) && other.contains(first)
+    }
+}
+
+impl PartialEq for KeyRange {
+    fn eq(&self, other: &Self) -> bool {
+        (&self.start, &self.end) == (&other.start, &other.end)
+    }
+}
+
+impl Eq for KeyRange {}
+
+impl Hash for KeyRange {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        (&self.start, &self.end).hash(state);
+    }
 }
 
 impl From<KeyRange> for v1::KeyRange {
@@ -159,10 +210,6 @@ impl From<KeyRange> for v1::KeyRange {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    fn contains(range: &KeyRange, key: &[u8]) -> bool {
-        key >= &range.start[..] && (range.end.is_empty() || key < &range.end[..])
-    }
 
     #[test]
     fn a_prefix_interval_holds_exactly_the_keys_with_that_prefix() {
@@ -176,7 +223,7 @@ mod tests {
         for _ in 0..20_000 {
             let (prefix, key) = (word(3), word(5));
             let range = KeyRange::prefix(&prefix);
-            assert_eq!(contains(&range, &key), key.starts_with(&prefix), "seed {seed}: {prefix:?} and {key:?}");
+            assert_eq!(range.contains(&key), key.starts_with(&prefix), "seed {seed}: {prefix:?} and {key:?}");
         }
     }
 
@@ -184,7 +231,7 @@ mod tests {
     fn the_interval_of_a_key_holds_no_other() {
         let range = KeyRange::key("a");
         let keys = [&b""[..], b"Z", b"a", b"a\0", b"a\0\0", b"aa", b"b"];
-        let held: Vec<_> = keys.into_iter().filter(|key| contains(&range, key)).collect();
+        let held: Vec<_> = keys.into_iter().filter(|key| range.contains(key)).collect();
         assert_eq!(held, [b"a"]);
     }
 

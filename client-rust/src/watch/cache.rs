@@ -20,9 +20,9 @@ use futures_util::{FutureExt, Stream, StreamExt};
 use parking_lot::RwLock;
 use tokio::sync::{broadcast, watch};
 use tokio::task::AbortHandle;
+use tokio_util::sync::CancellationToken;
 
 use super::cache_view::{CacheChange, CacheView};
-use super::lazy_cache::LazyCache;
 use super::snapshot::{SnapshotWatch, SnapshotWatchCall};
 use super::stream::WatchStream;
 use crate::calls::{Generation, cooperative};
@@ -44,8 +44,8 @@ pub enum CacheState {
     Fresh,
     /// No node is delivering changes. The cache shows the state at its revision, which may be stale.
     Stale,
-    /// The cache has stopped updating. [`Cache::error`] returns the cause. Unless its client was closed, the cache becomes
-    /// `Fresh` again once the cause is gone.
+    /// The cache has stopped updating, and its reads fail with [`Cache::error`]. Unless its client was closed, the cache
+    /// becomes `Fresh` again once the cause is gone.
     Ended,
 }
 
@@ -72,17 +72,31 @@ impl CacheCall {
     }
 
     /// Returns at once, with a cache that loads in the background. It keeps trying until it succeeds, so an application
-    /// can start while the cluster is down.
-    pub fn lazy(self) -> LazyCache {
-        LazyCache(self.start(None))
+    /// can start while the cluster is down. Reads fail with `Unavailable` until it has [loaded](Cache::loaded).
+    ///
+    /// ```
+    /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/support/example.rs"));
+    /// # fn main() { run(async |client| {
+    /// let settings = client.cache_prefix("settings/").lazy();
+    /// match settings.get("settings/theme") {
+    ///     Ok(theme) => println!("the theme is {theme:?}"),
+    ///     Err(error) => println!("not ready: {error}"),
+    /// }
+    /// settings.loaded().await?;
+    /// assert!(settings.is_empty()?);
+    /// # Ok(()) }) }
+    /// ```
+    #[must_use = "dropping it ends the cache"]
+    pub fn lazy(self) -> Cache {
+        self.start(None)
     }
 
     fn start(self, loaded: Option<(CacheView, WatchStream)>) -> Cache {
         let (view, watch) = loaded.unzip();
         let (is_loaded, view) = (view.is_some(), view.unwrap_or_default());
-        let status = Status { revision: view.revision, is_loaded, live: is_loaded, error: None, last_error: None };
-        let content = Content { view, changes: Some(OnceLock::new()) };
-        let inner = Arc::new(CacheInner { content: RwLock::new(content), status: watch::Sender::new(status) });
+        let status = watch::Sender::new(Status { revision: view.revision, is_loaded, live: is_loaded, error: None });
+        let content = RwLock::new(Content { view, changes: Some(OnceLock::new()) });
+        let inner = Arc::new(CacheInner { content, status, closed: self.client.shared().closed().clone() });
         let (client, list) = (self.client.uncancelled(), self.list.uncancelled());
         let tasks = client.shared().network.tasks.clone();
         let task = tasks.spawn(run_cache(EndOnDrop(Arc::clone(&inner)), client, list, watch)).abort_handle();
@@ -97,7 +111,8 @@ impl IntoFuture for CacheCall {
     fn into_future(self) -> Self::IntoFuture {
         async move {
             let SnapshotWatch { revision, kvs, watch } = self.list.clone().await?;
-            let view = without_blocking(&self.client, kvs.len(), move || CacheView::of(revision, kvs)).await?;
+            let range = self.list.range.clone();
+            let view = without_blocking(&self.client, kvs.len(), move || CacheView::of(range, revision, kvs)).await?;
             Ok(self.start(Some((view, watch))))
         }
         .boxed()
@@ -111,9 +126,10 @@ impl IntoFuture for CacheCall {
 /// [`WatchStream`], and reloads the range if the history was compacted, or if the client
 /// [follows a restore](crate::ClientBuilder::follow_restore).
 ///
-/// After an error that needs an operator, such as a revoked permission, the client logs it, the streams of changes end,
-/// and [`try_get`](Self::try_get), [`try_view`](Self::try_view) and `wait_for` fail. The other methods keep returning the
-/// last contents. The cache retries every few seconds, and serves again once the cause is gone.
+/// Through an outage, reads return the last known contents. They fail if the cache cannot know the answer: before it has
+/// loaded, for a key outside its range, after its client was closed, and after an error that needs an operator, such as a
+/// revoked permission. The client logs such an error and retries every few seconds. Once the cause is gone, reads succeed
+/// again, and the streams of changes deliver the difference.
 ///
 /// Clones are cheap, and the cache stops when the last clone is dropped. It keeps its client alive.
 #[derive(Clone)]
@@ -139,11 +155,13 @@ struct CacheInner {
     content: RwLock<Content>,
     /// Its revision is updated after `content`, never before it.
     status: watch::Sender<Status>,
+    /// Cancelled when the client is closed, which the task sees only later.
+    closed: CancellationToken,
 }
 
 struct Content {
     view: CacheView,
-    /// `None` while the cache has an error. Created for the first reader, as it takes 32 KiB.
+    /// `None` once the cache has ended for good. Created for the first reader, as it takes 32 KiB.
     changes: Option<OnceLock<broadcast::Sender<Arc<Batch>>>>,
 }
 
@@ -152,8 +170,6 @@ struct Status {
     is_loaded: bool,
     live: bool,
     error: Option<Error>,
-    /// Unlike `error`, it stays when the cache recovers.
-    last_error: Option<Error>,
 }
 
 /// The changes of one update, and the view after them.
@@ -163,67 +179,83 @@ struct Batch {
 }
 
 impl Cache {
+    /// Checks that the cache can be read.
+    ///
+    /// # Errors
+    /// `Unavailable` until the cache has loaded, and otherwise its [`error`](Self::error). An outage is not an error.
+    pub fn check(&self) -> Result<(), Error> {
+        match self.error() {
+            Some(error) => Err(error),
+            None if self.is_loaded() => Ok(()),
+            None => Err(not_loaded()),
+        }
+    }
+
+    fn read<T>(&self, read: impl FnOnce(&Content) -> T) -> Result<T, Error> {
+        self.check().map(|()| read(&self.owner.inner.content.read()))
+    }
+
     /// All keys at one revision. Several reads of one view are consistent with each other.
-    #[must_use]
-    pub fn view(&self) -> CacheView {
-        self.owner.inner.content.read().view.clone()
+    ///
+    /// # Errors
+    /// The same as for [`check`](Self::check).
+    pub fn view(&self) -> Result<CacheView, Error> {
+        self.read(|content| content.view.clone())
     }
 
     /// Returns the key-value pair, or `None` if the key does not exist.
-    #[must_use]
-    pub fn get(&self, key: impl AsRef<[u8]>) -> Option<KeyValue> {
-        self.owner.inner.content.read().view.get(key).cloned()
-    }
-
-    /// Like [`view`](Self::view), but never returns the stale keys of a cache that has ended.
     ///
     /// # Errors
-    /// The [`error`](Self::error) that ended the cache. An outage does not end a cache.
-    pub fn try_view(&self) -> Result<CacheView, Error> {
-        self.read_error().map_or_else(|| Ok(self.view()), Err)
+    /// The same as for [`check`](Self::check), and also `InvalidArgument` if the key is outside the cached range.
+    pub fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<KeyValue>, Error> {
+        self.read(|content| Ok(content.view.get(key)?.cloned()))?
     }
 
-    /// Like [`get`](Self::get), but never returns the stale value of a cache that has ended.
+    /// All keys at one revision, in byte order.
     ///
     /// # Errors
-    /// The same as for [`try_view`](Self::try_view).
-    pub fn try_get(&self, key: impl AsRef<[u8]>) -> Result<Option<KeyValue>, Error> {
-        self.read_error().map_or_else(|| Ok(self.get(key)), Err)
+    /// The same as for [`check`](Self::check).
+    #[expect(clippy::iter_not_returning_iterator, reason = "every read of a cache can fail")]
+    pub fn iter(&self) -> Result<impl Iterator<Item = KeyValue> + use<>, Error> {
+        Ok(self.view()?.kvs.into_iter().map(|(_, kv)| kv))
     }
 
-    fn read_error(&self) -> Option<Error> {
-        let Status { error, is_loaded, .. } = &*self.owner.inner.status.borrow();
-        error.clone().or_else(|| (!is_loaded).then(not_loaded))
+    /// The keys within `range`, at one revision and in byte order.
+    ///
+    /// # Errors
+    /// The same as for [`check`](Self::check) and [`CacheView::range`].
+    pub fn range(&self, range: &KeyRange) -> Result<Vec<KeyValue>, Error> {
+        Ok(self.view()?.range(range)?.cloned().collect())
     }
 
-    /// False only for the cache of a [`LazyCache`]. Intended for language bindings, which must ask before they read.
-    #[doc(hidden)]
+    /// Number of keys.
+    ///
+    /// # Errors
+    /// The same as for [`check`](Self::check).
+    pub fn len(&self) -> Result<usize, Error> {
+        self.read(|content| content.view.len())
+    }
+
+    /// Whether there are no keys.
+    ///
+    /// # Errors
+    /// The same as for [`check`](Self::check).
+    pub fn is_empty(&self) -> Result<bool, Error> {
+        self.read(|content| content.view.is_empty())
+    }
+
+    /// Whether the cache has loaded, which only a [lazy](CacheCall::lazy) cache has yet to do. Once true, it stays true.
     #[must_use]
     pub fn is_loaded(&self) -> bool {
         self.owner.inner.status.borrow().is_loaded
     }
 
-    /// All keys at one revision, in byte order.
-    pub fn iter(&self) -> impl Iterator<Item = KeyValue> + use<> {
-        self.view().kvs.into_iter().map(|(_, kv)| kv)
-    }
-
-    /// The keys within `range`, at one revision and in byte order.
-    #[must_use]
-    pub fn range(&self, range: &KeyRange) -> Vec<KeyValue> {
-        self.view().range(range).cloned().collect()
-    }
-
-    /// Number of keys.
-    #[must_use]
-    pub fn len(&self) -> usize {
-        self.owner.inner.content.read().view.len()
-    }
-
-    /// Whether there are no keys.
-    #[must_use]
-    pub fn is_empty(&self) -> bool {
-        self.len() == 0
+    /// Waits, without a timeout, until the cache has loaded. Dropping the future has no effect.
+    ///
+    /// # Errors
+    /// `Closed`, or an error that needs an operator, such as a denied permission. The cache then keeps trying.
+    pub async fn loaded(&self) -> Result<(), Error> {
+        self.wait_for(Revision(0)).await
     }
 
     /// The revision up to which every change is included.
@@ -235,8 +267,8 @@ impl Cache {
     /// Whether the cache is up to date.
     #[must_use]
     pub fn state(&self) -> CacheState {
-        let status = self.owner.inner.status.borrow();
-        match (&status.error, status.live) {
+        let error = self.error();
+        match (error, self.owner.inner.status.borrow().live) {
             (Some(_), _) => CacheState::Ended,
             (None, true) => CacheState::Fresh,
             (None, false) => CacheState::Stale,
@@ -246,13 +278,8 @@ impl Cache {
     /// The cause, while the state is `Ended`.
     #[must_use]
     pub fn error(&self) -> Option<Error> {
-        self.owner.inner.status.borrow().error.clone()
-    }
-
-    /// The latest error, even if the cache has recovered. It tells why a stream of [changes](Self::changes) has ended.
-    #[must_use]
-    pub fn last_error(&self) -> Option<Error> {
-        self.owner.inner.status.borrow().last_error.clone()
+        let inner = &self.owner.inner;
+        if inner.closed.is_cancelled() { Some(closed()) } else { inner.status.borrow().error.clone() }
     }
 
     /// Waits until the cache includes every change up to `revision`. There is no timeout: this waits forever if there
@@ -274,22 +301,16 @@ impl Cache {
 
     /// Returns a stream of all changes from now on, in revision order.
     pub fn changes(&self) -> CacheChanges {
-        self.view_and_changes().1
+        self.owner.inner.content.read().subscribe()
     }
 
     /// Returns the current keys and a stream of all later changes.
-    pub fn view_and_changes(&self) -> (CacheView, CacheChanges) {
+    ///
+    /// # Errors
+    /// The same as for [`check`](Self::check).
+    pub fn view_and_changes(&self) -> Result<(CacheView, CacheChanges), Error> {
         // Under one lock, so that no change is missed between the view and the first change.
-        let content = self.owner.inner.content.read();
-        let view = content.view.clone();
-        let changes = match &content.changes {
-            Some(changes) => {
-                let readers = changes.get_or_init(|| broadcast::Sender::new(CHANGES_MAX));
-                ChangeReader::new(readers.subscribe(), &view).changes()
-            }
-            None => stream::empty().boxed(),
-        };
-        (view, CacheChanges { changes: cooperative(changes), begun: VecDeque::new() })
+        self.read(|content| (content.view.clone(), content.subscribe()))
     }
 
     /// Returns a receiver for changes of `revision` and `state`.
@@ -300,7 +321,8 @@ impl Cache {
 
 impl fmt::Debug for Cache {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (len, revision, state) = (self.len(), self.revision(), self.state());
+        let len = self.owner.inner.content.read().view.len();
+        let (revision, state) = (self.revision(), self.state());
         f.debug_struct("Cache").field("len", &len).field("revision", &revision).field("state", &state).finish()
     }
 }
@@ -318,7 +340,8 @@ impl CacheStatus {
     }
 }
 
-/// The changes of a cache, one by one. The stream ends when the cache has an [error](Cache::last_error) or is dropped.
+/// The changes of a cache, one by one. The stream ends only when the cache is dropped or its client is closed. While the
+/// cache has an [error](Cache::error), the stream waits, and then delivers the difference.
 ///
 /// A reader that falls far behind does not get every intermediate change, but the differences between the last change
 /// that it read and the current state, marked as [`merged`](CacheChange::merged). Applied in order, the changes always
@@ -332,14 +355,14 @@ pub struct CacheChanges {
 }
 
 impl CacheChanges {
-    /// The next change, or `None` when the cache has ended.
+    /// The next change, or `None` when the stream has ended.
     ///
     /// It is safe to drop the future.
     pub async fn next(&mut self) -> Option<CacheChange> {
         StreamExt::next(self).await
     }
 
-    /// The next changes up to the end of a revision, so that no transaction is split, or `None` when the cache has ended.
+    /// The next changes up to the end of a revision, so that no transaction is split, or `None` when the stream has ended.
     ///
     /// It is safe to drop the future.
     pub async fn next_batch(&mut self) -> Option<Vec<CacheChange>> {
@@ -432,7 +455,6 @@ impl CacheInner {
             let changes = content.view.changes_to(&view);
             content.view = view;
             content.publish(changes);
-            content.changes.get_or_insert_default();
         }
         self.status.send_modify(|status| {
             (status.revision, status.error, status.is_loaded, status.live) = (revision, None, true, true);
@@ -443,18 +465,23 @@ impl CacheInner {
         self.status.send_if_modified(|status| std::mem::replace(&mut status.live, live) != live);
     }
 
-    fn end(&self, error: Error) {
-        self.status.send_modify(|status| {
-            status.live = false;
-            status.last_error = Some(error.clone());
-            status.error = Some(error);
-        });
-        // Afterwards, so that a reader whose changes have ended finds the error.
-        self.content.write().changes = None;
+    fn fail(&self, error: Error) {
+        self.status.send_modify(|status| (status.live, status.error) = (false, Some(error)));
     }
 }
 
 impl Content {
+    fn subscribe(&self) -> CacheChanges {
+        let changes = match &self.changes {
+            Some(changes) => {
+                let readers = changes.get_or_init(|| broadcast::Sender::new(CHANGES_MAX));
+                ChangeReader::new(readers.subscribe(), &self.view).changes()
+            }
+            None => stream::empty().boxed(),
+        };
+        CacheChanges { changes: cooperative(changes), begun: VecDeque::new() }
+    }
+
     fn publish(&self, changes: Vec<CacheChange>) {
         if let Some(readers) = self.changes.as_ref().and_then(OnceLock::get)
             && !changes.is_empty()
@@ -470,9 +497,9 @@ struct EndOnDrop(Arc<CacheInner>);
 
 impl Drop for EndOnDrop {
     fn drop(&mut self) {
-        if self.0.status.borrow().error.is_none() {
-            self.0.end(closed());
-        }
+        self.0.fail(closed());
+        // Afterwards, so that a reader whose changes have ended finds the error.
+        self.0.content.write().changes = None;
     }
 }
 
@@ -492,7 +519,8 @@ async fn run_cache(guard: EndOnDrop, client: Client, list: SnapshotWatchCall, mu
         };
         let Some(SnapshotWatch { revision, kvs, watch: next }) = snapshot else { return };
         let (keys, shared) = (kvs.len() + inner.content.read().view.len(), Arc::clone(inner));
-        if without_blocking(&client, keys, move || shared.replace(CacheView::of(revision, kvs))).await.is_err() {
+        let range = list.range.clone();
+        if without_blocking(&client, keys, move || shared.replace(CacheView::of(range, revision, kvs))).await.is_err() {
             return;
         }
         watch = Some(next);
@@ -552,7 +580,6 @@ async fn relist(
         let mut pause = shared.backoff(retries);
         retries = retries.saturating_add(1);
         if error.kind() == ErrorKind::Closed {
-            inner.end(error);
             return None;
         } else if error.kind().is_transient() || awaits_restore(client, &error) {
             tracing::debug!(%error, "a cache reloads its keys");
@@ -560,7 +587,7 @@ async fn relist(
             let start = String::from_utf8_lossy(list.range.start());
             let subject = format!("the cache of the keys from {start:?} is no longer updated, and keeps retrying");
             shared.warn(&subject, &error.cause());
-            inner.end(error);
+            inner.fail(error.for_operation("cache", "the cache is no longer updated, and keeps retrying"));
             pause += FAILED_PERIOD;
         }
         shared.closed().run_until_cancelled(tokio::time::sleep(pause)).await;
@@ -590,7 +617,7 @@ fn not_loaded() -> Error {
 }
 
 fn closed() -> Error {
-    Error::new("cache", ErrorKind::Closed, Outcome::NotApplied, "the cache has ended")
+    Error::new("cache", ErrorKind::Closed, Outcome::NotApplied, "the cache has ended, because its client was closed")
 }
 
 impl Client {
@@ -604,7 +631,7 @@ impl Client {
     /// let services = client.cache(KeyRange::prefix("services/")).await?;
     /// let written = client.put("services/a", "10.0.0.1:80").await?.header.revision;
     /// services.wait_for(written).await?;
-    /// assert!(services.get("services/a").is_some());
+    /// assert!(services.get("services/a")?.is_some());
     /// # Ok(()) }) }
     /// ```
     ///
@@ -644,8 +671,9 @@ mod tests {
     /// A cache that holds `k` at revision 1.
     fn cache(changes: OnceLock<broadcast::Sender<Arc<Batch>>>) -> Cache {
         let content = Content { view: view(1, &[("k", 1)]), changes: Some(changes) };
-        let status = Status { revision: Revision(1), is_loaded: true, live: true, error: None, last_error: None };
-        let inner = Arc::new(CacheInner { content: RwLock::new(content), status: watch::Sender::new(status) });
+        let status = Status { revision: Revision(1), is_loaded: true, live: true, error: None };
+        let (content, status) = (RwLock::new(content), watch::Sender::new(status));
+        let inner = Arc::new(CacheInner { content, status, closed: CancellationToken::new() });
         Cache { owner: Arc::new(Owner { inner, task: tokio::spawn(async {}).abort_handle() }) }
     }
 

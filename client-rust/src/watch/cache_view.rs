@@ -7,18 +7,20 @@ use d_engine_proto::Revision;
 use imbl::OrdMap;
 use imbl::ordmap::DiffItem;
 
-use crate::types::{KeyRange, KeyValue, WatchEvent};
+use crate::types::{Error, KeyRange, KeyValue, WatchEvent};
 
 /// The keys of a cache at one revision: an immutable view that is cheap to clone.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct CacheView {
+    /// The keys about which the view knows.
+    cached: KeyRange,
     pub(super) revision: Revision,
     pub(super) kvs: OrdMap<Bytes, KeyValue>,
 }
 
 impl CacheView {
-    pub(super) fn of(revision: Revision, kvs: Vec<KeyValue>) -> Self {
-        Self { revision, kvs: kvs.into_iter().map(copy_out).map(|kv| (kv.key.clone(), kv)).collect() }
+    pub(super) fn of(cached: KeyRange, revision: Revision, kvs: Vec<KeyValue>) -> Self {
+        Self { cached, revision, kvs: kvs.into_iter().map(copy_out).map(|kv| (kv.key.clone(), kv)).collect() }
     }
 
     /// The revision up to which every change is included.
@@ -28,9 +30,15 @@ impl CacheView {
     }
 
     /// Returns the key-value pair, or `None` if the key does not exist.
-    #[must_use]
-    pub fn get(&self, key: impl AsRef<[u8]>) -> Option<&KeyValue> {
-        self.kvs.get(key.as_ref())
+    ///
+    /// # Errors
+    /// `InvalidArgument` if the key is outside the cached range.
+    pub fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<&KeyValue>, Error> {
+        let key = key.as_ref();
+        if !self.cached.contains(key) {
+            return Err(self.outside(&format!("the key {:?} is", String::from_utf8_lossy(key))));
+        }
+        Ok(self.kvs.get(key))
     }
 
     /// All keys, in byte order.
@@ -38,11 +46,25 @@ impl CacheView {
         self.kvs.values()
     }
 
-    /// The keys within `range`, in byte order.
-    pub fn range(&self, range: &KeyRange) -> impl Iterator<Item = &KeyValue> {
-        let (start, end) = (range.start().clone(), range.end().clone());
+    /// The keys within `range`, in byte order. Where `range` has no bound, that of the cache applies.
+    ///
+    /// # Errors
+    /// `InvalidArgument` if `range` reaches outside the cached range.
+    pub fn range<'a>(&'a self, range: &KeyRange) -> Result<impl Iterator<Item = &'a KeyValue> + use<'a>, Error> {
+        let (start, end, cached) = (range.start().clone(), range.end().clone(), &self.cached);
+        let is_end_inside = end > cached.start && (cached.end.is_empty() || end <= cached.end);
+        if !((start.is_empty() || cached.contains(&start)) && (end.is_empty() || is_end_inside)) {
+            return Err(self.outside(&format!("the keys {} reach", describe(range))));
+        }
         let from_start = self.kvs.range::<_, [u8]>((Bound::Included(&start[..]), Bound::Unbounded));
-        from_start.map(|(_, kv)| kv).take_while(move |kv| end.is_empty() || kv.key < end)
+        Ok(from_start.map(|(_, kv)| kv).take_while(move |kv| end.is_empty() || kv.key < end))
+    }
+
+    fn outside(&self, subject: &str) -> Error {
+        let cached = describe(&self.cached);
+        let message =
+            format!("{subject} outside the cache, which has the keys {cached}: pass whole keys, with their prefix");
+        Error::invalid("cache", message)
     }
 
     /// Number of keys.
@@ -87,6 +109,15 @@ impl CacheView {
     }
 }
 
+fn describe(range: &KeyRange) -> String {
+    let [start, end] = [&range.start, &range.end].map(|bound| String::from_utf8_lossy(bound));
+    match () {
+        () if *range == KeyRange::prefix(&range.start) => format!("that begin with {start:?}"),
+        () if end.is_empty() => format!("from {start:?} on"),
+        () => format!("from {start:?} up to {end:?}"),
+    }
+}
+
 /// Copies key and value out of the received message. A key that seldom changes would otherwise keep the whole message
 /// in memory.
 fn copy_out(kv: KeyValue) -> KeyValue {
@@ -126,7 +157,11 @@ pub(super) mod tests {
     }
 
     pub(in crate::watch) fn view(revision: u64, kvs: &[(&str, u64)]) -> CacheView {
-        CacheView::of(Revision(revision), kvs.iter().map(|(key, revision)| kv(key, *revision)).collect())
+        CacheView::of(
+            KeyRange::all(),
+            Revision(revision),
+            kvs.iter().map(|(key, revision)| kv(key, *revision)).collect(),
+        )
     }
 
     #[test]
@@ -145,25 +180,46 @@ pub(super) mod tests {
     #[test]
     fn a_view_is_read_by_key_and_by_interval() {
         let view = view(3, &[("a/1", 1), ("a/2", 2), ("b", 3)]);
-        let keys = |range: KeyRange| view.range(&range).map(|kv| kv.mod_revision.get()).collect::<Vec<_>>();
+        let keys = |range: KeyRange| view.range(&range).unwrap().map(|kv| kv.mod_revision.get()).collect::<Vec<_>>();
         assert_eq!(keys(KeyRange::all()), [1, 2, 3]);
         assert_eq!(keys(KeyRange::prefix("a/")), [1, 2]);
         assert_eq!(keys(KeyRange::from("a/2")), [2, 3]);
         assert_eq!(keys(KeyRange::between("b", "a")), [0; 0], "an interval that ends before it begins");
-        assert_eq!(view.get("b"), Some(&kv("b", 3)));
-        assert_eq!((view.get("c"), view.len(), view.revision()), (None, 3, Revision(3)));
+        assert_eq!(view.get("b").unwrap(), Some(&kv("b", 3)));
+        assert_eq!((view.get("c").unwrap(), view.len(), view.revision()), (None, 3, Revision(3)));
+    }
+
+    #[test]
+    fn a_read_outside_the_cached_range_fails() {
+        let view = CacheView::of(KeyRange::prefix("a/"), Revision(1), vec![kv("a/1", 1)]);
+        assert_eq!(view.get("a/2").unwrap(), None);
+        let error = view.get("theme").unwrap_err();
+        assert!(
+            error
+                .message()
+                .starts_with(r#"the key "theme" is outside the cache, which has the keys that begin with "a/""#)
+        );
+        let count = |range: KeyRange| view.range(&range).map(Iterator::count).ok();
+        for inside in [KeyRange::all(), KeyRange::prefix("a/"), KeyRange::from("a/1"), KeyRange::between("", "a/2")] {
+            assert_eq!(count(inside), Some(1));
+        }
+        for outside in
+            [KeyRange::prefix("a"), KeyRange::from("b"), KeyRange::between("a/", "b"), KeyRange::between("", "a")]
+        {
+            assert_eq!(count(outside), None);
+        }
     }
 
     #[test]
     fn cached_entries_do_not_keep_the_message_they_came_in() {
         let message = Bytes::from(vec![b'm'; 1000]);
         let part = |revision| KeyValue { key: message.slice(..1), value: message.slice(1..9), ..kv("", revision) };
-        let mut view = CacheView::of(Revision(1), vec![part(1)]);
+        let mut view = CacheView::of(KeyRange::all(), Revision(1), vec![part(1)]);
         assert!(message.is_unique(), "the list is kept");
         let put = WatchEvent::Put { kv: part(2), previous: None };
         let change = view.apply(&put);
         drop(put);
         assert!(message.is_unique(), "the event is kept");
-        assert_eq!((change.after.as_ref(), view.get("m")), (Some(&part(2)), Some(&part(2))));
+        assert_eq!((change.after.as_ref(), view.get("m").unwrap()), (Some(&part(2)), Some(&part(2))));
     }
 }

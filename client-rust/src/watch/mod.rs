@@ -5,13 +5,11 @@
 
 mod cache;
 mod cache_view;
-mod lazy_cache;
 mod snapshot;
 mod stream;
 
 pub(crate) use cache::CacheStatus;
 pub use cache::{Cache, CacheCall, CacheChanges, CacheState};
 pub use cache_view::{CacheChange, CacheView};
-pub use lazy_cache::LazyCache;
 pub use snapshot::{SnapshotWatch, SnapshotWatchCall};
 pub use stream::{Watch, WatchStream};

@@ -9,7 +9,8 @@ use futures_util::future::BoxFuture;
 
 use super::stream::WatchStream;
 use crate::client::Client;
-use crate::types::{Consistency, Error, ErrorKind, KeyRange, KeyValue};
+use crate::requests::RangeResponse;
+use crate::types::{Consistency, Error, ErrorKind, Header, KeyRange, KeyValue};
 
 /// How often the list is read at most, as its revision may be compacted before the watch begins.
 const ATTEMPTS: u32 = 5;
@@ -78,12 +79,7 @@ impl SnapshotWatchCall {
         if let Some(consistency) = consistency {
             list = list.consistency(consistency);
         }
-        let mut pages = list.pages();
-        let (mut revision, mut kvs) = (Revision(0), Vec::new());
-        while let Some(page) = pages.next().await? {
-            revision = page.header.revision;
-            kvs.extend(page.kvs);
-        }
+        let RangeResponse { header: Header { revision, .. }, kvs, .. } = list.await?;
         let mut watch = self.client.watch_range(self.range.clone()).from(revision.next()).timeout(timeout);
         if self.previous {
             watch = watch.previous();
