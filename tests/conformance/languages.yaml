@@ -19,6 +19,7 @@ python:
   title: Python
   cannot:
     cancel: a call that blocks its thread is cancelled by an interrupt alone
+    stop: nothing can interrupt the work of a thread
 python_aio:
   title: Python, asyncio
   cannot:
@@ -31,12 +32,16 @@ c:
   title: C
   cannot:
     lead: the library runs no work of the application
+    namespace: a client has no views
+    stop: the library runs no work of the application
 c_blocking:
   title: C, blocking
   cannot:
     cancel: a call that blocks its thread ends with its time, or with its client
     lead: the library runs no work of the application
     lease_id: the function that grants a lease takes no id
+    namespace: a client has no views
+    stop: the library runs no work of the application
 kotlin:
   title: Kotlin
   cannot:

@@ -136,10 +136,10 @@ scenarios:
   - txn:
       compare: [{key: a, relation: equal, value: one}, $compare]
       then: [{put: {key: a, value: wrong}}]
-      otherwise: [{range: {}}, {delete_range: {start: a, end: b, return_previous: true}}]
+      otherwise: [{delete_range: {start: a, end: b, return_previous: true}}, {range: {}}]
     gives:
       succeeded: false
-      results: [{range: {kvs: [{key: a}]}}, {delete: {deleted: 1, previous: [{key: a, value: one}]}}]
+      results: [{delete: {deleted: 1, previous: [{key: a, value: one}]}}, {range: {kvs: []}}]
   ends: {}
 
 - name: a transaction within a transaction answers with its own results

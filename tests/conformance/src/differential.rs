@@ -63,7 +63,7 @@ fn transaction(rng: &mut Rng) -> Value {
         false => json!({ "key": key(rng), "relation": relation, "version": rng.u8(..3) }),
     };
     let then = json!([{ "put": put(rng) }, { "get": { "key": key(rng) } }, { "put": put(rng) }]);
-    let otherwise = json!([{ "delete": { "key": key(rng) } }, { "range": {} }, { "delete_range": interval(rng) }]);
+    let otherwise = json!([{ "delete": { "key": key(rng) } }, { "delete_range": interval(rng) }, { "range": {} }]);
     json!({ "compare": [compare], "then": then, "otherwise": otherwise })
 }
 

@@ -10,7 +10,7 @@ use crate::driver::Drivers;
 use crate::scenario::{SCHEMA, Scenario};
 
 /// What a driver may be unable to do.
-pub const ABILITIES: [&str; 5] = ["cancel", "fork", "lead", "lease_id", "without_session"];
+pub const ABILITIES: [&str; 7] = ["cancel", "fork", "lead", "lease_id", "namespace", "stop", "without_session"];
 
 /// An entry of the list.
 #[derive(Clone, Debug, Deserialize)]

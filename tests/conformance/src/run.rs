@@ -104,7 +104,9 @@ pub async fn transcript(
 /// Whether the scenario would disturb others on the same stage.
 #[must_use]
 pub fn disturbs(scenario: &Scenario) -> bool {
-    scenario.steps.iter().any(|step| step.act.disturbs())
+    // Without a prefix, a deletion may reach the keys of others.
+    let deletes = |act: &Act| matches!(act, Act::Call(name, _) if name == "delete_range");
+    scenario.steps.iter().any(|step| step.act.disturbs() || scenario.bare && deletes(&step.act))
 }
 
 async fn perform(scenario: &Scenario, drivers: &Drivers, hold: Hold<'_>, prefix: &str) -> Result<(), String> {
@@ -114,7 +116,13 @@ async fn perform(scenario: &Scenario, drivers: &Drivers, hold: Hold<'_>, prefix:
         run.open(&Open::default()).await.and_then(|answer| check_answer(&answer, None))?;
     }
     for (index, step) in scenario.steps.iter().enumerate() {
-        run.step(step).await.map_err(|wrong| format!("step {}: {wrong}", index + 1))?;
+        let begun = Instant::now();
+        while let Err(wrong) = run.step(step).await {
+            if !step.eventually || begun.elapsed() >= wait::TIMEOUT {
+                return Err(format!("step {}: {wrong}", index + 1));
+            }
+            wait::pass(Duration::from_millis(20)).await;
+        }
     }
     if let Some(name) = run.begun.keys().next().filter(|_| !run.ended) {
         return Err(format!("{name} was begun and never awaited"));
@@ -214,12 +222,16 @@ impl<'a> Run<'a> {
             Act::Converges(keys) => return self.converges(keys, &step.client).await,
             Act::Open(open) => self.open(open).await?,
             Act::Close(ms) => {
-                let pending = self.driver.say("close", &step.client, 0, &json!({ "within_ms": ms }))?;
+                let with = ms.map_or_else(|| json!({}), |ms| json!({ "within_ms": ms }));
+                let pending = self.driver.say("close", &step.client, 0, &with)?;
                 if let Some(name) = &step.begin {
                     self.begun.insert(name.clone(), pending);
                     return Ok(());
                 }
                 pending.answer().await?
+            }
+            Act::CloseNamespace(namespace) => {
+                self.driver.say("close", &step.client, 0, &json!({ "namespace": namespace }))?.answer().await?
             }
             Act::CloseInside(handle) => {
                 let with = json!({ "within_ms": 600_000, "inside": resolve(handle, &self.kept)? });
@@ -371,6 +383,7 @@ impl<'a> Run<'a> {
             Act::KillLeader(_) => self.hold.alone()?.kill_leader().await,
             Act::StartAll(_) => self.hold.alone()?.start_all().await,
             Act::Deny(_) => self.hold.alone()?.deny().await?,
+            Act::Permit(_) => self.hold.alone()?.permit().await?,
             Act::Stored(keys) => self.stored(keys).await?,
             Act::BackUp(_) => self.hold.alone()?.back_up().await?,
             Act::Restore(_) => self.hold.alone()?.restore().await?,
@@ -457,7 +470,7 @@ impl<'a> Run<'a> {
     /// Adds the scenario's prefix to keys and names.
     fn below(&self, operation: &str, with: &mut Map<String, Value>) {
         let prefix = &self.prefix;
-        for name in ["key", "name"] {
+        for name in ["key", "name", "prefix"] {
             if let Some(Value::String(text)) = with.get_mut(name) {
                 text.insert_str(0, prefix);
             }
@@ -465,7 +478,7 @@ impl<'a> Run<'a> {
         for key in with.get_mut("keys").and_then(Value::as_array_mut).into_iter().flatten() {
             *key = format!("{prefix}{}", key.as_str().unwrap_or_default()).into();
         }
-        if has_interval(operation) {
+        if has_interval(operation) && !with.contains_key("prefix") && !with.contains_key("all") {
             let given = |name| with.get(name).and_then(Value::as_str).unwrap_or_default();
             let (start, end) = (format!("{prefix}{}", given("start")), given("end"));
             let end = match (prefix.strip_suffix('/'), end) {

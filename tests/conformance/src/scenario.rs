@@ -13,7 +13,7 @@ use crate::operations;
 pub const SCHEMA: u32 = 1;
 
 /// The families, in the order of the report. Each is a file in `spec/`.
-pub const FAMILIES: [&str; 22] = [
+pub const FAMILIES: [&str; 23] = [
     "edge_values",
     "kv",
     "consistency",
@@ -33,6 +33,7 @@ pub const FAMILIES: [&str; 22] = [
     "lifecycle",
     "closing",
     "lead",
+    "defaults",
     "warnings",
     "backpressure",
     "tls",
@@ -85,6 +86,8 @@ pub struct Step {
     pub keep: Option<String>,
     /// The expected answer. Without it, any answer but an error.
     pub gives: Option<Value>,
+    /// Whether an operation is repeated until it gives the expected answer.
+    pub eventually: bool,
 }
 
 /// What a step does: an operation of the driver, or one of these.
@@ -105,8 +108,10 @@ pub enum Act {
     Converges(BTreeMap<String, String>),
     /// Opens a client. The client `main` is opened automatically, unless this is the first step.
     Open(Open),
-    /// Closes a client, which gives its blocks and calls this many milliseconds to end.
-    Close(u64),
+    /// Closes a client, which gives its blocks and calls this many milliseconds to end. With `null`, it is the plain close.
+    Close(Option<u64>),
+    /// Closes the view of a client for this namespace.
+    CloseNamespace(String),
     /// Closes a client from inside the block of this handle, with more time than the runner waits.
     CloseInside(Value),
     /// Waits for a line on the driver's standard error that has all these texts. `<prefix>` is that of the scenario's keys.
@@ -138,6 +143,8 @@ pub enum Act {
     StartAll(Nothing),
     /// Takes all permissions from the user of the drivers, on a cluster with users.
     Deny(Nothing),
+    /// Gives those permissions back.
+    Permit(Nothing),
     /// Saves a backup of a cluster with users.
     BackUp(Nothing),
     /// Replaces a cluster with users by one that is restored from that backup, at the same address.
@@ -191,6 +198,8 @@ pub struct Open {
     pub nodes: Vec<u32>,
     /// Timeout of its calls; 0 means a long one.
     pub call_timeout_ms: u64,
+    /// Whether it is created with `connect`, which waits for a member.
+    pub connect: bool,
     /// Whether it uses no other addresses than these.
     pub only_endpoints: bool,
     /// Whether it writes without a session.
@@ -250,6 +259,7 @@ impl Act {
                 | Self::KillLeader(_)
                 | Self::StartAll(_)
                 | Self::Deny(_)
+                | Self::Permit(_)
                 | Self::BackUp(_)
                 | Self::Restore(_)
                 | Self::Compact(_)
@@ -265,7 +275,9 @@ impl Act {
         match self {
             Self::Cancel(_) => Some("cancel"),
             Self::Fork(_) => Some("fork"),
+            Self::CloseNamespace(_) => Some("namespace"),
             Self::Call(name, _) if name == "lead" => Some("lead"),
+            Self::Call(name, _) if name == "stopped" => Some("stop"),
             Self::Open(open) if open.without_session => Some("without_session"),
             Self::Call(name, with) if name == "lease_grant" && with.contains_key("lease") => Some("lease_id"),
             _ => None,
@@ -402,6 +414,8 @@ fn step(written: &Value) -> Result<Step, String> {
         Some(time) => time.as_u64().ok_or("timeout_ms is a number")?,
     };
     let gives = fields.remove("gives");
+    let eventually = fields.remove("eventually").map_or(Some(false), |given| given.as_bool());
+    let eventually = eventually.ok_or("eventually is true or false")?;
     if fields.len() != 1 {
         let names: Vec<&String> = fields.keys().collect();
         return Err(format!("a step does one thing, not {names:?}"));
@@ -416,5 +430,5 @@ fn step(written: &Value) -> Result<Step, String> {
         serde_json::from_value(Value::Object(fields)).map_err(|error| error.to_string())?
     };
     let client = client.unwrap_or_else(|| "main".to_owned());
-    Ok(Step { act, client, timeout_ms, begin, keep, gives })
+    Ok(Step { act, client, timeout_ms, begin, keep, gives, eventually })
 }

@@ -109,6 +109,9 @@ impl Stage {
             with["user"] = users::DRIVER.into();
             with["password"] = users::DRIVER.into();
         }
+        if open.connect {
+            with["connect"] = true.into();
+        }
         if open.only_endpoints {
             with["only_endpoints"] = true.into();
         }
@@ -258,6 +261,12 @@ impl Stage {
         users::deny(&self.client).await
     }
 
+    pub(crate) async fn permit(&mut self) -> Result<(), String> {
+        users::permit(&self.client).await?;
+        self.denied = false;
+        Ok(())
+    }
+
     pub(crate) async fn back_up(&self) -> Result<(), String> {
         users::back_up(&self.cluster).await
     }
@@ -288,7 +297,10 @@ impl Stage {
     /// A client that reaches the nodes even while the drivers cannot.
     pub(crate) fn unproxied_client(&self) -> Result<Client, String> {
         let addresses: Vec<String> = self.cluster.nodes().iter().map(|node| node.address.to_string()).collect();
-        let client = Client::builder().endpoints(addresses).only_endpoints(true).call_timeout(wait::TIMEOUT);
+        let mut client = Client::builder().endpoints(addresses).only_endpoints(true).call_timeout(wait::TIMEOUT);
+        if self.kind == Kind::Users {
+            client = client.user(users::ROOT).password(users::ROOT);
+        }
         client.default_consistency(Consistency::Linearizable).build().map_err(|error| error.to_string())
     }
 
