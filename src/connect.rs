@@ -20,7 +20,7 @@ pub trait Connect {
     ///
     /// Each call creates a client with its own session, so connect once and clone the client. The client does not keep
     /// the engine running. Once the engine has stopped or failed, the client is closed. Locks that it still holds then
-    /// last until their leases expire, so call [`Client::close_within`] before you stop the engine.
+    /// last until their leases expire, so call [`Client::close`] before you stop the engine.
     ///
     /// ```
     /// use d_engine::prelude::*;
@@ -36,7 +36,7 @@ pub trait Connect {
     /// client.put("report", "done").await?;
     /// guard.release().await?;
     ///
-    /// client.close_within(Duration::from_secs(5)).await;
+    /// client.close().await;
     /// engine.stop().await?;
     /// # Ok(()) }
     /// ```

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use clap::{ArgGroup, Args, Subcommand, value_parser};
 use d_engine_cli_common::units;
-use d_engine_client::{KeyRange, KeyValue, LeaseId, Revision};
+use d_engine_client::{KeyRange, KeyValue, LeaseId, RangeResponse, Revision};
 use d_engine_common::text::{self, parse_duration};
 use serde_json::json;
 
@@ -114,14 +114,21 @@ pub(crate) struct GetArgs {
 
 #[derive(Debug, Args)]
 pub(crate) struct DelArgs {
-    /// Key to delete; the prefix with --prefix, or the start of the range with --range-end
-    key: String,
+    /// Key to delete; the prefix with --prefix, or the start of the range with --range-end or --from-key
+    #[arg(required_unless_present = "all")]
+    key: Option<String>,
     /// Delete all keys with the prefix KEY
     #[arg(long)]
     prefix: bool,
     /// End of the range to delete (exclusive)
     #[arg(long, value_name = "KEY", conflicts_with = "prefix")]
     range_end: Option<String>,
+    /// Delete KEY and all keys after it
+    #[arg(long, conflicts_with_all = ["prefix", "range_end"])]
+    from_key: bool,
+    /// Delete every key
+    #[arg(long, conflicts_with_all = ["key", "prefix", "range_end", "from_key"])]
+    all: bool,
     /// Also print the deleted keys and their values
     #[arg(long)]
     prev: bool,
@@ -151,7 +158,7 @@ pub(crate) struct RangeArgs {
     #[arg(long, conflicts_with = "count_only")]
     keys_only: bool,
     /// Print only the number of keys
-    #[arg(long)]
+    #[arg(long, conflicts_with = "limit")]
     count_only: bool,
     /// Read at this past revision
     #[arg(long, default_value_t = 0, hide_default_value = true, value_parser = trimmed(value_parser!(u64)))]
@@ -280,18 +287,20 @@ fn empty_prefix(prefix: &[u8], args: &ClientArgs) -> Failure {
 }
 
 async fn del(del: DelArgs, args: &ClientArgs) -> Result<(), Failure> {
-    let key = args.encoding.decode(&del.key)?;
-    let range = match &del.range_end {
-        Some(end) => {
-            let end = args.encoding.decode(end)?;
-            // To the client, an empty end means no end: it would delete all keys from the first one on.
-            if end.is_empty() {
-                let problem = "--range-end is empty: pass the end of the range (exclusive). If it comes from a \
-                               variable, check that the variable is set";
-                return Err(Failure::Usage(problem.to_owned()));
-            }
-            Some(KeyRange::between(key.clone(), end))
+    let key = args.encoding.decode(del.key.as_deref().unwrap_or_default())?;
+    let end = del.range_end.as_deref().map(|end| args.encoding.decode(end)).transpose()?;
+    // The client rejects these too, but cannot name the flags.
+    let empty = |problem: &str| {
+        Err(Failure::Usage(format!("{problem}. If it comes from a variable, check that the variable is set")))
+    };
+    let range = match end {
+        None if del.all => Some(KeyRange::all()),
+        _ if key.is_empty() => return empty("KEY is empty: to delete every key, pass --all instead"),
+        Some(end) if end.is_empty() => {
+            return empty("--range-end is empty: to delete through the last key, pass --from-key instead");
         }
+        Some(end) => Some(KeyRange::between(&key, end)),
+        None if del.from_key => Some(KeyRange::from(&key)),
         None => del.prefix.then(|| KeyRange::prefix(&key)),
     };
     let client = args.client()?;
@@ -354,15 +363,11 @@ async fn range(range: RangeArgs, args: &ClientArgs) -> Result<usize, Failure> {
         }?;
         return Ok(0);
     }
-    let (mut pages, mut kvs, mut header, mut more) = (request.pages(), Vec::new(), None, false);
-    while let Some(page) = pages.next().await? {
-        kvs.extend(page.kvs);
-        header = header.or(Some(page.header));
-        more = page.rest.is_some();
-    }
+    let RangeResponse { header, kvs, rest, .. } = request.await?;
+    let more = rest.is_some();
     match args.output {
         OutputFormat::Json => output::json(&json!({
-            "header": HeaderJson::from(header.unwrap_or_default()),
+            "header": HeaderJson::from(header),
             "count": (!more).then_some(kvs.len()),
             "more": more,
             "kvs": kvs.iter().map(|kv| KeyValueJson::new(kv, !range.keys_only)).collect::<Vec<_>>(),

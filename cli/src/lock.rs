@@ -8,7 +8,7 @@ use clap::{Args, value_parser};
 use d_engine_cli_common::encoding::base64;
 use d_engine_cli_common::units::format_duration;
 use d_engine_client::{
-    ElectionLeader, Error, ErrorKind, FencingToken, Leadership, Lock, LockClaimant, LockGuard, LockStatus,
+    Client, ElectionLeader, Error, ErrorKind, FencingToken, Leadership, Lock, LockClaimant, LockGuard, LockStatus,
 };
 use d_engine_common::text::{parse_duration, visible};
 use serde_json::json;
@@ -88,25 +88,29 @@ pub(crate) async fn lock(lock: LockArgs, args: &ClientArgs) -> Result<ExitCode, 
         return Ok(ExitCode::SUCCESS);
     }
     let mut signals = EndSignals::listen()?;
-    let guard = signals.unless_ended(acquire(request, &lock)).await?;
+    let guard = signals.unless_ended(acquire(&client, request, &lock)).await?;
     let holding = Holding { variable: "D_ENGINE_LOCK_NAME", name: &lock.name, ttl: lock.ttl, held: guard };
     holding.keep(&lock.work, args, &mut signals).await
 }
 
-async fn acquire(request: Lock, lock: &LockArgs) -> Result<LockGuard, Failure> {
+async fn acquire(client: &Client, request: Lock, lock: &LockArgs) -> Result<LockGuard, Failure> {
     if lock.try_only {
         return request.acquire_now().await.map_err(|error| match error.kind() {
             ErrorKind::Locked => Failure::ConditionFailed(format!("{}. Omit --try to wait for it", error.message())),
             _ => error.into(),
         });
     }
-    let Some(wait) = lock.wait else { return Ok(request.acquire().await?) };
+    let Some(wait) = lock.wait else {
+        // Wrong endpoints must fail, not wait without end.
+        client.check_connection().await?;
+        return Ok(request.acquire().await?);
+    };
     // The first attempt has the request timeout. So a free lock is acquired however short --wait is, and an
     // unreachable cluster is not reported as a held lock.
     let began = Instant::now();
-    let was_held = match request.clone().try_acquire().await {
-        Ok(Some(guard)) => return Ok(guard),
-        Ok(None) => true,
+    let was_held = match request.clone().acquire_now().await {
+        Ok(guard) => return Ok(guard),
+        Err(error) if error.kind() == ErrorKind::Locked => true,
         Err(error) if error.kind().is_outage() && began.elapsed() < wait => false,
         Err(error) => return Err(error.into()),
     };
@@ -128,7 +132,8 @@ async fn acquire(request: Lock, lock: &LockArgs) -> Result<LockGuard, Failure> {
 }
 
 pub(crate) async fn elect(elect: ElectArgs, args: &ClientArgs) -> Result<ExitCode, Failure> {
-    let election = args.client()?.election(args.encoding.decode(&elect.name)?).ttl(elect.ttl);
+    let client = args.client()?;
+    let election = client.election(args.encoding.decode(&elect.name)?).ttl(elect.ttl);
     let Some(value) = &elect.value else {
         let mut leaders = election.observe().await?;
         let mut left = elect.count.unwrap_or(u64::MAX);
@@ -143,7 +148,10 @@ pub(crate) async fn elect(elect: ElectArgs, args: &ClientArgs) -> Result<ExitCod
     let value = args.encoding.decode(value)?;
     let mut signals = EndSignals::listen()?;
     let campaign = async {
-        let Some(wait) = elect.wait else { return election.campaign(value).await.map(Some) };
+        let Some(wait) = elect.wait else {
+            client.check_connection().await?;
+            return election.campaign(value).await.map(Some);
+        };
         // As for a lock: an election without a leader can be won however short --wait is.
         let began = Instant::now();
         let (limit, has_responded) = match election.leader().await {

@@ -115,15 +115,13 @@ pub(crate) async fn once(once: OnceArgs, args: &ClientArgs) -> Result<ExitCode, 
     let mut signals = EndSignals::listen()?;
     let result = signals.unless_ended(claim(request, &client, &once.name)).await?;
     let (name, warning) = (visible(&once.name), result.warning());
-    if let Some(warning) = &warning {
-        output::message(&format!("d-engine: warning: {name} at {scheduled}: {warning}"));
-    }
     match result {
         OnceResult::Won(run) => return execute(&run, &once, args, &mut signals).await,
         OnceResult::Skipped { .. } if once.quiet => {}
         OnceResult::Skipped { reason, record } if args.output == OutputFormat::Json => {
             output::json_line(&json!({ "skipped": reason.name(), "last_run": document(&once.name, &record) }))?;
         }
+        // The client has logged it.
         OnceResult::Skipped { .. } if warning.is_some() => {}
         OnceResult::Skipped { record, .. } => {
             let last = format!("{}, {}, by {}", time(record.scheduled), record.status.name(), record.holder);

@@ -7,7 +7,7 @@ use clap::Args;
 use console::truncate_str;
 use d_engine_cli_common::encoding::from_base64;
 use d_engine_cli_common::units;
-use d_engine_client::{Compare, KeyRange, LeaseId, Op, Relation, Revision, Txn, TxnResponse, TxnResult};
+use d_engine_client::{Compare, KeyRange, LeaseId, Op, RangeCutShort, Relation, Revision, Txn, TxnResponse, TxnResult};
 use d_engine_common::text::{look_alike, trim, visible};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -37,14 +37,18 @@ An operation is one of
   { "put": { "key": "k", "value": "v", "return_previous": true } }
   { "increment": { "key": "k", "delta": 1 } }     optionally with "min", "max" and "ttl_ms"
   { "get": { "key": "k" } }
-  { "range": { "prefix": "p/", "limit": 10 } }   or with "start" and "end"
+  { "range": { "prefix": "p/", "limit": 10 } }   or with "start" and "end", or "all": true
   { "delete": { "key": "k", "return_previous": true } }
-  { "delete_range": { "prefix": "p/" } }          or with "start" and "end"
+  { "delete_range": { "prefix": "p/" } }          likewise, and optionally with "return_previous"
   { "txn": { "when": [], "then": [], "otherwise": [] } }
 
 If an increment fails, nothing is applied. The exit code is then 3 for a violated "min" or "max".
 
-"end" is exclusive. Without "end", a range extends to the last key. An empty "end" is rejected in `delete_range`.
+"end" is exclusive. Without "end", a range extends to the last key. In `delete_range`, an empty "prefix",
+"start" or "end" is rejected.
+
+All ranges together return at most 10,000 keys and 1 MiB. A range that does not fit is reported as an error, after the
+transaction was applied. A `range` cannot be followed by a `delete_range` of the same keys: use "return_previous".
 
 Strings are stored as UTF-8. For other bytes, use key_base64, value_base64, prefix_base64, start_base64 or
 end_base64."#;
@@ -135,6 +139,7 @@ struct KeyText {
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 struct IntervalText {
+    all: bool,
     prefix: Option<String>,
     prefix_base64: Option<String>,
     start: Option<String>,
@@ -157,12 +162,23 @@ pub(crate) async fn run(txn: TxnArgs, args: &ClientArgs) -> Result<(), Failure> 
             print_results(&answer, args)?;
         }
     }
+    if let Some(cut) = cut_range(&answer) {
+        return Err(Failure::Stopped(format!("{cut}. Outcome: applied")));
+    }
     match answer.succeeded {
         true => Ok(()),
         false => Err(Failure::ConditionFailed(
             "a condition was false, so `otherwise` was applied. Outcome: applied".to_owned(),
         )),
     }
+}
+
+fn cut_range(answer: &TxnResponse) -> Option<RangeCutShort> {
+    answer.results.iter().find_map(|result| match result {
+        TxnResult::Range(Err(cut)) => Some(*cut),
+        TxnResult::Txn(nested) => cut_range(nested),
+        _ => None,
+    })
 }
 
 /// Parses a description.
@@ -290,18 +306,21 @@ impl IntervalText {
         let prefix = optional("prefix", self.prefix, self.prefix_base64)?;
         let start = optional("start", self.start, self.start_base64)?;
         let end = optional("end", self.end, self.end_base64)?;
-        match (prefix, start, end) {
-            (Some(prefix), None, None) => Ok(KeyRange::prefix(prefix)),
-            // If an empty interval meant all keys, a typing error could delete the store.
-            (None, None, None) => Err("range and delete_range need `prefix`, or `start` and `end`".to_owned()),
-            // To the client, an empty end means no end, but here it is more likely a variable that is not set.
-            (None, _, Some(end)) if end.is_empty() && purpose == Purpose::Delete => Err(
-                "`end` of a `delete_range` is empty: pass the end of the range (exclusive), or omit `end` to delete \
-                 through the last key"
-                    .to_owned(),
-            ),
-            (None, start, end) => Ok(KeyRange::between(start.unwrap_or_default(), end.unwrap_or_default())),
-            (Some(_), _, _) => Err("range and delete_range take either `prefix`, or `start` and `end`".to_owned()),
+        let bounds = [("prefix", &prefix), ("start", &start), ("end", &end)];
+        let empty = bounds.iter().find(|(_, bound)| bound.as_ref().is_some_and(Vec::is_empty));
+        if let Some((name, _)) = empty.filter(|_| purpose == Purpose::Delete) {
+            return Err(format!(
+                "`{name}` of a `delete_range` is empty: omit `start` or `end` to leave the range open, or pass only \
+                 `\"all\": true` to delete every key"
+            ));
+        }
+        match (self.all, prefix, start, end) {
+            (true, None, None, None) => Ok(KeyRange::all()),
+            (false, Some(prefix), None, None) => Ok(KeyRange::prefix(prefix)),
+            (false, None, Some(start), None) => Ok(KeyRange::from(start)),
+            // A zero byte is the first key.
+            (false, None, start, Some(end)) => Ok(KeyRange::between(start.unwrap_or_else(|| vec![0]), end)),
+            _ => Err("range and delete_range need either `prefix`, or `start` and `end`, or `all`".to_owned()),
         }
     }
 }
@@ -333,7 +352,8 @@ fn print_results(answer: &TxnResponse, args: &ClientArgs) -> Result<(), Failure>
                 output::line(&format!("{number}. get{found}"))?;
                 print_some(get.kv.iter(), args)?;
             }
-            TxnResult::Range(range) => {
+            TxnResult::Range(Err(_)) => output::line(&format!("{number}. range: too large"))?,
+            TxnResult::Range(Ok(range)) => {
                 let more = if range.rest.is_some() { ", more remain" } else { "" };
                 output::line(&format!("{number}. range: {}{more}", units::keys(range.kvs.len() as u64)))?;
                 print_some(&range.kvs, args)?;
@@ -379,7 +399,8 @@ fn result_to_json(result: &TxnResult) -> Value {
         TxnResult::Put(put) => json!({ "put": { "previous": put.previous.as_ref().map(KeyValueJson::from) } }),
         TxnResult::Increment(increment) => json!({ "increment": { "value": increment.value } }),
         TxnResult::Get(get) => json!({ "get": { "kv": get.kv.as_ref().map(KeyValueJson::from) } }),
-        TxnResult::Range(range) => {
+        TxnResult::Range(Err(cut)) => json!({ "range": { "error": cut.to_string() } }),
+        TxnResult::Range(Ok(range)) => {
             json!({ "range": { "kvs": kvs(&range.kvs), "count": range.count, "more": range.rest.is_some() } })
         }
         TxnResult::Delete(delete) => {

@@ -137,7 +137,7 @@ impl FirstPod<'_> {
         if let Some(password) = &self.root_password {
             authentication::enable(&client, password).await?;
         }
-        client.close();
+        client.abort();
         Ok(cluster_id)
     }
 }

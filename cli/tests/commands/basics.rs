@@ -130,6 +130,42 @@ fn an_interval_without_an_end_is_not_deleted() {
 }
 
 #[test]
+fn deleting_every_key_has_its_own_spelling() {
+    let server = Server::start();
+    for key in ["a", "b", "c"] {
+        server.text(&["kv", "put", key, "v"]);
+    }
+    for flags in [&["--prefix"][..], &["--from-key"], &["--range-end", "c"]] {
+        let (code, message) = server.failure(&[&["kv", "del", ""], flags].concat());
+        assert!(code == 2 && message.contains("--all"), "{message}");
+    }
+    let delete = |range: &str| {
+        let txn = format!(r#"{{ "then": [{{ "delete_range": {range} }}] }}"#);
+        server.run_with_input(&["kv", "txn"], txn.as_bytes()).status.code()
+    };
+    for range in [r#"{ "prefix": "" }"#, r#"{ "start": "" }"#, r#"{ "start": "a", "end": "" }"#, "{}"] {
+        assert_eq!(delete(range), Some(2), "{range}");
+    }
+    assert_eq!(server.json(&["kv", "del", "c", "--from-key"])["deleted"], 1);
+    assert_eq!(delete(r#"{ "end": "b" }"#), Some(0));
+    assert_eq!(server.json(&["kv", "del", "--all"])["deleted"], 1);
+    server.text(&["kv", "put", "a", "v"]);
+    assert_eq!(delete(r#"{ "all": true }"#), Some(0));
+    assert_eq!(server.json(&["kv", "range"])["count"], 0);
+}
+
+#[test]
+fn a_transaction_fails_to_print_a_part_of_a_range() {
+    let server = Server::start();
+    for key in ["a", "b"] {
+        assert!(server.run_with_input(&["kv", "put", key, "-"], &vec![b'v'; 600 << 10]).status.success());
+    }
+    let output = server.run_with_input(&["kv", "txn"], br#"{ "then": [{ "range": { "all": true } }] }"#);
+    let (code, message) = code_and_message(output);
+    assert!(code != 0 && message.contains("does not fit"), "{message}");
+}
+
+#[test]
 fn the_largest_request_is_served_and_a_larger_one_names_the_limit() {
     let server = Server::start();
     const LIMIT: usize = 3 << 19;

@@ -158,6 +158,8 @@ impl Failure {
             Self::ServerError(status) => {
                 let (safe, after) = (status.detail.retry_safe, Duration::from_millis(status.detail.backoff_ms));
                 let error = error.with_permission_denied(status.is_permission_denied());
+                // 0 is no code, and means success in the C library.
+                let error = if status.detail.code > 0 { error.with_code(status.detail.code) } else { error };
                 let error = error.with_leader(status.detail.leader.map(Leader::from));
                 error.with_revision(status.detail.revision).with_retry(safe, after)
             }

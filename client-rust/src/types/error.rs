@@ -124,6 +124,7 @@ pub struct Error(Box<Inner>);
 #[derive(Clone, Debug)]
 struct Inner {
     kind: ErrorKind,
+    code: i32,
     outcome: Outcome,
     operation: &'static str,
     message: String,
@@ -165,6 +166,7 @@ impl Error {
     pub(crate) fn new(operation: &'static str, kind: ErrorKind, outcome: Outcome, message: impl Into<String>) -> Self {
         Self(Box::new(Inner {
             kind,
+            code: kind.number(),
             outcome,
             operation,
             message: message.into(),
@@ -225,6 +227,11 @@ impl Error {
         self
     }
 
+    pub(crate) fn with_code(mut self, code: i32) -> Self {
+        self.0.code = code;
+        self
+    }
+
     pub(crate) fn with_leader(mut self, leader: Option<Leader>) -> Self {
         self.0.leader = leader;
         self
@@ -256,6 +263,12 @@ impl Error {
     #[must_use]
     pub fn kind(&self) -> ErrorKind {
         self.0.kind
+    }
+
+    /// The number of the error's kind. For [`ErrorKind::Unrecognized`], it is the number that the server has sent.
+    #[must_use]
+    pub fn code(&self) -> i32 {
+        self.0.code
     }
 
     /// Whether the request took effect.

@@ -88,7 +88,7 @@ async fn a_loop_over_pages_outlasts_the_history_if_it_is_told_to() {
     let expected = [("k/0", 1), ("k/1", 2), ("k/3", 4), ("k/4", now)].map(|(key, at)| (key.to_owned(), at));
     assert_eq!(keys.iter().map(seen).collect::<Vec<_>>(), expected);
     let past = client.range(below_k()).revision(Revision(3)).through_compaction().all().await;
-    assert_eq!(past.unwrap_err().kind(), ErrorKind::Compacted, "the past was asked for");
+    assert_eq!(past.unwrap_err().kind(), ErrorKind::InvalidArgument, "the options contradict each other");
 }
 
 #[tokio::test]
@@ -123,7 +123,7 @@ async fn a_cache_is_the_store_at_its_revision_whatever_breaks() {
         let nodes = nodes(3, &store);
         let client = client(&nodes);
         let cache = client.cache(below_k()).await.unwrap();
-        let (start, mut changes) = cache.view_and_changes();
+        let (start, mut changes) = cache.view_and_changes().unwrap();
         let mut told: BTreeMap<_, _> = start.iter().map(|kv| (kv.key.clone(), kv.clone())).collect();
         let mut seen = start.revision();
         for _ in 0..60 {
@@ -150,7 +150,7 @@ async fn a_cache_is_the_store_at_its_revision_whatever_breaks() {
                 store.compact(store.revision());
             }
             tokio::task::yield_now().await;
-            let view = cache.view();
+            let view = cache.view().unwrap();
             assert!(view.revision() >= seen, "{context}: back from {seen} to {}", view.revision());
             seen = view.revision();
             check(&view, &store, &context);
@@ -163,8 +163,8 @@ async fn a_cache_is_the_store_at_its_revision_whatever_breaks() {
         }
         let end = Revision(store.apply(&[put("k/end", "v")]));
         soon(&context, cache.wait_for(end)).await.unwrap();
-        check(&cache.view(), &store, &context);
-        assert_eq!(cache.iter().collect::<Vec<_>>(), list(&store, cache.revision()));
+        check(&cache.view().unwrap(), &store, &context);
+        assert_eq!(cache.iter().unwrap().collect::<Vec<_>>(), list(&store, cache.revision()));
         while !told.contains_key(&b"k/end"[..]) {
             replay(&mut told, soon(&context, changes.next()).await.unwrap(), &context);
         }
@@ -187,7 +187,7 @@ async fn a_cache_behind_compaction_lists_again_and_tells_the_differences() {
     // cache.
     nodes[0].set(|script| script.applied_max = u64::MAX);
     soon("the second list", cache.wait_for(Revision(end))).await.unwrap();
-    check(&cache.view(), &store, "listed again");
+    check(&cache.view().unwrap(), &store, "listed again");
     // Otherwise a node that is further behind could take the cache back in time.
     let mut requested = nodes[0].seen(|script| script.min_revisions.clone());
     requested.dedup();
@@ -211,7 +211,7 @@ async fn revisions_become_visible_as_a_whole() {
         let value = round.to_string();
         let end = Revision(store.apply(&(0..5).map(|at| put(&format!("k/{at}"), &value)).collect::<Vec<_>>()));
         while cache.revision() < end {
-            let values: Vec<_> = cache.iter().map(|kv| kv.value).collect();
+            let values: Vec<_> = cache.iter().unwrap().map(|kv| kv.value).collect();
             assert!(values.windows(2).all(|pair| pair[0] == pair[1]), "half a revision: {values:?}");
             tokio::task::yield_now().await;
         }
@@ -225,19 +225,21 @@ async fn a_cache_says_whether_it_is_fresh() {
     let client = client(&running);
     let cache = client.cache(below_k()).await.unwrap();
     assert_eq!(cache.state(), CacheState::Fresh);
+    assert_eq!(cache.get("x/0").unwrap_err().kind(), ErrorKind::InvalidArgument, "it cannot know that key");
     let address = running.remove(0).address.clone();
     eventually("it is stale without a node", || cache.state() == CacheState::Stale).await;
-    assert_eq!(cache.len(), 5);
+    assert_eq!(cache.len().unwrap(), 5);
     let _restarted = start_at(1, &store, &address);
     eventually("it is fresh again", || cache.state() == CacheState::Fresh).await;
     let mut changes = cache.changes();
-    client.close();
-    eventually("it ends with its client", || cache.state() == CacheState::Ended).await;
+    client.abort();
+    let reads = [cache.get("k/0").err(), cache.view().err(), cache.len().err(), cache.range(&below_k()).err()];
+    assert_eq!(reads.map(|error| error.unwrap().kind()), [ErrorKind::Closed; 4]);
+    assert_eq!(cache.state(), CacheState::Ended);
     assert_eq!(cache.error().map(|error| error.kind()), Some(ErrorKind::Closed));
     assert_eq!(cache.wait_for(Revision(99)).await.unwrap_err().kind(), ErrorKind::Closed);
     assert_eq!(soon("the end of changes", changes.next()).await, None);
     assert_eq!(changes.next().await, None, "reading again after the end must not panic");
-    assert!(cache.get("k/0").is_some(), "what it held stays readable");
 }
 
 #[tokio::test]
@@ -275,7 +277,7 @@ fn lease_survives_the_filling_of_a_large_cache() {
         eventually("two renewals", || nodes[0].renewals() >= renewals + 2).await;
         assert!(!cache.is_finished() && !lazy.is_loaded(), "a cache was filled on the runtime's own thread");
         drop(release);
-        assert_eq!(soon("the cache", cache).await.unwrap().unwrap().len(), KEYS);
+        assert_eq!(soon("the cache", cache).await.unwrap().unwrap().len().unwrap(), KEYS);
         eventually("the lazy cache", || lazy.is_loaded()).await;
         assert!(lease.is_alive());
     });

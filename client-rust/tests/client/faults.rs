@@ -643,8 +643,8 @@ async fn close_ends_calls_in_flight_and_later_ones() {
     nodes[0].behave(Behaviour::Silent);
     let pending = tokio::spawn(client.put("k", "v").into_future());
     eventually("the write has arrived", || nodes[0].puts() == 2).await;
-    client.close();
-    client.close();
+    client.abort();
+    client.abort();
     let error = pending.await.unwrap().unwrap_err();
     assert_eq!((error.kind(), error.outcome()), (ErrorKind::Closed, Outcome::Unknown));
     let error = client.put("k", "v").await.unwrap_err();

@@ -110,8 +110,8 @@ async fn close_releases_a_lock_although_the_client_is_dropped_at_once() {
     let nodes = nodes(1, &store);
     let client = client(&nodes);
     let guard = acquire(&client, LONG).await;
-    client.close();
-    client.close();
+    client.abort();
+    client.abort();
     assert_eq!(guard.hold_state(), HoldState::Lost(LossReason::ClientClosed));
     drop((guard, client));
     eventually("the lock is free", || store.leases().is_empty()).await;
@@ -128,7 +128,7 @@ async fn close_keeps_a_lock_under_which_a_write_may_still_be_applied() {
     let write = tokio::spawn(client.put("k", "v").into_future());
     eventually("the write has arrived", || store.revision() > revision).await;
     nodes[0].behave(Behaviour::Serve);
-    client.close();
+    client.abort();
     assert_eq!(write.await.unwrap().unwrap_err().kind(), ErrorKind::Closed);
     assert_lost(guard, LossReason::ClientClosed).await;
     assert_eq!(store.leases().len(), 1);
@@ -208,10 +208,10 @@ async fn work_that_blocks_on_the_client_after_its_hold_has_ended_does_not_hang()
     let client = client(&nodes);
     let guard = acquire(&client, LONG).await;
     let work = async {
-        client.close();
+        client.abort();
         assert!((0..1_000_000).any(|_| client.get("k").into_future().now_or_never().is_some()));
     };
-    assert_eq!(guard.while_held(work).await, Some(()), "closing has kept the lock for it");
+    assert_eq!(guard.while_held(work).await, None, "a close may have cut the work short");
 }
 
 #[tokio::test]
@@ -261,7 +261,7 @@ async fn work_that_finishes_while_the_client_closes_releases_without_an_error() 
     let client = client(&nodes);
     let guard = acquire(&client, LONG).await;
     let _work = guard.begin_work().unwrap();
-    client.close();
+    client.abort();
     assert_eq!(guard.hold_state(), HoldState::Lost(LossReason::ClientClosed));
     assert!(!soon("the client closes", client.close_within(Duration::ZERO)).await);
     assert_eq!(store.leases().len(), 1, "its work still runs");
@@ -280,7 +280,7 @@ async fn work_that_outlives_its_client_keeps_the_lock_of_an_interrupted_write() 
     let write = tokio::spawn(client.put("k", "v").into_future());
     eventually("the write has arrived", || store.revision() > revision).await;
     nodes[0].behave(Behaviour::Serve);
-    client.close();
+    client.abort();
     assert_eq!(write.await.unwrap().unwrap_err().kind(), ErrorKind::Closed);
     assert_eq!(guard.release().await.unwrap_err().kind(), ErrorKind::Closed);
     assert_eq!(store.leases().len(), 1);

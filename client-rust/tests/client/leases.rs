@@ -174,7 +174,7 @@ async fn a_keeper_stops_when_it_is_dropped_and_is_lost_when_its_client_closes_or
     lost(&revoked).await;
     assert_eq!(nodes[0].store().lock().leases.len(), 1, "only the dropped one is left to end by itself");
     let closed = keeper(&client).await;
-    client.close();
+    client.abort();
     lost(&closed).await;
     eventually("nothing is left running", || tasks() == 0).await;
 }

@@ -456,7 +456,7 @@ async fn nothing_is_left_of_a_client_that_was_closed_or_dropped() {
         }
         eventually("much is going on", || tasks() > 5 && store.revision() > 2).await;
         if close {
-            client.close();
+            client.abort();
             while let Some(ended) = pending.join_next().await {
                 ended.unwrap();
             }
@@ -657,7 +657,7 @@ async fn outcomes_are_true_wherever_a_connection_breaks() {
         while let Some(ended) = calls.join_next().await {
             results.extend(ended.unwrap());
         }
-        client.close();
+        client.abort();
         let honest = Client::builder().endpoints([direct]).sessions(false).pipelined(false).build().unwrap();
         honest.get("after").consistency(Consistency::Eventual).await.unwrap();
         let store = nodes[0].store();

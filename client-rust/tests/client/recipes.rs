@@ -80,7 +80,7 @@ async fn an_attempt_takes_a_free_lock_and_leaves_no_trace_at_a_taken_one() {
     let lock = client(&nodes).lock("l").value("me");
     let held = lock.clone().acquire_now().await.unwrap();
     assert_eq!(entries(&store)[0].value, "me");
-    assert!(lock.clone().try_acquire().await.unwrap().is_none());
+    assert_eq!(lock.clone().acquire_now().await.unwrap_err().kind(), ErrorKind::Locked);
     let locked = lock.clone().acquire_now().await.unwrap_err();
     assert_eq!((locked.kind(), locked.outcome()), (ErrorKind::Locked, Outcome::NotApplied), "{locked}");
     assert_eq!((entries(&store).len(), store.leases().len()), (1, 1));
@@ -196,7 +196,7 @@ async fn keys_below_the_name_that_are_no_claims_are_in_nobodys_way() {
     let store = FakeStore::new();
     store.apply(&[put("l/notes", "x"), put("l/sub/00000000000000aa", "x"), put("l", "x")]);
     let nodes = nodes(1, &store);
-    assert!(client(&nodes).lock("l").try_acquire().await.unwrap().is_some());
+    drop(client(&nodes).lock("l").acquire_now().await.unwrap());
 }
 
 #[tokio::test]
@@ -311,7 +311,7 @@ async fn a_lock_in_a_namespace_is_another_lock() {
     let store = FakeStore::new();
     let nodes = nodes(1, &store);
     let _held = acquire(&nodes).await;
-    let other = client(&nodes).namespace("tenant/").lock("l").try_acquire().await.unwrap().unwrap();
+    let other = client(&nodes).namespace("tenant/").lock("l").acquire_now().await.unwrap();
     assert!(entries(&store).iter().any(|kv| kv.key.starts_with(b"tenant/l/")));
     assert!(other.token().revision > Revision(1));
 }

@@ -500,7 +500,7 @@ async fn closing_the_client_ends_its_watches() {
     let nodes = nodes(1, &store);
     let client = client(&nodes);
     let mut watch = client.watch_range(below_k()).await.unwrap();
-    client.close();
+    client.abort();
     let error = soon("the end", watch.next()).await.unwrap().unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Closed);
     assert!(watch.next().await.is_none());

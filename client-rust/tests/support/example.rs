@@ -15,6 +15,6 @@ fn run(example: impl AsyncFnOnce(d_engine_client::Client) -> Result<(), d_engine
         let prefix = format!("examples/{}/", fastrand::u64(..));
         let example = example(client.namespace(prefix));
         tokio::time::timeout(std::time::Duration::from_secs(60), example).await.expect("it ends").expect("it succeeds");
-        client.close();
+        client.abort();
     });
 }

@@ -9,6 +9,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Json, Router};
 use d_engine::prelude::*;
+use d_engine::proto::ErrorCode;
 use serde::{Deserialize, Serialize};
 
 #[derive(Clone)]
@@ -64,7 +65,7 @@ async fn write(
     }
     match service.client.put(pair.key, pair.value).await {
         Ok(_) => StatusCode::OK.into_response(),
-        Err(error) => failed(&error),
+        Err(error) => respond(error.kind() == ErrorKind::InvalidArgument, &error),
     }
 }
 
@@ -92,11 +93,12 @@ async fn read(State(service): State<Service>, Query(options): Query<ReadOptions>
     }
 }
 
+fn failed(error: &LocalClientError) -> Response {
+    respond(error.code() == ErrorCode::InvalidArgument, error)
+}
+
 /// 400 for an invalid request; otherwise 503, and the text gives the outcome of a write.
-fn failed(error: &impl ClientApiError) -> Response {
-    let status = match error.code() {
-        "InvalidArgument" => StatusCode::BAD_REQUEST,
-        _ => StatusCode::SERVICE_UNAVAILABLE,
-    };
+fn respond(is_invalid: bool, error: &impl Error) -> Response {
+    let status = if is_invalid { StatusCode::BAD_REQUEST } else { StatusCode::SERVICE_UNAVAILABLE };
     (status, error.to_string()).into_response()
 }

@@ -25,17 +25,17 @@ impl Publication {
         let cache = self.client.cache(self.keys()).await?;
         let mut changes = cache.changes();
         loop {
-            let keys = cache.try_view()?;
-            if keys.get(&request).is_some() {
+            let keys = cache.view()?;
+            if keys.get(&request)?.is_some() {
                 return Ok(());
             }
             // Replicas that share a virtual IP address withdraw each other's address when they start.
-            if keys.get(leadership.key()).is_some_and(|own| own.value.is_empty()) {
+            if keys.get(leadership.key())?.is_some_and(|own| own.value.is_empty()) {
                 leadership.proclaim(self.address.clone()).await?;
                 tracing::info!(token = %leadership.token(), "the replica is active");
             }
             if changes.next().await.is_none() {
-                // The changes end only with the cache, whose error the next read returns.
+                // The changes end only when the client is closed, which the next read reports.
                 tokio::task::yield_now().await;
             }
         }

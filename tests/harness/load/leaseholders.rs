@@ -193,7 +193,7 @@ async fn hold_keys(reader: KeyReader, client: Client, prefix: String, end: Durat
         let sent = reader.now();
         // Either a key on a separate lease, or a key with a time to live of its own, which another put prolongs.
         let lease = if own {
-            let Ok(_) = client.put_with_ttl(&key, "first", ttl).await else { continue };
+            let Ok(_) = client.put(&key, "first").ttl(ttl).await else { continue };
             None
         } else {
             let Ok(granted) = client.grant_lease(ttl).await else { continue };

@@ -355,7 +355,7 @@ impl Watchers {
         for (range, cache) in &self.caches {
             let fresh = tokio::time::timeout_at(deadline, cache.wait_for(Revision(last))).await;
             fresh.map_err(|_| late("a cache"))?.map_err(|error| format!("a cache ended: {error}"))?;
-            let view = cache.view();
+            let view = cache.view().map_err(|error| format!("a cache ended: {error}"))?;
             let found = state(view.iter().cloned());
             reference
                 .check_state(view.revision().get(), range, &found)
@@ -371,16 +371,8 @@ impl Watchers {
 /// When it cannot be read.
 pub async fn content(client: &Client) -> (u64, State) {
     wait::until("the whole store to be read", wait::TIMEOUT, || async {
-        let first = client.range(KeyRange::all()).consistency(Consistency::Linearizable).await.ok()?;
-        let revision = first.header.revision;
-        let mut found = state(first.kvs);
-        let mut rest = first.rest;
-        while let Some(range) = rest {
-            let page = client.range(range).revision(revision).await.ok()?;
-            found.extend(state(page.kvs));
-            rest = page.rest;
-        }
-        Some((revision.get(), found))
+        let all = client.range(KeyRange::all()).consistency(Consistency::Linearizable).await.ok()?;
+        Some((all.header.revision.get(), state(all.kvs)))
     })
     .await
 }

@@ -33,7 +33,7 @@ async fn no_read_finds_a_key_whose_time_is_over() {
         tasks.spawn(async move {
             let (key, ttl) = (format!("key {number}"), Duration::from_millis(rng.u64(200..2_500)));
             let sent = reader.now();
-            client.put_with_ttl(&key, "", ttl).await.unwrap();
+            client.put(&key, "").ttl(ttl).await.unwrap();
             let mut lifetime = Lifetime { key, promised_until: sent + ttl, ..Lifetime::default() };
             lifetime.due = Some(reader.now() + ttl);
             let mut after = 0;
@@ -79,7 +79,7 @@ async fn ten_thousand_leases_that_end_at_once_block_no_client() {
                 let mut due = end;
                 for number in 0..LEASES / GRANTERS {
                     let ttl = end.saturating_duration_since(Instant::now()).max(Duration::from_millis(100));
-                    client.put_with_ttl(format!("mass/{granter}/{number}"), "", ttl).await.unwrap();
+                    client.put(format!("mass/{granter}/{number}"), "").ttl(ttl).await.unwrap();
                     due = due.max(Instant::now() + ttl);
                 }
                 due

@@ -173,7 +173,7 @@ async fn a_free_lock_takes_two_requests_and_a_refused_attempt_writes_nothing() {
     let lock = client.lock("l").ttl(Duration::from_secs(3600));
     let held = lock.clone().acquire().await.unwrap();
     assert_eq!(client.stats().calls, 2);
-    assert!(lock.clone().try_acquire().await.unwrap().is_none());
+    assert_eq!(lock.clone().acquire_now().await.unwrap_err().kind(), ErrorKind::Locked);
     assert_eq!(lock.clone().acquire_now().await.unwrap_err().kind(), ErrorKind::Locked);
     assert_eq!(lock.timeout(Duration::ZERO).acquire().await.unwrap_err().kind(), ErrorKind::DeadlineExceeded);
     let next = client.grant_lease(TTL).await.unwrap();
@@ -196,7 +196,7 @@ async fn a_lock_with_a_long_name_or_a_large_value_is_acquired() {
     for (name, value) in [(4000, 0), (65_000, 0), (1, 1_500_000)] {
         let lock = client.lock("n".repeat(name)).value("v".repeat(value)).ttl(wait::TIMEOUT);
         let held = lock.clone().acquire_now().await.unwrap();
-        assert!(lock.try_acquire().await.unwrap().is_none());
+        assert_eq!(lock.acquire_now().await.unwrap_err().kind(), ErrorKind::Locked);
         held.release().await.unwrap();
     }
 }
@@ -220,7 +220,7 @@ async fn lock_command_waits_while_its_node_is_behind() {
     ]);
     let mut command = Process::start(command, &cluster.directory().join("lock"));
     // This request begins later than the command's first attempt, and has a longer timeout.
-    let refused = cluster.client(Duration::from_secs(3)).lock("b").try_acquire().await.unwrap_err();
+    let refused = cluster.client(Duration::from_secs(3)).lock("b").acquire_now().await.unwrap_err();
     assert_eq!(refused.kind(), ErrorKind::Behind, "{refused}");
     cluster.node_mut(1).faults().disarm("before-propose/Txn").await;
     assert!(command.exit(wait::TIMEOUT).await.success(), "{}", command.output());

@@ -4,6 +4,7 @@
 mod balancers;
 mod control;
 mod counters;
+mod defaults;
 mod edge_requests;
 mod endpoints;
 mod exactly_once;

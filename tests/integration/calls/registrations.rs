@@ -153,9 +153,9 @@ async fn an_empty_cluster_is_not_followed_but_a_later_restore_is() {
     cluster.node(1).lose_data();
     cluster.start_all().await;
     reaches(&registration, RegistrationState::Failed).await;
-    assert_eq!(cache.try_view().unwrap().len(), 2);
+    assert_eq!(cache.view().unwrap().len(), 2);
 
     cluster.restore(&backup).await;
-    assert_eq!((soon(changes.next_batch()).await.unwrap().len(), cache.len()), (2, 0));
+    assert_eq!((soon(changes.next_batch()).await.unwrap().len(), cache.len().unwrap()), (2, 0));
     reaches(&registration, RegistrationState::Registered).await;
 }

@@ -303,7 +303,7 @@ impl Matrix {
         assert!(took <= timeout + MARGIN, "{key}: the call took {took:?} of {timeout:?}");
         let attempts = 1 + usize::try_from(client.stats().retries - stats.retries).unwrap();
         // Requests that are still in a connection must not arrive after the count.
-        client.close();
+        client.abort();
         let happened = proxy.cancel_planned_fault() - faults_before;
         if matches!(fault.place, FaultSite::Proxy(_)) {
             proxy.cut();

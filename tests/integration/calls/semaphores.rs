@@ -52,7 +52,7 @@ async fn waiters_are_served_in_order_whichever_holder_releases() {
     for _ in 0..3 {
         holders.push(pool(&client, 3).acquire_now().await.unwrap());
     }
-    assert!(pool(&client, 3).try_acquire().await.unwrap().is_none());
+    assert_eq!(pool(&client, 3).acquire_now().await.unwrap_err().kind(), ErrorKind::Locked);
     let mut waiters = Vec::new();
     for _ in 0..12 {
         waiters.push(join(&client, pool(&client, 3)).await);
@@ -89,7 +89,7 @@ async fn a_crashed_waiter_takes_one_permit_until_its_lease_ends() {
         guard.release().await.unwrap();
     }
     let _next = served(next).await;
-    assert!(pool(&client, 2).try_acquire().await.unwrap().is_none() && !last.is_finished());
+    assert!(pool(&client, 2).acquire_now().await.unwrap_err().kind() == ErrorKind::Locked && !last.is_finished());
     client.revoke_lease(crashed).await.unwrap();
     assert!(served(last).await.is_held());
 }
@@ -113,7 +113,11 @@ async fn earlier_claimants_count_wherever_their_keys_sort() {
         for key in &earlier {
             client.put(*key, marker).await.unwrap();
         }
-        assert!(pool(&client, permits).try_acquire().await.unwrap().is_none(), "{permits} permits, {others} others");
+        assert_eq!(
+            pool(&client, permits).acquire_now().await.unwrap_err().kind(),
+            ErrorKind::Locked,
+            "{permits} permits, {others} others"
+        );
         let waiter = tokio::spawn(pool(&client, permits).acquire());
         claimants(&client, 2 * others + earlier.len() + 1).await;
         client.delete(earlier[0]).await.unwrap();
@@ -147,7 +151,7 @@ async fn a_client_that_disagrees_about_the_permits_gets_an_error_and_leaves() {
         let errors = [
             lock.clone().acquire().await.unwrap_err(),
             lock.clone().acquire_now().await.unwrap_err(),
-            lock.clone().try_acquire().await.unwrap_err(),
+            lock.clone().acquire_now().await.unwrap_err(),
         ];
         for error in errors {
             assert_eq!(

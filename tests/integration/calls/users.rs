@@ -179,7 +179,7 @@ async fn a_watch_ends_with_its_right() {
 }
 
 #[tokio::test]
-async fn denial_is_recognised_through_every_member_and_ends_a_cache() {
+async fn denial_is_recognised_through_every_member_and_fails_the_reads_of_a_cache() {
     let cluster = Cluster::start(3).await;
     let root = add_users(&cluster).await;
     switch(&root, AccessMode::On).await;
@@ -196,16 +196,16 @@ async fn denial_is_recognised_through_every_member_and_ends_a_cache() {
 
     let app = builder(&cluster).user("app:first").build().unwrap();
     let cache = app.cache_prefix("a/").await.unwrap();
-    assert_eq!(cache.try_get("a/key").unwrap(), None);
+    assert_eq!(cache.get("a/key").unwrap(), None);
     change(&root, Change::TakeRole(v1::UserRole { user: "app".to_owned(), role: "team-a".to_owned() })).await;
     root.put("a/key", "a secret").await.unwrap();
     cache.wait_for(d_engine_client::Revision(u64::MAX)).await.unwrap_err();
-    assert!(cache.try_get("a/key").unwrap_err().is_permission_denied());
-    assert!(cache.try_view().unwrap_err().is_permission_denied());
+    assert!(cache.get("a/key").unwrap_err().is_permission_denied());
+    assert!(cache.view().unwrap_err().is_permission_denied());
 }
 
 #[tokio::test]
-async fn a_cache_recovers_when_its_password_file_arrives() {
+async fn a_cache_and_its_changes_recover_when_its_password_file_arrives() {
     let cluster = Cluster::start(1).await;
     let root = add_users(&cluster).await;
     switch(&root, AccessMode::On).await;
@@ -216,13 +216,13 @@ async fn a_cache_recovers_when_its_password_file_arrives() {
     let mut changes = cache.changes();
     change(&root, Change::SetPassword(user("app", "second"))).await;
     root.put("a/key", "missed").await.unwrap();
-    assert_eq!(changes.next().await, None);
-    assert_eq!(cache.try_get("a/key").unwrap_err().kind(), ErrorKind::Unauthenticated);
+    cache.wait_for(d_engine_client::Revision(u64::MAX)).await.unwrap_err();
+    assert_eq!(cache.get("a/key").unwrap_err().kind(), ErrorKind::Unauthenticated);
 
     save(&password, "second");
-    wait::until("the recovery", wait::TIMEOUT, || async { cache.try_get("a/key").ok()? }).await;
-    assert_eq!(cache.last_error().unwrap().kind(), ErrorKind::Unauthenticated);
-    let mut changes = cache.changes();
+    wait::until("the recovery", wait::TIMEOUT, || async { cache.get("a/key").ok()? }).await;
+    let missed = changes.next().await.unwrap();
+    assert_eq!((missed.merged, missed.after.unwrap().value), (true, "missed".into()));
     root.put("a/later", "").await.unwrap();
     assert_eq!(changes.next().await.unwrap().key, "a/later");
 }

@@ -200,7 +200,7 @@ async fn each_lost_or_corrupt_file_is_harmless_or_starts_a_self_replacement() {
             client.put("other", "value").await.unwrap();
         }
         cluster.node(1).until_metric("d_engine_raft_purged_index", |index| index > 0.0).await;
-        client.close();
+        client.abort();
         cluster.stop_all().await;
         let (data, intact) = (cluster.node(1).data(), cluster.directory().join("intact"));
         copy(&data, &intact);

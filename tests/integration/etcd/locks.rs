@@ -1,5 +1,6 @@
 //! Locks that the server keeps for clients of etcd, alone and beside those of d-engine's own clients.
 
+use d_engine_client::ErrorKind;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -79,7 +80,7 @@ async fn clients_of_etcd_and_of_d_engine_have_a_lock_one_at_a_time() {
     let (first, last) = (lease(&client).await, lease(&client).await);
 
     let held = lock(&locks, first).await;
-    assert!(native.lock("name").try_acquire().await.unwrap().is_none(), "two have the lock");
+    assert_eq!(native.lock("name").acquire_now().await.unwrap_err().kind(), ErrorKind::Locked, "two have the lock");
     let next = tokio::spawn(async move { native.lock("name").acquire().await });
     waiting(&client, 2).await;
     let last = tokio::spawn({

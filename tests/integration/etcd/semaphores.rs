@@ -29,7 +29,7 @@ async fn etcds_lock_waits_for_all_holders_of_a_semaphore_and_then_excludes_it() 
     });
     wait::until("etcd's client to wait", TIMEOUT, || async { pool.status().await.unwrap().waiters.pop() }).await;
     for guard in held.into_iter().rev() {
-        assert!(pool.clone().try_acquire().await.unwrap().is_none(), "it overtook the lock");
+        assert_eq!(pool.clone().acquire_now().await.unwrap_err().kind(), ErrorKind::Locked, "it overtook the lock");
         assert!(!locking.is_finished(), "the lock and the semaphore are both held");
         guard.release().await.unwrap();
     }

@@ -77,7 +77,7 @@ async fn converse(client: &Client, at: SocketAddr, node: Node) -> String {
     let put = client.put("talk/a", "2").return_previous().await;
     say("put again", put.map(|answer| format!("at {}, {}", answer.header.revision, known(answer.previous))));
     say("put without its lease", client.put("talk/b", "1").lease(LeaseId(99)).await.map(|_| "done".into()));
-    let put = client.put_with_ttl("talk/short", "1", DAY).await;
+    let put = client.put("talk/short", "1").ttl(DAY).await;
     say("put for a day", put.map(|answer| format!("lease {:?}", answer.lease.is_some())));
     let swapped = client.compare_and_swap("talk/a", Some("2"), "3").await;
     say("swap", swapped.map(|answer| answer.succeeded.to_string()));
@@ -173,7 +173,7 @@ fn results(results: &[TxnResult]) -> String {
     let text = |result: &TxnResult| match result {
         TxnResult::Put(answer) => format!("put at {}", answer.header.revision),
         TxnResult::Get(answer) => known(answer.kv.clone()),
-        TxnResult::Range(answer) => keys(&answer.kvs),
+        TxnResult::Range(Ok(answer)) => keys(&answer.kvs),
         TxnResult::Delete(answer) => answer.deleted.to_string(),
         other => format!("{other:?}"),
     };

@@ -56,7 +56,7 @@ pub(crate) async fn fill(node: &Node) {
     client.grant_lease(DAY).id(LeaseId(7002)).await.unwrap();
     client.put("leased/3", "revoked").lease(LeaseId(7002)).await.unwrap();
     client.revoke_lease(LeaseId(7002)).await.unwrap();
-    client.put_with_ttl("timed", "for a day", DAY).await.unwrap();
+    client.put("timed", "for a day").ttl(DAY).await.unwrap();
     // The second renewal is the leader's own affair.
     for _ in 0..2 {
         client.renew_lease(LeaseId(7001)).await.unwrap();

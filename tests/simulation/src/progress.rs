@@ -121,7 +121,7 @@ impl Watcher {
         if cache.revision() < due {
             return Err(format!("the cache of {key} is behind, and its state is {:?}", cache.state()));
         }
-        if registration.state() != RegistrationState::Registered || cache.get(key).is_none() {
+        if registration.state() != RegistrationState::Registered || !matches!(cache.get(key), Ok(Some(_))) {
             return Err(format!("the registration of {key} is lost, and its state is {:?}", registration.state()));
         }
         Ok(())

@@ -61,7 +61,7 @@ impl ReadableRanges {
     }
 
     /// Reads up to `limit` keys without their values, beginning at `from`. Also returns where to continue, if more keys
-    /// may follow. Makes at most one request.
+    /// may follow. Reads at most one of the ranges.
     pub(crate) async fn page(
         &self,
         client: &Client,

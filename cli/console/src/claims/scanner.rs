@@ -129,7 +129,7 @@ pub(super) async fn queues(client: &Client, leases: &[LeaseKeys]) -> Result<BTre
 /// The holders and the waiters of one lock at a revision; 0: now.
 pub(super) async fn queue(client: &Client, name: &[u8], revision: Revision) -> Result<LockStatus, Error> {
     let entries = KeyRange::prefix([name, b"/"].concat());
-    let mut page = client.range(entries).limit(QUEUE_MAX).revision(revision).await?;
+    let mut page = client.range(entries).limit(QUEUE_MAX).revision(revision).page(None).await?;
     page.kvs.retain(|kv| lock_name_of(kv) == Some(name));
     Ok(LockStatus::of_keys(page.kvs, page.header.epoch))
 }

@@ -100,7 +100,7 @@ pub(super) async fn confirm_folder(State(app): State<App>, Query(params): Query<
 async fn folder_page(app: &App, text: &str, confirmed: Option<u64>) -> Result<Response, Failure> {
     let prefix = writable_key(app, text)?;
     let range = KeyRange::prefix(&prefix);
-    let first = app.client.range(range.clone()).keys_only().limit(CHECKED_MAX).await?;
+    let first = app.client.range(range.clone()).keys_only().limit(CHECKED_MAX).page(None).await?;
     let keys = app.client.range(range).count_only().revision(first.header.revision).await?.count.unwrap_or_default();
     let body = html! {
         h1 { @if keys == 0 { "This folder is empty" } @else { "Delete " (counted(keys, "key")) "?" } }

@@ -96,7 +96,7 @@ async fn run(cli: Cli) -> Result<(), Box<dyn Error>> {
                 asked = asked_to_end() => asked?,
             }
             // Waits until the key is deleted.
-            client.close_within(Duration::from_secs(5)).await;
+            client.close().await;
             println!("unregistered {}", instance.key());
         }
         Command::Unregister { instance } => {

@@ -50,7 +50,7 @@ async fn run(cli: Cli) -> Result<(), Box<dyn Error>> {
             opened => break opened?,
         }
     };
-    let (registered, mut changes) = cache.view_and_changes();
+    let (registered, mut changes) = cache.view_and_changes()?;
     for kv in registered.iter() {
         print(&kv.key, Some(&kv.value))?;
     }

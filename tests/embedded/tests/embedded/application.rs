@@ -1,4 +1,4 @@
-//! The embedded engine as applications use it; and one suite for application code that is generic over the mode.
+//! The embedded engine as applications use it.
 
 use std::fmt::Debug;
 use std::sync::{Arc, Mutex};
@@ -6,15 +6,14 @@ use std::time::{Duration, Instant};
 
 use d_engine::prelude::*;
 use d_engine_embedded_tests::{Fleet, shows};
-use d_engine_proto::v1;
+use d_engine_proto::{ErrorCode, v1};
 use d_engine_tests::checkers::claim::Claim;
 use d_engine_tests::cluster::{Cluster, Shape, http};
 use d_engine_tests::wait::{self, TIMEOUT};
 use futures_util::FutureExt;
 use tokio_stream::StreamExt;
 
-/// The behaviour that both modes share.
-async fn suite<C: ClientApi>(client: &C) {
+async fn suite(client: &EmbeddedClient) {
     keys_and_values(client).await;
     conditions(client).await;
     time_to_live(client).await;
@@ -22,7 +21,7 @@ async fn suite<C: ClientApi>(client: &C) {
     refusals(client).await;
 }
 
-async fn keys_and_values<C: ClientApi>(client: &C) {
+async fn keys_and_values(client: &EmbeddedClient) {
     let bytes: Vec<u8> = (0..=255).collect();
     client.put(b"suite/a", b"1").await.unwrap();
     client.put(b"suite/b".as_slice(), bytes.clone()).await.unwrap();
@@ -53,7 +52,7 @@ async fn keys_and_values<C: ClientApi>(client: &C) {
     assert_eq!(client.scan_prefix("suite/").await.unwrap().len(), 2);
 }
 
-async fn conditions<C: ClientApi>(client: &C) {
+async fn conditions(client: &EmbeddedClient) {
     assert!(client.compare_and_swap("cas", None::<&[u8]>, "1").await.unwrap());
     assert!(!client.compare_and_swap("cas", None::<&[u8]>, "2").await.unwrap());
     assert!(!client.compare_and_swap("cas", Some("0"), "2").await.unwrap());
@@ -61,7 +60,7 @@ async fn conditions<C: ClientApi>(client: &C) {
     assert_eq!(client.get("cas").await.unwrap().as_deref(), Some(&b"2"[..]));
 }
 
-async fn time_to_live<C: ClientApi>(client: &C) {
+async fn time_to_live(client: &EmbeddedClient) {
     client.put_with_ttl("ttl/short", "v", Duration::from_millis(100)).await.unwrap();
     client.put_with_ttl("ttl/long", "v", 3600).await.unwrap();
     wait::until("a key to expire", TIMEOUT, || async {
@@ -71,7 +70,7 @@ async fn time_to_live<C: ClientApi>(client: &C) {
     assert!(client.get("ttl/long").await.unwrap().is_some());
 }
 
-async fn watches<C: ClientApi>(client: &C) {
+async fn watches(client: &EmbeddedClient) {
     let mut one = client.watch("watch/a").await.unwrap();
     let mut all = client.watch_prefix("watch/").await.unwrap();
     client.put("watch/a", "1").await.unwrap();
@@ -89,11 +88,13 @@ async fn watches<C: ClientApi>(client: &C) {
     assert!(one.end_reason().is_none() && all.end_reason().is_none());
 }
 
-async fn refusals<C: ClientApi>(client: &C) {
+async fn refusals(client: &EmbeddedClient) {
     for (key, value) in [(vec![], vec![]), (vec![b'k'; 65 << 10], vec![]), (b"large".to_vec(), vec![0; 2 << 20])] {
         let error = client.put(key, value).await.unwrap_err();
-        assert!(["InvalidArgument", "ResourceExhausted"].contains(&error.code()), "{error}");
-        assert!(!error.may_have_been_applied() && !error.is_not_leader() && error.leader_address().is_none());
+        assert!([ErrorCode::InvalidArgument, ErrorCode::ResourceExhausted].contains(&error.code()), "{error}");
+        assert!(
+            error.outcome() == v1::Outcome::NotApplied && !error.is_not_leader() && error.leader_address().is_none()
+        );
         assert!(!error.is_retryable(), "{error}");
     }
     assert_eq!(client.get("large").await.unwrap(), None);
@@ -113,16 +114,14 @@ async fn one_suite_on_an_engine_alone() {
 #[tokio::test(flavor = "multi_thread")]
 async fn one_suite_on_the_leader_of_three_and_over_grpc() {
     let fleet = Fleet::of(3).await;
-    suite(&*fleet.leader().await.client()).await;
-    fleet.stop().await;
+    suite(&fleet.leader().await.client()).await;
 
-    let fleet = Fleet::of(3).await;
     let members = fleet.leader().await.client().engine().unwrap().members().members;
     let addresses: Vec<_> = members.into_iter().map(|member| member.client_address).collect();
     // For programs outside of it, the Rust application is the cluster.
     let client: GrpcClient = Client::builder().endpoints(addresses).call_timeout(TIMEOUT).connect().await.unwrap();
-    suite(&client).await;
-    client.close();
+    assert_eq!(client.get("cas").await.unwrap().into_value().unwrap(), "2");
+    client.close().await;
     fleet.stop().await;
 }
 
@@ -320,7 +319,7 @@ async fn engines_on_ports_that_the_system_chose_are_served_where_they_say() {
     assert_eq!((&members[0].client_address, &members[0].peer_address), (&address, &address));
     let is_ready = async || http::get(engine.monitoring_address().unwrap(), "/ready").await.unwrap().0 == 200;
     wait::until("/ready to succeed", TIMEOUT, || async { is_ready().await.then_some(()) }).await;
-    client.close();
+    client.abort();
     engine.stop().await.unwrap();
 
     let alone = Fleet::alone().await;

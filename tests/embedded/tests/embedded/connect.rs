@@ -34,7 +34,7 @@ async fn use_everything(client: &Client) {
         assert_eq!(found.into_value().unwrap(), "one", "{consistency:?}");
     }
     assert_eq!(next_key(&mut watch).await, "key");
-    wait::until("the cache", TIMEOUT, || async { cache.get("key") }).await;
+    wait::until("the cache", TIMEOUT, || async { cache.get("key").unwrap() }).await;
 
     let keeper = app.keep_lease(2 * TIMEOUT).await.unwrap();
     app.put("leased", "").lease(keeper.id()).await.unwrap();
@@ -43,7 +43,7 @@ async fn use_everything(client: &Client) {
     assert_eq!(app.get("leased").await.unwrap().into_value(), None);
 
     let guard = app.lock("lock").ttl(2 * TIMEOUT).acquire().await.unwrap();
-    assert!(app.lock("lock").try_acquire().await.unwrap().is_none());
+    assert_eq!(app.lock("lock").acquire_now().await.unwrap_err().kind(), ErrorKind::Locked);
     guard.release().await.unwrap();
     let leadership = app.election("election").ttl(2 * TIMEOUT).campaign("me").await.unwrap();
     assert!(leadership.is_leader());
@@ -217,7 +217,7 @@ async fn stopping_the_engine_closes_its_clients_and_frees_the_directory() {
 async fn a_client_does_not_keep_a_dropped_engine_running_nor_stop_it_by_closing() {
     let directory = tempfile::tempdir().unwrap();
     let engine = EmbeddedEngine::start_in(directory.path()).await.unwrap();
-    connect(&engine).await.close();
+    connect(&engine).await.abort();
     let client = connect(&engine).await;
     client.put("key", "value").await.unwrap();
     drop(engine);

@@ -42,7 +42,7 @@ impl Mirror {
         if tokio::time::timeout(TIMEOUT, self.cache.wait_for(Revision(revision))).await.is_err() {
             tally.violation(format!("the mirror is stuck at revision {}", self.cache.revision()));
         }
-        let mirrored: State = state(self.cache.iter());
+        let mirrored: State = state(self.cache.iter().map_err(|error| tally.violation(error.to_string())).ok()?);
         if let Err(wrong) = reference.check_state(revision, &KeyRange::all(), &mirrored) {
             tally.violation(format!("the mirror differs from the store: {wrong}"));
         }

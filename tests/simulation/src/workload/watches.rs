@@ -122,7 +122,8 @@ pub(crate) async fn cache(turn: Turn, client: Client) -> Result<(), Error> {
     let cache = client.cache(range.clone()).await?;
     let (mut changes, mut cursor) = (cache.changes(), Cursor { view: View::of(range.clone()), revision: 0 });
     let check = |cursor: &mut Cursor| {
-        let (view, revision) = (cache.view(), cache.revision().get());
+        let view = cache.view()?;
+        let revision = view.revision().get();
         cluster.check(|oracle| {
             if std::mem::replace(&mut cursor.revision, revision) > revision {
                 return Err(format!("the cache of {range:?} has gone back to revision {revision}"));
@@ -131,11 +132,11 @@ pub(crate) async fn cache(turn: Turn, client: Client) -> Result<(), Error> {
             let expected = state(keys.into_values().filter(|kv| contains(&range, &kv.key)).map(Into::into));
             expect(format_args!("the cache of {range:?} at {revision}"), &state(view.iter().cloned()), &expected)
         });
+        Ok::<_, Error>(())
     };
     while let Ok(Some(_)) = timeout(turn.remaining(), changes.next_batch()).await {
-        check(&mut cursor);
+        check(&mut cursor)?;
     }
     cache.wait_for(Revision(cursor.goal(cluster))).await?;
-    check(&mut cursor);
-    Ok(())
+    check(&mut cursor)
 }

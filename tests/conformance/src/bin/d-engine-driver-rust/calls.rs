@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use d_engine_client::{
-    Cache, CacheChange, CacheChanges, Client, Error, FencingToken, JobRun, LazyCache, Leadership, LeaseId, LeaseKeeper,
-    LockGuard, OnceResult, Outcome, Registration, RegistrationState, Revision, TxnResponse, TxnResult, WatchEvent,
-    WatchStream, WatchUpdate,
+    Cache, CacheChange, CacheChanges, Client, Error, FencingToken, JobRun, Leadership, LeaseId, LeaseKeeper, LockGuard,
+    OnceResult, Outcome, Registration, RegistrationState, Revision, TxnResponse, TxnResult, WatchEvent, WatchStream,
+    WatchUpdate,
 };
 use d_engine_conformance::text::encode;
 use serde_json::{Value, json};
@@ -25,7 +25,6 @@ pub(crate) enum Resource {
     Leadership(Arc<Leadership>),
     Registration(Arc<Registration>),
     Cache(Cache),
-    LazyCache(LazyCache),
     Changes(Cache, Arc<Turn<CacheChanges>>),
 }
 
@@ -94,6 +93,10 @@ pub(crate) async fn call(
             let answer = served!(call, range.read, timeout)?;
             json!({ "kvs": key_values(&answer.kvs) })
         }
+        Call::RangePage(range) => {
+            let page = client.range(range.keys()).limit(range.limit).page(range.cursor.as_deref()).await?;
+            json!({ "kvs": key_values(&page.kvs), "cursor": page.cursor.unwrap_or_default() })
+        }
         Call::Count(range) => {
             let answer = served!(client.range(range.keys()).count_only(), range.read, timeout)?;
             json!({ "count": answer.count })
@@ -129,7 +132,7 @@ pub(crate) async fn call(
         }
         Call::Txn(txn) => {
             let answer = timed!(client.txn(txn.into()), timeout)?;
-            let mut said = transaction(&answer);
+            let mut said = transaction(&answer)?;
             said["revision"] = answer.header.revision.get().into();
             said
         }
@@ -231,7 +234,7 @@ pub(crate) async fn call(
                         events: batch.into_iter().map(event).collect::<Vec<_>>().into(),
                     },
                 ),
-                None => cache.try_view().map(|_| json!({ "malformed": "the cache ended without an error" }))?,
+                None => cache.check().map(|()| json!({ "malformed": "the cache ended without an error" }))?,
             },
             _ => json!({ "malformed": "it is no watch" }),
         },
@@ -245,6 +248,10 @@ pub(crate) async fn call(
             }
             json!({})
         }
+        Call::Stopped(of) => match driver.resource(of.handle) {
+            Resource::Lock(lock) => lock.while_held(std::future::pending()).await.unwrap_or_else(|| json!({})),
+            _ => json!({ "malformed": "it is no lock" }),
+        },
         Call::State(of) => match driver.resource(of.handle) {
             Resource::Lease(lease) => json!({ "state": lease.hold_state().name(), "held": lease.is_alive() }),
             Resource::Lock(lock) => json!({ "state": lock.hold_state().name(), "held": lock.is_held() }),
@@ -272,19 +279,23 @@ pub(crate) async fn call(
             _ => json!({ "malformed": "it is no registration" }),
         },
         Call::Cache(range) if range.lazy => {
-            json!({ "handle": driver.keep(Resource::LazyCache(client.cache(range.keys()).lazy())) })
+            json!({ "handle": driver.keep(Resource::Cache(client.cache(range.keys()).lazy())) })
         }
         Call::Cache(range) => {
             json!({ "handle": driver.keep(Resource::Cache(timed!(client.cache(range.keys()), timeout)?)) })
         }
-        Call::Cached { handle, wait } => {
-            let view = match driver.resource(handle) {
-                Resource::Cache(cache) => cache.try_view()?,
-                Resource::LazyCache(cache) if wait == Some(true) => cache.loaded().await?.try_view()?,
-                Resource::LazyCache(cache) => cache.try_view()?,
-                _ => return Ok(json!({ "malformed": "it is no cache" })),
+        Call::Cached { handle, wait, key } => {
+            let Resource::Cache(cache) = driver.resource(handle) else {
+                return Ok(json!({ "malformed": "it is no cache" }));
             };
-            json!({ "kvs": view.iter().map(key_value).collect::<Vec<_>>(), "loaded": true })
+            if wait == Some(true) {
+                cache.loaded().await?;
+            }
+            let kvs: Vec<_> = match key {
+                Some(key) => cache.get(key.0)?.into_iter().collect(),
+                None => cache.iter()?.collect(),
+            };
+            json!({ "kvs": key_values(&kvs), "loaded": true })
         }
         Call::WatchCache(of) => match driver.resource(of.handle) {
             Resource::Cache(cache) => {
@@ -415,28 +426,28 @@ fn held(handle: u64, token: FencingToken, lease: LeaseId) -> Value {
     json!({ "handle": handle, "epoch": token.epoch.get(), "revision": token.revision.get(), "lease": lease.get() })
 }
 
-fn transaction(answer: &TxnResponse) -> Value {
-    let results = answer.results.iter().map(|result| match result {
-        TxnResult::Put(put) => json!({ "put": {
+fn transaction(answer: &TxnResponse) -> Result<Value, Error> {
+    let results = answer.results.iter().map(|result| {
+        Ok(match result {
+            TxnResult::Put(put) => json!({ "put": {
             "previous": put.previous.as_ref().map(key_value),
             "lease": put.lease.map_or(0, LeaseId::get),
         } }),
-        TxnResult::Get(get) => json!({ "get": { "kv": get.kv.as_ref().map(key_value) } }),
-        TxnResult::Range(range) => {
-            json!({ "range": { "kvs": key_values(&range.kvs) } })
-        }
-        TxnResult::Delete(delete) => json!({ "delete": {
+            TxnResult::Get(get) => json!({ "get": { "kv": get.kv.as_ref().map(key_value) } }),
+            TxnResult::Range(range) => json!({ "range": { "kvs": key_values(&range.clone()?.kvs) } }),
+            TxnResult::Delete(delete) => json!({ "delete": {
             "deleted": u64::from(delete.deleted),
             "previous": key_values(delete.previous.as_slice()),
         } }),
-        TxnResult::DeleteRange(delete) => {
-            json!({ "delete": { "deleted": delete.deleted, "previous": key_values(&delete.previous) } })
-        }
-        TxnResult::Increment(sum) => json!({ "increment": { "value": sum.value } }),
-        TxnResult::Txn(txn) => json!({ "txn": transaction(txn) }),
-        other => json!({ "unknown": format!("{other:?}") }),
+            TxnResult::DeleteRange(delete) => {
+                json!({ "delete": { "deleted": delete.deleted, "previous": key_values(&delete.previous) } })
+            }
+            TxnResult::Increment(sum) => json!({ "increment": { "value": sum.value } }),
+            TxnResult::Txn(txn) => json!({ "txn": transaction(txn)? }),
+            other => json!({ "unknown": format!("{other:?}") }),
+        })
     });
-    json!({ "succeeded": answer.succeeded, "results": results.collect::<Vec<_>>() })
+    Ok(json!({ "succeeded": answer.succeeded, "results": results.collect::<Result<Vec<_>, Error>>()? }))
 }
 
 fn update(driver: &Driver, update: &WatchUpdate) -> Value {

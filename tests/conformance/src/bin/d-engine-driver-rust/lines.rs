@@ -28,7 +28,8 @@ pub(crate) enum Verb {
     Hello {},
     Open(Open),
     Close {
-        within_ms: u64,
+        within_ms: Option<u64>,
+        namespace: Option<Text>,
         #[serde(default)]
         inside: u64,
     },
@@ -51,6 +52,7 @@ pub(crate) enum Call {
     GetMany(GetMany),
     GetValues(GetMany),
     Range(Range),
+    RangePage(Range),
     Count(Range),
     Delete(Delete),
     DeleteRange(Range),
@@ -72,6 +74,7 @@ pub(crate) enum Call {
     Proclaim(Proclaim),
     Leader(Claim),
     Lost(Handle),
+    Stopped(Handle),
     State(Handle),
     Token { text: String, other: String },
     Release(Handle),
@@ -80,7 +83,7 @@ pub(crate) enum Call {
     WaitRegistered(Handle),
     RegistrationState { handle: u64, until: Option<String> },
     Cache(Watch),
-    Cached { handle: u64, wait: Option<bool> },
+    Cached { handle: u64, wait: Option<bool>, key: Option<Text> },
     WatchCache(Handle),
 }
 
@@ -95,6 +98,8 @@ pub(crate) struct Open {
     without_session: bool,
     #[serde(default)]
     follow_restore: bool,
+    #[serde(default)]
+    connect: bool,
     tls: Option<Tls>,
     user: Option<String>,
     password: Option<String>,
@@ -129,7 +134,7 @@ impl Open {
             }
             client = client.tls(options);
         }
-        client.build()
+        if self.connect { client.connect().await } else { client.build() }
     }
 }
 
@@ -226,8 +231,14 @@ pub(crate) struct GetMany {
 
 #[derive(Deserialize)]
 pub(crate) struct Range {
+    #[serde(default)]
     start: Text,
+    #[serde(default)]
     end: Text,
+    prefix: Option<Text>,
+    #[serde(default)]
+    all: bool,
+    pub(crate) cursor: Option<String>,
     #[serde(default)]
     pub(crate) limit: u64,
     #[serde(default)]
@@ -242,7 +253,11 @@ pub(crate) struct Range {
 
 impl Range {
     pub(crate) fn keys(&self) -> KeyRange {
-        KeyRange::between(self.start.0.clone(), self.end.0.clone())
+        match &self.prefix {
+            Some(prefix) => KeyRange::prefix(&prefix.0),
+            None if self.all => KeyRange::all(),
+            None => KeyRange::between(&self.start.0, &self.end.0),
+        }
     }
 }
 

@@ -102,22 +102,24 @@ impl Driver {
     async fn execute(&self, line: Line, cancel: CancellationToken) -> Result<Value, Error> {
         match line.verb {
             Verb::Hello {} => {
-                return Ok(json!({ "schema": 1, "can": ["cancel", "lead", "lease_id", "without_session"] }));
+                return Ok(
+                    json!({ "schema": 1, "can": ["cancel", "lead", "lease_id", "namespace", "stop", "without_session"] }),
+                );
             }
             Verb::Open(open) => {
                 let client = open.build(&self.engine).await?;
                 lock(&self.clients).insert(line.client, client);
             }
-            Verb::Close { within_ms, inside } => {
+            Verb::Close { within_ms, namespace, inside } => {
                 if let Some(work) = lock(&self.blocks).get(&inside) {
                     work.skip_wait();
                 }
                 let client = self.client(&line.client);
-                if within_ms == 0 {
-                    client.close();
-                } else {
-                    client.close_within(Duration::from_millis(within_ms)).await;
-                }
+                match (namespace, within_ms) {
+                    (Some(prefix), _) => client.namespace(prefix.0).close().await,
+                    (None, None | Some(0)) => client.close().await,
+                    (None, Some(ms)) => client.close_within(Duration::from_millis(ms)).await,
+                };
             }
             Verb::Cancel { id } => {
                 if let Some(cancel) = lock(&self.cancels).get(&id) {
