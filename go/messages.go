@@ -31,6 +31,9 @@ const (
 	answerNoticed         = 104
 	answerValues          = 105
 	answerStateChange     = 106
+	answerVerdict         = 107
+	answerPage            = 108
+	answerClosed          = 109
 )
 
 // The fields of Answers.
@@ -38,11 +41,10 @@ const (
 	answersAnswers = 1
 )
 
-func appendClaim[T1 text, T2 text, T3 text](b []byte, name T1, value T2, ttlMs uint64, atOnce bool, now bool, permits *uint64, label T3) []byte {
+func appendClaim[T1 text, T2 text, T3 text](b []byte, name T1, value T2, ttlMs uint64, now bool, permits *uint64, label T3) []byte {
 	b = appendBytes(b, 1, name)
 	b = appendBytes(b, 2, value)
 	b = appendNumber(b, 3, ttlMs)
-	b = appendBool(b, 4, atOnce)
 	b = appendBool(b, 5, now)
 	if permits != nil {
 		b = appendZero(b, 6, *permits)
@@ -62,6 +64,32 @@ func appendClaimRun[T1 text, T2 text](b []byte, name T1, scheduledMs uint64, ttl
 	b = appendNumber(b, 8, retentionMs)
 	b = appendBool(b, 9, manual)
 	return b
+}
+
+func appendClose[T1 appender](b []byte, timeoutMs *uint64, inside []T1) []byte {
+	if timeoutMs != nil {
+		b = appendZero(b, 1, *timeoutMs)
+	}
+	for _, one := range inside {
+		b = appendMessage(b, 2, one)
+	}
+	return b
+}
+
+// Bytes are parts of what was read, and messages not read yet.
+type closedMessage struct {
+	finished bool
+}
+
+func readClosed(b []byte) (m closedMessage, err error) {
+	all := fields{rest: b}
+	for part, ok := all.next(); ok; part, ok = all.next() {
+		switch part.id {
+		case 1:
+			m.finished = part.number != 0
+		}
+	}
+	return m, all.err
 }
 
 // The fields of Compare.
@@ -163,6 +191,14 @@ func readDeleteResponse(b []byte) (m deleteResponseMessage, err error) {
 		}
 	}
 	return m, all.err
+}
+
+func appendEndBlock[T1 text](b []byte, handle uint64, end uint64, error T1, candidate uint64) []byte {
+	b = appendNumber(b, 1, handle)
+	b = appendNumber(b, 2, end)
+	b = appendBytes(b, 3, error)
+	b = appendNumber(b, 4, candidate)
+	return b
 }
 
 // Bytes are parts of what was read, and messages not read yet.
@@ -510,6 +546,14 @@ func readLeaseListResponse(b []byte) (m leaseListResponseMessage, err error) {
 	return m, all.err
 }
 
+func appendLeasePage[T1 text](b []byte, request appender, cursor T1) []byte {
+	if request != nil {
+		b = appendMessage(b, 1, request)
+	}
+	b = appendBytes(b, 2, cursor)
+	return b
+}
+
 func appendLeaseRenewRequest(b []byte, lease uint64) []byte {
 	b = appendNumber(b, 1, lease)
 	return b
@@ -825,6 +869,10 @@ const (
 	operationLazyCache         = 124
 	operationCandidate         = 125
 	operationNextTerm          = 126
+	operationEndBlock          = 127
+	operationRangePage         = 128
+	operationLeasePage         = 129
+	operationClose             = 130
 )
 
 // Bytes are parts of what was read, and messages not read yet.
@@ -850,6 +898,31 @@ func readOperationError(b []byte) (m operationErrorMessage, err error) {
 const (
 	operationsOperations = 1
 )
+
+// Bytes are parts of what was read, and messages not read yet.
+type pageMessage struct {
+	header []byte
+	kvs    [][]byte
+	leases [][]byte
+	cursor []byte
+}
+
+func readPage(b []byte) (m pageMessage, err error) {
+	all := fields{rest: b}
+	for part, ok := all.next(); ok; part, ok = all.next() {
+		switch part.id {
+		case 1:
+			m.header = part.bytes
+		case 2:
+			m.kvs = append(m.kvs, part.bytes)
+		case 3:
+			m.leases = append(m.leases, part.bytes)
+		case 4:
+			m.cursor = part.bytes
+		}
+	}
+	return m, all.err
+}
 
 func appendProclaim[T1 text](b []byte, handle uint64, value T1) []byte {
 	b = appendNumber(b, 1, handle)
@@ -886,6 +959,16 @@ func readPutResponse(b []byte) (m putResponseMessage, err error) {
 		}
 	}
 	return m, all.err
+}
+
+func appendRangePage[T1 text](b []byte, request appender, cursor T1, limitPerPage bool, throughCompaction bool) []byte {
+	if request != nil {
+		b = appendMessage(b, 1, request)
+	}
+	b = appendBytes(b, 2, cursor)
+	b = appendBool(b, 3, limitPerPage)
+	b = appendBool(b, 4, throughCompaction)
+	return b
 }
 
 func appendRangeRequest(b []byte, keys appender, read appender, limit uint64, order uint64, keysOnly bool, countOnly bool) []byte {
@@ -1152,6 +1235,28 @@ func readValues(b []byte) (m valuesMessage, err error) {
 }
 
 // Bytes are parts of what was read, and messages not read yet.
+type verdictMessage struct {
+	error         []byte
+	campaignAgain bool
+	workFailed    bool
+}
+
+func readVerdict(b []byte) (m verdictMessage, err error) {
+	all := fields{rest: b}
+	for part, ok := all.next(); ok; part, ok = all.next() {
+		switch part.id {
+		case 1:
+			m.error = part.bytes
+		case 2:
+			m.campaignAgain = part.number != 0
+		case 3:
+			m.workFailed = part.number != 0
+		}
+	}
+	return m, all.err
+}
+
+// Bytes are parts of what was read, and messages not read yet.
 type watchEventMessage struct {
 	kind     uint64
 	kv       []byte
@@ -1228,4 +1333,12 @@ const (
 const (
 	watchEventKindPut    = 1
 	watchEventKindDelete = 2
+)
+
+// The values of WorkEnd.
+const (
+	workEndNone      = 0
+	workEndReturned  = 1
+	workEndFailed    = 2
+	workEndCancelled = 3
 )

@@ -4,7 +4,8 @@ use std::fs;
 use std::path::Path;
 
 /// They declare all functions of the library.
-const HEADERS: [&str; 3] = ["include/d_engine.h", "include/d_engine_private.h", "../../swift/Sources/CDEngine/CDEngine.h"];
+const HEADERS: [&str; 3] =
+    ["include/d_engine.h", "include/d_engine_private.h", "../../swift/Sources/CDEngine/CDEngine.h"];
 
 fn main() -> std::io::Result<()> {
     println!("cargo::rerun-if-changed=build.rs");

@@ -15,7 +15,7 @@ pub fn message(error: &Error) -> v1::OperationError {
     };
     v1::OperationError {
         detail: Some(v1::ErrorDetail {
-            code: error.kind().number(),
+            code: error.code(),
             outcome: outcome.into(),
             leader: error.leader().map(leader),
             revision: error.revision().map_or(0, Revision::get),

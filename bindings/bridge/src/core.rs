@@ -5,7 +5,10 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use d_engine_client::{Cache, CacheView, CancellationToken, Client, Error, HoldState, KeyRange, KeyValue, RegistrationState, Revision, TraceContext};
+use d_engine_client::{
+    Cache, CacheView, CancellationToken, Client, Error, HoldState, KeyRange, KeyValue, RegistrationState, Revision,
+    TraceContext,
+};
 use d_engine_proto::defaults;
 use d_engine_proto::v1::{self, answer, operation};
 

@@ -13,6 +13,7 @@ pub(crate) async fn range(
     RangePage { request, cursor, limit_per_page, through_compaction }: RangePage,
     timeout: Option<Duration>,
 ) -> Result<ClientReply, ResourceError> {
+    let cursor = String::from_utf8_lossy(&cursor);
     let paging = Paging { limit_is_total: !limit_per_page, through_compaction };
     let (page, cursor) = client.request_page(request.unwrap_or_default(), &cursor, paging, timeout).await?;
     let cursor = cursor.unwrap_or_default();
@@ -27,6 +28,7 @@ pub(crate) async fn leases(
 ) -> Result<ClientReply, ResourceError> {
     let mut request = request.unwrap_or_default();
     if !cursor.is_empty() {
+        let cursor = String::from_utf8_lossy(&cursor);
         let numbers: Option<Vec<u64>> = cursor.split('-').map(|number| number.parse().ok()).collect();
         let Some(&[after, limit, revision]) = numbers.as_deref() else {
             return Err(ResourceError::Invalid("the cursor is not that of a page of leases"));

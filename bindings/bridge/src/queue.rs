@@ -314,9 +314,15 @@ impl Submitter {
     /// As [`submit`](Self::submit).
     pub fn submit_and_wait(&self, operations: &[u8], timeout: Duration) -> Result<Option<Vec<u8>>, BridgeError> {
         match <[Accepted; 1]>::try_from(accept(decode(operations)?)?) {
-            Ok([Accepted { id, submission: Some(submission @ Submission { request: Request::Protocol(_), .. }), .. }]) => {
-                self.call_here(id, submission, timeout)
-            }
+            Ok(
+                [
+                    Accepted {
+                        id,
+                        submission: Some(submission @ Submission { request: Request::Protocol(_), .. }),
+                        ..
+                    },
+                ],
+            ) => self.call_here(id, submission, timeout),
             Ok(batch) => self.enqueue(batch.into()).map(|()| None),
             Err(batch) => self.enqueue(batch).map(|()| None),
         }

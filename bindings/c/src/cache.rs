@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use ::d_engine_client::CacheState;
-use d_engine_bridge::messages::{ClientRequest, Handle, Reach, key_value};
 use d_engine_bridge::ForkGuard;
+use d_engine_bridge::messages::{ClientRequest, Handle, Reach, key_value};
 
 use crate::answer::d_engine_answer;
 use crate::bytes::{d_engine_bytes, d_engine_keys};
@@ -119,7 +119,8 @@ pub unsafe extern "C" fn d_engine_cache_range(
         ffi_call(answer, || {
             let Resource { core, opened } = deref(cache)?.0.get()?;
             let read = core.cached(opened.handle, &keys.to_range()?);
-            read.failure.map_or_else(|| Ok(d_engine_answer::default().at(read.revision, read.kvs)), |error| Err(error.into()))
+            read.failure
+                .map_or_else(|| Ok(d_engine_answer::default().at(read.revision, read.kvs)), |error| Err(error.into()))
         })
     }
 }

@@ -226,7 +226,7 @@ pub unsafe extern "C" fn d_engine_range(
                 if page.cursor.is_empty() {
                     return Ok(d_engine_answer::default().at(page.header.unwrap_or_default().revision, kvs));
                 }
-                request.cursor = page.cursor;
+                request.cursor = page.cursor.into();
             }
         })
     }
@@ -248,7 +248,7 @@ pub unsafe extern "C" fn d_engine_range_page(
     unsafe {
         ffi_call(answer, || {
             let (core, given) = (deref(client)?.0.get()?, self::options(options)?);
-            let request = RangePage { cursor: text(cursor), limit_per_page: true, ..given.page(keys)? };
+            let request = RangePage { cursor: text(cursor).into(), limit_per_page: true, ..given.page(keys)? };
             Ok(ask(core, Request::Client(ClientRequest::RangePage(request)), timeout(given.timeout_ms))?.into())
         })
     }

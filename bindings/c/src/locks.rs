@@ -109,7 +109,10 @@ unsafe fn acquire(
         let lock = out_pointer(lock)?;
         let d_engine_lock_options { timeout_ms, ttl_ms, reserved, permits, label, .. } = self::options(options)?;
         if reserved {
-            return Err(d_engine_answer::invalid("the reserved option of a lock is set: to acquire a lock without waiting, call d_engine_lock_now".to_owned()));
+            return Err(d_engine_answer::invalid(
+                "the reserved option of a lock is set: to acquire a lock without waiting, call d_engine_lock_now"
+                    .to_owned(),
+            ));
         }
         let (permits, label) = ((permits != 0).then_some(permits), text(label).into());
         let claim = Claim { name: name.to_bytes()?, ttl_ms, now, permits, label, ..Claim::default() };

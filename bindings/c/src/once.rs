@@ -81,7 +81,8 @@ pub unsafe extern "C" fn d_engine_once(
             let claim = ClaimRun { name, scheduled_ms, ttl_ms, label, overlap, takeover, ..ClaimRun::default() };
             let claimed = open(client, ClientRequest::Once(claim), timeout(timeout_ms), run, d_engine_lock)?;
             let Some(last) = claimed.last_run.as_ref().filter(|_| run.is_null()) else { return Ok(claimed) };
-            let message = format!("this run of the job is skipped ({}): the last run is by {}", last.skip_reason, last.holder);
+            let message =
+                format!("this run of the job is skipped ({}): the last run is by {}", last.skip_reason, last.holder);
             Err(Box::new(claimed.not_applied(D_ENGINE_SKIPPED, &message)))
         })
     }

@@ -60,6 +60,14 @@ export const WatchEventKind = {
   delete: 2,
 } as const;
 
+export type WorkEnd = "none" | "returned" | "failed" | "cancelled";
+export const WorkEnd = {
+  none: 0,
+  returned: 1,
+  failed: 2,
+  cancelled: 3,
+} as const;
+
 export const AnswerField = {
   id: 1,
   error: 4,
@@ -73,7 +81,6 @@ export interface Claim {
   readonly name: Bytes;
   readonly value: Bytes;
   readonly ttlMs?: number | undefined;
-  readonly atOnce?: boolean | undefined;
   readonly now?: boolean | undefined;
   readonly permits?: number | undefined;
   readonly label: Bytes;
@@ -83,7 +90,6 @@ export function writeClaim(w: Writer, m: Claim): void {
   w.bytes(1, m.name, "name");
   w.bytes(2, m.value, "value");
   if (m.ttlMs !== undefined) w.number(3, m.ttlMs, "ttlMs");
-  if (m.atOnce !== undefined) w.flag(4, m.atOnce, "atOnce");
   if (m.now !== undefined) w.flag(5, m.now, "now");
   if (m.permits !== undefined) w.number(6, m.permits, "permits");
   w.bytes(7, m.label, "label");
@@ -111,6 +117,35 @@ export function writeClaimRun(w: Writer, m: ClaimRun): void {
   if (m.nextMs !== undefined) w.number(7, m.nextMs, "nextMs");
   if (m.retentionMs !== undefined) w.number(8, m.retentionMs, "retentionMs");
   if (m.manual !== undefined) w.flag(9, m.manual, "manual");
+}
+
+export interface Close {
+  readonly timeoutMs?: number | undefined;
+  readonly inside?: readonly Handle[] | undefined;
+}
+
+export function writeClose(w: Writer, m: Close): void {
+  if (m.timeoutMs !== undefined) w.number(1, m.timeoutMs, "timeoutMs");
+  for (const one of w.list(m.inside, "inside")) w.message(2, one, writeHandle);
+}
+
+/** The result of a close. */
+export interface Closed {
+  /** Whether all blocks and requests have finished. */
+  finished: boolean;
+}
+
+export function readClosed(r: Reader, end: number): Closed {
+  const m: Closed = {
+    finished: false,
+  };
+  while (r.at < end) {
+    switch (r.tag()) {
+      case 8: m.finished = r.number() !== 0; break;
+      default: r.skip();
+    }
+  }
+  return m;
 }
 
 export interface Compare {
@@ -249,6 +284,20 @@ export function readDeleteResponse(r: Reader, end: number): DeleteResponse {
   }
   m.revision = m.header.revision;
   return m;
+}
+
+export interface EndBlock {
+  readonly handle?: number | undefined;
+  readonly end?: WorkEnd | undefined;
+  readonly error: Bytes;
+  readonly candidate?: number | undefined;
+}
+
+export function writeEndBlock(w: Writer, m: EndBlock): void {
+  if (m.handle !== undefined) w.number(1, m.handle, "handle");
+  if (m.end !== undefined) w.choice(2, m.end, WorkEnd, "end");
+  w.bytes(3, m.error, "error");
+  if (m.candidate !== undefined) w.number(4, m.candidate, "candidate");
 }
 
 /** Machine-readable details of an error: the only entry of google.rpc.Status.details in `grpc-status-details-bin`. */
@@ -515,7 +564,7 @@ export interface LastRun {
   error: string;
   /** Why the caller did not win: `taken`, `superseded` or `running`. Empty if this run is the caller's. */
   skipReason: string;
-  /** What the caller should log as a warning, if anything. */
+  /** The warning that the client has logged about this claim, if any. */
   warning: string;
 }
 
@@ -687,6 +736,16 @@ export function readLeaseListResponse(r: Reader, end: number): LeaseListResponse
   }
   m.revision = m.header.revision;
   return m;
+}
+
+export interface LeasePage {
+  readonly request?: LeaseListRequest | undefined;
+  readonly cursor: Bytes;
+}
+
+export function writeLeasePage(w: Writer, m: LeasePage): void {
+  if (m.request !== undefined) w.message(1, m.request, writeLeaseListRequest);
+  w.bytes(2, m.cursor, "cursor");
 }
 
 export interface LeaseRenewRequest {
@@ -978,7 +1037,7 @@ export function writeOpenWatch(w: Writer, m: OpenWatch): void {
 
 /** A resource that was opened. */
 export interface Opened {
-  /** The handle, or 0 if nothing was opened because another client holds the lock. */
+  /** The handle, or 0 if another client has won the scheduled time of a job. */
   handle: number;
   /** For a watch, the revision after which it starts. For a lock or a leadership, the revision of its fencing token. */
   revision: bigint;
@@ -992,7 +1051,7 @@ export interface Opened {
   kvs: KeyValue[];
   /** For a lock or a leadership, the holder's key, which was created at `revision`. */
   key: Buffer;
-  /** For a read of a cache, the error that has ended the cache, unless the cache or its client was closed. */
+  /** For a read of a cache, its error. The read then has no keys. */
   failure: OperationError | undefined;
   /** For a claim of a scheduled time, the job's last run, whether or not the caller has won. */
   lastRun: LastRun | undefined;
@@ -1078,7 +1137,11 @@ export const requests = {
   nextState: (w: Writer, m: NextState): void => w.message(123, m, writeNextState),
   lazyCache: (w: Writer, m: KeyRange): void => w.message(124, m, writeKeyRange),
   candidate: (w: Writer, m: Claim): void => w.message(125, m, writeClaim),
-  nextTerm: (w: Writer, m: FinishRun): void => w.message(126, m, writeFinishRun),
+  nextTerm: (w: Writer, m: Handle): void => w.message(126, m, writeHandle),
+  endBlock: (w: Writer, m: EndBlock): void => w.message(127, m, writeEndBlock),
+  rangePage: (w: Writer, m: RangePage): void => w.message(128, m, writeRangePage),
+  leasePage: (w: Writer, m: LeasePage): void => w.message(129, m, writeLeasePage),
+  close: (w: Writer, m: Close): void => w.message(130, m, writeClose),
 };
 
 /** The error of an operation, equivalent to the status of a unary request. */
@@ -1106,6 +1169,41 @@ export function readOperationError(r: Reader, end: number): OperationError {
 export const OperationsField = {
   operations: 1,
 } as const;
+
+/** One page of a range, or of the list of leases. */
+export interface Page {
+  /** The responding node, and the revision that the page reflects. */
+  header: ResponseHeader;
+  /** The revision of the header. */
+  revision: bigint;
+  /** The keys of a range. */
+  kvs: KeyValue[];
+  /** The leases of a list. */
+  leases: LeaseSummary[];
+  /** Where the next page begins, as opaque text that is safe in a URL; empty if this page is the last. */
+  cursor: string;
+}
+
+export function readPage(r: Reader, end: number): Page {
+  const m: Page = {
+    header: readResponseHeader(r, 0),
+    revision: 0n,
+    kvs: [],
+    leases: [],
+    cursor: "",
+  };
+  while (r.at < end) {
+    switch (r.tag()) {
+      case 10: m.header = readResponseHeader(r, r.end()); break;
+      case 18: m.kvs.push(readKeyValue(r, r.end())); break;
+      case 26: m.leases.push(readLeaseSummary(r, r.end())); break;
+      case 34: m.cursor = r.text(); break;
+      default: r.skip();
+    }
+  }
+  m.revision = m.header.revision;
+  return m;
+}
 
 export interface Proclaim {
   readonly handle?: number | undefined;
@@ -1159,6 +1257,20 @@ export function readPutResponse(r: Reader, end: number): PutResponse {
   }
   m.revision = m.header.revision;
   return m;
+}
+
+export interface RangePage {
+  readonly request?: RangeRequest | undefined;
+  readonly cursor: Bytes;
+  readonly limitPerPage?: boolean | undefined;
+  readonly throughCompaction?: boolean | undefined;
+}
+
+export function writeRangePage(w: Writer, m: RangePage): void {
+  if (m.request !== undefined) w.message(1, m.request, writeRangeRequest);
+  w.bytes(2, m.cursor, "cursor");
+  if (m.limitPerPage !== undefined) w.flag(3, m.limitPerPage, "limitPerPage");
+  if (m.throughCompaction !== undefined) w.flag(4, m.throughCompaction, "throughCompaction");
 }
 
 export interface RangeRequest {
@@ -1517,6 +1629,33 @@ export function readValues(r: Reader, end: number): Values {
     }
   }
   m.revision = m.header.revision;
+  return m;
+}
+
+/** What a block reports to its caller. */
+export interface Verdict {
+  /** The error with which the block fails instead. An exception of the work is its cause. Never set for a term. */
+  error: OperationError | undefined;
+  /** Only for a term: ignore the result or the exception of the work, and ask for the next term. */
+  campaignAgain: boolean;
+  /** Only for a term: the work has failed without having been told to stop. */
+  workFailed: boolean;
+}
+
+export function readVerdict(r: Reader, end: number): Verdict {
+  const m: Verdict = {
+    error: undefined,
+    campaignAgain: false,
+    workFailed: false,
+  };
+  while (r.at < end) {
+    switch (r.tag()) {
+      case 10: m.error = readOperationError(r, r.end()); break;
+      case 16: m.campaignAgain = r.number() !== 0; break;
+      case 24: m.workFailed = r.number() !== 0; break;
+      default: r.skip();
+    }
+  }
   return m;
 }
 

@@ -1,63 +1,107 @@
 // Generated from proto/vocabulary.toml by `make generate`; change it there.
 
 extension DEngineError {
-    /// What a call can fail with. The numbers are the same in every language.
-    public enum Kind: Int32, Sendable {
+    /// What a call can fail with. The numbers are the same in every language. Later versions add kinds, so a
+    /// `switch` needs a `default`.
+    public struct Kind: RawRepresentable, Hashable, Sendable, CustomStringConvertible {
+        /// The number of the kind.
+        public let rawValue: Int32
+
+        /// The kind with this number.
+        public init(rawValue: Int32) { self.rawValue = rawValue }
+
+        /// The kind of an error with this code, or ``unrecognized`` if this version does not know the code.
+        public init(code: Int32) { self = Self.names[code] == nil ? .unrecognized : Self(rawValue: code) }
+
+        /// The name of the kind, such as `leaseNotFound`.
+        public var description: String { Self.names[rawValue] ?? String(rawValue) }
+
         /// The request is malformed or exceeds a fixed limit of the data model.
-        case invalidArgument = 1
+        public static let invalidArgument = Kind(rawValue: 1)
         /// The request needs the leader, and this node is not the leader.
-        case notLeader = 2
+        public static let notLeader = Kind(rawValue: 2)
         /// The cluster has no leader or no quorum, or the node is starting, stopping or unreachable.
-        case unavailable = 3
+        public static let unavailable = Kind(rawValue: 3)
         /// The request timed out before a response arrived.
-        case deadlineExceeded = 4
+        public static let deadlineExceeded = Kind(rawValue: 4)
         /// A limit or quota is exceeded, such as the request size or the storage quota; the message names it.
-        case resourceExhausted = 5
+        public static let resourceExhausted = Kind(rawValue: 5)
         /// The requested revision has been compacted.
-        case compacted = 6
+        public static let compacted = Kind(rawValue: 6)
         /// The requested revision is newer than the current revision.
-        case futureRevision = 7
+        public static let futureRevision = Kind(rawValue: 7)
         /// The node did not reach the requested minimum revision before the deadline.
-        case behind = 8
+        public static let behind = Kind(rawValue: 8)
         /// Leadership was lost after the write was accepted; the next leader may still commit it.
-        case leadershipLost = 9
+        public static let leadershipLost = Kind(rawValue: 9)
         /// Permission is denied, or the server's configuration or the cluster's state does not allow the request.
-        case failedPrecondition = 10
+        public static let failedPrecondition = Kind(rawValue: 10)
         /// The responding node belongs to another cluster or restore epoch, or is not the expected node.
-        case wrongCluster = 11
+        public static let wrongCluster = Kind(rawValue: 11)
         /// The server does not implement the operation.
-        case unsupported = 12
+        public static let unsupported = Kind(rawValue: 12)
         /// The node stopped because of an internal error, such as a disk failure, or the client library failed.
-        case `internal` = 13
+        public static let `internal` = Kind(rawValue: 13)
         /// The lease does not exist: it has expired, was revoked, or was never granted.
-        case leaseNotFound = 14
+        public static let leaseNotFound = Kind(rawValue: 14)
         /// A lease with this ID already exists.
-        case leaseExists = 15
+        public static let leaseExists = Kind(rawValue: 15)
         /// The session does not exist: it was idle for longer than its TTL, or was closed.
-        case sessionExpired = 16
+        public static let sessionExpired = Kind(rawValue: 16)
         /// The request was already processed; its response was acknowledged or too large, and is no longer kept.
-        case alreadyAcknowledged = 17
+        public static let alreadyAcknowledged = Kind(rawValue: 17)
         /// The caller cancelled the operation.
-        case cancelled = 18
+        public static let cancelled = Kind(rawValue: 18)
         /// Authentication is enabled and the request has no valid credentials.
-        case unauthenticated = 19
+        public static let unauthenticated = Kind(rawValue: 19)
         /// The key to increment does not hold a signed 64-bit integer in decimal text.
-        case notANumber = 20
+        public static let notANumber = Kind(rawValue: 20)
         /// The result of the increment does not fit in a signed 64-bit integer.
-        case counterOverflow = 21
+        public static let counterOverflow = Kind(rawValue: 21)
         /// The result of the increment would be below its minimum or above its maximum.
-        case outOfBounds = 22
+        public static let outOfBounds = Kind(rawValue: 22)
         /// The client or one of its resources was closed, or the client's runtime has shut down.
-        case closed = 100
+        public static let closed = Kind(rawValue: 100)
         /// The server sent an error code that this version of the client does not know.
-        case unrecognized = 101
+        public static let unrecognized = Kind(rawValue: 101)
         /// The client's queue of operations is full.
-        case queueFull = 102
+        public static let queueFull = Kind(rawValue: 102)
         /// The client was created before the process forked, and the child process uses it.
-        case usedAfterFork = 103
+        public static let usedAfterFork = Kind(rawValue: 103)
         /// The lock is already held, and the request does not wait for it.
-        case locked = 104
+        public static let locked = Kind(rawValue: 104)
         /// The key did not have the expected value, so nothing was written.
-        case mismatch = 105
+        public static let mismatch = Kind(rawValue: 105)
+
+        private static let names: [Int32: String] = [
+            1: "invalidArgument",
+            2: "notLeader",
+            3: "unavailable",
+            4: "deadlineExceeded",
+            5: "resourceExhausted",
+            6: "compacted",
+            7: "futureRevision",
+            8: "behind",
+            9: "leadershipLost",
+            10: "failedPrecondition",
+            11: "wrongCluster",
+            12: "unsupported",
+            13: "internal",
+            14: "leaseNotFound",
+            15: "leaseExists",
+            16: "sessionExpired",
+            17: "alreadyAcknowledged",
+            18: "cancelled",
+            19: "unauthenticated",
+            20: "notANumber",
+            21: "counterOverflow",
+            22: "outOfBounds",
+            100: "closed",
+            101: "unrecognized",
+            102: "queueFull",
+            103: "usedAfterFork",
+            104: "locked",
+            105: "mismatch",
+        ]
     }
 }

@@ -30,6 +30,9 @@ enum AnswerField: Int {
     case noticed = 104
     case values = 105
     case stateChange = 106
+    case verdict = 107
+    case page = 108
+    case closed = 109
 }
 
 /// The fields of `Answers`.
@@ -38,11 +41,10 @@ enum AnswersField: Int {
 }
 
 extension Writer {
-    mutating func claim(name: Data, value: Data, ttlMs: UInt64, atOnce: Bool, now: Bool, permits: UInt64?, label: Data) {
+    mutating func claim(name: Data, value: Data, ttlMs: UInt64, now: Bool, permits: UInt64?, label: Data) {
         data(1, name)
         data(2, value)
         number(3, ttlMs)
-        flag(4, atOnce)
         flag(5, now)
         if let permits { numberOrZero(6, permits) }
         data(7, label)
@@ -60,6 +62,27 @@ extension Writer {
         number(7, nextMs)
         number(8, retentionMs)
         flag(9, manual)
+    }
+}
+
+extension Writer {
+    mutating func close(timeoutMs: UInt64?, inside: [((inout Writer) -> Void)]) {
+        if let timeoutMs { numberOrZero(1, timeoutMs) }
+        for one in inside { message(2, one) }
+    }
+}
+
+struct ClosedMessage {
+    private(set) var finished = false
+
+    init(_ bytes: UnsafeRawBufferPointer) throws(DEngineError) {
+        var fields = Fields(bytes)
+        while let field = try fields.next() {
+            switch field.id {
+            case 1: finished = field.flag
+            default: break
+            }
+        }
     }
 }
 
@@ -148,6 +171,15 @@ struct DeleteResponseMessage {
             default: break
             }
         }
+    }
+}
+
+extension Writer {
+    mutating func endBlock(handle: UInt64, end: UInt64, error: Data, candidate: UInt64) {
+        number(1, handle)
+        number(2, end)
+        data(3, error)
+        number(4, candidate)
     }
 }
 
@@ -436,6 +468,13 @@ struct LeaseListResponseMessage {
 }
 
 extension Writer {
+    mutating func leasePage(request: ((inout Writer) -> Void)?, cursor: Data) {
+        if let request { message(1, request) }
+        data(2, cursor)
+    }
+}
+
+extension Writer {
     mutating func leaseRenewRequest(lease: UInt64) {
         number(1, lease)
     }
@@ -702,6 +741,10 @@ enum OperationField: Int {
     case lazyCache = 124
     case candidate = 125
     case nextTerm = 126
+    case endBlock = 127
+    case rangePage = 128
+    case leasePage = 129
+    case close = 130
 }
 
 struct OperationErrorMessage {
@@ -723,6 +766,26 @@ struct OperationErrorMessage {
 /// The fields of `Operations`.
 enum OperationsField: Int {
     case operations = 1
+}
+
+struct PageMessage {
+    private(set) var header: UnsafeRawBufferPointer?
+    private(set) var kvs: [UnsafeRawBufferPointer] = []
+    private(set) var leases: [UnsafeRawBufferPointer] = []
+    private(set) var cursor = ""
+
+    init(_ bytes: UnsafeRawBufferPointer) throws(DEngineError) {
+        var fields = Fields(bytes)
+        while let field = try fields.next() {
+            switch field.id {
+            case 1: header = field.bytes
+            case 2: kvs.append(field.bytes)
+            case 3: leases.append(field.bytes)
+            case 4: cursor = field.text
+            default: break
+            }
+        }
+    }
 }
 
 extension Writer {
@@ -757,6 +820,15 @@ struct PutResponseMessage {
             default: break
             }
         }
+    }
+}
+
+extension Writer {
+    mutating func rangePage(request: ((inout Writer) -> Void)?, cursor: Data, limitPerPage: Bool, throughCompaction: Bool) {
+        if let request { message(1, request) }
+        data(2, cursor)
+        flag(3, limitPerPage)
+        flag(4, throughCompaction)
     }
 }
 
@@ -979,6 +1051,24 @@ struct ValuesMessage {
     }
 }
 
+struct VerdictMessage {
+    private(set) var error: UnsafeRawBufferPointer?
+    private(set) var campaignAgain = false
+    private(set) var workFailed = false
+
+    init(_ bytes: UnsafeRawBufferPointer) throws(DEngineError) {
+        var fields = Fields(bytes)
+        while let field = try fields.next() {
+            switch field.id {
+            case 1: error = field.bytes
+            case 2: campaignAgain = field.flag
+            case 3: workFailed = field.flag
+            default: break
+            }
+        }
+    }
+}
+
 struct WatchEventMessage {
     private(set) var kind = 0 as UInt64
     private(set) var kv: UnsafeRawBufferPointer?
@@ -1052,4 +1142,12 @@ enum RangeOrderValue: UInt64 {
 enum WatchEventKindValue: UInt64 {
     case put = 1
     case delete = 2
+}
+
+/// The values of `WorkEnd`.
+enum WorkEndValue: UInt64 {
+    case none = 0
+    case returned = 1
+    case failed = 2
+    case cancelled = 3
 }

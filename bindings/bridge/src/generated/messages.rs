@@ -33,14 +33,14 @@ pub struct Operation {
     /// A request that only a client serves, most of them for resources behind handles.
     #[prost(
         oneof = "operation::ClientRequest",
-        tags = "100, 101, 102, 103, 104, 105, 106, 107, 108, 109, 110, 111, 112, 113, 114, 115, 116, 117, 118, 119, 120, 121, 122, 123, 124, 125, 126"
+        tags = "100, 101, 102, 103, 104, 105, 106, 107, 108, 109, 110, 111, 112, 113, 114, 115, 116, 117, 118, 119, 120, 121, 122, 123, 124, 125, 126, 127, 128, 129, 130"
     )]
     pub client_request: ::core::option::Option<operation::ClientRequest>,
 }
 /// Nested message and enum types in `Operation`.
 pub mod operation {
     /// A request that only a client serves, most of them for resources behind handles.
-    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
     pub enum ClientRequest {
         /// Opens a watch. The response is `Opened`.
         #[prost(message, tag = "100")]
@@ -99,8 +99,8 @@ pub mod operation {
         /// Reads several keys, as the protocol's `GetMany`. The response is `Values`.
         #[prost(message, tag = "117")]
         GetValues(::d_engine_proto::v1::GetManyRequest),
-        /// Follows a cache. The response is `Opened`, with the cache's keys. `NextUpdate` then returns complete revisions,
-        /// and fails with the error that has ended the cache, or with `Closed`.
+        /// Follows a cache, once it can be read. The response is `Opened`, with the cache's keys. `NextUpdate` then returns
+        /// complete revisions. It waits while the cache has an error, and fails only with `Closed`.
         #[prost(message, tag = "118")]
         WatchCache(super::Handle),
         /// Claims one scheduled time of a job. The response is `Opened`. The winner's handle is also that of a lock.
@@ -127,9 +127,21 @@ pub mod operation {
         #[prost(message, tag = "125")]
         Candidate(super::Claim),
         /// Campaigns with a candidate until it is elected, through every error that can pass. The response is `Opened`, with
-        /// a leadership. After `failed` work, it first pauses, and logs the `error` unless that is empty.
+        /// a leadership. After work that has failed, it first pauses.
         #[prost(message, tag = "126")]
-        NextTerm(super::FinishRun),
+        NextTerm(super::Handle),
+        /// Ends a block: records the result of a run, and releases. The response is always `Verdict`, never an error.
+        #[prost(message, tag = "127")]
+        EndBlock(super::EndBlock),
+        /// Reads one page of a range. The response is `Page`.
+        #[prost(message, tag = "128")]
+        RangePage(super::RangePage),
+        /// Reads one page of the list of leases. The response is `Page`.
+        #[prost(message, tag = "129")]
+        LeasePage(super::LeasePage),
+        /// Closes the client gracefully. Cancelling it ends the wait for blocks and requests. The response is `Closed`.
+        #[prost(message, tag = "130")]
+        Close(super::Close),
     }
 }
 /// The watch to be opened: the fields of the protocol's `WatchCreate`, and what only a client knows.
@@ -186,9 +198,6 @@ pub struct Claim {
     /// The TTL after which the claim ends if this process dies. 0 means the client's default.
     #[prost(uint64, tag = "3")]
     pub ttl_ms: u64,
-    /// Do not wait for others: the response has no handle if another client holds the lock.
-    #[prost(bool, tag = "4")]
-    pub at_once: bool,
     /// Do not wait for others: fail with `Locked` if another client holds the lock.
     #[prost(bool, tag = "5")]
     pub now: bool,
@@ -230,10 +239,98 @@ pub struct ClaimRun {
     #[prost(bool, tag = "9")]
     pub manual: bool,
 }
-/// The result of a run, or of a candidate's last work.
+/// The end of a block under a lease, a lock, a leadership or a run.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct EndBlock {
+    /// What the block holds.
+    #[prost(uint64, tag = "1")]
+    pub handle: u64,
+    /// How its work has ended.
+    #[prost(enumeration = "WorkEnd", tag = "2")]
+    pub end: i32,
+    /// Why it failed, as UTF-8 text. A run records it. A candidate logs it, unless it is empty.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub error: ::prost::bytes::Bytes,
+    /// The candidate, if the block is one of its terms, or else 0.
+    #[prost(uint64, tag = "4")]
+    pub candidate: u64,
+}
+/// What a block reports to its caller. If nothing is set, that is the result or the exception of its work.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Verdict {
+    /// The error with which the block fails instead. An exception of the work is its cause. Never set for a term.
+    #[prost(message, optional, tag = "1")]
+    pub error: ::core::option::Option<::d_engine_proto::v1::OperationError>,
+    /// Only for a term: ignore the result or the exception of the work, and ask for the next term.
+    #[prost(bool, tag = "2")]
+    pub campaign_again: bool,
+    /// Only for a term: the work has failed without having been told to stop.
+    #[prost(bool, tag = "3")]
+    pub work_failed: bool,
+}
+/// A request for one page of a range.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RangePage {
+    /// The whole read, which is the same for each page.
+    #[prost(message, optional, tag = "1")]
+    pub request: ::core::option::Option<::d_engine_proto::v1::RangeRequest>,
+    /// The `cursor` of the previous page; empty for the first.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub cursor: ::prost::bytes::Bytes,
+    /// Whether the `limit` of the request applies to each page. Otherwise it applies to all pages together.
+    #[prost(bool, tag = "3")]
+    pub limit_per_page: bool,
+    /// If the revision of the first page was compacted, continue at the current one.
+    #[prost(bool, tag = "4")]
+    pub through_compaction: bool,
+}
+/// A request for one page of the list of leases.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LeasePage {
+    /// The whole read, which is the same for each page. Its `limit` applies to all pages together.
+    #[prost(message, optional, tag = "1")]
+    pub request: ::core::option::Option<::d_engine_proto::v1::LeaseListRequest>,
+    /// The `cursor` of the previous page; empty for the first.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub cursor: ::prost::bytes::Bytes,
+}
+/// One page of a range, or of the list of leases.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Page {
+    /// The responding node, and the revision that the page reflects.
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<::d_engine_proto::v1::ResponseHeader>,
+    /// The keys of a range.
+    #[prost(message, repeated, tag = "2")]
+    pub kvs: ::prost::alloc::vec::Vec<::d_engine_proto::v1::KeyValue>,
+    /// The leases of a list.
+    #[prost(message, repeated, tag = "3")]
+    pub leases: ::prost::alloc::vec::Vec<::d_engine_proto::v1::LeaseSummary>,
+    /// Where the next page begins, as opaque text that is safe in a URL; empty if this page is the last.
+    #[prost(string, tag = "4")]
+    pub cursor: ::prost::alloc::string::String,
+}
+/// A graceful close of the client.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Close {
+    /// The time for blocks and requests to finish. Absent means the default of `proto/vocabulary.toml`.
+    #[prost(uint64, optional, tag = "1")]
+    pub timeout_ms: ::core::option::Option<u64>,
+    /// The blocks that the caller is inside, which are not waited for.
+    #[prost(message, repeated, tag = "2")]
+    pub inside: ::prost::alloc::vec::Vec<Handle>,
+}
+/// The result of a close.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Closed {
+    /// Whether all blocks and requests have finished.
+    #[prost(bool, tag = "1")]
+    pub finished: bool,
+}
+/// The result of a run.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FinishRun {
-    /// The run, or the candidate.
+    /// The run.
     #[prost(uint64, tag = "1")]
     pub handle: u64,
     /// Whether it failed.
@@ -276,7 +373,7 @@ pub struct LastRun {
     /// Why the caller did not win: `taken`, `superseded` or `running`. Empty if this run is the caller's.
     #[prost(string, tag = "10")]
     pub skip_reason: ::prost::alloc::string::String,
-    /// What the caller should log as a warning, if anything.
+    /// The warning that the client has logged about this claim, if any.
     #[prost(string, tag = "11")]
     pub warning: ::prost::alloc::string::String,
 }
@@ -340,7 +437,7 @@ pub struct Answer {
     #[prost(uint64, tag = "1")]
     pub id: u64,
     /// The reply to a client request.
-    #[prost(oneof = "answer::ClientReply", tags = "100, 101, 102, 103, 104, 105, 106")]
+    #[prost(oneof = "answer::ClientReply", tags = "100, 101, 102, 103, 104, 105, 106, 107, 108, 109")]
     pub client_reply: ::core::option::Option<answer::ClientReply>,
 }
 /// Nested message and enum types in `Answer`.
@@ -369,12 +466,21 @@ pub mod answer {
         /// The state of a registration.
         #[prost(message, tag = "106")]
         StateChange(super::StateChange),
+        /// The end of a block.
+        #[prost(message, tag = "107")]
+        Verdict(super::Verdict),
+        /// A page.
+        #[prost(message, tag = "108")]
+        Page(super::Page),
+        /// The client was closed.
+        #[prost(message, tag = "109")]
+        Closed(super::Closed),
     }
 }
 /// A resource that was opened.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Opened {
-    /// The handle, or 0 if nothing was opened because another client holds the lock.
+    /// The handle, or 0 if another client has won the scheduled time of a job.
     #[prost(uint64, tag = "1")]
     pub handle: u64,
     /// For a watch, the revision after which it starts. For a lock or a leadership, the revision of its fencing token.
@@ -395,7 +501,7 @@ pub struct Opened {
     /// For a lock or a leadership, the holder's key, which was created at `revision`.
     #[prost(bytes = "bytes", tag = "7")]
     pub key: ::prost::bytes::Bytes,
-    /// For a read of a cache, the error that has ended the cache, unless the cache or its client was closed.
+    /// For a read of a cache, its error. The read then has no keys.
     #[prost(message, optional, tag = "8")]
     pub failure: ::core::option::Option<::d_engine_proto::v1::OperationError>,
     /// For a claim of a scheduled time, the job's last run, whether or not the caller has won.
@@ -474,6 +580,43 @@ pub struct Noticed {
 /// An empty message.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Done {}
+/// How the work of a block has ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum WorkEnd {
+    /// There was no work: the application releases by hand.
+    None = 0,
+    /// The work has returned.
+    Returned = 1,
+    /// The work has thrown an exception, or returned an error.
+    Failed = 2,
+    /// The work was cancelled or interrupted, has panicked, or never began. A run is abandoned.
+    Cancelled = 3,
+}
+impl WorkEnd {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::None => "WORK_END_NONE",
+            Self::Returned => "WORK_END_RETURNED",
+            Self::Failed => "WORK_END_FAILED",
+            Self::Cancelled => "WORK_END_CANCELLED",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "WORK_END_NONE" => Some(Self::None),
+            "WORK_END_RETURNED" => Some(Self::Returned),
+            "WORK_END_FAILED" => Some(Self::Failed),
+            "WORK_END_CANCELLED" => Some(Self::Cancelled),
+            _ => None,
+        }
+    }
+}
 /// Kinds of `Noticed`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]

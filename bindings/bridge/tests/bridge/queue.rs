@@ -11,7 +11,7 @@ use d_engine_bridge::{
     BridgeError, Core, Drained, ForkGuard, IoThread, OPERATIONS_MAX, Queue, Request as Of, Submission, Submitter,
     messages,
 };
-use d_engine_client::{Bytes, CancellationToken};
+use d_engine_client::{Bytes, CancellationToken, ErrorKind};
 use d_engine_proto::ErrorCode;
 use d_engine_proto::v1::{self, answer::Reply, operation::Request};
 use prost::Message;
@@ -223,6 +223,30 @@ fn a_full_queue_refuses_and_takes_cancellations() {
     assert_eq!(refused, Err(BridgeError::Full { operations: OPERATIONS_MAX }), "but the cancellation was taken");
     assert_eq!(drain(&queue).len(), 1);
     submit(&queue, [(many + 1, put())]).expect("room again");
+}
+
+#[test]
+fn a_full_queue_accepts_one_wait_for_each_handle() {
+    let queue = open();
+    let wait = |id, handle| messages::Operation {
+        id,
+        client_request: Some(messages::ClientRequest::Lost(messages::Handle { handle })),
+        ..messages::Operation::default()
+    };
+    let many = u64::try_from(OPERATIONS_MAX).expect("it fits");
+    queue.begin([wait(many + 1, 1)]).expect("room");
+    submit(&queue, (1..=many).map(|id| (id, put()))).expect("the wait does not count");
+    assert_eq!(queue.begin([wait(many + 2, 1)]), Err(BridgeError::Full { operations: OPERATIONS_MAX }));
+
+    let write = messages::Operation { id: many + 3, request: Some(put()), ..messages::Operation::default() };
+    queue.begin([write, wait(many + 2, 2)]).expect("another handle");
+    let codes = || drain(&queue).iter().map(|(id, reply)| (*id, code(reply))).collect::<Vec<_>>();
+    assert_eq!(codes(), [(many + 3, ErrorKind::QueueFull.number())]);
+
+    submit(&queue, [(many + 1, cancel())]).expect("a cancellation");
+    assert_eq!(codes(), [(many + 1, ErrorKind::Cancelled.number())]);
+    queue.begin([wait(many + 4, 1)]).expect("the next wait of the first handle");
+    assert_eq!(submit(&queue, [(many + 5, put())]), Err(BridgeError::Full { operations: OPERATIONS_MAX }));
 }
 
 #[test]

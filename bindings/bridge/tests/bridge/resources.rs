@@ -4,9 +4,11 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, sync_channel};
 use std::time::Duration;
 
-use d_engine_bridge::messages::{Claim, ClientReply, ClientRequest, Done, Handle, OpenWatch, Operation, Reply, Update};
+use d_engine_bridge::messages::{
+    Claim, ClientReply, ClientRequest, Done, Handle, LeasePage, OpenWatch, Operation, Reply, Update,
+};
 use d_engine_bridge::{Backlog, ClientCore, Core, IoThread, Notices, Queue, Request, Submission};
-use d_engine_client::{Bytes, CancellationToken, Client, ErrorKind, Revision};
+use d_engine_client::{Bytes, CancellationToken, Client, ErrorKind, KeyRange, Revision};
 use d_engine_fake_nodes::fake_store::{self, FakeStore, put};
 use d_engine_fake_nodes::{Behaviour, TIMEOUT, client, cluster, eventually};
 use d_engine_proto::v1::{self, answer, operation};
@@ -14,17 +16,17 @@ use futures_util::FutureExt;
 use parking_lot::Mutex;
 
 /// Longer than any test.
-const TTL_MS: u64 = 3_600_000;
+pub(crate) const TTL_MS: u64 = 3_600_000;
 
-fn core_of(client: Client) -> ClientCore {
+pub(crate) fn core_of(client: Client) -> ClientCore {
     ClientCore::new(client, Notices::default(), IoThread::next().unwrap())
 }
 
-async fn ask(core: &ClientCore, operation: ClientRequest, timeout: Option<Duration>) -> Reply {
+pub(crate) async fn ask(core: &ClientCore, operation: ClientRequest, timeout: Option<Duration>) -> Reply {
     ask_until(core, operation, timeout, CancellationToken::new()).await
 }
 
-async fn ask_until(
+pub(crate) async fn ask_until(
     core: &ClientCore,
     operation: ClientRequest,
     timeout: Option<Duration>,
@@ -34,7 +36,7 @@ async fn ask_until(
     core.call(submission, cancel).await
 }
 
-async fn open(core: &ClientCore, operation: ClientRequest) -> Handle {
+pub(crate) async fn open(core: &ClientCore, operation: ClientRequest) -> Handle {
     match ask(core, operation, Some(TIMEOUT)).await {
         Reply::Client(ClientReply::Opened(opened)) => Handle { handle: opened.handle },
         other => panic!("{other:?}"),
@@ -45,7 +47,7 @@ fn lease() -> ClientRequest {
     ClientRequest::KeepLease(v1::LeaseGrantRequest { ttl_ms: TTL_MS, ..v1::LeaseGrantRequest::default() })
 }
 
-fn lock() -> ClientRequest {
+pub(crate) fn lock() -> ClientRequest {
     ClientRequest::Lock(Claim { name: "lock".into(), ttl_ms: TTL_MS, ..Claim::default() })
 }
 
@@ -53,7 +55,7 @@ fn done() -> Reply {
     Reply::Client(ClientReply::Done(Done {}))
 }
 
-fn error(reply: &Reply) -> Option<ErrorKind> {
+pub(crate) fn error(reply: &Reply) -> Option<ErrorKind> {
     match reply {
         Reply::Protocol(answer::Reply::Error(error)) => ErrorKind::from_number(error.detail.as_ref()?.code),
         _ => None,
@@ -143,7 +145,7 @@ async fn an_attempt_at_a_lock_ends_when_it_is_cancelled() {
     let nodes = cluster(1);
     let core = core_of(client(&[&nodes[0]], 4 * TIMEOUT));
     open(&core, lock()).await;
-    let attempt = ClientRequest::Lock(Claim { name: "lock".into(), at_once: true, ..Claim::default() });
+    let attempt = ClientRequest::Lock(Claim { name: "lock".into(), now: true, ..Claim::default() });
     let operations = || nodes[0].script.lock().operations;
     nodes[0].behave(Behaviour::Silent);
     let (begun, cancel) = (operations(), CancellationToken::new());
@@ -261,8 +263,52 @@ async fn a_detached_lock_keeps_its_client_until_it_is_lost() {
     let notices = core.notices().clone();
     core.detach(open(&core, lock()).await.handle);
     drop(core);
-    assert!(fake_store::client(&nodes).lock("lock").try_acquire().await.unwrap().is_none());
+    assert_eq!(fake_store::client(&nodes).lock("lock").acquire_now().await.unwrap_err().kind(), ErrorKind::Locked);
     assert_eq!(notices.next().now_or_never(), None);
     store.end_lease(store.leases()[0]);
     assert_eq!(fake_store::soon("the client is freed", notices.next()).await, None);
+}
+
+#[tokio::test]
+async fn a_cache_that_was_closed_fails_every_read() {
+    let store = FakeStore::new();
+    let nodes = fake_store::nodes(1, &store);
+    store.apply(&[put("key", "value")]);
+    let core = core_of(fake_store::client(&nodes));
+    let Handle { handle } = open(&core, ClientRequest::Cache(KeyRange::prefix("k").into())).await;
+    let kind = |error: Option<v1::OperationError>| ErrorKind::from_number(error?.detail?.code);
+    assert_eq!((core.cached(handle, &KeyRange::all()).kvs.len(), core.cache_error(handle)), (1, None));
+    assert_eq!(kind(core.cache_get(handle, b"other").err()), Some(ErrorKind::InvalidArgument));
+    core.forget(handle);
+    for failure in
+        [core.cached(handle, &KeyRange::all()).failure, core.cache_get(handle, b"key").err(), core.cache_error(handle)]
+    {
+        assert_eq!(kind(failure), Some(ErrorKind::Closed));
+    }
+}
+
+#[tokio::test]
+async fn the_cursor_of_leases_leads_through_all_pages_up_to_the_limit() {
+    let store = FakeStore::new();
+    let nodes = fake_store::nodes(1, &store);
+    let core = core_of(fake_store::client(&nodes));
+    for _ in 0..5 {
+        open(&core, lease()).await;
+    }
+    for (limit, expected) in [(0, 5), (4, 4), (9, 5)] {
+        let request = Some(v1::LeaseListRequest { limit, ..v1::LeaseListRequest::default() });
+        let (mut cursor, mut listed) = (Bytes::new(), Vec::new());
+        loop {
+            let reply = ask(&core, ClientRequest::LeasePage(LeasePage { request, cursor }), None).await;
+            let Reply::Client(ClientReply::Page(page)) = reply else { panic!("{reply:?}") };
+            listed.extend(page.leases.iter().map(|summary| summary.lease));
+            cursor = page.cursor.into();
+            if cursor.is_empty() {
+                break;
+            }
+        }
+        assert_eq!(listed, store.leases()[..expected]);
+    }
+    let malformed = ClientRequest::LeasePage(LeasePage { request: None, cursor: "1-x-1".into() });
+    assert_eq!(error(&ask(&core, malformed, None).await), Some(ErrorKind::InvalidArgument));
 }

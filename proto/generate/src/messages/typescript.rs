@@ -14,7 +14,7 @@ use crate::grpc::comment;
 const ALWAYS_SET: [&str; 3] = ["header", "WatchEvent.kv", "OperationError.detail"];
 
 /// The endings of the names of 64-bit fields that stay below 2^53. All other 64-bit fields are `bigint`.
-const SMALL: [&str; 8] = ["_ms", "_bytes", "count", "deleted", "handle", "keys", "limit", "permits"];
+const SMALL: [&str; 9] = ["_ms", "_bytes", "candidate", "count", "deleted", "handle", "keys", "limit", "permits"];
 
 pub(super) fn file(Messages { messages, enums }: &Messages) -> String {
     let mut out = format!(

@@ -2,7 +2,7 @@
 
 package dengine
 
-/** What a caller acts on. */
+/** What a caller acts on. Later versions add kinds, so a `when` needs an `else`. */
 public enum class ErrorKind(
     /** The same in every language. */
     public val number: Int,

@@ -34,6 +34,9 @@ internal object AnswerField {
     const val NOTICED = 104
     const val VALUES = 105
     const val STATE_CHANGE = 106
+    const val VERDICT = 107
+    const val PAGE = 108
+    const val CLOSED = 109
 }
 
 /** The fields of `Answers`. */
@@ -45,7 +48,6 @@ internal fun Writer.claim(
     name: ByteArray,
     value: ByteArray,
     ttlMs: Long,
-    atOnce: Boolean,
     now: Boolean,
     permits: Long?,
     label: ByteArray,
@@ -53,7 +55,6 @@ internal fun Writer.claim(
     bytes(1, name)
     bytes(2, value)
     number(3, ttlMs)
-    flag(4, atOnce)
     flag(5, now)
     if (permits != null) zero(6, permits)
     bytes(7, label)
@@ -79,6 +80,27 @@ internal fun Writer.claimRun(
     number(7, nextMs)
     number(8, retentionMs)
     flag(9, manual)
+}
+
+internal fun Writer.close(
+    timeoutMs: Long?,
+    inside: List<Request>,
+) {
+    if (timeoutMs != null) zero(1, timeoutMs)
+    for (one in inside) message(2, one)
+}
+
+internal class ClosedMessage(reader: Reader) {
+    var finished = false
+        private set
+
+    init {
+        while (reader.next()) {
+            when (reader.field) {
+                1 -> finished = reader.flag
+            }
+        }
+    }
 }
 
 /** The fields of `Compare`. */
@@ -174,6 +196,18 @@ internal class DeleteResponseMessage(reader: Reader) {
             }
         }
     }
+}
+
+internal fun Writer.endBlock(
+    handle: Long,
+    end: Long,
+    error: ByteArray,
+    candidate: Long,
+) {
+    number(1, handle)
+    number(2, end)
+    bytes(3, error)
+    number(4, candidate)
 }
 
 internal class ErrorDetailMessage(reader: Reader) {
@@ -494,6 +528,14 @@ internal class LeaseListResponseMessage(reader: Reader) {
     }
 }
 
+internal fun Writer.leasePage(
+    request: Request?,
+    cursor: ByteArray,
+) {
+    if (request != null) message(1, request)
+    bytes(2, cursor)
+}
+
 internal fun Writer.leaseRenewRequest(
     lease: Long,
 ) {
@@ -792,6 +834,10 @@ internal object OperationField {
     const val LAZY_CACHE = 124
     const val CANDIDATE = 125
     const val NEXT_TERM = 126
+    const val END_BLOCK = 127
+    const val RANGE_PAGE = 128
+    const val LEASE_PAGE = 129
+    const val CLOSE = 130
 }
 
 internal class OperationErrorMessage(reader: Reader) {
@@ -813,6 +859,26 @@ internal class OperationErrorMessage(reader: Reader) {
 /** The fields of `Operations`. */
 internal object OperationsField {
     const val OPERATIONS = 1
+}
+
+internal class PageMessage(reader: Reader) {
+    var header: Reader? = null
+        private set
+    val kvs = mutableListOf<Reader>()
+    val leases = mutableListOf<Reader>()
+    var cursor = ""
+        private set
+
+    init {
+        while (reader.next()) {
+            when (reader.field) {
+                1 -> header = reader.message()
+                2 -> kvs += reader.message()
+                3 -> leases += reader.message()
+                4 -> cursor = reader.text()
+            }
+        }
+    }
 }
 
 internal fun Writer.proclaim(
@@ -854,6 +920,18 @@ internal class PutResponseMessage(reader: Reader) {
             }
         }
     }
+}
+
+internal fun Writer.rangePage(
+    request: Request?,
+    cursor: ByteArray,
+    limitPerPage: Boolean,
+    throughCompaction: Boolean,
+) {
+    if (request != null) message(1, request)
+    bytes(2, cursor)
+    flag(3, limitPerPage)
+    flag(4, throughCompaction)
 }
 
 internal fun Writer.rangeRequest(
@@ -1103,6 +1181,25 @@ internal class ValuesMessage(reader: Reader) {
     }
 }
 
+internal class VerdictMessage(reader: Reader) {
+    var error: Reader? = null
+        private set
+    var campaignAgain = false
+        private set
+    var workFailed = false
+        private set
+
+    init {
+        while (reader.next()) {
+            when (reader.field) {
+                1 -> error = reader.message()
+                2 -> campaignAgain = reader.flag
+                3 -> workFailed = reader.flag
+            }
+        }
+    }
+}
+
 internal class WatchEventMessage(reader: Reader) {
     var kind = 0L
         private set
@@ -1224,5 +1321,19 @@ internal enum class WatchEventKindValue(val number: Long) {
     companion object {
         /** `null` for one from a newer version. */
         fun of(number: Long): WatchEventKindValue? = entries.find { it.number == number }
+    }
+}
+
+/** The values of `WorkEnd`. */
+internal enum class WorkEndValue(val number: Long) {
+    NONE(0),
+    RETURNED(1),
+    FAILED(2),
+    CANCELLED(3),
+    ;
+
+    companion object {
+        /** `null` for one from a newer version. */
+        fun of(number: Long): WorkEndValue? = entries.find { it.number == number }
     }
 }
