@@ -164,6 +164,9 @@
 // The level of a problem, such as a lost lock or an unreachable cluster.
 #define D_ENGINE_LOG_WARNING 2
 
+// What d_engine_once returns to every caller but the winner. Only the C library has this code.
+#define D_ENGINE_SKIPPED 1000
+
 // The key exists and belongs to the registration.
 #define D_ENGINE_REGISTRATION_REGISTERED 1
 
@@ -241,12 +244,13 @@ typedef struct {
   const d_engine_key_value *previous;
 } d_engine_event;
 
-// A range of keys, in byte order. A zeroed struct means every key. Create other ranges with d_engine_prefix or
-// d_engine_between. It does not own the bytes that it refers to.
+// A range of keys, in byte order. Create it with d_engine_prefix, d_engine_between, d_engine_keys_from or
+// d_engine_all_keys. It does not own the bytes that it refers to. In a read, an empty bound means no bound, and so a
+// zeroed struct means every key. A deletion rejects an empty bound.
 typedef struct {
   // The first key, or the common prefix of all keys.
   d_engine_bytes start;
-  // The end of the range (exclusive). Empty means no upper bound.
+  // The end of the range (exclusive).
   d_engine_bytes end;
   // Whether start is a prefix.
   bool prefix;
@@ -417,9 +421,8 @@ typedef struct {
   uint64_t timeout_ms;
   // The TTL after which the lock is freed if this process dies. 0 means 10 seconds.
   uint64_t ttl_ms;
-  // Do not wait. If another client holds the lock, the lock is null and no error is returned. d_engine_lock_now
-  // returns an error instead.
-  bool at_once;
+  // Must be false.
+  bool reserved;
   // The maximum number of holders, up to 1000, which makes the lock a semaphore. 0 means 1. If the current holders
   // use another number, the request fails with D_ENGINE_FAILED_PRECONDITION.
   uint64_t permits;
@@ -535,8 +538,12 @@ bool d_engine_answer_permission_denied(const d_engine_answer *answer);
 // available revision.
 uint64_t d_engine_answer_revision(const d_engine_answer *answer);
 
-// Whether a compare-and-swap has written the key. True for every other successful request.
+// Whether the request has succeeded: the answer is not null, and its code is D_ENGINE_OK.
 bool d_engine_answer_succeeded(const d_engine_answer *answer);
+
+// The cursor for the page after this one, as text that is safe in a URL. Null after the last page, and for any other
+// answer. Valid until the answer is freed.
+const char *d_engine_answer_cursor(const d_engine_answer *answer);
 
 // The number of keys that were deleted, by a deletion or by revoking a lease.
 uint64_t d_engine_answer_deleted(const d_engine_answer *answer);
@@ -574,6 +581,12 @@ d_engine_keys d_engine_prefix(d_engine_bytes prefix);
 // The keys from start (inclusive) to end (exclusive). The bytes of both must outlive the result.
 d_engine_keys d_engine_between(d_engine_bytes start, d_engine_bytes end);
 
+// start and all keys after it. Its bytes must outlive the result.
+d_engine_keys d_engine_keys_from(d_engine_bytes start);
+
+// Every key. Deleting everything takes this range.
+d_engine_keys d_engine_all_keys(void);
+
 // Opens a cache, and returns once it is loaded. With a timeout of 0, each page of keys has the client's call
 // timeout. answer may be null; otherwise free it. On failure the cache is null; otherwise free it with
 // d_engine_cache_free, before or after the client.
@@ -598,19 +611,24 @@ bool d_engine_cache_is_loaded(const d_engine_cache *cache);
 // operator is returned at once, and the cache keeps trying. answer may be null; otherwise free it.
 int32_t d_engine_cache_wait_loaded(const d_engine_cache *cache, uint64_t timeout_ms, d_engine_answer **answer);
 
-// The cache that was opened through a queue, or null if the handle has none. Freeing it ends the handle.
-d_engine_cache *d_engine_cache_of(const d_engine_client *client, uint64_t handle);
-
 // Reads a key from the cache: d_engine_answer_key_value returns null if it does not exist. The answer's revision is
 // that of the cache, which has all changes up to it. Free the response.
 //
 // Reads succeed during an outage. After an error such as a revoked permission, and until its cause is gone, they
-// return that error. The answer then still has the last, stale contents.
+// return that error, and no keys. They return D_ENGINE_UNAVAILABLE until the cache has loaded, D_ENGINE_CLOSED after
+// its client was closed, and D_ENGINE_INVALID_ARGUMENT for a key outside its range.
 int32_t d_engine_cache_get(const d_engine_cache *cache, d_engine_bytes key, d_engine_answer **answer);
 
-// Reads a range from the cache, all keys as of one revision; d_engine_answer_key_values returns them. Free the
-// answer. Fails like d_engine_cache_get.
+// Reads a range from the cache, all keys as of one revision; d_engine_answer_key_values returns them. With
+// d_engine_all_keys, it reads all that is cached. Free the answer. Fails like d_engine_cache_get.
 int32_t d_engine_cache_range(const d_engine_cache *cache, d_engine_keys keys, d_engine_answer **answer);
+
+// Returns the error that has stopped the updates of a cache while its state is D_ENGINE_ENDED, and otherwise
+// D_ENGINE_OK. It never waits. answer may be null; otherwise free it.
+int32_t d_engine_cache_error(const d_engine_cache *cache, d_engine_answer **answer);
+
+// The revision up to which a cache has all changes. 0 if it has not loaded, is null or was inherited by a fork.
+uint64_t d_engine_cache_revision(const d_engine_cache *cache);
 
 // D_ENGINE_FRESH, D_ENGINE_STALE or D_ENGINE_ENDED.
 int32_t d_engine_cache_state(const d_engine_cache *cache);
@@ -623,10 +641,10 @@ int32_t d_engine_cache_wait(const d_engine_cache *cache,
                             d_engine_answer **answer);
 
 // Follows the changes of a cache. The answer has the cache's current keys, and d_engine_watch_next then returns the
-// later changes, with the previous values. After a compaction or a restore, and for a slow reader, the changes are
-// the difference between two states. The watch ends with the cache. For a lazy cache, this first waits for the load,
-// without a timeout. answer may be null; otherwise free it. On failure the watch is null; otherwise free it with
-// d_engine_watch_free.
+// later changes, with the previous values. After a compaction, a restore or an error of the cache, and for a slow
+// reader, the changes are the difference between two states. The watch ends only when the cache is freed or its client
+// is closed. This first waits until the cache can be read, without a timeout. answer may be null; otherwise free it. On
+// failure the watch is null; otherwise free it with d_engine_watch_free.
 int32_t d_engine_cache_watch(const d_engine_cache *cache, d_engine_watch **watch, d_engine_answer **answer);
 
 // Ends and frees a cache that no thread uses any more. Passing null has no effect.
@@ -637,19 +655,15 @@ void d_engine_cache_free(d_engine_cache *cache);
 // freed.
 int32_t d_engine_client_new(const d_engine_client_options *options, d_engine_client **client, d_engine_answer **answer);
 
+// Like d_engine_client_new, but also waits up to the call timeout for a member to respond, so that a wrong address or
+// password fails at once. Returns D_ENGINE_UNAVAILABLE or D_ENGINE_DEADLINE_EXCEEDED if no member responds, and
+// D_ENGINE_UNAUTHENTICATED if the credentials are wrong or missing.
+int32_t d_engine_client_connect(const d_engine_client_options *options,
+                                d_engine_client **client,
+                                d_engine_answer **answer);
+
 // Fills in the statistics of a client, as far as the size of the struct allows.
 int32_t d_engine_client_stats(const d_engine_client *client, d_engine_stats *stats);
-
-// Whether a lease, a lock or a leadership that was opened through a queue is still held.
-bool d_engine_client_holds(const d_engine_client *client, uint64_t handle);
-
-// The revision up to which a watch that was opened through a queue has nothing left to deliver, apart from the last
-// update, which may still be on its way, or 0 if there is no such watch.
-uint64_t d_engine_client_cursor(const d_engine_client *client, uint64_t handle);
-
-// Ends a resource that was opened through a queue, without waiting for the servers, and even if the queue is full. An
-// unknown handle does nothing.
-void d_engine_client_forget(const d_engine_client *client, uint64_t handle);
 
 // Closes a client. Registered keys are deleted. Work that was marked with d_engine_lock_begin_work sees its lock as
 // lost. That work, and then the requests in flight, get up to timeout_ms to finish; otherwise this returns
@@ -704,6 +718,16 @@ int32_t d_engine_range(const d_engine_client *client,
                        const d_engine_range_options *options,
                        d_engine_answer **answer);
 
+// Reads one page of a range: up to the limit in the options, and at most 10000 keys and 1 MiB, or one larger key. cursor
+// is null for the first page. For the next, pass the same keys and options, and d_engine_answer_cursor of this page. All
+// pages are as of the revision of the first. Returns D_ENGINE_COMPACTED once the servers no longer keep that, and
+// D_ENGINE_INVALID_ARGUMENT for a cursor that is not of this range. options may be null. Free the answer.
+int32_t d_engine_range_page(const d_engine_client *client,
+                            d_engine_keys keys,
+                            const char *cursor,
+                            const d_engine_range_options *options,
+                            d_engine_answer **answer);
+
 // Deletes a key; d_engine_answer_deleted says whether it existed. options and answer may be null; free the
 // response.
 int32_t d_engine_delete(const d_engine_client *client,
@@ -711,16 +735,17 @@ int32_t d_engine_delete(const d_engine_client *client,
                         const d_engine_delete_options *options,
                         d_engine_answer **answer);
 
-// Atomically deletes the keys in a range; d_engine_answer_deleted returns their number. options and answer may be
-// null; free the answer.
+// Atomically deletes the keys in a range; d_engine_answer_deleted returns their number. An empty prefix or bound,
+// as from an unset variable, returns D_ENGINE_INVALID_ARGUMENT: for an open range, use d_engine_keys_from or
+// d_engine_all_keys. options and answer may be null; free the answer.
 int32_t d_engine_delete_range(const d_engine_client *client,
                               d_engine_keys keys,
                               const d_engine_delete_options *options,
                               d_engine_answer **answer);
 
-// Sets key to value if it holds expected; a null expected means that the key must not exist. A mismatch is not an
-// error: then d_engine_answer_succeeded is false, and d_engine_answer_key_value returns the current value. But if
-// answer is null, a mismatch returns D_ENGINE_MISMATCH. options and answer may be null; free the answer.
+// Sets key to value if it holds expected; a null expected means that the key must not exist. Otherwise it returns
+// D_ENGINE_MISMATCH, and d_engine_answer_key_value returns the current value. options and answer may be null; free the
+// answer.
 int32_t d_engine_compare_and_swap(const d_engine_client *client,
                                   d_engine_bytes key,
                                   const d_engine_bytes *expected,
@@ -769,11 +794,6 @@ int32_t d_engine_lock_now(const d_engine_client *client,
 // The fencing token of a lock; all zero if the lock is null.
 d_engine_token d_engine_lock_token(const d_engine_lock *lock);
 
-// Gives access to a lock, a leadership or a kept lease that was opened through a queue, also after the client was
-// freed. Its token is all zero. Freeing it ends the handle. Returns null if the client is null or was inherited by a
-// fork.
-d_engine_lock *d_engine_lock_of(const d_engine_client *client, uint64_t handle);
-
 // D_ENGINE_HELD, D_ENGINE_RELEASED, or one of the D_ENGINE_LOST constants, to which later versions may add. It never
 // waits. A lock that is null or was inherited by a fork is D_ENGINE_LOST_CLIENT_CLOSED.
 int32_t d_engine_lock_state(const d_engine_lock *lock);
@@ -814,9 +834,9 @@ void d_engine_lock_free(d_engine_lock *lock);
 
 // Claims a job for the time for which it was scheduled, as Unix time in milliseconds. One caller wins that time, and no
 // caller wins an earlier one afterwards. The winner gets a run, which is a lock: do the work, call d_engine_once_finish,
-// and then d_engine_lock_free. Every other caller also gets D_ENGINE_OK, but a null run. Returns
-// D_ENGINE_FAILED_PRECONDITION if the time is more than a minute ahead of the cluster's clock. The name must be UTF-8.
-// options and answer may be null; free the answer.
+// and then d_engine_lock_free. Every other caller gets D_ENGINE_SKIPPED and a null run, and
+// d_engine_answer_run_record says why. Returns D_ENGINE_FAILED_PRECONDITION if the time is more than a minute ahead of the
+// cluster's clock. The name must be UTF-8. options and answer may be null; free the answer.
 int32_t d_engine_once(const d_engine_client *client,
                       d_engine_bytes name,
                       uint64_t scheduled_ms,
@@ -899,9 +919,6 @@ int32_t d_engine_registration_wait(const d_engine_registration *registration,
 // Returns one of the D_ENGINE_REGISTRATION constants, without waiting. error may be null. Otherwise it is set to the
 // cause if the registration is superseded or has failed, and to null if not; free it.
 int32_t d_engine_registration_state(const d_engine_registration *registration, d_engine_answer **error);
-
-// The same as d_engine_registration_state, for a registration that was opened through a queue.
-int32_t d_engine_client_registration_state(const d_engine_client *client, uint64_t handle, d_engine_answer **error);
 
 // Waits up to timeout_ms until the state differs from known or is D_ENGINE_REGISTRATION_CLOSED, and then returns the
 // current state. A brief state may be skipped.

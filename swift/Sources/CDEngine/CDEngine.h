@@ -263,9 +263,19 @@ uint64_t uniffi_d_engine_uniffi_fn_constructor_nativeclient_new(RustBuffer optio
 RustBuffer uniffi_d_engine_uniffi_fn_method_nativeclient_begin_work(uint64_t ptr, uint64_t handle, RustCallStatus *_Nonnull out_status
 );
 #endif
+#ifndef UNIFFI_FFIDEF_UNIFFI_D_ENGINE_UNIFFI_FN_METHOD_NATIVECLIENT_CACHE_ERROR
+#define UNIFFI_FFIDEF_UNIFFI_D_ENGINE_UNIFFI_FN_METHOD_NATIVECLIENT_CACHE_ERROR
+RustBuffer uniffi_d_engine_uniffi_fn_method_nativeclient_cache_error(uint64_t ptr, uint64_t handle, RustCallStatus *_Nonnull out_status
+);
+#endif
 #ifndef UNIFFI_FFIDEF_UNIFFI_D_ENGINE_UNIFFI_FN_METHOD_NATIVECLIENT_CACHE_IS_LOADED
 #define UNIFFI_FFIDEF_UNIFFI_D_ENGINE_UNIFFI_FN_METHOD_NATIVECLIENT_CACHE_IS_LOADED
 int8_t uniffi_d_engine_uniffi_fn_method_nativeclient_cache_is_loaded(uint64_t ptr, uint64_t handle, RustCallStatus *_Nonnull out_status
+);
+#endif
+#ifndef UNIFFI_FFIDEF_UNIFFI_D_ENGINE_UNIFFI_FN_METHOD_NATIVECLIENT_CACHE_REVISION
+#define UNIFFI_FFIDEF_UNIFFI_D_ENGINE_UNIFFI_FN_METHOD_NATIVECLIENT_CACHE_REVISION
+uint64_t uniffi_d_engine_uniffi_fn_method_nativeclient_cache_revision(uint64_t ptr, uint64_t handle, RustCallStatus *_Nonnull out_status
 );
 #endif
 #ifndef UNIFFI_FFIDEF_UNIFFI_D_ENGINE_UNIFFI_FN_METHOD_NATIVECLIENT_CACHE_STATE
@@ -278,11 +288,6 @@ RustBuffer uniffi_d_engine_uniffi_fn_method_nativeclient_cache_state(uint64_t pt
 uint64_t uniffi_d_engine_uniffi_fn_method_nativeclient_cached(uint64_t ptr, uint64_t handle, ForeignBytes buffer, uint64_t size, RustCallStatus *_Nonnull out_status
 );
 #endif
-#ifndef UNIFFI_FFIDEF_UNIFFI_D_ENGINE_UNIFFI_FN_METHOD_NATIVECLIENT_CANCELLATION_ERROR
-#define UNIFFI_FFIDEF_UNIFFI_D_ENGINE_UNIFFI_FN_METHOD_NATIVECLIENT_CANCELLATION_ERROR
-RustBuffer uniffi_d_engine_uniffi_fn_method_nativeclient_cancellation_error(uint64_t ptr, uint64_t handle, RustCallStatus *_Nonnull out_status
-);
-#endif
 #ifndef UNIFFI_FFIDEF_UNIFFI_D_ENGINE_UNIFFI_FN_METHOD_NATIVECLIENT_CLOSE_QUEUE
 #define UNIFFI_FFIDEF_UNIFFI_D_ENGINE_UNIFFI_FN_METHOD_NATIVECLIENT_CLOSE_QUEUE
 void uniffi_d_engine_uniffi_fn_method_nativeclient_close_queue(uint64_t ptr, RustCallStatus *_Nonnull out_status
@@ -290,7 +295,7 @@ void uniffi_d_engine_uniffi_fn_method_nativeclient_close_queue(uint64_t ptr, Rus
 #endif
 #ifndef UNIFFI_FFIDEF_UNIFFI_D_ENGINE_UNIFFI_FN_METHOD_NATIVECLIENT_CLOSE_WITHIN
 #define UNIFFI_FFIDEF_UNIFFI_D_ENGINE_UNIFFI_FN_METHOD_NATIVECLIENT_CLOSE_WITHIN
-int8_t uniffi_d_engine_uniffi_fn_method_nativeclient_close_within(uint64_t ptr, uint64_t patience_ms, RustBuffer inside, RustCallStatus *_Nonnull out_status
+int8_t uniffi_d_engine_uniffi_fn_method_nativeclient_close_within(uint64_t ptr, RustBuffer timeout_ms, RustBuffer inside, RustCallStatus *_Nonnull out_status
 );
 #endif
 #ifndef UNIFFI_FFIDEF_UNIFFI_D_ENGINE_UNIFFI_FN_METHOD_NATIVECLIENT_CURSOR
@@ -308,9 +313,9 @@ void uniffi_d_engine_uniffi_fn_method_nativeclient_detach(uint64_t ptr, uint64_t
 uint64_t uniffi_d_engine_uniffi_fn_method_nativeclient_drain(uint64_t ptr, ForeignBytes answers, uint64_t patience_ms, RustCallStatus *_Nonnull out_status
 );
 #endif
-#ifndef UNIFFI_FFIDEF_UNIFFI_D_ENGINE_UNIFFI_FN_METHOD_NATIVECLIENT_END_WORK
-#define UNIFFI_FFIDEF_UNIFFI_D_ENGINE_UNIFFI_FN_METHOD_NATIVECLIENT_END_WORK
-RustBuffer uniffi_d_engine_uniffi_fn_method_nativeclient_end_work(uint64_t ptr, uint64_t handle, RustCallStatus *_Nonnull out_status
+#ifndef UNIFFI_FFIDEF_UNIFFI_D_ENGINE_UNIFFI_FN_METHOD_NATIVECLIENT_END_BLOCK
+#define UNIFFI_FFIDEF_UNIFFI_D_ENGINE_UNIFFI_FN_METHOD_NATIVECLIENT_END_BLOCK
+RustBuffer uniffi_d_engine_uniffi_fn_method_nativeclient_end_block(uint64_t ptr, RustBuffer request, RustCallStatus *_Nonnull out_status
 );
 #endif
 #ifndef UNIFFI_FFIDEF_UNIFFI_D_ENGINE_UNIFFI_FN_METHOD_NATIVECLIENT_FORGET
@@ -651,9 +656,21 @@ uint16_t uniffi_d_engine_uniffi_checksum_method_nativeclient_begin_work(void
     
 );
 #endif
+#ifndef UNIFFI_FFIDEF_UNIFFI_D_ENGINE_UNIFFI_CHECKSUM_METHOD_NATIVECLIENT_CACHE_ERROR
+#define UNIFFI_FFIDEF_UNIFFI_D_ENGINE_UNIFFI_CHECKSUM_METHOD_NATIVECLIENT_CACHE_ERROR
+uint16_t uniffi_d_engine_uniffi_checksum_method_nativeclient_cache_error(void
+    
+);
+#endif
 #ifndef UNIFFI_FFIDEF_UNIFFI_D_ENGINE_UNIFFI_CHECKSUM_METHOD_NATIVECLIENT_CACHE_IS_LOADED
 #define UNIFFI_FFIDEF_UNIFFI_D_ENGINE_UNIFFI_CHECKSUM_METHOD_NATIVECLIENT_CACHE_IS_LOADED
 uint16_t uniffi_d_engine_uniffi_checksum_method_nativeclient_cache_is_loaded(void
+    
+);
+#endif
+#ifndef UNIFFI_FFIDEF_UNIFFI_D_ENGINE_UNIFFI_CHECKSUM_METHOD_NATIVECLIENT_CACHE_REVISION
+#define UNIFFI_FFIDEF_UNIFFI_D_ENGINE_UNIFFI_CHECKSUM_METHOD_NATIVECLIENT_CACHE_REVISION
+uint16_t uniffi_d_engine_uniffi_checksum_method_nativeclient_cache_revision(void
     
 );
 #endif
@@ -666,12 +683,6 @@ uint16_t uniffi_d_engine_uniffi_checksum_method_nativeclient_cache_state(void
 #ifndef UNIFFI_FFIDEF_UNIFFI_D_ENGINE_UNIFFI_CHECKSUM_METHOD_NATIVECLIENT_CACHED
 #define UNIFFI_FFIDEF_UNIFFI_D_ENGINE_UNIFFI_CHECKSUM_METHOD_NATIVECLIENT_CACHED
 uint16_t uniffi_d_engine_uniffi_checksum_method_nativeclient_cached(void
-    
-);
-#endif
-#ifndef UNIFFI_FFIDEF_UNIFFI_D_ENGINE_UNIFFI_CHECKSUM_METHOD_NATIVECLIENT_CANCELLATION_ERROR
-#define UNIFFI_FFIDEF_UNIFFI_D_ENGINE_UNIFFI_CHECKSUM_METHOD_NATIVECLIENT_CANCELLATION_ERROR
-uint16_t uniffi_d_engine_uniffi_checksum_method_nativeclient_cancellation_error(void
     
 );
 #endif
@@ -705,9 +716,9 @@ uint16_t uniffi_d_engine_uniffi_checksum_method_nativeclient_drain(void
     
 );
 #endif
-#ifndef UNIFFI_FFIDEF_UNIFFI_D_ENGINE_UNIFFI_CHECKSUM_METHOD_NATIVECLIENT_END_WORK
-#define UNIFFI_FFIDEF_UNIFFI_D_ENGINE_UNIFFI_CHECKSUM_METHOD_NATIVECLIENT_END_WORK
-uint16_t uniffi_d_engine_uniffi_checksum_method_nativeclient_end_work(void
+#ifndef UNIFFI_FFIDEF_UNIFFI_D_ENGINE_UNIFFI_CHECKSUM_METHOD_NATIVECLIENT_END_BLOCK
+#define UNIFFI_FFIDEF_UNIFFI_D_ENGINE_UNIFFI_CHECKSUM_METHOD_NATIVECLIENT_END_BLOCK
+uint16_t uniffi_d_engine_uniffi_checksum_method_nativeclient_end_block(void
     
 );
 #endif

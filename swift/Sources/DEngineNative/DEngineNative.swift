@@ -646,9 +646,19 @@ public protocol NativeClientProtocol: AnyObject, Sendable {
     func beginWork(handle: UInt64)  -> Data?
     
     /**
+     * The encoded `OperationError` that says why a cache has stopped updating, by its handle.
+     */
+    func cacheError(handle: UInt64)  -> Data?
+    
+    /**
      * Whether a cache has loaded, by its handle. False once it was closed.
      */
     func cacheIsLoaded(handle: UInt64)  -> Bool
+    
+    /**
+     * The revision up to which a cache has all changes, by its handle. 0 once it was closed.
+     */
+    func cacheRevision(handle: UInt64)  -> UInt64
     
     /**
      * Whether a cache receives changes at the moment, by its handle.
@@ -657,14 +667,9 @@ public protocol NativeClientProtocol: AnyObject, Sendable {
     
     /**
      * Reads a cache by its handle. The buffer begins with an encoded `KeyRange` of `size` bytes, and gets an encoded
-     * `Opened` with the revision and the keys, if it has room. Returns the size of that; 0: the cache has ended.
+     * `Opened` with the revision and the keys, or with the failure, if it has room. Returns the size of that.
      */
     func cached(handle: UInt64, buffer: inout Data, size: UInt64)  -> UInt64
-    
-    /**
-     * The encoded `OperationError` of a block that the host cancels halfway, after a loss or because the client is closing.
-     */
-    func cancellationError(handle: UInt64)  -> Data?
     
     /**
      * For the finalizer of a client: ends `drain`, so that this object can be freed. Detached resources outlive it.
@@ -672,10 +677,10 @@ public protocol NativeClientProtocol: AnyObject, Sendable {
     func closeQueue() 
     
     /**
-     * Closes the client. Blocks and calls get up to `patience_ms` to finish, except for the blocks of the handles that
-     * the caller is `inside`. Returns true if all have finished.
+     * Closes the client. Blocks and calls get up to `timeout_ms`, or the default, to finish, except for the blocks of
+     * the handles that the caller is `inside`. Returns true if all have finished.
      */
-    func closeWithin(patienceMs: UInt64, inside: [UInt64]) throws  -> Bool
+    func closeWithin(timeoutMs: UInt64?, inside: [UInt64]) throws  -> Bool
     
     /**
      * The revision up to which a watch has delivered all changes, by its handle; 0: it has ended. It also advances while
@@ -696,10 +701,10 @@ public protocol NativeClientProtocol: AnyObject, Sendable {
     func drain(answers: inout Data, patienceMs: UInt64) throws  -> UInt64
     
     /**
-     * Ends a block, and releases in the background unless a request has done so. After a loss, it returns the encoded
-     * `OperationError` of the block.
+     * Ends a block without a request, and releases in the background. It takes an encoded `EndBlock`, and returns an
+     * encoded `Verdict`.
      */
-    func endWork(handle: UInt64)  -> Data?
+    func endBlock(request: Data)  -> Data
     
     /**
      * Ends an open resource, without waiting for the servers. An unknown handle does nothing.
@@ -831,12 +836,38 @@ open func beginWork(handle: UInt64) -> Data?  {
 }
     
     /**
+     * The encoded `OperationError` that says why a cache has stopped updating, by its handle.
+     */
+open func cacheError(handle: UInt64) -> Data?  {
+    return try!  FfiConverterOptionData.lift(try! rustCall() {
+        uniffiCallStatus in
+    uniffi_d_engine_uniffi_fn_method_nativeclient_cache_error(
+            self.uniffiCloneHandle(),
+        FfiConverterUInt64.lower(handle),uniffiCallStatus
+    )
+})
+}
+    
+    /**
      * Whether a cache has loaded, by its handle. False once it was closed.
      */
 open func cacheIsLoaded(handle: UInt64) -> Bool  {
     return try!  FfiConverterBool.lift(try! rustCall() {
         uniffiCallStatus in
     uniffi_d_engine_uniffi_fn_method_nativeclient_cache_is_loaded(
+            self.uniffiCloneHandle(),
+        FfiConverterUInt64.lower(handle),uniffiCallStatus
+    )
+})
+}
+    
+    /**
+     * The revision up to which a cache has all changes, by its handle. 0 once it was closed.
+     */
+open func cacheRevision(handle: UInt64) -> UInt64  {
+    return try!  FfiConverterUInt64.lift(try! rustCall() {
+        uniffiCallStatus in
+    uniffi_d_engine_uniffi_fn_method_nativeclient_cache_revision(
             self.uniffiCloneHandle(),
         FfiConverterUInt64.lower(handle),uniffiCallStatus
     )
@@ -858,7 +889,7 @@ open func cacheState(handle: UInt64) -> NativeCacheState  {
     
     /**
      * Reads a cache by its handle. The buffer begins with an encoded `KeyRange` of `size` bytes, and gets an encoded
-     * `Opened` with the revision and the keys, if it has room. Returns the size of that; 0: the cache has ended.
+     * `Opened` with the revision and the keys, or with the failure, if it has room. Returns the size of that.
      */
 open func cached(handle: UInt64, buffer: inout Data, size: UInt64) -> UInt64  {
     return try!  FfiConverterUInt64.lift(try! rustCall() {
@@ -875,19 +906,6 @@ open func cached(handle: UInt64, buffer: inout Data, size: UInt64) -> UInt64  {
 }
     
     /**
-     * The encoded `OperationError` of a block that the host cancels halfway, after a loss or because the client is closing.
-     */
-open func cancellationError(handle: UInt64) -> Data?  {
-    return try!  FfiConverterOptionData.lift(try! rustCall() {
-        uniffiCallStatus in
-    uniffi_d_engine_uniffi_fn_method_nativeclient_cancellation_error(
-            self.uniffiCloneHandle(),
-        FfiConverterUInt64.lower(handle),uniffiCallStatus
-    )
-})
-}
-    
-    /**
      * For the finalizer of a client: ends `drain`, so that this object can be freed. Detached resources outlive it.
      */
 open func closeQueue()  {try! rustCall() {
@@ -899,15 +917,15 @@ open func closeQueue()  {try! rustCall() {
 }
     
     /**
-     * Closes the client. Blocks and calls get up to `patience_ms` to finish, except for the blocks of the handles that
-     * the caller is `inside`. Returns true if all have finished.
+     * Closes the client. Blocks and calls get up to `timeout_ms`, or the default, to finish, except for the blocks of
+     * the handles that the caller is `inside`. Returns true if all have finished.
      */
-open func closeWithin(patienceMs: UInt64, inside: [UInt64])throws  -> Bool  {
+open func closeWithin(timeoutMs: UInt64?, inside: [UInt64])throws  -> Bool  {
     return try  FfiConverterBool.lift(try rustCallWithError(FfiConverterTypeNativeError_lift) {
         uniffiCallStatus in
     uniffi_d_engine_uniffi_fn_method_nativeclient_close_within(
             self.uniffiCloneHandle(),
-        FfiConverterUInt64.lower(patienceMs),
+        FfiConverterOptionUInt64.lower(timeoutMs),
         FfiConverterSequenceUInt64.lower(inside),uniffiCallStatus
     )
 })
@@ -958,15 +976,15 @@ open func drain(answers: inout Data, patienceMs: UInt64)throws  -> UInt64  {
 }
     
     /**
-     * Ends a block, and releases in the background unless a request has done so. After a loss, it returns the encoded
-     * `OperationError` of the block.
+     * Ends a block without a request, and releases in the background. It takes an encoded `EndBlock`, and returns an
+     * encoded `Verdict`.
      */
-open func endWork(handle: UInt64) -> Data?  {
-    return try!  FfiConverterOptionData.lift(try! rustCall() {
+open func endBlock(request: Data) -> Data  {
+    return try!  FfiConverterData.lift(try! rustCall() {
         uniffiCallStatus in
-    uniffi_d_engine_uniffi_fn_method_nativeclient_end_work(
+    uniffi_d_engine_uniffi_fn_method_nativeclient_end_block(
             self.uniffiCloneHandle(),
-        FfiConverterUInt64.lower(handle),uniffiCallStatus
+        FfiConverterData.lower(request),uniffiCallStatus
     )
 })
 }
@@ -1909,6 +1927,30 @@ public func FfiConverterTypeNativeHoldState_lift(_ buf: RustBuffer) throws -> Na
     return FfiConverterTypeNativeHoldState.lower(value)
 }
 
+
+#if swift(>=5.8)
+@_documentation(visibility: private)
+#endif
+fileprivate struct FfiConverterOptionUInt64: FfiConverterRustBuffer {
+    typealias SwiftType = UInt64?
+
+    public static func write(_ value: SwiftType, into buf: inout [UInt8]) {
+        guard let value = value else {
+            writeInt(&buf, Int8(0))
+            return
+        }
+        writeInt(&buf, Int8(1))
+        FfiConverterUInt64.write(value, into: &buf)
+    }
+
+    public static func read(from buf: inout (data: Data, offset: Data.Index)) throws -> SwiftType {
+        switch try readInt(&buf) as Int8 {
+        case 0: return nil
+        case 1: return try FfiConverterUInt64.read(from: &buf)
+        default: throw UniffiInternalError.unexpectedOptionalTag
+        }
+    }
+}
 
 #if swift(>=5.8)
 @_documentation(visibility: private)

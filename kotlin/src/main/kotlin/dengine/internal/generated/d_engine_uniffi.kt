@@ -749,13 +749,15 @@ internal object IntegrityCheckingUniffiLib {
     ): Int
     external fun uniffi_d_engine_uniffi_checksum_method_nativeclient_begin_work(
     ): Int
+    external fun uniffi_d_engine_uniffi_checksum_method_nativeclient_cache_error(
+    ): Int
     external fun uniffi_d_engine_uniffi_checksum_method_nativeclient_cache_is_loaded(
+    ): Int
+    external fun uniffi_d_engine_uniffi_checksum_method_nativeclient_cache_revision(
     ): Int
     external fun uniffi_d_engine_uniffi_checksum_method_nativeclient_cache_state(
     ): Int
     external fun uniffi_d_engine_uniffi_checksum_method_nativeclient_cached(
-    ): Int
-    external fun uniffi_d_engine_uniffi_checksum_method_nativeclient_cancellation_error(
     ): Int
     external fun uniffi_d_engine_uniffi_checksum_method_nativeclient_close_queue(
     ): Int
@@ -767,7 +769,7 @@ internal object IntegrityCheckingUniffiLib {
     ): Int
     external fun uniffi_d_engine_uniffi_checksum_method_nativeclient_drain(
     ): Int
-    external fun uniffi_d_engine_uniffi_checksum_method_nativeclient_end_work(
+    external fun uniffi_d_engine_uniffi_checksum_method_nativeclient_end_block(
     ): Int
     external fun uniffi_d_engine_uniffi_checksum_method_nativeclient_forget(
     ): Int
@@ -820,17 +822,19 @@ internal object UniffiLib {
     ): Long
     external fun uniffi_d_engine_uniffi_fn_method_nativeclient_begin_work(`ptr`: Long,`handle`: Long,uniffi_out_err: Pointer,
     ): RustBuffer.ByValue
+    external fun uniffi_d_engine_uniffi_fn_method_nativeclient_cache_error(`ptr`: Long,`handle`: Long,uniffi_out_err: Pointer,
+    ): RustBuffer.ByValue
     external fun uniffi_d_engine_uniffi_fn_method_nativeclient_cache_is_loaded(`ptr`: Long,`handle`: Long,uniffi_out_err: Pointer,
     ): Byte
+    external fun uniffi_d_engine_uniffi_fn_method_nativeclient_cache_revision(`ptr`: Long,`handle`: Long,uniffi_out_err: Pointer,
+    ): Long
     external fun uniffi_d_engine_uniffi_fn_method_nativeclient_cache_state(`ptr`: Long,`handle`: Long,uniffi_out_err: Pointer,
     ): RustBuffer.ByValue
     external fun uniffi_d_engine_uniffi_fn_method_nativeclient_cached(`ptr`: Long,`handle`: Long,`buffer`: ForeignBytes.ByValue,`size`: Long,uniffi_out_err: Pointer,
     ): Long
-    external fun uniffi_d_engine_uniffi_fn_method_nativeclient_cancellation_error(`ptr`: Long,`handle`: Long,uniffi_out_err: Pointer,
-    ): RustBuffer.ByValue
     external fun uniffi_d_engine_uniffi_fn_method_nativeclient_close_queue(`ptr`: Long,uniffi_out_err: Pointer,
     ): Unit
-    external fun uniffi_d_engine_uniffi_fn_method_nativeclient_close_within(`ptr`: Long,`patienceMs`: Long,`inside`: RustBuffer.ByValue,uniffi_out_err: Pointer,
+    external fun uniffi_d_engine_uniffi_fn_method_nativeclient_close_within(`ptr`: Long,`timeoutMs`: RustBuffer.ByValue,`inside`: RustBuffer.ByValue,uniffi_out_err: Pointer,
     ): Byte
     external fun uniffi_d_engine_uniffi_fn_method_nativeclient_cursor(`ptr`: Long,`handle`: Long,uniffi_out_err: Pointer,
     ): Long
@@ -838,7 +842,7 @@ internal object UniffiLib {
     ): Unit
     external fun uniffi_d_engine_uniffi_fn_method_nativeclient_drain(`ptr`: Long,`answers`: ForeignBytes.ByValue,`patienceMs`: Long,uniffi_out_err: Pointer,
     ): Long
-    external fun uniffi_d_engine_uniffi_fn_method_nativeclient_end_work(`ptr`: Long,`handle`: Long,uniffi_out_err: Pointer,
+    external fun uniffi_d_engine_uniffi_fn_method_nativeclient_end_block(`ptr`: Long,`request`: RustBuffer.ByValue,uniffi_out_err: Pointer,
     ): RustBuffer.ByValue
     external fun uniffi_d_engine_uniffi_fn_method_nativeclient_forget(`ptr`: Long,`handle`: Long,uniffi_out_err: Pointer,
     ): Unit
@@ -1414,9 +1418,19 @@ internal interface NativeClientInterface {
     fun `beginWork`(`handle`: kotlin.ULong): kotlin.ByteArray?
 
     /**
+     * The encoded `OperationError` that says why a cache has stopped updating, by its handle.
+     */
+    fun `cacheError`(`handle`: kotlin.ULong): kotlin.ByteArray?
+
+    /**
      * Whether a cache has loaded, by its handle. False once it was closed.
      */
     fun `cacheIsLoaded`(`handle`: kotlin.ULong): kotlin.Boolean
+
+    /**
+     * The revision up to which a cache has all changes, by its handle. 0 once it was closed.
+     */
+    fun `cacheRevision`(`handle`: kotlin.ULong): kotlin.ULong
 
     /**
      * Whether a cache receives changes at the moment, by its handle.
@@ -1425,14 +1439,9 @@ internal interface NativeClientInterface {
 
     /**
      * Reads a cache by its handle. The buffer begins with an encoded `KeyRange` of `size` bytes, and gets an encoded
-     * `Opened` with the revision and the keys, if it has room. Returns the size of that; 0: the cache has ended.
+     * `Opened` with the revision and the keys, or with the failure, if it has room. Returns the size of that.
      */
     fun `cached`(`handle`: kotlin.ULong, `buffer`: java.nio.ByteBuffer, `size`: kotlin.ULong): kotlin.ULong
-
-    /**
-     * The encoded `OperationError` of a block that the host cancels halfway, after a loss or because the client is closing.
-     */
-    fun `cancellationError`(`handle`: kotlin.ULong): kotlin.ByteArray?
 
     /**
      * For the finalizer of a client: ends `drain`, so that this object can be freed. Detached resources outlive it.
@@ -1440,10 +1449,10 @@ internal interface NativeClientInterface {
     fun `closeQueue`()
 
     /**
-     * Closes the client. Blocks and calls get up to `patience_ms` to finish, except for the blocks of the handles that
-     * the caller is `inside`. Returns true if all have finished.
+     * Closes the client. Blocks and calls get up to `timeout_ms`, or the default, to finish, except for the blocks of
+     * the handles that the caller is `inside`. Returns true if all have finished.
      */
-    fun `closeWithin`(`patienceMs`: kotlin.ULong, `inside`: List<kotlin.ULong>): kotlin.Boolean
+    fun `closeWithin`(`timeoutMs`: kotlin.ULong?, `inside`: List<kotlin.ULong>): kotlin.Boolean
 
     /**
      * The revision up to which a watch has delivered all changes, by its handle; 0: it has ended. It also advances while
@@ -1464,10 +1473,10 @@ internal interface NativeClientInterface {
     fun `drain`(`answers`: java.nio.ByteBuffer, `patienceMs`: kotlin.ULong): kotlin.ULong
 
     /**
-     * Ends a block, and releases in the background unless a request has done so. After a loss, it returns the encoded
-     * `OperationError` of the block.
+     * Ends a block without a request, and releases in the background. It takes an encoded `EndBlock`, and returns an
+     * encoded `Verdict`.
      */
-    fun `endWork`(`handle`: kotlin.ULong): kotlin.ByteArray?
+    fun `endBlock`(`request`: kotlin.ByteArray): kotlin.ByteArray
 
     /**
      * Ends an open resource, without waiting for the servers. An unknown handle does nothing.
@@ -1659,12 +1668,46 @@ internal open class NativeClient: Disposable, AutoCloseable, NativeClientInterfa
 
 
     /**
+     * The encoded `OperationError` that says why a cache has stopped updating, by its handle.
+     */override fun `cacheError`(`handle`: kotlin.ULong): kotlin.ByteArray? {
+            return FfiConverterOptionalByteArray.lift(
+    callWithHandle {
+    uniffiRustCall() { _status ->
+    UniffiLib.uniffi_d_engine_uniffi_fn_method_nativeclient_cache_error(
+        it,
+
+        FfiConverterULong.lower(`handle`),_status)
+}
+    }
+    )
+    }
+
+
+
+    /**
      * Whether a cache has loaded, by its handle. False once it was closed.
      */override fun `cacheIsLoaded`(`handle`: kotlin.ULong): kotlin.Boolean {
             return FfiConverterBoolean.lift(
     callWithHandle {
     uniffiRustCall() { _status ->
     UniffiLib.uniffi_d_engine_uniffi_fn_method_nativeclient_cache_is_loaded(
+        it,
+
+        FfiConverterULong.lower(`handle`),_status)
+}
+    }
+    )
+    }
+
+
+
+    /**
+     * The revision up to which a cache has all changes, by its handle. 0 once it was closed.
+     */override fun `cacheRevision`(`handle`: kotlin.ULong): kotlin.ULong {
+            return FfiConverterULong.lift(
+    callWithHandle {
+    uniffiRustCall() { _status ->
+    UniffiLib.uniffi_d_engine_uniffi_fn_method_nativeclient_cache_revision(
         it,
 
         FfiConverterULong.lower(`handle`),_status)
@@ -1694,7 +1737,7 @@ internal open class NativeClient: Disposable, AutoCloseable, NativeClientInterfa
 
     /**
      * Reads a cache by its handle. The buffer begins with an encoded `KeyRange` of `size` bytes, and gets an encoded
-     * `Opened` with the revision and the keys, if it has room. Returns the size of that; 0: the cache has ended.
+     * `Opened` with the revision and the keys, or with the failure, if it has room. Returns the size of that.
      */override fun `cached`(`handle`: kotlin.ULong, `buffer`: java.nio.ByteBuffer, `size`: kotlin.ULong): kotlin.ULong {
             return FfiConverterULong.lift(
     callWithHandle {
@@ -1705,23 +1748,6 @@ internal open class NativeClient: Disposable, AutoCloseable, NativeClientInterfa
         FfiConverterULong.lower(`handle`),
         FfiConverterByRefBytes.lower(`buffer`),
         FfiConverterULong.lower(`size`),_status)
-}
-    }
-    )
-    }
-
-
-
-    /**
-     * The encoded `OperationError` of a block that the host cancels halfway, after a loss or because the client is closing.
-     */override fun `cancellationError`(`handle`: kotlin.ULong): kotlin.ByteArray? {
-            return FfiConverterOptionalByteArray.lift(
-    callWithHandle {
-    uniffiRustCall() { _status ->
-    UniffiLib.uniffi_d_engine_uniffi_fn_method_nativeclient_cancellation_error(
-        it,
-
-        FfiConverterULong.lower(`handle`),_status)
 }
     }
     )
@@ -1745,17 +1771,17 @@ internal open class NativeClient: Disposable, AutoCloseable, NativeClientInterfa
 
 
     /**
-     * Closes the client. Blocks and calls get up to `patience_ms` to finish, except for the blocks of the handles that
-     * the caller is `inside`. Returns true if all have finished.
+     * Closes the client. Blocks and calls get up to `timeout_ms`, or the default, to finish, except for the blocks of
+     * the handles that the caller is `inside`. Returns true if all have finished.
      */
-    @Throws(NativeException::class)override fun `closeWithin`(`patienceMs`: kotlin.ULong, `inside`: List<kotlin.ULong>): kotlin.Boolean {
+    @Throws(NativeException::class)override fun `closeWithin`(`timeoutMs`: kotlin.ULong?, `inside`: List<kotlin.ULong>): kotlin.Boolean {
             return FfiConverterBoolean.lift(
     callWithHandle {
     uniffiRustCallWithError(NativeException) { _status ->
     UniffiLib.uniffi_d_engine_uniffi_fn_method_nativeclient_close_within(
         it,
 
-        FfiConverterULong.lower(`patienceMs`),
+        FfiConverterOptionalULong.lower(`timeoutMs`),
         FfiConverterSequenceULong.lower(`inside`),_status)
 }
     }
@@ -1820,16 +1846,16 @@ internal open class NativeClient: Disposable, AutoCloseable, NativeClientInterfa
 
 
     /**
-     * Ends a block, and releases in the background unless a request has done so. After a loss, it returns the encoded
-     * `OperationError` of the block.
-     */override fun `endWork`(`handle`: kotlin.ULong): kotlin.ByteArray? {
-            return FfiConverterOptionalByteArray.lift(
+     * Ends a block without a request, and releases in the background. It takes an encoded `EndBlock`, and returns an
+     * encoded `Verdict`.
+     */override fun `endBlock`(`request`: kotlin.ByteArray): kotlin.ByteArray {
+            return FfiConverterByteArray.lift(
     callWithHandle {
     uniffiRustCall() { _status ->
-    UniffiLib.uniffi_d_engine_uniffi_fn_method_nativeclient_end_work(
+    UniffiLib.uniffi_d_engine_uniffi_fn_method_nativeclient_end_block(
         it,
 
-        FfiConverterULong.lower(`handle`),_status)
+        FfiConverterByteArray.lower(`request`),_status)
 }
     }
     )
@@ -2749,6 +2775,38 @@ internal object FfiConverterTypeNativeHoldState: FfiConverterRustBuffer<NativeHo
 }
 
 
+
+
+
+
+/**
+ * @suppress
+ */
+internal object FfiConverterOptionalULong: FfiConverterRustBuffer<kotlin.ULong?> {
+    override fun read(buf: ByteBuffer): kotlin.ULong? {
+        if (buf.get().toInt() == 0) {
+            return null
+        }
+        return FfiConverterULong.read(buf)
+    }
+
+    override fun allocationSize(value: kotlin.ULong?): ULong {
+        if (value == null) {
+            return 1UL
+        } else {
+            return 1UL + FfiConverterULong.allocationSize(value)
+        }
+    }
+
+    override fun write(value: kotlin.ULong?, buf: ByteBuffer) {
+        if (value == null) {
+            buf.put(0)
+        } else {
+            buf.put(1)
+            FfiConverterULong.write(value, buf)
+        }
+    }
+}
 
 
 
