@@ -387,6 +387,8 @@ fn wait_limits_the_time_in_the_queue() {
     let closed = tokio::net::TcpSocket::new_v4().unwrap();
     closed.bind("127.0.0.1:0".parse().unwrap()).unwrap();
     let address = closed.local_addr().unwrap().to_string();
-    let unreachable = shell::run(&address, &["lock", "job", "--wait", "1ms", "--timeout", "200ms"], b"");
-    assert_eq!(unreachable.status.code(), Some(5), "{unreachable:?}");
+    for command in [&["lock", "job", "--wait", "1ms"][..], &["lock", "job"], &["elect", "job", "me"]] {
+        let unreachable = shell::run(&address, &[command, &["--timeout", "200ms"]].concat(), b"");
+        assert_eq!(unreachable.status.code(), Some(5), "{unreachable:?}");
+    }
 }

@@ -222,11 +222,20 @@ async fn a_waiter_whose_lease_has_ended_joins_again() {
 }
 
 #[tokio::test]
-async fn a_campaign_fails_if_no_node_answers_at_the_beginning() {
+async fn a_lock_and_a_campaign_wait_for_a_cluster_that_starts_later() {
     let address = nodes(1, &FakeStore::new())[0].address.clone();
     let client = Client::builder().endpoints([&address]).call_timeout(Duration::from_millis(300)).build().unwrap();
-    let error = soon("the campaign", client.election("e").campaign("me")).await.unwrap_err();
-    assert!(matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::DeadlineExceeded), "{error}");
+    let election = client.election("e");
+    let starts = async {
+        // Two timeouts, so that the first requests of the lock and the campaign have failed.
+        for _ in 0..2 {
+            assert!(client.check_connection().await.unwrap_err().kind().is_outage());
+        }
+        fake_store::start_at(1, &FakeStore::new(), &address)
+    };
+    let all = async { tokio::join!(client.lock("l").acquire(), election.campaign("me"), starts) };
+    let (guard, leadership, _node) = soon("the lock and the leadership", all).await;
+    assert!(guard.unwrap().is_held() && leadership.unwrap().is_leader());
 }
 
 #[tokio::test]
