@@ -268,9 +268,6 @@ func TestALockKeepsOthersOut(t *testing.T) {
 	if other, err := client.LockNow(t.Context(), "test"); other != nil || !errors.Is(err, dengine.ErrLocked) {
 		t.Fatalf("%v, %v", other, err)
 	}
-	if other, err := client.TryLock(t.Context(), "test"); other != nil || err != nil {
-		t.Fatalf("%v, %v", other, err)
-	}
 	ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 	defer cancel()
 	if _, err := client.Lock(ctx, "test"); !errors.Is(err, context.DeadlineExceeded) {

@@ -1,9 +1,7 @@
 package dengine
 
 import (
-	"cmp"
 	"context"
-	"log/slog"
 	"runtime"
 	"sync"
 )
@@ -14,9 +12,12 @@ import (
 // The cache shows a committed state of these keys, which lags behind the cluster only by the time that changes take to
 // arrive. Use WaitFor where a read has to include a certain revision, such as that of your own write.
 //
-// An error such as a revoked permission stops the updates until its cause is gone. [Cache.Err]
-// then returns that error, as do TryGet and TryRange. Get and Range keep returning the last contents, and the first
-// such read logs the error to [Config.Logger], or to [slog.Default] if there is none.
+// During an outage, reads return the last contents. Otherwise a read that cannot know its result fails:
+//
+//   - with ErrInvalidArgument for a key or a range outside the cached range,
+//   - with ErrUnavailable until a lazy cache has loaded,
+//   - with the error that has stopped the updates, such as a revoked permission, until its cause is gone,
+//   - with ErrClosed once the cache or its client was closed.
 type Cache struct {
 	client *Client
 	handle handle
@@ -24,8 +25,6 @@ type Cache struct {
 	// Readers hold it, so that the copy is not freed meanwhile.
 	mu   sync.RWMutex
 	copy *localCopy
-
-	failureLogged, closeLogged sync.Once
 }
 
 // CacheState says whether a cache is up to date.
@@ -58,6 +57,12 @@ func (c *Client) Cache(ctx context.Context, keys Keys) (*Cache, error) {
 	return c.openCache(ctx, operationCache, keys)
 }
 
+// LazyCache opens a cache without waiting for the cluster, so that an application can start during an outage. The cache
+// loads in the background, and keeps trying. It fails with ErrClosed if the client was closed.
+func (c *Client) LazyCache(keys Keys) (*Cache, error) {
+	return c.openCache(context.Background(), operationLazyCache, keys)
+}
+
 func (c *Client) openCache(ctx context.Context, tag int, keys Keys) (*Cache, error) {
 	var opened opened
 	if err := c.wait(ctx, tag, keys, &opened); err != nil {
@@ -73,82 +78,43 @@ func (c *Client) openCache(ctx context.Context, tag int, keys Keys) (*Cache, err
 }
 
 // Get returns a key with its value, or nil if it does not exist.
-func (c *Cache) Get(key string) *KeyValue {
+func (c *Cache) Get(key string) (*KeyValue, error) {
 	var found *KeyValue
-	var err error
-	isOpen := c.read(func(copy *localCopy) { found, err = copy.get(key) })
-	c.logFailure(isOpen, err)
-	return found
+	err := c.read(func(copy *localCopy) (err error) {
+		found, err = copy.get(key)
+		return err
+	})
+	return found, err
 }
 
-// Range returns the keys in a range with their values, in byte order and all as of one revision.
-func (c *Cache) Range(keys Keys) []*KeyValue {
+// Range returns the keys in a range with their values, in byte order and all as of one revision. [AllKeys] means all that
+// are cached.
+func (c *Cache) Range(keys Keys) ([]*KeyValue, error) {
 	var found []*KeyValue
-	var err error
-	isOpen := c.read(func(copy *localCopy) { found, err = copy.getRange(keys) })
-	c.logFailure(isOpen, err)
-	return found
+	err := c.read(func(copy *localCopy) (err error) {
+		found, err = copy.getRange(keys)
+		return err
+	})
+	return found, err
 }
 
-// TryGet is like Get, but fails with [Cache.Err] instead of returning stale contents, and with ErrClosed after Close.
-func (c *Cache) TryGet(key string) (*KeyValue, error) {
-	var found *KeyValue
-	var err error
-	if !c.read(func(copy *localCopy) { found, err = copy.get(key) }) {
-		err = notSent(ErrClosed, "the cache was closed")
-	}
-	if err != nil {
-		return nil, err
-	}
-	return found, nil
-}
+// Err returns the [*Error] that has stopped the updates, until the cache has recovered by itself, or ErrClosed. It returns
+// nil during an outage.
+func (c *Cache) Err() error { return c.read((*localCopy).err) }
 
-// TryRange is like Range, but fails with [Cache.Err] instead of returning stale contents, and with ErrClosed after Close.
-func (c *Cache) TryRange(keys Keys) ([]*KeyValue, error) {
-	var found []*KeyValue
-	var err error
-	if !c.read(func(copy *localCopy) { found, err = copy.getRange(keys) }) {
-		err = notSent(ErrClosed, "the cache was closed")
-	}
-	if err != nil {
-		return nil, err
-	}
-	return found, nil
-}
+// IsLoaded reports whether the cache has loaded, which suits a readiness probe. It stays true until Close, also during an
+// outage.
+func (c *Cache) IsLoaded() bool { return inspect(c, (*localCopy).isLoaded, false) }
 
-// Err returns the [*Error] that has stopped the updates, until the cache has recovered by itself. Err returns nil during
-// an outage, and if the cache or its client was closed.
-func (c *Cache) Err() error {
-	var err error
-	c.read(func(copy *localCopy) { _, err = copy.get("") })
-	return err
-}
-
-// Get and Range cannot return an error, so stale and missing values would go unnoticed without this.
-func (c *Cache) logFailure(isOpen bool, err error) {
-	logger := cmp.Or(c.client.logger, slog.Default())
-	if !isOpen {
-		c.closeLogged.Do(func() {
-			logger.Error("d-engine: a cache is read after Close, and finds no keys: close it after its last reader")
-		})
-	} else if err != nil {
-		c.failureLogged.Do(func() { logger.Error("d-engine: a cache returns stale values", "error", err) })
-	}
-}
+// WaitLoaded waits until a lazy cache has loaded, as long as the context allows. An error that needs an operator, such as a
+// denied permission, is returned at once, and the cache keeps trying.
+func (c *Cache) WaitLoaded(ctx context.Context) error { return c.WaitFor(ctx, 0) }
 
 // Revision returns the revision that the cache has reached.
-func (c *Cache) Revision() Revision {
-	var revision Revision
-	c.read(func(copy *localCopy) { revision = copy.revision() })
-	return revision
-}
+func (c *Cache) Revision() Revision { return inspect(c, (*localCopy).revision, 0) }
 
 // State returns whether the cache receives changes at the moment.
-func (c *Cache) State() CacheState {
-	state := Ended
-	c.read(func(copy *localCopy) { state = copy.state() })
-	return state
-}
+func (c *Cache) State() CacheState { return inspect(c, (*localCopy).state, Ended) }
 
 // WaitFor waits until the cache has all changes up to a revision.
 func (c *Cache) WaitFor(ctx context.Context, revision Revision) error {
@@ -160,22 +126,21 @@ func (c *Cache) WaitFor(ctx context.Context, revision Revision) error {
 }
 
 // Watch returns the current keys, and a watch of the cache's later changes. Events have previous values. It sends no
-// request.
+// request, but waits until the cache can be read, as long as the context allows.
 //
-// After a compaction or a restore, or if its reader falls far behind, the watch delivers the difference to the new
-// contents. Once the cache has ended, the watch fails with [Cache.Err], or else with ErrClosed.
+// After a compaction, a restore or an error of the cache, or if its reader falls far behind, the watch delivers the
+// difference to the new contents. It fails with ErrClosed once the cache or its client was closed.
 func (c *Cache) Watch(ctx context.Context) ([]*KeyValue, *Watch, error) {
-	opened, err := ask[opened](ctx, c.client, operationWatchCache, c.handle)
-	if err != nil {
+	var opened opened
+	if err := c.client.wait(ctx, operationWatchCache, c.handle, &opened); err != nil {
 		return nil, nil, err
 	}
-	watch := c.client.watching(opened)
+	watch := c.client.watching(&opened)
 	watch.cache = c
 	return opened.kvs, watch, nil
 }
 
-// Close stops the cache. TryGet and TryRange then fail with ErrClosed. Get and Range find nothing, and the first such read
-// logs an error. Close always returns nil.
+// Close stops the cache. Reads and waits then fail with ErrClosed. Close always returns nil.
 func (c *Cache) Close() error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -186,12 +151,22 @@ func (c *Cache) Close() error {
 	return nil
 }
 
-func (c *Cache) read(read func(*localCopy)) (isOpen bool) {
+func (c *Cache) read(read func(*localCopy) error) error {
 	c.mu.RLock()
 	defer c.mu.RUnlock()
-	if c.copy != nil {
-		read(c.copy)
+	defer runtime.KeepAlive(c)
+	if c.copy == nil {
+		return notSent(ErrClosed, "the cache was closed")
 	}
-	runtime.KeepAlive(c)
-	return c.copy != nil
+	return read(c.copy)
+}
+
+// Returns a property of the cache, or ifClosed.
+func inspect[T any](c *Cache, property func(*localCopy) T, ifClosed T) T {
+	value := ifClosed
+	_ = c.read(func(copy *localCopy) error {
+		value = property(copy)
+		return nil
+	})
+	return value
 }

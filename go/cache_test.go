@@ -15,6 +15,36 @@ import (
 	"d-engine.example/d-engine.git/go/denginetest"
 )
 
+func cached(t *testing.T, cache *dengine.Cache, key string) *dengine.KeyValue {
+	t.Helper()
+	kv, err := cache.Get(key)
+	succeeds(t, err)
+	return kv
+}
+
+func cachedRange(t *testing.T, cache *dengine.Cache, keys dengine.Keys) []*dengine.KeyValue {
+	t.Helper()
+	kvs, err := cache.Range(keys)
+	succeeds(t, err)
+	return kvs
+}
+
+func TestACacheFailsOutsideItsRangeAndAfterItsClientWasClosed(t *testing.T) {
+	client := open(t, dengine.Config{})
+	put(t, client, "bounded/a", "1")
+	cache, err := client.Cache(t.Context(), dengine.Prefix("bounded/"))
+	succeeds(t, err)
+	_, getErr := cache.Get("a")
+	_, rangeErr := cache.Range(dengine.Prefix("b"))
+	failWith(t, dengine.ErrInvalidArgument, getErr, rangeErr)
+	succeeds(t, cache.Err())
+
+	client.Close()
+	_, getErr = cache.Get("bounded/a")
+	_, rangeErr = cache.Range(dengine.AllKeys())
+	failWith(t, dengine.ErrClosed, getErr, rangeErr, cache.Err())
+}
+
 func TestACacheFollowsTheStore(t *testing.T) {
 	client := open(t, dengine.Config{CallTimeout: time.Minute})
 	put(t, client, "cached/a", "1")
@@ -23,10 +53,10 @@ func TestACacheFollowsTheStore(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if kv := cache.Get("cached/a"); kv == nil || string(kv.Value) != "1" || kv.Version != 1 {
+	if kv := cached(t, cache, "cached/a"); kv == nil || string(kv.Value) != "1" || kv.Version != 1 {
 		t.Errorf("%+v", kv)
 	}
-	if kv := cache.Get("cached/b"); kv == nil || kv.Value == nil {
+	if kv := cached(t, cache, "cached/b"); kv == nil || kv.Value == nil {
 		t.Errorf("an empty value: %+v", kv)
 	}
 	if _, err := client.Delete(t.Context(), "cached/b"); err != nil {
@@ -36,13 +66,13 @@ func TestACacheFollowsTheStore(t *testing.T) {
 	if err := cache.WaitFor(t.Context(), last); err != nil {
 		t.Fatal(err)
 	}
-	if cache.Revision() < last || cache.State() != dengine.Fresh || cache.Get("cached/b") != nil {
-		t.Errorf("revision %d, %v, %+v", cache.Revision(), cache.State(), cache.Get("cached/b"))
+	if cache.Revision() < last || cache.State() != dengine.Fresh || cached(t, cache, "cached/b") != nil {
+		t.Errorf("revision %d, %v, %+v", cache.Revision(), cache.State(), cached(t, cache, "cached/b"))
 	}
-	if kvs := cache.Range(dengine.Keys{}); len(kvs) != 2 || kvs[0].Key != "cached/a" || kvs[1].Key != "cached/c" {
+	if kvs := cachedRange(t, cache, dengine.Keys{}); len(kvs) != 2 || kvs[0].Key != "cached/a" || kvs[1].Key != "cached/c" {
 		t.Errorf("%+v", kvs)
 	}
-	if kvs := cache.Range(dengine.Between("cached/b", "cached/c")); len(kvs) != 0 {
+	if kvs := cachedRange(t, cache, dengine.Between("cached/b", "cached/c")); len(kvs) != 0 {
 		t.Errorf("%+v", kvs)
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Millisecond)
@@ -85,8 +115,7 @@ func TestALargeCacheMayTakeLongerThanACall(t *testing.T) {
 }
 
 func TestACacheMayBeReadWhileItIsClosed(t *testing.T) {
-	log := new(said)
-	client := open(t, dengine.Config{Logger: slog.New(slog.NewTextHandler(log, nil))})
+	client := open(t, dengine.Config{})
 	put(t, client, "closing/a", "1")
 	cache, err := client.Cache(t.Context(), dengine.Prefix("closing/"))
 	if err != nil {
@@ -97,7 +126,13 @@ func TestACacheMayBeReadWhileItIsClosed(t *testing.T) {
 		readers.Add(1)
 		go func() {
 			defer readers.Done()
-			for cache.Get("closing/a") != nil {
+			for {
+				if kv, err := cache.Get("closing/a"); errors.Is(err, dengine.ErrClosed) {
+					return
+				} else if kv == nil {
+					t.Errorf("the key is missing: %v", err)
+					return
+				}
 			}
 		}()
 	}
@@ -107,9 +142,6 @@ func TestACacheMayBeReadWhileItIsClosed(t *testing.T) {
 	if cache.State() != dengine.Ended {
 		t.Errorf("%v", cache.State())
 	}
-	if _, err := cache.TryGet("closing/a"); !errors.Is(err, dengine.ErrClosed) || !log.has("read after Close") {
-		t.Errorf("TryGet returned %v, or Get has logged nothing", err)
-	}
 }
 
 func TestALazyCacheFailsItsReadsUntilItHasLoaded(t *testing.T) {
@@ -117,11 +149,11 @@ func TestALazyCacheFailsItsReadsUntilItHasLoaded(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := cache.TryGet("key"); !errors.Is(err, dengine.ErrUnavailable) || cache.IsLoaded() {
-		t.Errorf("TryGet returned %v, or the cache has loaded", err)
+	if _, err := cache.Get("key"); !errors.Is(err, dengine.ErrUnavailable) || cache.IsLoaded() {
+		t.Errorf("Get returned %v, or the cache has loaded", err)
 	}
 	go cache.Close()
-	if _, err := cache.WaitLoaded(t.Context()); !errors.Is(err, dengine.ErrClosed) {
+	if err := cache.WaitLoaded(t.Context()); !errors.Is(err, dengine.ErrClosed) {
 		t.Errorf("WaitLoaded returned %v", err)
 	}
 }
@@ -166,14 +198,14 @@ func TestACacheOutlivesTheClusterAndCatchesUp(t *testing.T) {
 	}
 	cluster.Kill(0)
 	eventually(t, "the cache is stale", func() bool { return cache.State() == dengine.Stale })
-	if kv := cache.Get("a"); kv == nil || string(kv.Value) != "1" {
+	if kv := cached(t, cache, "a"); kv == nil || string(kv.Value) != "1" {
 		t.Errorf("while the cluster is down: %+v", kv)
 	}
 	cluster.Restart(t, 0)
 	if err := cache.WaitFor(t.Context(), put(t, client, "a", "2").Header.Revision); err != nil {
 		t.Fatal(err)
 	}
-	if kv := cache.Get("a"); string(kv.Value) != "2" {
+	if kv := cached(t, cache, "a"); string(kv.Value) != "2" {
 		t.Errorf("%+v", kv)
 	}
 	// A cache that resumes may apply the changes that it has missed before it updates its state.
@@ -229,7 +261,7 @@ func TestANamespaceSeesItsKeysOnly(t *testing.T) {
 		}
 	}
 	cache, err := tenant.Cache(t.Context(), dengine.AllKeys())
-	if err != nil || len(cache.Range(dengine.AllKeys())) != 1 || cache.Get("a") == nil {
+	if err != nil || len(cachedRange(t, cache, dengine.AllKeys())) != 1 || cached(t, cache, "a") == nil {
 		t.Errorf("%v", err)
 	}
 }

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	dengine "d-engine.example/d-engine.git/go"
+	"d-engine.example/d-engine.git/go/denginetest"
 )
 
 // Opens a client whose call timeout is a minute unless the test sets one, since the machine may be busy.
@@ -23,7 +24,7 @@ func open(t *testing.T, config dengine.Config) *dengine.Client {
 	if err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(func() { client.Close() })
+	t.Cleanup(func() { abort(client) })
 	return client
 }
 
@@ -37,6 +38,13 @@ func openSilent(t *testing.T, config dengine.Config) *dengine.Client {
 	t.Cleanup(func() { listener.Close() })
 	config.Endpoints = []string{listener.Addr().String()}
 	return open(t, config)
+}
+
+// Closes a client without time for its requests.
+func abort(client *dengine.Client) {
+	over, cancel := context.WithCancel(context.Background())
+	cancel()
+	_ = client.Shutdown(over)
 }
 
 // Makes a call that lasts until its timeout, with a client that has made none yet. The channel gets its error.
@@ -203,7 +211,7 @@ func TestThousandsOfCancellations(t *testing.T) {
 	}
 }
 
-func TestCloseEndsCallsInFlight(t *testing.T) {
+func TestShutdownWithoutTimeEndsCallsInFlight(t *testing.T) {
 	for range 20 {
 		client := openSilent(t, dengine.Config{CallTimeout: time.Hour})
 		var calls sync.WaitGroup
@@ -217,7 +225,7 @@ func TestCloseEndsCallsInFlight(t *testing.T) {
 			}()
 		}
 		runtime.Gosched()
-		client.Close()
+		abort(client)
 		calls.Wait()
 	}
 }
@@ -273,4 +281,24 @@ func TestManyGoroutinesShareAClient(t *testing.T) {
 		}()
 	}
 	callers.Wait()
+}
+
+func TestConnectFailsEarlyWhileALockWaitsForTheCluster(t *testing.T) {
+	cluster := denginetest.Start(t)
+	cluster.Kill(0)
+	config := dengine.Config{Endpoints: cluster.Endpoints, CallTimeout: time.Second}
+	waiter, locked := open(t, config), make(chan error, 1)
+	go func() { locked <- errOf(waiter.Lock(t.Context(), "lock", longTTL)) }()
+	// Together, these outlast the waiter's call timeout.
+	for range 2 {
+		if client, err := dengine.Connect(t.Context(), config); client != nil || err == nil {
+			t.Fatalf("Connect returned %v, %v", client, err)
+		}
+	}
+	cluster.Restart(t, 0)
+	succeeds(t, <-locked)
+	config.CallTimeout = time.Minute
+	client, err := dengine.Connect(t.Context(), config)
+	succeeds(t, err)
+	client.Close()
 }

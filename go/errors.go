@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"strconv"
-	"time"
 )
 
 // Code is the kind of an error, for callers to act on. Each code is an error itself, for use with [errors.Is].
@@ -94,9 +93,8 @@ func notSent(code Code, format string, arguments ...any) *Error {
 
 // Adds the error of the context, if that ended the call. The library may notice the deadline before the context does.
 func (e *Error) of(ctx context.Context) *Error {
-	deadline, limited := ctx.Deadline()
 	switch {
-	case e.Code == ErrDeadlineExceeded, limited && !time.Now().Before(deadline):
+	case e.Code == ErrDeadlineExceeded, contextError(ctx) == context.DeadlineExceeded:
 		e.cause = context.DeadlineExceeded
 		if e.Code == ErrCancelled {
 			e.Code = ErrDeadlineExceeded

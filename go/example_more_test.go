@@ -215,7 +215,12 @@ func ExampleClient_Cache() {
 		fmt.Println(err)
 		return
 	}
-	fmt.Printf("%s, %v\n", cache.Get("flags/dark-mode").Value, cache.State())
+	flag, err := cache.Get("flags/dark-mode")
+	if err != nil {
+		fmt.Println(err)
+		return
+	}
+	fmt.Printf("%s, %v\n", flag.Value, cache.State())
 	// Output: on, fresh
 }
 

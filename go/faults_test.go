@@ -166,8 +166,8 @@ func useAll(ctx context.Context, client *dengine.Client, caller, i int) error {
 		if err != nil {
 			return err
 		}
-		cache.Get(key)
-		return cache.Close()
+		_, err = cache.Get(key)
+		return errors.Join(err, cache.Close())
 	case i%10 == 5:
 		ctx, cancel := context.WithCancel(ctx)
 		go cancel()

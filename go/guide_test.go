@@ -6,6 +6,7 @@ import (
 	"bufio"
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"go/format"
 	"net"
@@ -30,6 +31,7 @@ var guideSteps = map[string][]string{
 	"Install and connect 1":   {},
 	"Install and connect 2":   {},
 	"Read, write and list 1":  {"admin", "users/ada admin"},
+	"Read, write and list 2":  {"jobs on this page: [01]"},
 	"Change a value safely 1": {"ada is the owner: true", "bob is the owner: true"},
 	"Change a value safely 2": {"1"},
 	"Follow changes 1":        {"jobs at the start: 1", "DELETE jobs/1", `jobs/1 "" deleted=true`, "SIGTERM"},
@@ -200,6 +202,17 @@ func startSecureNode(t *testing.T, directory string) string {
 	cli(admin + "user add billing --new-password-file - --role root")
 	cli(admin + "auth enable")
 	return address
+}
+
+func errOf[T any](_ T, err error) error { return err }
+
+func failWith(t *testing.T, want error, errs ...error) {
+	t.Helper()
+	for i, err := range errs {
+		if !errors.Is(err, want) {
+			t.Errorf("call %d returned %v, want %v", i, err, want)
+		}
+	}
 }
 
 func succeeds(t *testing.T, err error) {

@@ -39,9 +39,6 @@ const (
 	LossClusterRestored LossReason = "cluster_restored"
 )
 
-// How often the state is checked while the queue takes no wait for a loss, because it is full or shutting down.
-const holdPollInterval = 50 * time.Millisecond
-
 // A lease, a lock or a leadership. Only the library knows its state: channels and contexts follow it.
 type held struct {
 	client *Client
@@ -52,8 +49,6 @@ type held struct {
 	// The key of the holder of a lock or a leadership, which the token's revision has created.
 	key  string
 	lost chan struct{}
-	// Whether a shutdown waits for work under it. The mutex of the queue protects this.
-	isAwaited bool
 
 	ending sync.Once
 	mu     sync.Mutex
@@ -65,6 +60,15 @@ type held struct {
 type cancellation struct {
 	ctx    context.Context
 	cancel context.CancelCauseFunc
+}
+
+// Waits for a lock or a leadership.
+func (c *Client) acquire(ctx context.Context, tag int, request appender) (*held, error) {
+	var opened opened
+	if err := c.wait(ctx, tag, request, &opened); err != nil {
+		return nil, err
+	}
+	return c.hold(&opened)
 }
 
 func (c *Client) hold(opened *opened) (*held, error) {
@@ -85,13 +89,9 @@ func (c *Client) hold(opened *opened) (*held, error) {
 	// This also keeps it from being garbage-collected while it is held.
 	go func() {
 		for h.state() == Held {
-			if c.wait(context.Background(), operationLost, h.handle, nothing{}) != nil {
-				select {
-				case <-time.After(holdPollInterval):
-				case <-c.queue.ended:
-					// The client was closed, or is of no more use because a response could not be read.
-					_ = c.Close()
-				}
+			if c.wait(context.Background(), operationLost, h.handle, nothing{}) != nil && h.state() == Held {
+				// A response could not be read, so no loss would be noticed.
+				c.queue.close(context.Background(), closeRequest{})
 			}
 		}
 	}()
@@ -137,7 +137,6 @@ func (h *held) stillHeld() Condition {
 
 // Releases it. It is no longer held afterwards, even after an error; then another call tries again.
 func (h *held) release(ctx context.Context) error {
-	defer h.setAwaited(false)
 	defer h.ask()
 	if ctx.Err() != nil {
 		// Releases are usually deferred, and the request to which the context belongs may be over. The call then has

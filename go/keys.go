@@ -137,7 +137,8 @@ func (c *Client) Delete(ctx context.Context, key string, options ...DeleteOption
 	return ask[DeleteResponse](ctx, c, operationDelete, newDelete(key, options))
 }
 
-// DeleteRange atomically deletes the keys in a range.
+// DeleteRange atomically deletes the keys in a range. It fails with ErrInvalidArgument if the prefix, the start or the end
+// is empty. To delete every key, pass [AllKeys], and to delete up to the last key, [From].
 func (c *Client) DeleteRange(ctx context.Context, keys Keys, options ...DeleteOption) (*DeleteResponse, error) {
 	return ask[DeleteResponse](ctx, c, operationDeleteRange, newDeleteRange(keys, options))
 }
@@ -159,6 +160,7 @@ func newDelete(key string, options []DeleteOption) *deleteRequest {
 
 func newDeleteRange(keys Keys, options []DeleteOption) *deleteRequest {
 	request := newDelete("", options)
+	keys = keys.forDeletion()
 	request.keys = &keys
 	return request
 }

@@ -94,7 +94,55 @@ func TestLeadResignsAfterItsWorkHasClosedTheClient(t *testing.T) {
 	err := client.Election(t.Name()).Lead(t.Context(), nil, func(context.Context, *dengine.Leadership) error {
 		return client.Close()
 	}, longTTL)
-	if leader, asked := open(t, dengine.Config{}).Election(t.Name()).Leader(t.Context()); err != nil || leader != nil || asked != nil {
+	if leader, asked := open(t, dengine.Config{}).Election(t.Name()).Leader(t.Context()); !errors.Is(err, dengine.ErrClosed) || leader != nil || asked != nil {
 		t.Errorf("Lead returned %v, and the leader is %v, %v", err, leader, asked)
 	}
+}
+
+func TestLeadDoesNotCountWorkThatACloseHasStoppedAsFinished(t *testing.T) {
+	client := open(t, dengine.Config{})
+	failWith(t, dengine.ErrClosed, client.Election(t.Name()).Lead(t.Context(), nil, func(ctx context.Context, _ *dengine.Leadership) error {
+		go client.Close()
+		<-ctx.Done()
+		return nil
+	}, longTTL))
+}
+
+func TestDoReportsALossAlthoughItsWorkReturnsNil(t *testing.T) {
+	client := open(t, dengine.Config{})
+	lock := acquire(t, client)
+	failWith(t, dengine.ErrLeaseNotFound, lock.Do(t.Context(), func(ctx context.Context) error {
+		succeeds(t, errOf(client.Revoke(t.Context(), lock.Lease())))
+		<-ctx.Done()
+		return nil
+	}))
+}
+
+func TestARunRecordsHowItsWorkHasEnded(t *testing.T) {
+	client, scheduled := open(t, dengine.Config{}), time.Now()
+	for status, result := range map[dengine.RunStatus]error{
+		dengine.RunSucceeded: nil, dengine.RunFailed: errors.New("no paper"), dengine.RunAbandoned: context.Canceled,
+	} {
+		name := t.Name() + string(status)
+		run, err := client.Once(t.Context(), name, scheduled, longTTL)
+		succeeds(t, err)
+		ctx, cancel := context.WithCancel(t.Context())
+		if err := run.Do(ctx, func(context.Context) error { cancel(); return result }); err != result {
+			t.Errorf("%s: Do returned %v", status, err)
+		}
+		succeeds(t, run.Abandon(ctx))
+		var skipped *dengine.Skipped
+		if _, err := client.Once(t.Context(), name, scheduled); !errors.As(err, &skipped) || skipped.Record.Status != status {
+			t.Errorf("%s: the next claim returned %#v", status, err)
+		}
+	}
+}
+
+func TestAnEmptyNameIsRejected(t *testing.T) {
+	client := open(t, dengine.Config{}).Namespace("unnamed/")
+	failWith(t, dengine.ErrInvalidArgument,
+		errOf(client.Lock(t.Context(), "")),
+		errOf(client.Election("").Campaign(t.Context(), nil)),
+		client.Election("").Lead(t.Context(), nil, func(context.Context, *dengine.Leadership) error { return nil }),
+	)
 }

@@ -73,24 +73,20 @@ func (c *Client) TimeToLive(ctx context.Context, id LeaseID, options ...TimeToLi
 func (c *Client) Leases(ctx context.Context, options ...ReadOption) iter.Seq2[*LeaseStatus, error] {
 	return func(yield func(*LeaseStatus, error) bool) {
 		read := newRead(options)
-		for after := LeaseID(0); ; {
-			page, err := ask[leaseListResponse](ctx, c, operationLeaseList, appending(func(b []byte) []byte {
-				return appendLeaseListRequest(b, 0, uint64(after), read)
-			}))
+		list := appending(func(b []byte) []byte { return appendLeaseListRequest(b, 0, 0, read) })
+		pageAt := func(cursor string) appender {
+			return appending(func(b []byte) []byte { return appendLeasePage(b, list, cursor) })
+		}
+		for page, err := range c.pages(ctx, operationLeasePage, pageAt) {
 			if err != nil {
 				yield(nil, err)
 				return
 			}
 			for _, lease := range page.leases {
-				if after = lease.ID; !yield(lease, nil) {
+				if !yield(lease, nil) {
 					return
 				}
 			}
-			if !page.more {
-				return
-			}
-			// The next node may be behind the one that served this page.
-			read.minRevision = max(read.minRevision, page.header.Revision)
 		}
 	}
 }
@@ -130,16 +126,4 @@ func (s *LeaseStatus) read(b []byte) error {
 		KeyCount:  m.keyCount,
 	}
 	return err
-}
-
-type leaseListResponse struct {
-	header Header
-	leases []*LeaseStatus
-	more   bool
-}
-
-func (r *leaseListResponse) read(b []byte) error {
-	m, err := readLeaseListResponse(b)
-	r.more = m.more
-	return cmp.Or(err, r.header.read(m.header), readAll(m.leases, &r.leases))
 }

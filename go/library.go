@@ -15,10 +15,10 @@ package dengine
 // By default, C only warns when the parameters of a function have changed places.
 #cgo CFLAGS: -Werror=int-conversion -Werror=incompatible-pointer-types
 
-#if !__has_include(<d_engine.h>)
+#if !__has_include(<d_engine_private.h>)
 #error "the native d-engine library is missing. Run `make go` in a checkout of d-engine, or install the C library and build with -tags dengine_system."
 #endif
-#include <d_engine.h>
+#include <d_engine_private.h>
 #include <fcntl.h>
 
 // In one step, or a process that another thread starts could inherit the duplicate.
@@ -41,18 +41,21 @@ static int32_t dengine_submit_and_wait(const d_engine_queue *queue, const uint8_
 	return d_engine_queue_submit_and_wait(queue, (d_engine_bytes){data, len}, timeout_ms, answers);
 }
 
+static bool dengine_end_block(const d_engine_lock *lock, int32_t end, const uint8_t *error, size_t len,
+                              uint64_t candidate, d_engine_answer **answer) {
+	return d_engine_lock_end_block(lock, end, (d_engine_bytes){error, len}, candidate, answer);
+}
+
 // Keys of a cache. They are valid as long as the answer.
 typedef struct {
 	d_engine_answer *answer;
 	const d_engine_key_value *kvs;
 	size_t count;
-	uint64_t revision;
-	// The error that has ended the cache, or D_ENGINE_OK.
 	int32_t code;
 } dengine_found;
 
 static dengine_found dengine_found_in(d_engine_answer *answer, int32_t code) {
-	dengine_found found = {.answer = answer, .revision = d_engine_answer_revision(answer), .code = code};
+	dengine_found found = {.answer = answer, .code = code};
 	found.kvs = d_engine_answer_key_values(answer, &found.count);
 	return found;
 }
@@ -231,9 +234,9 @@ func (l library) stats() Stats {
 	}
 }
 
-// Closes the client, and gives work and calls the timeout. It blocks the thread.
-func (l library) close(timeout time.Duration) {
-	C.d_engine_client_close(l.client, C.uint64_t(milliseconds(timeout)))
+// Closes the client without time for requests, and returns whether it has interrupted nothing. It blocks the thread.
+func (l library) abort() bool {
+	return C.d_engine_client_close(l.client, 0) == C.D_ENGINE_OK
 }
 
 func (l library) closeQueue() {
@@ -308,9 +311,14 @@ func (n *nativeHold) endWork() error {
 	return errorOf(code, answer)
 }
 
-func (n *nativeHold) skipWait() {
+// Ends a block without the queue, and releases in the background.
+func (n *nativeHold) endBlock(request endBlockRequest) verdict {
 	defer runtime.KeepAlive(n)
-	C.d_engine_lock_skip_wait(n.lock)
+	var answer *C.d_engine_answer
+	campaignAgain := C.dengine_end_block(n.lock, C.int32_t(request.end),
+		(*C.uint8_t)(unsafe.StringData(request.failure)), C.size_t(len(request.failure)), C.uint64_t(request.candidate), &answer)
+	defer C.d_engine_answer_free(answer)
+	return verdict{errorOf(C.d_engine_answer_code(answer), answer), bool(campaignAgain)}
 }
 
 // Releases it without the queue, which blocks the thread.
@@ -344,9 +352,14 @@ func (c *localCopy) getRange(keys Keys) ([]*KeyValue, error) {
 }
 
 func (c *localCopy) revision() Revision {
-	found := C.dengine_cache_get(c.cache, nil, 0)
-	defer C.d_engine_answer_free(found.answer)
-	return Revision(found.revision)
+	return Revision(C.d_engine_cache_revision(c.cache))
+}
+
+func (c *localCopy) err() error {
+	var answer *C.d_engine_answer
+	code := C.d_engine_cache_error(c.cache, &answer)
+	defer C.d_engine_answer_free(answer)
+	return errorOf(code, answer)
 }
 
 func (c *localCopy) state() CacheState {
@@ -361,9 +374,12 @@ func (c *localCopy) free() {
 	c.freed.Do(func() { C.d_engine_cache_free(c.cache) })
 }
 
-// Copies the keys that were found, and frees the answer. The error is the one that has ended the cache.
+// Copies the keys that were found, and frees the answer.
 func take(found C.dengine_found) ([]*KeyValue, error) {
 	defer C.d_engine_answer_free(found.answer)
+	if err := errorOf(found.code, found.answer); err != nil {
+		return nil, err
+	}
 	kvs := make([]*KeyValue, found.count)
 	for i, kv := range unsafe.Slice(found.kvs, int(found.count)) {
 		kvs[i] = &KeyValue{
@@ -375,7 +391,7 @@ func take(found C.dengine_found) ([]*KeyValue, error) {
 			Lease:          LeaseID(kv.lease),
 		}
 	}
-	return kvs, errorOf(found.code, found.answer)
+	return kvs, nil
 }
 
 func errorOf(code C.int32_t, answer *C.d_engine_answer) error {

@@ -3,7 +3,6 @@ package dengine
 import (
 	"cmp"
 	"context"
-	"errors"
 	"log/slog"
 	"time"
 )
@@ -23,8 +22,6 @@ func (q *queue) log(logger *slog.Logger) {
 	for {
 		var next record
 		switch err := q.call(context.Background(), operation{tag: operationNextNotice, request: nothing{}}, &next); {
-		case errors.Is(err, ErrQueueFull):
-			time.Sleep(queueFullPause)
 		case err != nil:
 			return
 		case next.isWarning:

@@ -8,35 +8,6 @@ import (
 	"time"
 )
 
-// WithOverlap lets a run start while runs for earlier times are in progress. It applies only to [Client.Once].
-func WithOverlap() ClaimOption {
-	return func(c *claim) { c.overlap = true }
-}
-
-// WithTakeover waits while the winner of the same time is running, and takes over if that run is abandoned. The work
-// may then be done more than once. It applies only to [Client.Once].
-func WithTakeover() ClaimOption {
-	return func(c *claim) { c.takeover = true }
-}
-
-// WithManual marks a run that a user has started outside the schedule. It waits for its turn, also through outages,
-// instead of being skipped. It applies only to [Client.Once].
-func WithManual() ClaimOption {
-	return func(c *claim) { c.manual = true }
-}
-
-// WithNextTime announces the job's next scheduled time, which is recorded as missed if no caller claims it. It applies
-// only to [Client.Once].
-func WithNextTime(next time.Time) ClaimOption {
-	return func(c *claim) { c.next = uint64(max(next.UnixMilli(), 0)) }
-}
-
-// WithRetention sets a TTL for the keys of a job that does not recur. After that, its time can be won again. It applies
-// only to [Client.Once].
-func WithRetention(retention time.Duration) ClaimOption {
-	return func(c *claim) { c.retention = max(milliseconds(retention), 1) }
-}
-
 // RunStatus is the status of a run.
 type RunStatus string
 
@@ -64,8 +35,8 @@ type RunRecord struct {
 	Status         RunStatus
 	// Error says why the run failed, cut after 400 characters.
 	Error string
-	// Warning is what the caller of [Client.Once] should log, if anything: an earlier time was missed, or its own was
-	// skipped and has no success.
+	// Warning is what the client has logged about the claim, if anything: an earlier time was missed, or its own was skipped
+	// and has no success.
 	Warning string
 }
 
@@ -93,12 +64,12 @@ func (s *Skipped) Error() string {
 	return fmt.Sprintf("the job was skipped (%s): the run for %s was won by %s", s.Reason, scheduled, s.Record.Holder)
 }
 
-// JobRun is a run that this process has won. It is held like a lock until it finishes. Releasing it first abandons it,
-// so a deferred Release covers a panic.
+// JobRun is a run that this process has won. Run the job with [JobRun.Do], which records its result. Until then, the run is
+// held like a lock.
 type JobRun struct {
-	*Lock
 	// Record is the record of this run as it started.
 	Record RunRecord
+	held   *held
 }
 
 // Once claims a job for the time for which it was scheduled. One caller wins that time, and no caller wins an earlier
@@ -106,11 +77,11 @@ type JobRun struct {
 // from the schedule, not from the clock. If the context has a deadline, the claim is retried during an outage.
 //
 // It fails with ErrFailedPrecondition if the time is more than a minute ahead of the cluster's clock. After an error with
-// an unknown outcome, the time may have been won, and that run is abandoned. [WithPermits] is rejected.
+// an unknown outcome, the time may have been won, and that run is abandoned.
 func (c *Client) Once(ctx context.Context, name string, scheduled time.Time, options ...ClaimOption) (*JobRun, error) {
-	claim := newClaim(name, nil, options)
-	if claim.permits != nil {
-		return nil, &Error{Code: ErrInvalidArgument, Outcome: NotApplied, Message: "a job has no permits: use WithOverlap"}
+	claim := &claim{kind: jobClaim}
+	if err := claim.with(options); err != nil {
+		return nil, err
 	}
 	request := appending(func(b []byte) []byte {
 		// The library rejects 0.
@@ -129,7 +100,7 @@ func (c *Client) Once(ctx context.Context, name string, scheduled time.Time, opt
 	if err != nil {
 		return nil, err
 	}
-	return &JobRun{&Lock{held}, opened.lastRun.Record}, nil
+	return &JobRun{opened.lastRun.Record, held}, nil
 }
 
 // Finish records that the run has succeeded or, unless failure is nil, has failed, and releases it. It does so even if
@@ -143,27 +114,50 @@ func (r *JobRun) Finish(ctx context.Context, failure error) error {
 	}
 	ctx, cancel := onlyDeadline(ctx)
 	defer cancel()
-	defer r.held.setAwaited(false)
 	defer r.held.ask()
-	err := r.held.client.call(ctx, operationFinish, finishRequest(r.held.handle, failure), nothing{})
-	if err == nil {
-		return nil
-	}
-	if r.IsHeld() || errors.Is(err, ErrQueueFull) || errors.Is(err, ErrClosed) {
-		// The queue has not taken the call.
-		_ = r.Release(ctx)
-	}
-	return cmp.Or(r.held.native.endWork(), r.held.native.err(), err)
-}
-
-// The result of a run, or of a candidate's last work.
-func finishRequest(of handle, failure error) appender {
 	text := ""
 	if failure != nil {
 		text = failure.Error()
 	}
-	return appending(func(b []byte) []byte { return appendFinishRun(b, uint64(of), failure != nil, text) })
+	request := appending(func(b []byte) []byte { return appendFinishRun(b, uint64(r.held.handle), failure != nil, text) })
+	err := r.held.client.call(ctx, operationFinish, request, nothing{})
+	if err == nil {
+		return nil
+	}
+	if r.IsHeld() || errors.Is(err, ErrClosed) {
+		// The queue has not taken the call.
+		_ = r.Abandon(ctx)
+	}
+	return cmp.Or(r.held.native.endWork(), r.held.native.err(), err)
 }
+
+// Abandon ends the run without a result, so that a caller with [WithTakeover] repeats it. After Finish or Do, it changes
+// nothing. It fails as [Lock.Release] does.
+func (r *JobRun) Abandon(ctx context.Context) error { return r.held.release(ctx) }
+
+// Token returns the fencing token, which is greater than that of every earlier run.
+func (r *JobRun) Token() Token { return r.held.token }
+
+// Lease returns the lease behind the run. Keys attached to it are deleted when the run ends.
+func (r *JobRun) Lease() LeaseID { return r.held.lease }
+
+// IsHeld reports whether the run is held. It never waits, and sees an expiry even right after the process was paused.
+func (r *JobRun) IsHeld() bool { return r.held.state() == Held }
+
+// State returns whether the run is held, released or lost. It never waits.
+func (r *JobRun) State() HoldState { return r.held.state() }
+
+// LossReason returns why the run was lost, or "" if it was not.
+func (r *JobRun) LossReason() LossReason { return r.held.lossReason() }
+
+// Lost returns a channel that is closed when the run is lost or has ended.
+func (r *JobRun) Lost() <-chan struct{} { return r.held.done() }
+
+// Context returns a context for the job, as [Lock.Context] does.
+func (r *JobRun) Context(parent context.Context) context.Context { return r.held.context(parent) }
+
+// StillHeld returns the condition that the run is still held, as [Lock.StillHeld] does.
+func (r *JobRun) StillHeld() Condition { return r.held.stillHeld() }
 
 func (s *Skipped) read(b []byte) error {
 	m, err := readLastRun(b)

@@ -75,7 +75,7 @@ func (o rangeOption) onRange(r *rangeRequest) { o(r) }
 
 // WithLimit returns at most this many keys. Zero or less means no limit.
 func WithLimit(keys int) RangeOption {
-	return rangeOption(func(r *rangeRequest) { r.limit = max(keys, 0) })
+	return rangeOption(func(r *rangeRequest) { r.limit = uint64(max(keys, 0)) })
 }
 
 // Descending returns the keys in descending order.
@@ -88,8 +88,8 @@ func KeysOnly() RangeOption {
 	return rangeOption(func(r *rangeRequest) { r.keysOnly = true })
 }
 
-// ThroughCompaction lets All continue at the current revision if its starting revision is compacted. All then yields
-// each key at most once, but not all keys as of one revision. It has no effect together with AtRevision.
+// ThroughCompaction lets a read of several pages continue at the current revision if its starting revision is compacted.
+// It then returns each key at most once, but not all keys as of one revision. It cannot be combined with AtRevision.
 func ThroughCompaction() RangeOption {
 	return rangeOption(func(r *rangeRequest) { r.throughCompaction = true })
 }

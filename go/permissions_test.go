@@ -1,10 +1,8 @@
 package dengine_test
 
 import (
-	"bytes"
 	"cmp"
 	"errors"
-	"log/slog"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -16,7 +14,7 @@ import (
 	"d-engine.example/d-engine.git/go/denginetest"
 )
 
-func TestACacheReportsThatItsPermissionWasRevoked(t *testing.T) {
+func TestACacheFailsWhileItsPermissionIsRevoked(t *testing.T) {
 	cluster := denginetest.Start(t)
 	directory := t.TempDir()
 	if err := os.WriteFile(filepath.Join(directory, "password"), []byte("sesame\n"), 0o600); err != nil {
@@ -36,9 +34,7 @@ func TestACacheReportsThatItsPermissionWasRevoked(t *testing.T) {
 	admin("auth enable")
 	admin("kv put a/key old")
 
-	var log bytes.Buffer
-	logger := slog.New(slog.NewTextHandler(&log, &slog.HandlerOptions{Level: slog.LevelError}))
-	client, err := dengine.New(dengine.Config{Endpoints: cluster.Endpoints, User: "app:sesame", CallTimeout: time.Minute, Logger: logger})
+	client, err := dengine.New(dengine.Config{Endpoints: cluster.Endpoints, User: "app:sesame", CallTimeout: time.Minute})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -50,23 +46,26 @@ func TestACacheReportsThatItsPermissionWasRevoked(t *testing.T) {
 	if err := cache.Err(); err != nil {
 		t.Fatalf("a new cache has the error %v", err)
 	}
+	_, watch, err := cache.Watch(t.Context())
+	succeeds(t, err)
 
 	admin("user revoke-role app root")
 	admin("kv put a/key new")
 	waitErr := cache.WaitFor(t.Context(), 1<<40)
-	_, getErr := cache.TryGet("key")
-	_, rangeErr := cache.TryRange(dengine.AllKeys())
+	_, getErr := cache.Get("key")
+	_, rangeErr := cache.Range(dengine.AllKeys())
 	for _, err := range []error{waitErr, getErr, rangeErr, cache.Err()} {
 		if !errors.Is(err, dengine.ErrPermissionDenied) || !errors.Is(err, dengine.ErrFailedPrecondition) {
 			t.Errorf("got %v, want a denial", err)
 		}
 	}
-	for range 2 {
-		if kv := cache.Get("key"); kv == nil || string(kv.Value) != "old" {
-			t.Errorf("got %v, want the last known value", kv)
-		}
+
+	admin("user grant-role app root")
+	if update, err := watch.Next(t.Context()); err != nil || string(update.Events[0].KV.Value) != "new" {
+		t.Fatalf("after the recovery, the watch returned %+v, %v", update, err)
 	}
-	if lines := strings.Count(log.String(), "no longer updated"); lines != 1 {
-		t.Errorf("got %d lines, want 1: %s", lines, &log)
+	eventually(t, "the cache has recovered", func() bool { return cache.Err() == nil })
+	if kv := cached(t, cache, "key"); string(kv.Value) != "new" {
+		t.Errorf("got %+v, want the new value", kv)
 	}
 }

@@ -5,6 +5,7 @@ import (
 	"os"
 	"runtime"
 	"sync"
+	"sync/atomic"
 	"time"
 )
 
@@ -37,11 +38,8 @@ type queue struct {
 	sending bool
 	closed  bool
 
-	// The state of a shutdown, also under mu.
-	active      activity
-	changed     sync.Cond
-	draining    bool
-	interrupted bool
+	// Whether closing the client has interrupted work or a request.
+	interrupted atomic.Bool
 
 	// Held by callers while they use the library, so that it is not freed meanwhile.
 	libraryMu sync.RWMutex
@@ -60,16 +58,9 @@ type operation struct {
 	budget time.Duration
 }
 
-// Whether the call waits for events or for others. Filling a cache and reading a snapshot have no timeout either, but
-// only take long.
-func (o operation) waits() bool {
-	return o.budget == 0 && o.tag != operationCache && o.tag != operationWatchFromSnapshot
-}
-
 // A call in flight.
 type call struct {
 	answer message
-	counts activity
 	err    error
 	done   chan struct{}
 }
@@ -92,7 +83,6 @@ func openQueue(library library, spanOf func(context.Context) Span) (*queue, erro
 		pool:     sync.Pool{New: func() any { return &call{done: make(chan struct{}, 1)} }},
 		calls:    make(map[uint64]*call),
 	}
-	q.changed.L = &q.mu
 	go q.drain()
 	return q, nil
 }
@@ -115,16 +105,16 @@ func (q *queue) call(ctx context.Context, asked operation, answer message) error
 		span = q.spanOf(ctx)
 	}
 	c := q.pool.Get().(*call)
-	c.answer, c.counts = answer, asked.activity()
+	c.answer = answer
 	inLibrary := false
-	if !asked.waits() {
+	if asked.budget != 0 {
 		var begun time.Time
 		begun, inLibrary = q.sequence.begin()
 		defer q.sequence.end(begun)
 	}
 
 	q.mu.Lock()
-	if q.rejects(asked) {
+	if q.closed {
 		q.mu.Unlock()
 		return notSent(ErrClosed, "the client was closed")
 	}
@@ -147,7 +137,6 @@ func (q *queue) call(ctx context.Context, asked operation, answer message) error
 	}
 	q.buffer = endMessage(encoded, begun)
 	q.calls[id] = c
-	q.count(c.counts, 1)
 	if inLibrary && !q.sending {
 		q.sendAndWait()
 	} else {
@@ -344,10 +333,7 @@ func notTaken(code Code) *Error {
 // Removes a call from those in flight. The queue is locked.
 func (q *queue) take(id uint64) *call {
 	c := q.calls[id]
-	if c != nil {
-		delete(q.calls, id)
-		q.count(c.counts, -1)
-	}
+	delete(q.calls, id)
 	return c
 }
 
@@ -431,32 +417,4 @@ func (q *queue) answer(batch []byte, room []answeredCall) ([]answeredCall, error
 		}
 	}
 	return room, all.err
-}
-
-// Closes the client and frees the library. If it is called several times at once, the timeout that ends first counts.
-func (q *queue) close(timeout time.Duration) {
-	q.libraryMu.RLock()
-	if q.freed {
-		q.libraryMu.RUnlock()
-		return
-	}
-	q.library.close(timeout)
-	q.libraryMu.RUnlock()
-	select {
-	case <-q.logged:
-	case <-time.After(lastRecordTimeout):
-	}
-	q.mu.Lock()
-	q.closed = true
-	q.changed.Broadcast()
-	q.mu.Unlock()
-
-	q.free.Do(func() {
-		q.library.closeQueue()
-		<-q.ended
-		q.libraryMu.Lock()
-		defer q.libraryMu.Unlock()
-		q.freed = true
-		q.library.free()
-	})
 }

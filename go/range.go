@@ -3,27 +3,63 @@ package dengine
 import (
 	"cmp"
 	"context"
-	"errors"
 	"iter"
 )
 
-// RangeResponse is a page of the keys in a range.
+// RangeResponse holds the keys in a range.
 type RangeResponse struct {
+	// Header has the revision at which the keys were read.
+	Header Header
+	KVs    []*KeyValue
+	// More reports whether WithLimit has left out further keys.
+	More bool
+}
+
+// Range reads all keys in a range as of one revision, or as many as WithLimit allows. The call timeout applies to each
+// page of about a megabyte. For a range that may not fit into memory, use [Client.All] or [Client.RangePage].
+func (c *Client) Range(ctx context.Context, keys Keys, options ...RangeOption) (*RangeResponse, error) {
+	request := newRange(keys, options)
+	limit := request.limit
+	if limit != 0 {
+		// A further key shows that there are more.
+		request.limit++
+	}
+	var response *RangeResponse
+	for page, err := range c.pages(ctx, operationRangePage, request.pageAt) {
+		if err != nil {
+			return nil, err
+		}
+		response = cmp.Or(response, &RangeResponse{Header: page.Header})
+		response.KVs = append(response.KVs, page.KVs...)
+	}
+	if response.More = limit != 0 && uint64(len(response.KVs)) > limit; response.More {
+		response.KVs = response.KVs[:limit]
+	}
+	return response, nil
+}
+
+// Page is a part of the keys in a range.
+type Page struct {
 	// Header has the revision at which the page was read.
 	Header Header
 	KVs    []*KeyValue
-	// More reports whether there are further keys, which did not fit or were left out by WithLimit. [Client.All] reads
-	// all pages.
-	More bool
-
-	next  string
-	count uint64
+	// Cursor says where the next page begins, and is empty after the last page. It is opaque, and safe in a URL.
+	Cursor string
 }
 
-// Range reads a page of the keys in a range, as of one revision: as many as fit into about a megabyte.
-func (c *Client) Range(ctx context.Context, keys Keys, options ...RangeOption) (*RangeResponse, error) {
+// RangePage reads one page of a range: as many keys as WithLimit allows, and as fit into about a megabyte. Pass an empty
+// cursor for the first page, and then the Cursor of each page with the same keys and options, on any client.
+//
+// All pages have the revision of the first, and fail with ErrCompacted as [Client.All] does. A cursor that is malformed or
+// outside the range fails with ErrInvalidArgument.
+func (c *Client) RangePage(ctx context.Context, keys Keys, cursor string, options ...RangeOption) (*Page, error) {
 	request := newRange(keys, options)
-	return ask[RangeResponse](ctx, c, operationRange, request)
+	request.limitPerPage = true
+	page, err := ask[pageResponse](ctx, c, operationRangePage, request.pageAt(cursor))
+	if err != nil {
+		return nil, err
+	}
+	return &page.Page, nil
 }
 
 // All reads all keys in a range as of one revision, page by page during iteration. Iteration stops after an error.
@@ -39,7 +75,7 @@ func (c *Client) Range(ctx context.Context, keys Keys, options ...RangeOption) (
 //	}
 func (c *Client) All(ctx context.Context, keys Keys, options ...RangeOption) iter.Seq2[*KeyValue, error] {
 	return func(yield func(*KeyValue, error) bool) {
-		for page, err := range c.pages(ctx, newRange(keys, options)) {
+		for page, err := range c.pages(ctx, operationRangePage, newRange(keys, options).pageAt) {
 			if err != nil {
 				yield(nil, err)
 				return
@@ -53,25 +89,15 @@ func (c *Client) All(ctx context.Context, keys Keys, options ...RangeOption) ite
 	}
 }
 
-// The pages of an interval, all at the revision of the first as long as servers keep it.
-func (c *Client) pages(ctx context.Context, request *rangeRequest) iter.Seq2[*RangeResponse, error] {
-	return func(yield func(*RangeResponse, error) bool) {
-		left := request.limit
-		mayGoOn := request.throughCompaction && request.read.revision == 0
-		for first := true; ; first = false {
-			page, err := ask[RangeResponse](ctx, c, operationRange, request)
-			if mayGoOn && !first && errors.Is(err, ErrCompacted) {
-				request.read.revision = 0
-				page, err = ask[RangeResponse](ctx, c, operationRange, request)
-			}
-			if !yield(page, err) || err != nil {
+// The pages of a range, or of the list of leases. Iteration stops after an error.
+func (c *Client) pages(ctx context.Context, tag int, pageAt func(cursor string) appender) iter.Seq2[*pageResponse, error] {
+	return func(yield func(*pageResponse, error) bool) {
+		for cursor := ""; ; {
+			page, err := ask[pageResponse](ctx, c, tag, pageAt(cursor))
+			if !yield(page, err) || err != nil || page.Cursor == "" {
 				return
 			}
-			left -= len(page.KVs)
-			if !page.More || request.limit != 0 && left <= 0 {
-				return
-			}
-			request.advance(page, left)
+			cursor = page.Cursor
 		}
 	}
 }
@@ -79,7 +105,7 @@ func (c *Client) pages(ctx context.Context, request *rangeRequest) iter.Seq2[*Ra
 // Count counts the keys in a range.
 func (c *Client) Count(ctx context.Context, keys Keys, options ...ReadOption) (uint64, error) {
 	request := &rangeRequest{keys: keys, read: *newRead(options), countOnly: true}
-	answer, err := ask[RangeResponse](ctx, c, operationRange, request)
+	answer, err := ask[countResponse](ctx, c, operationRange, request)
 	if err != nil {
 		return 0, err
 	}
@@ -89,9 +115,9 @@ func (c *Client) Count(ctx context.Context, keys Keys, options ...ReadOption) (u
 type rangeRequest struct {
 	keys                            Keys
 	read                            readOptions
-	limit                           int
+	limit                           uint64
 	descending, keysOnly, countOnly bool
-	throughCompaction               bool
+	limitPerPage, throughCompaction bool
 }
 
 func newRange(keys Keys, options []RangeOption) *rangeRequest {
@@ -102,19 +128,8 @@ func newRange(keys Keys, options []RangeOption) *rangeRequest {
 	return request
 }
 
-// Turns the request into that for the next page, at the same revision.
-func (r *rangeRequest) advance(page *RangeResponse, left int) {
-	r.read.revision = page.Header.Revision
-	// The next node may be behind the one that served this page.
-	r.read.minRevision = max(r.read.minRevision, page.Header.Revision)
-	if r.limit != 0 {
-		r.limit = left
-	}
-	if r.descending {
-		r.keys.end = page.next
-	} else {
-		r.keys.start = page.next
-	}
+func (r *rangeRequest) pageAt(cursor string) appender {
+	return appending(func(b []byte) []byte { return appendRangePage(b, r, cursor, r.limitPerPage, r.throughCompaction) })
 }
 
 func (r *rangeRequest) append(b []byte) []byte {
@@ -126,11 +141,24 @@ func (r *rangeRequest) append(b []byte) []byte {
 	if r.descending {
 		order = rangeOrderDescending
 	}
-	return appendRangeRequest(b, r.keys, read, uint64(max(r.limit, 0)), order, r.keysOnly, r.countOnly)
+	return appendRangeRequest(b, r.keys, read, r.limit, order, r.keysOnly, r.countOnly)
 }
 
-func (r *RangeResponse) read(b []byte) error {
+type pageResponse struct {
+	Page
+	leases []*LeaseStatus
+}
+
+func (r *pageResponse) read(b []byte) error {
+	m, err := readPage(b)
+	r.Cursor = string(m.cursor)
+	return cmp.Or(err, r.Header.read(m.header), readAll(m.kvs, &r.KVs), readAll(m.leases, &r.leases))
+}
+
+type countResponse struct{ count uint64 }
+
+func (r *countResponse) read(b []byte) error {
 	m, err := readRangeResponse(b)
-	r.More, r.next, r.count = m.more, string(m.next), m.count
-	return cmp.Or(err, r.Header.read(m.header), readAll(m.kvs, &r.KVs))
+	r.count = m.count
+	return err
 }

@@ -109,20 +109,11 @@ func (r *Registration) States(ctx context.Context) iter.Seq[RegistrationState] {
 // Waits for another state than the known one. It returns false if the context ends first.
 func (r *Registration) nextState(ctx context.Context, known RegistrationState) (state RegistrationState, ok bool) {
 	request := appending(func(b []byte) []byte { return appendNextState(b, uint64(r.handle), uint64(known)) })
-	for {
-		err := r.client.wait(ctx, operationNextState, request, &state)
-		if err == nil {
-			return state, true
-		}
-		if errors.Is(err, ErrClosed) {
-			return RegistrationClosed, true
-		}
-		select {
-		case <-time.After(queueFullPause):
-		case <-ctx.Done():
-			return known, false
-		}
+	err := r.client.wait(ctx, operationNextState, request, &state)
+	if errors.Is(err, ErrClosed) {
+		return RegistrationClosed, true
 	}
+	return state, err == nil
 }
 
 // Update sets a new value and returns at once, also during an outage. WaitRegistered waits for the write.

@@ -7,6 +7,7 @@ import (
 	"io"
 	"os"
 	"os/exec"
+	"regexp"
 	"strings"
 	"testing"
 )
@@ -31,7 +32,8 @@ func TestEverythingReleasedIsThere(t *testing.T) {
 		}
 	}
 	check := exec.Command("../tests/released/check", "go.txt")
-	check.Stdin = strings.NewReader(strings.Join(today, "\n"))
+	// The compiler names the results of a function that returns from a loop over an iterator.
+	check.Stdin = strings.NewReader(regexp.MustCompile(`#rv\d+ `).ReplaceAllString(strings.Join(today, "\n"), ""))
 	if said, err := check.CombinedOutput(); err != nil {
 		t.Errorf("%s", said)
 	}

@@ -12,9 +12,6 @@ type handle uint64
 
 func (h handle) append(b []byte) []byte { return appendHandle(b, uint64(h)) }
 
-// Pause before a call that waits for events is repeated after the queue was full.
-const queueFullPause = time.Second
-
 // Makes a call that ends only with its context, since it waits for others or reads an unknown number of keys.
 func (c *Client) wait(ctx context.Context, tag int, request appender, answer message) error {
 	err := c.queue.call(ctx, operation{tag: tag, namespace: c.namespace, request: request}, answer)

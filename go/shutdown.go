@@ -1,98 +1,144 @@
 package dengine
 
-import "time"
+import (
+	"cmp"
+	"context"
+	"time"
+)
 
-// The library needs a timeout, but it is the context that ends a shutdown.
-const shutdownTimeoutMax = 365 * 24 * time.Hour
+// The timeout of a shutdown without a deadline. It needs one, because it may be waiting for its own caller.
+const shutdownTimeoutDefault = 30 * time.Second
 
-// The time for closing the session, once all work and all calls have finished.
-const idleTimeout = time.Second
-
-// How long a shutdown without a deadline waits for work, which may be its own caller.
-const workTimeout = 30 * time.Second
-
-// What a shutdown waits for: calls that do not wait for others, the loads among them, and running work.
-type activity struct{ calls, loads, work int }
-
-func (o operation) activity() activity {
-	switch {
-	case o.waits():
-		return activity{}
-	case o.budget == 0:
-		return activity{calls: 1, loads: 1}
-	default:
-		return activity{calls: 1}
+// Close closes the client as [Client.Shutdown] does, and gives running work and requests in flight 5 seconds. Those that
+// take longer report their own errors, so Close always returns nil. It is idempotent, and does nothing on a namespace.
+func (c *Client) Close() error {
+	if c.parent == nil {
+		c.queue.close(context.Background(), closeRequest{})
 	}
+	return nil
 }
 
-// Counts an activity that begins (1) or ends (-1). The queue is locked.
-func (q *queue) count(a activity, sign int) {
-	q.active.calls += sign * a.calls
-	q.active.loads += sign * a.loads
-	q.active.work += sign * a.work
-	if q.draining {
-		q.changed.Broadcast()
+// Shutdown closes the client. It deletes registered keys, cancels the work under [Lock.Do] and its like, and waits for
+// that work and then for requests in flight, as long as the context allows, or for 30 seconds if it has no deadline. Locks
+// and leaderships are then lost to their holders, and released. A lock whose work is still running stays until that work
+// ends, or until it expires. It also expires if a write was interrupted. The keys of a [KeptLease] stay until its TTL has
+// passed.
+//
+// If work or a request has not finished, Shutdown returns the context's error, or else ErrClosed. Once the context has
+// ended, requests in flight fail with ErrClosed, work gets a second, and deregistrations and releases get five. A read of
+// several pages fails with ErrClosed at its next page.
+//
+// Work that shuts down its own client should pass its own context, or one derived from it, so that it is not waited for.
+// Only the deadline of that context applies. On a namespace, Shutdown does nothing.
+func (c *Client) Shutdown(ctx context.Context) error {
+	if c.parent != nil {
+		return nil
 	}
+	inside := c.queue.workOf(ctx)
+	if len(inside) > 0 {
+		var cancel context.CancelFunc
+		ctx, cancel = onlyDeadline(ctx)
+		defer cancel()
+	}
+	timeout := shutdownTimeoutDefault
+	if deadline, ok := ctx.Deadline(); ok {
+		timeout = max(time.Until(deadline), 0)
+	}
+	wait := ctx
+	if ctx.Err() != nil {
+		wait, timeout = context.Background(), 0
+	}
+	if c.queue.close(wait, closeRequest{&timeout, inside}) && len(inside) == 0 {
+		return nil
+	}
+	return cmp.Or(contextError(ctx), error(ErrClosed))
 }
 
-func (q *queue) isIdle() bool { return q.active == activity{} }
-
-// Whether a new call fails. Running work may need calls to wind down. The queue is locked.
-func (q *queue) rejects(asked operation) bool {
-	return q.closed || q.draining && q.active.work == 0 && asked.tag != operationNextNotice
+// The error of a context. The library may notice its deadline first.
+func contextError(ctx context.Context) error {
+	if deadline, ok := ctx.Deadline(); ok && !time.Now().Before(deadline) {
+		return cmp.Or(ctx.Err(), context.DeadlineExceeded)
+	}
+	return ctx.Err()
 }
 
-// Closes the client when its work and its calls have finished.
-func (q *queue) shutdown() {
-	q.mu.Lock()
-	q.draining = true
-	// A closing library rejects the next page of a load. But work must be told to stop without delay.
-	for q.active.loads > 0 && q.active.work == 0 {
-		q.changed.Wait()
+// A context that ends with the deadline of ctx, but not with its cancellation.
+func onlyDeadline(ctx context.Context) (context.Context, context.CancelFunc) {
+	if deadline, ok := ctx.Deadline(); ok {
+		return context.WithDeadline(context.WithoutCancel(ctx), deadline)
 	}
-	timeout := idleTimeout
-	if !q.isIdle() {
-		timeout = shutdownTimeoutMax
-		go q.hurryWhenIdle()
-	}
-	q.mu.Unlock()
-	q.close(timeout)
+	return context.WithoutCancel(ctx), func() {}
 }
 
-// In an outage, the library would spend the rest of its timeout on releases.
-func (q *queue) hurryWhenIdle() {
-	q.mu.Lock()
-	for !q.isIdle() && !q.closed {
-		q.changed.Wait()
-	}
-	q.mu.Unlock()
-	select {
-	case <-q.ended:
-	case <-time.After(idleTimeout):
-		q.close(0)
-	}
+type closeRequest struct {
+	// Nil means the library's default.
+	timeout *time.Duration
+	// The blocks that the caller is inside.
+	inside []handle
 }
 
-// Closes the client without waiting for its calls.
-func (q *queue) interrupt() {
-	q.mu.Lock()
-	q.interrupted = q.interrupted || !q.isIdle()
-	q.draining = true
-	q.mu.Unlock()
-	q.close(0)
-}
-
-func (q *queue) interruptWork() {
-	q.mu.Lock()
-	isWorking := q.active.work > 0
-	q.mu.Unlock()
-	if isWorking {
-		q.interrupt()
+func (r closeRequest) append(b []byte) []byte {
+	var timeoutMs *uint64
+	if r.timeout != nil {
+		// Rounded up, so that the library does not give up before the context.
+		rounded := uint64(r.timeout.Milliseconds())
+		if *r.timeout%time.Millisecond != 0 {
+			rounded++
+		}
+		timeoutMs = &rounded
 	}
+	return appendClose(b, timeoutMs, r.inside)
 }
 
-func (q *queue) wasInterrupted() bool {
+type closeResponse struct{ finished bool }
+
+func (r *closeResponse) read(b []byte) error {
+	m, err := readClosed(b)
+	r.finished = m.finished
+	return err
+}
+
+// Closes the client and frees the library, and returns whether all work and all requests have finished. Among concurrent
+// calls, the first timeout or cancellation ends the waits of all.
+func (q *queue) close(ctx context.Context, request closeRequest) bool {
+	var closed closeResponse
+	if q.call(ctx, operation{tag: operationClose, request: request}, &closed) != nil {
+		// The queue is closed or unusable, or the context has just ended.
+		closed.finished = q.abort()
+	}
+	if !closed.finished {
+		q.interrupted.Store(true)
+	}
+	q.free.Do(func() {
+		select {
+		case <-q.logged:
+		case <-time.After(lastRecordTimeout):
+		}
+		q.mu.Lock()
+		q.closed = true
+		q.mu.Unlock()
+		q.library.closeQueue()
+		<-q.ended
+		q.libraryMu.Lock()
+		defer q.libraryMu.Unlock()
+		q.freed = true
+		q.library.free()
+	})
+	return !q.interrupted.Load()
+}
+
+// Closes the client without the queue, and gives requests no time. It returns false if that has interrupted any.
+func (q *queue) abort() bool {
+	q.libraryMu.RLock()
+	defer q.libraryMu.RUnlock()
+	return q.freed || q.library.abort()
+}
+
+func closeForgotten(q *queue) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	return q.interrupted
+	// The channels of a closed client may belong to a testing/synctest bubble, and cleanups run outside of it.
+	if !q.closed {
+		go q.close(context.Background(), closeRequest{})
+	}
 }

@@ -3,7 +3,6 @@ package dengine_test
 import (
 	"context"
 	"errors"
-	"fmt"
 	"testing"
 	"time"
 
@@ -11,33 +10,45 @@ import (
 	"d-engine.example/d-engine.git/go/denginetest"
 )
 
-func TestShutdownWaitsForAllPagesOfALoad(t *testing.T) {
-	cluster := denginetest.Start(t)
-	writer := cluster.Client(t)
-	for key := range 20 {
-		if _, err := writer.Put(t.Context(), fmt.Sprint(key), make([]byte, 500_000)); err != nil {
-			t.Fatal(err)
-		}
-	}
-	cluster.Kill(0)
-	client := open(t, dengine.Config{Endpoints: cluster.Endpoints})
-	loaded := make(chan error, 1)
-	go func() {
-		_, _, err := client.WatchFromSnapshot(t.Context(), dengine.AllKeys())
-		loaded <- err
-	}()
-	eventually(t, "the load has begun", func() bool { return client.Stats().InFlight > 0 })
-	shutdown := make(chan error, 1)
-	go func() { shutdown <- client.Shutdown(t.Context()) }()
-	cluster.Restart(t, 0)
-	if load, shutdown := <-loaded, <-shutdown; load != nil || shutdown != nil {
-		t.Errorf("the load returned %v, and Shutdown %v", load, shutdown)
-	}
+func TestClosingANamespaceLeavesItsClientOpen(t *testing.T) {
+	client := open(t, dengine.Config{})
+	view := client.Namespace("view/")
+	lock := acquire(t, view)
+	succeeds(t, view.Close())
+	succeeds(t, client.Namespace("").Shutdown(t.Context()))
+	put(t, view, "key", "value")
+	succeeds(t, lock.Release(t.Context()))
 }
 
-func TestShutdownInAnOutageDoesNotTakeTheCallTimeout(t *testing.T) {
+// The work goes on after the close has begun, and makes a request.
+func TestCloseWaitsForWorkAndReleasesItsLock(t *testing.T) {
+	client := open(t, dengine.Config{})
+	closed := make(chan error, 1)
+	succeeds(t, acquire(t, client).Do(t.Context(), func(ctx context.Context) error {
+		go func() { closed <- client.Close() }()
+		<-ctx.Done()
+		return errOf(client.Put(t.Context(), "closing/cursor", nil))
+	}))
+	succeeds(t, <-closed)
+	succeeds(t, errOf(open(t, dengine.Config{}).LockNow(t.Context(), "holds/"+t.Name())))
+}
+
+// The read waits for a revision that is written only once the client is closing.
+func TestCloseWaitsForARequest(t *testing.T) {
+	client, writer := open(t, dengine.Config{}), open(t, dengine.Config{})
+	next := put(t, writer, "closing/key", "old").Header.Revision + 1
+	read := make(chan error, 1)
+	go func() { read <- errOf(client.Get(t.Context(), "closing/key", dengine.WithMinRevision(next))) }()
+	eventually(t, "the read has begun", func() bool { return client.Stats().Calls > 0 })
+	go client.Close()
+	eventually(t, "the client is closing", func() bool { return errors.Is(errOf(client.Get(t.Context(), "key")), dengine.ErrClosed) })
+	put(t, writer, "closing/key", "new")
+	succeeds(t, <-read)
+}
+
+func TestShutdownInAnOutageTriesToReleaseOnlyForTheCallTimeout(t *testing.T) {
 	cluster := denginetest.Start(t)
-	client := open(t, dengine.Config{Endpoints: cluster.Endpoints, CallTimeout: time.Hour})
+	client := open(t, dengine.Config{Endpoints: cluster.Endpoints, CallTimeout: 5 * time.Second})
 	if _, err := client.Lock(t.Context(), "lock", dengine.WithHolderTTL(time.Hour)); err != nil {
 		t.Fatal(err)
 	}

@@ -38,6 +38,9 @@ func (t *Txn) Else(operations ...Op) *Txn {
 
 // Commit applies the transaction. It is not an error if its conditions do not hold.
 func (t *Txn) Commit() (*TxnResponse, error) {
+	if err := t.request.checkOptions(); err != nil {
+		return nil, err
+	}
 	return ask[TxnResponse](t.ctx, t.client, operationTxn, &t.request)
 }
 
@@ -55,10 +58,33 @@ type TxnResponse struct {
 type Result struct {
 	Put       *PutResponse
 	Get       *GetResponse
-	Range     *RangeResponse
+	Range     *RangeResult
 	Delete    *DeleteResponse
 	Txn       *TxnResponse
 	Increment *IncrementResponse
+}
+
+// RangeResult is the result of [OpRange].
+type RangeResult struct {
+	// More reports whether the range has further keys.
+	More bool
+	kvs  []*KeyValue
+}
+
+// KVs returns all keys in the range, or as many as WithLimit allows. It fails with ErrInvalidArgument if they did not fit
+// into the response, which has room for about a megabyte. The transaction and its other results are valid even then.
+func (r *RangeResult) KVs() ([]*KeyValue, error) {
+	if r.More && len(r.kvs) == 0 {
+		return nil, notSent(ErrInvalidArgument, "the range does not fit into the response of the transaction, whose other "+
+			"results are valid: set a smaller limit, or read the range outside the transaction, at its revision")
+	}
+	return r.kvs, nil
+}
+
+func (r *RangeResult) read(b []byte) error {
+	m, err := readRangeResponse(b)
+	r.More = m.more
+	return cmp.Or(err, readAll(m.kvs, &r.kvs))
 }
 
 // Condition is a condition of a transaction, on the state of a key before the transaction.
@@ -165,7 +191,9 @@ func OpGet(key string) Op {
 	return Op{txnOperationGet, &getRequest{key: key}}
 }
 
-// OpRange reads the keys in a range. It takes no ReadOption, as the whole transaction reads one state.
+// OpRange reads the keys in a range. Commit rejects a ReadOption and ThroughCompaction, as the whole transaction reads one
+// state. It also rejects a range that is read and then deleted, because the read may not fit into the response: use
+// OpDeleteRange with WithPrevious.
 func OpRange(keys Keys, options ...RangeOption) Op {
 	return Op{txnOperationRange, newRange(keys, options)}
 }
@@ -175,7 +203,7 @@ func OpDelete(key string, options ...DeleteOption) Op {
 	return Op{txnOperationDelete, newDelete(key, options)}
 }
 
-// OpDeleteRange deletes the keys in a range.
+// OpDeleteRange deletes the keys in a range. Commit rejects the ranges that [Client.DeleteRange] rejects.
 func OpDeleteRange(keys Keys, options ...DeleteOption) Op {
 	return Op{txnOperationDeleteRange, newDeleteRange(keys, options)}
 }
@@ -188,6 +216,25 @@ func OpTxn(conditions []Condition, then, otherwise []Op) Op {
 type txnRequest struct {
 	conditions      []Condition
 	then, otherwise []Op
+}
+
+// Rejects the option that has no field in the protocol, which the library therefore cannot reject.
+func (r *txnRequest) checkOptions() error {
+	for _, branch := range [...][]Op{r.then, r.otherwise} {
+		for _, op := range branch {
+			switch request := op.request.(type) {
+			case *rangeRequest:
+				if request.throughCompaction {
+					return notSent(ErrInvalidArgument, "OpRange does not take ThroughCompaction, as a transaction reads one state")
+				}
+			case *txnRequest:
+				if err := request.checkOptions(); err != nil {
+					return err
+				}
+			}
+		}
+	}
+	return nil
 }
 
 func (r *txnRequest) append(b []byte) []byte {

@@ -1,5 +1,7 @@
 package dengine
 
+import "cmp"
+
 // Revision counts the changes of the store: each raises it by one.
 type Revision uint64
 
@@ -31,15 +33,20 @@ type KeyValue struct {
 	Lease LeaseID
 }
 
-// Keys is a range of keys, in byte order. The zero value is every key.
+// Keys is a range of keys, in byte order.
+//
+// In a read, an empty bound means no bound, so the zero value and an empty prefix select every key. A deletion rejects them
+// with ErrInvalidArgument, because they may come from an unset variable: see [Client.DeleteRange].
 type Keys struct {
 	// The bounds: start is inclusive, end exclusive; empty: no bound.
 	start, end string
+	// Whether the caller has asked for a range without an end.
+	isOpen bool
 }
 
 // AllKeys returns the range of every key.
 func AllKeys() Keys {
-	return Keys{}
+	return Keys{isOpen: true}
 }
 
 // Prefix returns the range of the keys that begin with prefix.
@@ -50,15 +57,15 @@ func Prefix(prefix string) Keys {
 			return Keys{start: prefix, end: prefix[:last] + string([]byte{prefix[last] + 1})}
 		}
 	}
-	return Keys{start: prefix}
+	return From(prefix)
 }
 
 // From returns the range from start (inclusive), with no upper bound.
 func From(start string) Keys {
-	return Keys{start: start}
+	return Keys{start: start, isOpen: start != ""}
 }
 
-// Between returns the range from start (inclusive) to end (exclusive). An empty end means no upper bound.
+// Between returns the range from start (inclusive) to end (exclusive).
 func Between(start, end string) Keys {
 	return Keys{start: start, end: end}
 }
@@ -70,6 +77,14 @@ func Key(key string) Keys {
 
 func (k Keys) append(b []byte) []byte {
 	return appendKeyRange(b, k.start, k.end)
+}
+
+// The range as a deletion sends it. The library rejects empty bounds there, and has a spelling for deliberate ones.
+func (k Keys) forDeletion() Keys {
+	if !k.isOpen {
+		return k
+	}
+	return Keys{start: cmp.Or(k.start, "\x00"), end: "\x00open"}
 }
 
 func (h *Header) read(b []byte) error {

@@ -73,12 +73,12 @@ func FromRevision(revision Revision) WatchOption {
 
 // PutsOnly omits deletions.
 func PutsOnly() WatchOption {
-	return watchOption(func(r *watchRequest) { r.noPuts, r.noDeletes = false, true })
+	return watchOption(func(r *watchRequest) { r.noDeletes = true })
 }
 
-// DeletesOnly omits puts.
+// DeletesOnly omits puts. It cannot be combined with PutsOnly.
 func DeletesOnly() WatchOption {
-	return watchOption(func(r *watchRequest) { r.noPuts, r.noDeletes = true, false })
+	return watchOption(func(r *watchRequest) { r.noPuts = true })
 }
 
 // WithoutValues omits the values from the events.
@@ -98,6 +98,9 @@ func (c *Client) Watch(ctx context.Context, keys Keys, options ...WatchOption) (
 	request := &watchRequest{keys: keys}
 	for _, option := range options {
 		option.onWatch(request)
+	}
+	if request.noPuts && request.noDeletes {
+		return nil, notSent(ErrInvalidArgument, "PutsOnly and DeletesOnly contradict each other: pass one of them, or neither for all changes")
 	}
 	opened, err := ask[opened](ctx, c, operationWatch, request)
 	if err != nil {

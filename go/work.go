@@ -9,7 +9,7 @@ import (
 )
 
 // Do runs work under the lock, and then releases it, also after a panic. The context of the work ends when the lock is
-// lost or the client begins to close. [Client.Shutdown] waits for the work, and the lock is never released while it runs.
+// lost or the client begins to close. Closing the client waits for the work, and the lock is never released while it runs.
 //
 // Do returns the error of the work. If the lock was lost, the error matches ErrLeaseNotFound, too. So does that of work
 // which a closing client has interrupted, while work that finishes under its lock succeeds. Work does not begin after a
@@ -28,72 +28,93 @@ func (l *KeptLease) Do(ctx context.Context, work func(context.Context) error) er
 	return l.held.do(ctx, work)
 }
 
-// Do runs the job as [Lock.Do] does, and records its result. It returns the error of the work, or else that of
-// [JobRun.Finish]. A panic abandons the run, and so does an error after [Client.Shutdown] has cancelled the work.
+// Do runs the job as [Lock.Do] does, and records its result. It also fails if a success cannot be recorded. A panic
+// abandons the run. So does work that returns the cancellation of ctx, or an error after the client has begun to close.
 func (r *JobRun) Do(ctx context.Context, work func(context.Context) error) error {
-	return r.held.during(ctx, func(inside context.Context) error {
-		failure := work(inside)
-		return cmp.Or(failure, r.Finish(ctx, failure))
-	})
+	return r.held.do(ctx, work)
 }
 
-// Begin marks the job as running until Finish or Release, so that [Client.Shutdown] waits for it. Use it where a
+// Begin marks the job as running until Finish or Abandon, so that closing the client waits for it. Use it where a
 // scheduler's hooks do not fit [JobRun.Do]. After an error, the job must not run.
-func (r *JobRun) Begin() error { return r.held.beginWork() }
-
-func (h *held) beginWork() error {
-	// Counted first, so that no shutdown takes the client for idle.
-	wasAwaited := h.setAwaited(true)
-	err := h.native.beginWork()
-	if err != nil && !wasAwaited {
-		h.setAwaited(false)
-	}
-	return err
-}
-
-// Returns the previous value.
-func (h *held) setAwaited(isAwaited bool) bool {
-	q := h.client.queue
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	was := h.isAwaited
-	h.isAwaited = isAwaited
-	if isAwaited && !was {
-		q.count(activity{work: 1}, 1)
-	} else if was && !isAwaited {
-		q.count(activity{work: 1}, -1)
-	}
-	return was
-}
+func (r *JobRun) Begin() error { return r.held.native.beginWork() }
 
 func (h *held) do(ctx context.Context, work func(context.Context) error) error {
-	err := h.during(ctx, work)
-	return cmp.Or(err, h.native.endWork())
+	verdict, failure := h.runBlock(ctx, 0, func(inside context.Context) (workEnd, error) {
+		failure := work(inside)
+		if ctx.Err() != nil && errors.Is(failure, context.Canceled) {
+			return workEndCancelled, failure
+		}
+		return endOf(failure), failure
+	})
+	// Work that was told to stop usually returns only the error of its context, which looks like an orderly shutdown.
+	if failure != nil && verdict.err != nil && !errors.Is(failure, ErrLeaseNotFound) {
+		return fmt.Errorf("%w: %w", failure, verdict.err)
+	}
+	return cmp.Or(failure, verdict.err)
 }
 
-func (h *held) during(ctx context.Context, work func(context.Context) error) (failure error) {
+// Runs work, and tells the library how it has ended. The library releases, and decides what the block reports. The
+// candidate is 0 unless the block is one of its terms.
+func (h *held) runBlock(ctx context.Context, candidate handle, work func(context.Context) (workEnd, error)) (decided verdict, failure error) {
+	request := endBlockRequest{block: h.handle, end: workEndCancelled, candidate: candidate}
 	defer func() {
-		// What cannot be released expires, so only a loss fails the work.
-		if h.state() != Released {
-			_ = h.release(ctx)
+		if h.client.wait(context.Background(), operationEndBlock, request, &decided) != nil {
+			// The work has outlived its client.
+			decided = h.native.endBlock(request)
 		}
-		// Work that was told to stop usually returns only the error of its context, which looks like an orderly shutdown.
-		loss := cmp.Or(h.native.endWork(), h.native.err())
-		if failure != nil && loss != nil && !errors.Is(failure, ErrLeaseNotFound) {
-			failure = fmt.Errorf("%w: %w", failure, loss)
-		}
+		h.ask()
 	}()
-	if err := h.beginWork(); err != nil {
-		return err
+	if failure = h.native.beginWork(); failure != nil {
+		return
 	}
 	q := h.client.queue
-	return work(h.context(context.WithValue(ctx, workKey{q}, append(slices.Clip(q.workOf(ctx)), h))))
+	inside := context.WithValue(ctx, workKey{q}, append(slices.Clip(q.workOf(ctx)), h.handle))
+	if request.end, failure = work(h.context(inside)); failure != nil {
+		request.failure = failure.Error()
+	}
+	return
+}
+
+// How the work of a block has ended.
+type workEnd int32
+
+func endOf(failure error) workEnd {
+	if failure != nil {
+		return workEndFailed
+	}
+	return workEndReturned
+}
+
+type endBlockRequest struct {
+	block, candidate handle
+	end              workEnd
+	failure          string
+}
+
+func (r endBlockRequest) append(b []byte) []byte {
+	return appendEndBlock(b, uint64(r.block), uint64(r.end), r.failure, uint64(r.candidate))
+}
+
+// What a block reports, as the library has decided.
+type verdict struct {
+	// The error with which the block fails, whatever its work has returned.
+	err           error
+	campaignAgain bool
+}
+
+func (v *verdict) read(b []byte) error {
+	m, err := readVerdict(b)
+	v.campaignAgain = m.campaignAgain
+	if m.error != nil {
+		v.err = readError(m.error)
+	}
+	return err
 }
 
 type workKey struct{ of *queue }
 
 // The holds of this client under which the work of a context runs.
-func (q *queue) workOf(ctx context.Context) []*held {
-	holds, _ := ctx.Value(workKey{q}).([]*held)
+func (q *queue) workOf(ctx context.Context) []handle {
+	holds, _ := ctx.Value(workKey{q}).([]handle)
 	return holds
 }

@@ -24,8 +24,8 @@ func follow(ctx context.Context, client *dengine.Client, zone *Zone, loaded func
 	}
 }
 
-// Loads the zone and applies every change, through outages and restores. It fails if the store is unreachable at the
-// start, or with an error that needs an operator, such as a missing permission.
+// Loads the zone and applies every change, through outages, restores and errors such as a revoked permission. It fails if
+// the zone cannot be read at the start.
 func mirror(ctx context.Context, client *dengine.Client, zone *Zone, loaded func()) error {
 	cache, err := client.Cache(ctx, dengine.Prefix(prefix))
 	if err != nil {

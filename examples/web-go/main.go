@@ -84,7 +84,7 @@ func serve(parent context.Context, listen string, ttl time.Duration) error {
 
 type service struct {
 	client   *dengine.Client
-	settings *dengine.LazyCache
+	settings *dengine.Cache
 }
 
 func (s *service) routes() http.Handler {
@@ -97,7 +97,7 @@ func (s *service) routes() http.Handler {
 func (s *service) greet(w http.ResponseWriter, _ *http.Request) {
 	greeting := "hello"
 	// The default is harmless, so it also stands in for settings that have not loaded.
-	if kv, err := s.settings.TryGet("settings/greeting"); err == nil && kv != nil {
+	if kv, err := s.settings.Get("settings/greeting"); err == nil && kv != nil {
 		greeting = string(kv.Value)
 	}
 	fmt.Fprintln(w, greeting)

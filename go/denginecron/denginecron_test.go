@@ -108,7 +108,7 @@ func TestIntervalFromCompletionAnnouncesNoNextTime(t *testing.T) {
 		t.Fatal(err)
 	}
 	later := must(client.Once(t.Context(), "job", noon.Add(2*time.Hour), dengine.WithOverlap()))
-	defer later.Release(t.Context())
+	defer later.Abandon(t.Context())
 	if later.Record.Warning != "" {
 		t.Error(later.Record.Warning)
 	}
@@ -117,7 +117,7 @@ func TestIntervalFromCompletionAnnouncesNoNextTime(t *testing.T) {
 func TestRunsOverlapExceptInSingletonMode(t *testing.T) {
 	client := denginetest.Start(t).Client(t)
 	elsewhere := must(client.Once(t.Context(), "singleton", noon.Add(-time.Hour), dengine.WithHolderTTL(time.Hour)))
-	defer elsewhere.Release(t.Context())
+	defer elsewhere.Abandon(t.Context())
 	clock := clockwork.NewFakeClockAt(noon.Add(time.Minute))
 	scheduler := must((&denginecron.Locker{Client: client, Clock: clock, Overlap: true}).NewScheduler())
 	defer scheduler.Shutdown()

@@ -33,7 +33,7 @@ func NewElector(election *dengine.Election, options ...dengine.ClaimOption) *Ele
 		defer close(elector.stopped)
 		host, _ := os.Hostname()
 		err := election.Lead(ctx, fmt.Appendf(nil, "%s, process %d", host, os.Getpid()), elector.lead, options...)
-		if err != nil && ctx.Err() == nil {
+		if ctx.Err() == nil && !errors.Is(err, dengine.ErrClosed) {
 			slog.Error("d-engine cannot campaign for the scheduler", "error", err)
 		}
 	}()

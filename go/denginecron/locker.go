@@ -128,7 +128,7 @@ func (l *Locker) acquire(ctx context.Context, name string) (gocron.Lock, error) 
 	run, err := l.claim(ctx, name, turn, append(options, l.Options...))
 	if err == nil {
 		if err = run.Begin(); err != nil {
-			_ = run.Release(ctx)
+			_ = run.Abandon(ctx)
 		}
 	}
 	if err != nil {
@@ -164,17 +164,9 @@ func (l *Locker) claim(job context.Context, name string, turn turn, options []de
 		// Another run has the same millisecond. An earlier time is moved behind that run.
 		run, err = l.Client.Once(ctx, name, turn.scheduled.Add(-time.Millisecond), options...)
 	}
-	warning := ""
-	if err == nil {
-		warning = run.Record.Warning
-	} else if errors.As(err, &skipped) {
-		warning = skipped.Record.Warning
-	} else if errors.Is(err, dengine.ErrCancelled) && ctx.Err() == context.DeadlineExceeded {
+	if errors.Is(err, dengine.ErrCancelled) && ctx.Err() == context.DeadlineExceeded {
 		// The error of a cancellation says that no action is needed.
 		err = fmt.Errorf("denginecron: the claim timed out; check that the cluster is reachable: %w", ctx.Err())
-	}
-	if warning != "" {
-		slog.Warn("d-engine: "+warning, "job", name, "scheduled", turn.scheduled)
 	}
 	return run, err
 }

@@ -86,7 +86,7 @@ func incrementAnswer(found *dengine.IncrementResponse) answer {
 	return answer{"revision": found.Header.Revision, "value": found.Value}
 }
 
-func txnAnswer(found *dengine.TxnResponse) answer {
+func txnAnswer(found *dengine.TxnResponse) (answer, error) {
 	results := []any{}
 	add := func(operation string, result answer) {
 		// The header of the transaction applies to all results.
@@ -100,16 +100,24 @@ func txnAnswer(found *dengine.TxnResponse) answer {
 		case result.Get != nil:
 			add("get", answer{"kv": keyValue(result.Get.KV)})
 		case result.Range != nil:
-			add("range", answer{"kvs": keyValues(result.Range.KVs)})
+			kvs, err := result.Range.KVs()
+			if err != nil {
+				return nil, err
+			}
+			add("range", answer{"kvs": keyValues(kvs)})
 		case result.Delete != nil:
 			add("delete", deleteAnswer(result.Delete))
 		case result.Increment != nil:
 			add("increment", incrementAnswer(result.Increment))
 		case result.Txn != nil:
-			add("txn", txnAnswer(result.Txn))
+			nested, err := txnAnswer(result.Txn)
+			if err != nil {
+				return nil, err
+			}
+			add("txn", nested)
 		}
 	}
-	return answer{"revision": found.Header.Revision, "succeeded": found.Succeeded, "results": results}
+	return answer{"revision": found.Header.Revision, "succeeded": found.Succeeded, "results": results}, nil
 }
 
 func leaseAnswer(lease *dengine.Lease) answer {

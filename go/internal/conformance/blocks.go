@@ -20,6 +20,10 @@ type doer interface {
 
 // Makes a call that may begin or end a block.
 func (d *driver) useBlocks(ctx context.Context, client *dengine.Client, operation string, with *arguments) (answer, error) {
+	if running, ok := d.blocks.Load(with.Handle); ok && operation == "stopped" {
+		<-running.(*block).ctx.Done()
+		return answer{}, nil
+	}
 	if operation == "release" || operation == "finish" {
 		if running, ok := d.blocks.LoadAndDelete(with.Handle); ok {
 			var failure error
@@ -55,25 +59,23 @@ func (d *driver) useBlocks(ctx context.Context, client *dengine.Client, operatio
 }
 
 func lead(ctx context.Context, client *dengine.Client, with *arguments) (answer, error) {
-	terms, finished := 0, false
+	terms := 0
 	work := func(ctx context.Context, leadership *dengine.Leadership) error {
-		terms, finished = terms+1, false
+		terms++
 		if _, err := client.Put(ctx, string(with.Key), fmt.Append(nil, terms), dengine.WithLease(leadership.Lease())); err != nil {
 			return err
 		}
 		switch with.Work[min(terms, len(with.Work))-1] {
 		case "wait":
 			<-ctx.Done()
-			return ctx.Err()
 		case "fail":
 			return errors.New("planned failure")
 		}
-		finished = true
 		return nil
 	}
 	err := client.Election(string(with.Name)).Lead(ctx, []byte(with.Value), work, with.claimOptions()...)
-	if err != nil && err != context.Canceled {
+	if err != nil && err != context.Canceled && !errors.Is(err, dengine.ErrClosed) {
 		return nil, err
 	}
-	return answer{"terms": terms, "finished": finished && err == nil}, nil
+	return answer{"terms": terms, "finished": err == nil}, nil
 }

@@ -60,6 +60,9 @@ type arguments struct {
 	Error                        string
 	Work                         []string
 	Lazy, Wait                   bool
+	Connect, All                 bool
+	Prefix, Namespace            *text
+	Cursor                       string
 }
 
 type comparison struct {
@@ -72,6 +75,11 @@ type comparison struct {
 }
 
 func (a *arguments) keys() dengine.Keys {
+	if a.All {
+		return dengine.AllKeys()
+	} else if a.Prefix != nil {
+		return dengine.Prefix(string(*a.Prefix))
+	}
 	return dengine.Between(string(a.Start), string(a.End))
 }
 
@@ -154,7 +162,10 @@ func (a *arguments) watchOptions() []dengine.WatchOption {
 }
 
 func (a *arguments) claimOptions() []dengine.ClaimOption {
-	options := []dengine.ClaimOption{dengine.WithLabel(a.Label)}
+	var options []dengine.ClaimOption
+	if a.Label != "" {
+		options = append(options, dengine.WithLabel(a.Label))
+	}
 	if a.TTLMS != 0 {
 		options = append(options, dengine.WithHolderTTL(a.ttl()))
 	}
@@ -233,14 +244,17 @@ func (d *driver) call(ctx context.Context, client *dengine.Client, operation str
 		}
 		return answer{"revision": found.Header.Revision, "kvs": keyValues(found.KVs)}, nil
 	case "range":
-		kvs := []any{}
-		for kv, err := range client.All(ctx, with.keys(), with.rangeOptions()...) {
-			if err != nil {
-				return nil, err
-			}
-			kvs = append(kvs, keyValue(kv))
+		found, err := client.Range(ctx, with.keys(), with.rangeOptions()...)
+		if err != nil {
+			return nil, err
 		}
-		return answer{"kvs": kvs}, nil
+		return answer{"kvs": keyValues(found.KVs)}, nil
+	case "range_page":
+		page, err := client.RangePage(ctx, with.keys(), with.Cursor, with.rangeOptions()...)
+		if err != nil {
+			return nil, err
+		}
+		return answer{"kvs": keyValues(page.KVs), "cursor": page.Cursor}, nil
 	case "count":
 		count, err := client.Count(ctx, with.keys(), with.readOptions()...)
 		return answer{"count": count}, err
@@ -264,7 +278,11 @@ func (d *driver) call(ctx context.Context, client *dengine.Client, operation str
 		return as(incrementAnswer)(client.Increment(ctx, string(with.Key), with.Delta, with.incrementOptions()...))
 	case "txn":
 		txn := client.Txn(ctx).If(conditions(with)...).Then(operations(with.Then)...).Else(operations(with.Otherwise)...)
-		return as(txnAnswer)(txn.Commit())
+		found, err := txn.Commit()
+		if err != nil {
+			return nil, err
+		}
+		return txnAnswer(found)
 	case "lease_grant":
 		return as(leaseAnswer)(client.Grant(ctx, with.ttl()))
 	case "lease_renew":
@@ -390,7 +408,7 @@ func (d *driver) use(ctx context.Context, client *dengine.Client, operation stri
 		case *dengine.Lock:
 			return answer{}, held.Release(ctx)
 		case *dengine.JobRun:
-			return answer{}, held.Release(ctx)
+			return answer{}, held.Abandon(ctx)
 		case *dengine.Leadership:
 			return answer{}, held.Resign(ctx)
 		case *dengine.Registration:
@@ -433,22 +451,30 @@ func (d *driver) discover(ctx context.Context, client *dengine.Client, operation
 		}
 		return kept(client.Cache(ctx, with.keys()))
 	case "cached":
-		if lazy, isLazy := d.find(with.Handle).(*dengine.LazyCache); isLazy {
-			if with.Wait {
-				if _, err := lazy.WaitLoaded(ctx); err != nil {
-					return nil, err
-				}
+		if with.Wait {
+			if err := cache.WaitLoaded(ctx); err != nil {
+				return nil, err
 			}
-			kvs, err := lazy.TryRange(dengine.Keys{})
-			return answer{"kvs": keyValues(kvs), "loaded": lazy.IsLoaded()}, err
 		}
-		kvs, err := cache.TryRange(dengine.Keys{})
-		return answer{"kvs": keyValues(kvs), "loaded": true}, err
+		kvs, err := readCache(cache, string(with.Key))
+		return answer{"kvs": keyValues(kvs), "loaded": cache.IsLoaded()}, err
 	case "watch_cache":
 		_, watch, err := cache.Watch(ctx)
 		return kept(watch, err)
 	}
 	return nil, fmt.Errorf("no operation is called %s", operation)
+}
+
+// Reads one key, or all keys if it is empty.
+func readCache(cache *dengine.Cache, key string) ([]*dengine.KeyValue, error) {
+	if key == "" {
+		return cache.Range(dengine.AllKeys())
+	}
+	kv, err := cache.Get(key)
+	if kv == nil {
+		return nil, err
+	}
+	return []*dengine.KeyValue{kv}, nil
 }
 
 func conditions(with *arguments) []dengine.Condition {

@@ -124,9 +124,13 @@ func (d *driver) execute(ctx context.Context, said *line) (answer, error) {
 	with := &said.With
 	switch said.Do {
 	case "hello":
-		return answer{"schema": 1, "can": []string{"cancel", "lead"}}, nil
+		return answer{"schema": 1, "can": []string{"cancel", "lead", "namespace", "stop"}}, nil
 	case "open":
-		client, err := dengine.New(dengine.Config{
+		open := dengine.New
+		if with.Connect {
+			open = func(config dengine.Config) (*dengine.Client, error) { return dengine.Connect(ctx, config) }
+		}
+		client, err := open(dengine.Config{
 			Endpoints:     with.Endpoints,
 			OnlyEndpoints: with.OnlyEndpoints,
 			FollowRestore: with.FollowRestore,
@@ -144,6 +148,9 @@ func (d *driver) execute(ctx context.Context, said *line) (answer, error) {
 		d.mutex.Unlock()
 	case "close":
 		client := d.client(said.Client)
+		if with.Namespace != nil {
+			client = client.Namespace(string(*with.Namespace))
+		}
 		if with.WithinMS == 0 {
 			return answer{}, client.Close()
 		}

@@ -47,7 +47,7 @@ func call(client *dengine.Client, cache *dengine.Cache, prefix string) {
 		for _, consistency := range []dengine.Consistency{dengine.Linearizable, dengine.Eventual} {
 			must(client.Get(ctx, key, dengine.WithConsistency(consistency)))
 		}
-		cache.Get(key)
+		must(cache.Get(fmt.Sprint("tenants/0/", round%50)))
 		switch round % 11 {
 		case 0:
 			must(client.Range(ctx, dengine.Prefix(prefix)))

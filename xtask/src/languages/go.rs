@@ -53,7 +53,7 @@ pub fn prepare_tests(x: &Checkout) -> Result<()> {
 /// Replaces each file in one step, because Go may be compiling. Running programs contain their own copy of the library.
 fn install_library(x: &Checkout, library: &Path) -> Result<()> {
     let (built, to) = (x.at(library), library_directory(x)?);
-    built.install_into(&["d_engine.h"], x.path("go/lib"))?;
+    built.install_into(&["d_engine.h", "d_engine_private.h"], x.path("go/lib"))?;
     built.install_into(&["libd_engine.a"], &to)?;
     built.install_into(&LICENCE_FILES, &to)?;
     // Go does not notice changes of libraries. This file changes with the library, so that Go builds and tests again.
@@ -170,8 +170,8 @@ pub fn module_path(x: &Checkout) -> Result<String> {
 fn tag(x: &Checkout, version: &str) -> Result<()> {
     let committed = workspace_version(&cmd!(x, "git show HEAD:Cargo.toml").read()?)?;
     ensure!(version == committed, "the last commit has version {committed}, not {version}");
-    for file in ["go/lib/d_engine.h", "go/lib/linux_amd64/libd_engine.a", "go/lib/linux_amd64/LICENSES-linked"] {
-        ensure!(x.path_exists(file), "{file} is missing: run `make go`");
+    for file in ["d_engine.h", "d_engine_private.h", "linux_amd64/libd_engine.a", "linux_amd64/LICENSES-linked"] {
+        ensure!(x.path_exists(format!("go/lib/{file}")), "go/lib/{file} is missing: run `make go`");
     }
     // A temporary index, so that neither the branch nor the working tree changes.
     let work = tempfile::tempdir()?;
