@@ -1,15 +1,16 @@
 /** Caches: local copies of ranges of keys. */
 
-import { DEngineError, failed, invalid } from "./error.js";
+import type { Buffer } from "node:buffer";
+import { type DEngineError, failed, invalid } from "./error.js";
 import * as pb from "./generated/messages.js";
 import { bounds, type Keys } from "./keys.js";
 import { checked } from "./names.js";
 import type { CacheState } from "./native.js";
 import type { CallOptions } from "./options.js";
-import { done } from "./queue.js";
+import { decode, decodeError, done } from "./queue.js";
 import type { Resource } from "./scope.js";
 import { SnapshotWatch } from "./watch.js";
-import { type Bytes, Reader, toBuffer } from "./wire.js";
+import { type Bytes, toBuffer } from "./wire.js";
 
 /** The options of a cache. The timeout and the signal apply only to opening it. */
 export interface CacheOptions extends CallOptions {
@@ -21,12 +22,12 @@ export interface CacheOptions extends CallOptions {
  * A local copy of a range of keys, which other threads keep up to date. Reads are synchronous and send no request, even
  * while no node is reachable. A cache does not keep the process alive.
  *
- * An error such as a revoked permission stops the updates until its cause is gone. Meanwhile, `get` and
- * `range` throw that error. They also throw before a lazy cache has loaded, and after `close`.
+ * A read throws what keeps the cache from knowing the result: `InvalidArgument` for keys outside the cached range,
+ * `Unavailable` before a lazy cache has loaded, and `Closed` once the cache or its client is closed. An error such as a
+ * revoked permission stops the updates until its cause is gone, and reads throw that error meanwhile.
  */
 export class Cache implements AsyncDisposable {
   readonly #resource: Resource;
-  #isClosed = false;
 
   /** @internal */
   constructor(resource: Resource) {
@@ -35,15 +36,15 @@ export class Cache implements AsyncDisposable {
 
   /** The key with its value, if it exists. */
   get(key: Bytes): pb.KeyValue | undefined {
-    return this.range(toBuffer(key, "key"))[0];
+    return keysOf(this.#resource.native.cacheGet(this.#resource.handle, toBuffer(key, "key")))[0];
   }
 
-  /** The keys in a range, by default all, in byte order and as of one revision. */
-  range(keys: Keys = { prefix: "" }): pb.KeyValue[] {
-    if (this.#isClosed) throw new DEngineError("Closed", "notApplied", "the cache was closed");
-    const { kvs, failure } = this.#read(keys);
-    if (failure !== undefined) throw failed(failure);
-    return kvs;
+  /** The keys in a range, by default all that are cached, in byte order and as of one revision. */
+  range(keys?: Keys): pb.KeyValue[];
+  range(keys: Keys = { all: true }, options: object = {}): pb.KeyValue[] {
+    checked(options, "this method");
+    const { start, end } = bounds(keys);
+    return keysOf(this.#resource.native.cacheRange(this.#resource.handle, start, end));
   }
 
   /** Whether the cache has loaded, which only a lazy one may not have. It stays true until `close`, also in an outage. */
@@ -61,7 +62,7 @@ export class Cache implements AsyncDisposable {
 
   /** The revision that the cache has reached; 0 once it is closed. */
   get revision(): bigint {
-    return this.#read("").revision;
+    return this.#resource.native.cacheRevision(this.#resource.handle);
   }
 
   /** Whether the cache receives changes at the moment. */
@@ -69,13 +70,9 @@ export class Cache implements AsyncDisposable {
     return this.#resource.native.cacheState(this.#resource.handle);
   }
 
-  /**
-   * The error that has ended the cache, or that says that it has not loaded. A loaded cache has none during an outage, or
-   * after it or its client was closed.
-   */
+  /** Why the state is `"ended"`: an error that needs an operator, or `Closed`. It is `undefined` in the other states. */
   get error(): DEngineError | undefined {
-    const { failure } = this.#read("");
-    return failure && failed(failure);
+    return decodeError(this.#resource.native.cacheError(this.#resource.handle));
   }
 
   /** Waits until the cache has all changes up to `revision`, such as that of a write. It has no default timeout. */
@@ -92,20 +89,19 @@ export class Cache implements AsyncDisposable {
 
   /**
    * Returns the current keys, as `kvs`, and a watch of the cache's later changes. Events have previous values. It sends
-   * no request, but waits until the cache has loaded. The signal also closes the watch.
+   * no request, but waits until the cache can be read. The signal also closes the watch.
    *
-   * After a compaction or a restore, or if its reader falls far behind, the watch delivers the difference to the new
-   * contents. Once the cache has ended, the watch fails with its `error`, or else with `Closed`.
+   * After a compaction, a restore or an `error` of the cache, or if its reader falls far behind, the watch delivers the
+   * difference to the new contents. It fails with `Closed` once the cache or its client is closed.
    */
   async watch(options: CallOptions = {}): Promise<SnapshotWatch> {
-    checked(options, "the watch of a cache");
+    checked(options);
     const opened = await this.#resource.scope.open(pb.requests.watchCache, this.#resource, options);
     return new SnapshotWatch(...opened, options.signal);
   }
 
   /** Ends the cache. Reads then throw `Closed`. */
   close(): void {
-    this.#isClosed = true;
     this.#resource.close();
   }
 
@@ -113,10 +109,11 @@ export class Cache implements AsyncDisposable {
   async [Symbol.asyncDispose](): Promise<void> {
     this.close();
   }
+}
 
-  #read(keys: Keys): pb.Opened {
-    const { start, end } = bounds(keys);
-    const encoded = this.#resource.native.cached(this.#resource.handle, start, end);
-    return pb.readOpened(new Reader(encoded), encoded.length);
-  }
+/** The keys in the result of a read, or else its error. */
+function keysOf(encoded: Buffer): pb.KeyValue[] {
+  const { kvs, failure } = decode(encoded, pb.readOpened);
+  if (failure !== undefined) throw failed(failure);
+  return kvs;
 }

@@ -3,34 +3,27 @@
 import { Buffer } from "node:buffer";
 import { Cache, type CacheOptions } from "./cache.js";
 import { Election } from "./election.js";
-import { type DEngineError, invalid } from "./error.js";
+import { invalid, removed } from "./error.js";
 import * as pb from "./generated/messages.js";
-import { claim, during, KeptLease, Lock, type LockOptions, type Work } from "./held.js";
-import { bounds, type Keys } from "./keys.js";
+import { claim, KeptLease, Lock, type LockOptions, type Work } from "./held.js";
+import { bounds, followedBounds, type Keys } from "./keys.js";
 import { checked } from "./names.js";
 import type { Stats } from "./native.js";
 import { logNotices } from "./notices.js";
 import { type JobRun, type OnceOptions, once, type Skipped } from "./once.js";
-import {
-  type CallOptions,
-  type ClientOptions,
-  checkCallOptions,
-  checkOptions,
-  duration,
-  type ReadOptions,
-  whole,
-} from "./options.js";
-import { Queue } from "./queue.js";
+import { type CallOptions, type ClientOptions, checkOptions, type ReadOptions, whole } from "./options.js";
+import { RangePage, type RangePageOptions } from "./page.js";
+import { Queue, type Write } from "./queue.js";
 import { type RegisterOptions, Registration } from "./registration.js";
 import { Scope } from "./scope.js";
 import {
   checkTxn,
+  completeResults,
   type DeleteOptions,
   type IncrementOptions,
   type PutOptions,
   type RangeOptions,
   requestFor,
-  shareHeader,
   type Txn,
 } from "./txn.js";
 import { SnapshotWatch, type SnapshotWatchOptions, Watch, type WatchOptions } from "./watch.js";
@@ -46,6 +39,12 @@ export interface GetResponse extends pb.GetResponse {
 export interface GetManyResponse extends pb.GetManyResponse {
   /** One entry for each requested key, in request order: its value, or `undefined` if it does not exist. */
   values: (Buffer | undefined)[];
+}
+
+/** The response to `grantLease`. */
+export interface LeaseGrantResponse extends pb.LeaseGrantResponse {
+  /** The ID of the lease, for the `lease` option of a put. It is the same as `lease`. */
+  id: bigint;
 }
 
 /** The options of a new lease. */
@@ -126,35 +125,20 @@ export class Client implements AsyncDisposable {
     options: RangeOptions & ReadOptions & { readonly throughCompaction?: boolean | undefined } = {},
   ): AsyncGenerator<pb.KeyValue, void, undefined> {
     checked(options, "range");
-    const read = (request: pb.RangeRequest, at: ReadOptions): Promise<pb.RangeResponse> =>
-      this.#scope.call(pb.requests.range, { ...request, read: at }, pb.readRangeResponse, options);
-    const { start, end } = bounds(keys);
-    let left = options.limit || Number.MAX_SAFE_INTEGER;
-    let page = await read(requestFor.range(keys, options), options);
-    let { revision } = page;
-    for (;;) {
-      yield* page.kvs;
-      left -= page.kvs.length;
-      if (!page.more || left <= 0) return;
-      const rest = options.descending ? { start, end: page.next } : { start: page.next, end };
-      const range = requestFor.range(rest, { ...options, limit: options.limit && left });
-      // The next node may be behind the one that served this page.
-      const current = { consistency: options.consistency, minRevision: revision };
-      try {
-        page = await read(range, { ...current, revision });
-      } catch (error) {
-        if ((error as DEngineError).code !== "Compacted" || !options.throughCompaction || options.revision) throw error;
-        page = await read(range, current);
-        revision = page.revision;
-      }
-    }
+    const request = { ...requestFor.range(keys, options), read: options };
+    const { throughCompaction } = options;
+    for await (const { kvs } of this.#pages(pb.requests.rangePage, { request, throughCompaction }, options)) yield* kvs;
   }
 
-  /** Reads one page of keys, up to `limit` or about a megabyte, with its revision. If `more` is set, go on at `next`. */
-  async rangePage(keys: Keys, options: RangeOptions & ReadOptions = {}): Promise<pb.RangeResponse> {
-    checked(options, "rangePage");
+  /**
+   * Reads one page of keys, up to `limit` or about a megabyte. For the next page, call it again with the same arguments
+   * and the page's `cursor`. All pages are as of one revision, so a cursor that outlasts the history fails with `Compacted`.
+   */
+  async rangePage(keys: Keys, options: RangePageOptions = {}): Promise<RangePage> {
+    const { cursor } = checked(options, "rangePage");
     const request = { ...requestFor.range(keys, options), read: options };
-    return await this.#scope.call(pb.requests.range, request, pb.readRangeResponse, options);
+    const page = { request, cursor: cursor ?? "", limitPerPage: true };
+    return new RangePage(await this.#scope.call(pb.requests.rangePage, page, pb.readPage, options));
   }
 
   /** Counts keys. */
@@ -171,7 +155,10 @@ export class Client implements AsyncDisposable {
     return await this.#scope.call(pb.requests.delete, request, pb.readDeleteResponse, options);
   }
 
-  /** Atomically deletes a range of keys. */
+  /**
+   * Atomically deletes a range of keys. An empty prefix, start or end fails with `InvalidArgument`, because it usually comes
+   * from an unset variable. To delete every key, pass `{ all: true }`.
+   */
   async deleteRange(keys: Keys, options: DeleteOptions & CallOptions = {}): Promise<pb.DeleteRangeResponse> {
     checked(options, "a deletion");
     const request = requestFor.deleteRange(keys, options);
@@ -205,36 +192,39 @@ export class Client implements AsyncDisposable {
     return await this.#scope.call(pb.requests.increment, request, pb.readIncrementResponse, options);
   }
 
-  /** Applies a transaction atomically, at one revision. Only one without writes may have the options of a read. */
+  /**
+   * Applies a transaction atomically, at one revision. Only one without writes may have the options of a read. It fails with
+   * `InvalidArgument` if a branch reads a range and then deletes keys of it: delete with `returnPrevious` instead.
+   */
   async txn(txn: Txn, options: ReadOptions = {}): Promise<pb.TxnResponse> {
-    checked(options, "txn");
+    checked(options, "a read");
     checkTxn(txn);
     const read = options.consistency || options.minRevision || options.revision ? options : undefined;
     const response = await this.#scope.call(pb.requests.txn, { ...txn, read }, pb.readTxnResponse, options);
-    shareHeader(response);
+    completeResults(response);
     return response;
   }
 
   /** Opens a watch. It delivers every change after this returns, or from `fromRevision` on. */
-  async watch(keys: Keys, options: WatchOptions = {}): Promise<Watch> {
+  async watch(keys: Keys | Bytes, options: WatchOptions = {}): Promise<Watch> {
     checked(options, "watch");
-    const request = { ...options, range: bounds(keys) };
+    const request = { ...options, range: followedBounds(keys) };
     return new Watch(...(await this.#scope.open(pb.requests.watch, request, options)), options.signal);
   }
 
   /** Reads keys as of one revision, and watches them from the next revision on. */
-  async watchFromSnapshot(keys: Keys, options: SnapshotWatchOptions = {}): Promise<SnapshotWatch> {
+  async watchFromSnapshot(keys: Keys | Bytes, options: SnapshotWatchOptions = {}): Promise<SnapshotWatch> {
     checked(options, "watchFromSnapshot");
-    const request = { ...options, range: bounds(keys) };
+    const request = { ...options, range: followedBounds(keys) };
     const opened = await this.#scope.open(pb.requests.watchFromSnapshot, request, options);
     return new SnapshotWatch(...opened, options.signal);
   }
 
   /** Opens a local copy of keys, and returns once it is loaded, or at once with `lazy`. */
-  async cache(keys: Keys, options: CacheOptions = {}): Promise<Cache> {
+  async cache(keys: Keys | Bytes, options: CacheOptions = {}): Promise<Cache> {
     checked(options, "cache");
-    const request = options?.lazy ? pb.requests.lazyCache : pb.requests.cache;
-    return new Cache((await this.#scope.open(request, bounds(keys), options))[0]);
+    const request = options.lazy ? pb.requests.lazyCache : pb.requests.cache;
+    return new Cache((await this.#scope.open(request, followedBounds(keys), options))[0]);
   }
 
   /**
@@ -242,16 +232,16 @@ export class Client implements AsyncDisposable {
    * without a timeout. An error that needs an operator, such as a missing permission, fails it at once.
    */
   async register(key: Bytes, value: Bytes, options: RegisterOptions = {}): Promise<Registration> {
-    checkCallOptions(options);
     const request = { key, value, ttlMs: whole(checked(options, "register").ttlMs, "ttlMs") };
     return new Registration(this.#scope, await this.#scope.call(pb.requests.register, request, pb.readOpened, options));
   }
 
   /** Grants a lease that expires after `ttlMs`, from 100 ms to one year, unless it is renewed. */
-  async grantLease(ttlMs: number, options: LeaseOptions = {}): Promise<pb.LeaseGrantResponse> {
+  async grantLease(ttlMs: number, options: LeaseOptions = {}): Promise<LeaseGrantResponse> {
     checked(options, "a new lease");
     const request = { ttlMs: whole(ttlMs, "ttlMs"), lease: options.id };
-    return await this.#scope.call(pb.requests.leaseGrant, request, pb.readLeaseGrantResponse, options);
+    const granted = await this.#scope.call(pb.requests.leaseGrant, request, pb.readLeaseGrantResponse, options);
+    return { ...granted, id: granted.lease };
   }
 
   /** Renews a lease once, for its full TTL. */
@@ -281,13 +271,8 @@ export class Client implements AsyncDisposable {
     options: Pick<ReadOptions, "consistency"> & CallOptions = {},
   ): AsyncGenerator<pb.LeaseSummary, void, undefined> {
     checked(options, "leases");
-    const { consistency } = options;
-    for (let request: pb.LeaseListRequest = { read: { consistency } }; ; ) {
-      const page = await this.#scope.call(pb.requests.leaseList, request, pb.readLeaseListResponse, options);
-      request = { after: page.leases.at(-1)?.lease, read: { consistency, minRevision: page.revision } };
-      yield* page.leases;
-      if (!page.more) return;
-    }
+    const request = { read: { consistency: options.consistency } };
+    for await (const { leases } of this.#pages(pb.requests.leasePage, { request }, options)) yield* leases;
   }
 
   /** Grants a lease, and keeps it alive until it is released. */
@@ -299,7 +284,7 @@ export class Client implements AsyncDisposable {
 
   /** Keeps a new lease alive while `work` runs, and then revokes it. It fails as `withLock` does. */
   async withLease<T>(ttlMs: number, work: Work<KeptLease, T>, options: LeaseOptions = {}): Promise<T> {
-    return await during(await this.keepLease(ttlMs, options), work);
+    return await (await this.keepLease(ttlMs, options)).runBlock(work);
   }
 
   /** Waits for a lock, by default without a timeout. Waiters acquire it in arrival order. It is not reentrant. */
@@ -310,13 +295,12 @@ export class Client implements AsyncDisposable {
 
   /**
    * Waits for one of the `permits` of a semaphore, as `lock` does. It fails with `FailedPrecondition` if the current
-   * holders use another number of permits. `withLock`, `lockNow` and `tryLock` take `permits` as an option.
+   * holders use another number of permits. `withLock` and `lockNow` take `permits` as an option.
    */
   async semaphore(name: Bytes, permits: number, options: Omit<LockOptions, "permits"> = {}): Promise<Lock> {
     // Otherwise a missing argument would mean one permit.
     if (permits === undefined) throw invalid("permits", "a number from 1 to 1000", permits);
-    checkCallOptions(options);
-    return await this.lock(name, { ...options, permits });
+    return await this.lock(name, { ...checked(options, "semaphore"), permits });
   }
 
   /** Acquires a lock if it is free, and otherwise fails with `Locked` and a message that names the holder. */
@@ -326,12 +310,9 @@ export class Client implements AsyncDisposable {
     return new Lock(...(await this.#scope.open(pb.requests.lock, request, options)));
   }
 
-  /** Acquires a lock if it is free, and returns `undefined` if not. */
-  async tryLock(name: Bytes, options: LockOptions = {}): Promise<Lock | undefined> {
-    checked(options, "a lock");
-    const request = { ...claim(name, options.value ?? "", options), atOnce: true };
-    const [resource, opened] = await this.#scope.open(pb.requests.lock, request, options);
-    return opened.handle === 0 ? undefined : new Lock(resource, opened);
+  /** @internal `await using` would accept an `undefined` from it, and run its block without the lock. */
+  tryLock(): never {
+    throw removed("`tryLock`", 'call `lockNow`, which fails with the code "Locked" if another client holds the lock');
   }
 
   /**
@@ -341,7 +322,7 @@ export class Client implements AsyncDisposable {
    * Closing the client also aborts the signal. Work that then returns succeeds, because the lock was held to its end.
    */
   async withLock<T>(name: Bytes, work: Work<Lock, T>, options: LockOptions = {}): Promise<T> {
-    return await during(await this.lock(name, options), work);
+    return await (await this.lock(name, options)).runBlock(work);
   }
 
   /**
@@ -352,12 +333,13 @@ export class Client implements AsyncDisposable {
    * with an unknown outcome, the time may have been won, and that run is abandoned.
    */
   async once(name: string, scheduled: Date, options: OnceOptions = {}): Promise<JobRun | Skipped> {
-    checkCallOptions(options);
     return await once(this.#scope, name, scheduled, options);
   }
 
   /** The election with this name. It sends no request. */
-  election(name: Bytes): Election {
+  election(name: Bytes): Election;
+  election(name: Bytes, options: object = {}): Election {
+    checked(options, "this method");
     return new Election(this.#scope, toBuffer(name, "name"));
   }
 
@@ -384,8 +366,8 @@ export class Client implements AsyncDisposable {
   }
 
   /**
-   * A client that adds `prefix` to every key and to the names of locks and elections, and strips it from responses. It
-   * shares everything else with this client: closing one closes both.
+   * A view that adds `prefix` to every key and to the names of locks and elections, and strips it from responses. It
+   * shares everything else with this client, and ends with it. Closing the view does nothing.
    */
   namespace(prefix: Bytes): Client {
     const { queue, namespace = EMPTY } = this.#scope;
@@ -393,7 +375,7 @@ export class Client implements AsyncDisposable {
   }
 
   /**
-   * Closes the client, and returns whether everything finished in time.
+   * Closes the client, and returns whether everything finished in time. On a `namespace`, it does nothing.
    *
    * 1. Registered keys are deleted.
    * 2. Everything that the client holds is lost, and its `signal` aborts. No successor starts yet.
@@ -403,12 +385,23 @@ export class Client implements AsyncDisposable {
    *    expire if a write was interrupted. The keys of a kept lease stay until its TTL has passed.
    */
   async close(options: Pick<CallOptions, "timeoutMs"> = {}): Promise<boolean> {
-    const { timeoutMs = 5000 } = checked(options, "close");
-    return await this.#scope.queue.close(duration(timeoutMs, "timeoutMs"));
+    const { timeoutMs } = checked(options, "close");
+    if (this.#scope.namespace !== undefined) return true;
+    return await this.#scope.queue.close(timeoutMs === undefined ? undefined : Math.max(timeoutMs, 0));
   }
 
   /** Closes the client. */
   async [Symbol.asyncDispose](): Promise<void> {
     await this.close();
+  }
+
+  /** Repeats a request with the cursor of each page, up to the last. */
+  async *#pages<M>(write: Write<M & { cursor: string }>, request: M, options: CallOptions): AsyncGenerator<pb.Page> {
+    let cursor = "";
+    do {
+      const page = await this.#scope.call(write, { ...request, cursor }, pb.readPage, options);
+      yield page;
+      cursor = page.cursor;
+    } while (cursor !== "");
   }
 }

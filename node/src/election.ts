@@ -1,16 +1,14 @@
 /** Leader election. */
 
 import type { Buffer } from "node:buffer";
-import { inspect } from "node:util";
-import { cancelled, type DEngineError, invalid } from "./error.js";
+import { type DEngineError, invalid, removed } from "./error.js";
 import * as pb from "./generated/messages.js";
-import { type CampaignOptions, claim, during, FencingToken, Lock, type Work } from "./held.js";
+import { type CampaignOptions, claim, FencingToken, Lock, type Work } from "./held.js";
 import { stoppable } from "./iteration.js";
 import { checked } from "./names.js";
-import { type CallOptions, checkCallOptions } from "./options.js";
-import { done, type Write, whenAccepted } from "./queue.js";
+import type { CallOptions } from "./options.js";
+import { done } from "./queue.js";
 import type { Resource, Scope } from "./scope.js";
-import { onAbort } from "./signals.js";
 import type { Condition } from "./txn.js";
 import type { Bytes, Reader } from "./wire.js";
 
@@ -65,20 +63,16 @@ export class Election {
     work: Work<Leadership, T>,
     options: KeepLeadingOptions = {},
   ): Promise<T | undefined> {
-    checkCallOptions(options);
     // It would count as a failure of the work, and be retried forever.
     if (typeof work !== "function") throw invalid("work", "a function", work);
     const { signal, ttlMs } = checked(options, "keepLeading");
-    const open = <M>(write: Write<M>, message: M): Promise<[Resource, pb.Opened]> =>
-      whenAccepted(() => this.#scope.open(write, message, { signal }));
     let candidate: Resource | undefined;
     try {
-      [candidate] = await open(pb.requests.candidate, claim(this.#name, value, { ttlMs }));
-      for (let error: string | undefined; ; ) {
-        const request = { handle: candidate.handle, failed: error !== undefined, error: error ?? "" };
-        const term = await runTerm(new Leadership(...(await open(pb.requests.nextTerm, request))), work, signal);
-        if ("result" in term) return term.result;
-        error = term.error;
+      [candidate] = await this.#scope.open(pb.requests.candidate, claim(this.#name, value, { ttlMs }), { signal });
+      for (;;) {
+        const leadership = new Leadership(...(await this.#scope.open(pb.requests.nextTerm, candidate, { signal })));
+        const finished = await leadership.runTerm(work, candidate, signal);
+        if (finished !== undefined) return finished.result;
       }
     } catch (error) {
       if ((error as DEngineError).code !== "Closed") throw error;
@@ -92,8 +86,13 @@ export class Election {
    * Leads for one term: campaigns, runs `work` and resigns. It fails as `Client.withLock` does, also with `LeaseNotFound` if
    * the leadership was lost. `keepLeading` campaigns again instead.
    */
-  async lead<T>(value: Bytes, work: Work<Leadership, T>, options: CampaignOptions = {}): Promise<T> {
-    return await during(await this.campaign(value, options), work);
+  async withLeadership<T>(value: Bytes, work: Work<Leadership, T>, options: CampaignOptions = {}): Promise<T> {
+    return await (await this.campaign(value, options)).runBlock(work);
+  }
+
+  /** @internal The clients in other languages have this name for `keepLeading`. */
+  lead(): never {
+    throw removed("`lead`", "call `keepLeading` to campaign again after each loss, or `withLeadership` for one term");
   }
 
   /** The current leader, if there is one. */
@@ -116,10 +115,9 @@ export class Election {
   ): AsyncGenerator<ElectionLeader | undefined, void, undefined> {
     const [observer] = await this.#scope.open(pb.requests.observe, claim(this.#name, "", {}), checked(options));
     stop.addEventListener("abort", () => observer.close());
-    const next = (): Promise<ElectionLeader | undefined> =>
-      this.#scope.call(pb.requests.nextLeader, observer, readLeader, { signal: options.signal });
+    const wait = { signal: options.signal };
     try {
-      while (!stop.aborted) yield await whenAccepted(next);
+      while (!stop.aborted) yield await this.#scope.call(pb.requests.nextLeader, observer, readLeader, wait);
     } catch (error) {
       if (!stop.aborted) throw error;
     } finally {
@@ -149,31 +147,6 @@ export class Leadership extends Lock {
       checked(options),
     );
   }
-}
-
-/** Runs the work of one term, and resigns. Work that was told to stop has neither a result nor an error. */
-async function runTerm<T>(
-  leadership: Leadership,
-  work: Work<Leadership, T>,
-  signal: AbortSignal | undefined,
-): Promise<{ result: T } | { error?: string }> {
-  const stopListening = signal && onAbort(signal, () => leadership.stopWork(cancelled(signal)));
-  let end: { result: T } | { error?: string } = {};
-  try {
-    // The election may have overtaken the abort.
-    signal?.throwIfAborted();
-    end = { result: await leadership.runWork(work) };
-  } catch (error) {
-    end = { error: (error instanceof Error ? String(error) : inspect(error)).toWellFormed() };
-  }
-  stopListening?.();
-  const wasStopped = signal?.aborted || leadership.state === "lost";
-  // What cannot be released expires, so only a loss matters.
-  const wasLost = await leadership.release().then(
-    () => false,
-    ({ code }: DEngineError) => code === "LeaseNotFound",
-  );
-  return wasStopped || (wasLost && "result" in end) ? {} : end;
 }
 
 function readLeader(reader: Reader, end: number): ElectionLeader | undefined {

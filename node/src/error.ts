@@ -1,5 +1,6 @@
 /** The one error class of the client. */
 
+import { inspect, types } from "node:util";
 import { ERROR_NUMBERS } from "./generated/codes.js";
 import type { ErrorDetail, LeaderHint, OperationError, Outcome } from "./generated/messages.js";
 
@@ -11,6 +12,8 @@ export class DEngineError extends Error {
   override readonly name = "DEngineError";
   /** What went wrong. */
   readonly code: ErrorCode;
+  /** The number of the code, as in `ERROR_NUMBERS`. A number that is not listed there has the code `"Unrecognized"`. */
+  readonly number: number;
   /** Whether a write took effect. After `"unknown"`, it may even be applied later: read the key before you retry. */
   readonly outcome: Outcome;
   /** With `Compacted`, the oldest available revision. With `Behind` and `FutureRevision`, the node's revision. */
@@ -24,6 +27,7 @@ export class DEngineError extends Error {
   constructor(code: ErrorCode, outcome: Outcome, message: string, more: ErrorOptions & Partial<ErrorDetail> = {}) {
     super(message, more.cause === undefined ? {} : { cause: more.cause });
     this.code = code;
+    this.number = more.code ?? ERROR_NUMBERS[code];
     this.outcome = outcome;
     this.revision = more.revision || undefined;
     this.leader = more.leader;
@@ -37,16 +41,34 @@ export class DEngineError extends Error {
   }
 }
 
-/** The code with this number. */
-export function codeOf(number: number): ErrorCode {
-  return (Object.keys(ERROR_NUMBERS) as ErrorCode[]).find((code) => ERROR_NUMBERS[code] === number) ?? "Unrecognized";
+/** The error of a response. */
+export function failed({ detail, message }: OperationError, cause?: unknown): DEngineError {
+  return numbered(detail.outcome, message, { ...detail, cause });
 }
 
-/** The error of a response. `signal` is that of the request. */
-export function failed({ detail, message }: OperationError, signal?: AbortSignal): DEngineError {
-  const code = codeOf(detail.code);
-  const cause: unknown = code === "Cancelled" ? signal?.reason : undefined;
-  return new DEngineError(code, detail.outcome, message, { ...detail, cause });
+/** Converts an error that the addon has thrown. */
+export function rejected(error: unknown): DEngineError {
+  const { code, message } = error as { code: string; message: string };
+  return numbered("notApplied", message, { code: Number(code) || ERROR_NUMBERS.Unrecognized });
+}
+
+function numbered(outcome: Outcome, message: string, more: ErrorOptions & Partial<ErrorDetail>): DEngineError {
+  const code = (Object.keys(ERROR_NUMBERS) as ErrorCode[]).find((name) => ERROR_NUMBERS[name] === more.code);
+  // The bridge's own message is for those who drain its queue.
+  const text = code === "QueueFull" ? "the client has too many requests in flight: send fewer at a time" : message;
+  return new DEngineError(code ?? "Unrecognized", outcome, text, more);
+}
+
+/** The error for a name that the API lacks, where `undefined` or the runtime's own error would not name the remedy. */
+export function removed(name: string, remedy: string): TypeError {
+  return new TypeError(`d-engine has no ${name}: ${remedy}`);
+}
+
+/** The text of anything that was thrown. */
+export function describe(error: unknown): string {
+  // `instanceof` misses the errors of another realm, such as that of a test runner.
+  const hasText = typeof error !== "object" || error instanceof Error || types.isNativeError(error);
+  return (hasText ? String(error) : inspect(error)).toWellFormed();
 }
 
 /** The error for an argument of the wrong type or range. It shows no text of the value, which may be a secret. */

@@ -1,15 +1,16 @@
-/** What a process holds until it releases it: a kept lease, a lock or a leadership. */
+/** What a process holds until it releases it: a kept lease, a lock, a leadership or the run of a job. */
 
 import { inBlock } from "./blocks.js";
-import { DEngineError, failed, invalid } from "./error.js";
+import { cancelled, DEngineError, describe, failed, invalid } from "./error.js";
 import * as pb from "./generated/messages.js";
 import { checked } from "./names.js";
 import type { HoldState, LossReason } from "./native.js";
 import { type CallOptions, forRelease, whole } from "./options.js";
-import { done, whenAccepted } from "./queue.js";
+import { decode, decodeError, done, type Write } from "./queue.js";
 import type { Resource } from "./scope.js";
+import { onAbort } from "./signals.js";
 import { Condition } from "./txn.js";
-import { type Bytes, Reader } from "./wire.js";
+import type { Bytes } from "./wire.js";
 
 /** The options of a campaign. */
 export interface CampaignOptions extends CallOptions {
@@ -23,7 +24,7 @@ export interface LockOptions extends CampaignOptions {
   readonly permits?: number | undefined;
   /** Text of up to 256 bytes that other clients see beside the holder's host and process ID. */
   readonly label?: string | undefined;
-  /** What other clients see about the holder, in place of its host, process ID and label. */
+  /** What other clients see about the holder, in place of its host and process ID. Excludes `label`. */
   readonly value?: Bytes | undefined;
 }
 
@@ -84,19 +85,29 @@ export class FencingToken {
   }
 }
 
+/** Work that runs while something is held. It should stop when the `signal` of its argument aborts. */
+export type Work<H, T> = (held: H) => T | PromiseLike<T>;
+
+/** How the work of a block has ended. */
+type Ending<T> =
+  { readonly end: "returned"; readonly result: T } | { readonly end: "failed" | "cancelled"; readonly error: unknown };
+
 /**
- * A kept lease, a lock or a leadership. Other threads renew it, however busy the event loop is. It keeps the process
- * alive until it is released or lost, or its client is closed.
+ * A kept lease, a lock, a leadership or the run of a job. Other threads renew its lease, however busy the event loop is.
+ * It keeps the process alive until it is released or lost, or its client is closed.
  */
-export class Held implements AsyncDisposable {
+export class Leased {
+  /** The ID of the lease. Keys attached to it are deleted when this ends. */
+  readonly lease: bigint;
   readonly #resource: Resource;
   readonly #ended = new AbortController();
 
   /** @internal */
-  constructor(resource: Resource) {
+  constructor(resource: Resource, { lease }: pb.Opened) {
+    this.lease = lease;
     this.#resource = resource;
     // This wait aborts the signal, and keeps the process alive. Without it, the holder would not learn of a loss.
-    whenAccepted(() => this.lost()).catch(() => this.#endWork());
+    this.lost().catch(() => this.endInBackground());
   }
 
   /** Aborts once this is no longer held. Its reason is a `DEngineError`: `LeaseNotFound` if lost, or else `Closed`. */
@@ -123,8 +134,9 @@ export class Held implements AsyncDisposable {
 
   /** Waits until this is no longer held, for any reason. */
   async lost(options: CallOptions = {}): Promise<void> {
+    checked(options);
     try {
-      if (this.isHeld) await this.#ask(pb.requests.lost, options);
+      if (this.isHeld) await this.#resource.scope.call(pb.requests.lost, this.#resource, done, options);
     } catch (error) {
       if ((error as DEngineError).code !== "Closed") throw error;
       await this.#resource.scope.queue.closed;
@@ -132,73 +144,94 @@ export class Held implements AsyncDisposable {
     this.#refresh();
   }
 
-  /**
-   * Releases a lock, resigns a leadership or revokes a lease, and returns once other clients can take over. It fails with
-   * `LeaseNotFound` if this was lost, but not if a closing client has only told its work to stop. The default timeout is 5
-   * seconds. Even after another error, this is no longer held; call it again to retry. A signal that has already aborted
-   * is ignored.
-   */
-  async release(options: CallOptions = {}): Promise<void> {
+  /** @internal Makes closing the client wait until this is released. Returns an error if this is no longer held. */
+  beginWork(): DEngineError | undefined {
+    const { native, handle, scope } = this.#resource;
+    const error = decodeError(native.beginWork(handle));
+    if (error === undefined) scope.queue.blocks.add(handle);
+    return error;
+  }
+
+  /** @internal Runs `work`, and then releases this. A loss replaces an error of the work, and has it as its cause. */
+  async runBlock<T>(work: Work<this, T>): Promise<T> {
+    const ending = await this.#runWork(work);
+    const { error } = await this.endBlock(ending);
+    if (error !== undefined) throw failed(error, "error" in ending ? ending.error : undefined);
+    if ("error" in ending) throw ending.error;
+    return ending.result;
+  }
+
+  /** @internal Runs `work` as a term of `candidate`, which `stop` cancels. Returns its result if the work is finished. */
+  async runTerm<T>(work: Work<this, T>, candidate: Resource, stop?: AbortSignal): Promise<{ result: T } | undefined> {
+    const stopListening = stop && onAbort(stop, () => this.#stopWork(cancelled(stop)));
+    // The election may have overtaken the abort.
+    const ran = stop?.aborted ? undefined : await this.#runWork(work);
+    stopListening?.();
+    const ending: Ending<T> = ran === undefined || stop?.aborted ? { end: "cancelled", error: stop?.reason } : ran;
+    const { campaignAgain } = await this.endBlock(ending, candidate.handle);
+    return campaignAgain || "error" in ending ? undefined : ending;
+  }
+
+  /** @internal Tells the Rust client how the work has ended. It releases this, and decides what the block reports. */
+  protected async endBlock(ending: Ending<unknown>, candidate = 0): Promise<pb.Verdict> {
+    const { handle, scope } = this.#resource;
+    const [end, error] = [ending.end, ending.end === "failed" ? describe(ending.error) : ""];
+    this.#stopWork(endError(undefined));
+    try {
+      return await scope.call(pb.requests.endBlock, { handle, end, error, candidate }, pb.readVerdict, {});
+    } catch {
+      // The client is closed.
+      return this.endInBackground(end, error, candidate);
+    } finally {
+      scope.queue.blocks.delete(handle);
+    }
+  }
+
+  /** @internal As `endBlock`, but it does not wait for the release. It does nothing more after a release. */
+  protected endInBackground(end: pb.WorkEnd = "none", error = "", candidate = 0): pb.Verdict {
+    const { native, handle, scope } = this.#resource;
+    this.#stopWork(endError(undefined));
+    scope.queue.blocks.delete(handle);
+    return decode(native.endBlock(handle, pb.WorkEnd[end], error, candidate), pb.readVerdict);
+  }
+
+  /** @internal Sends a request that releases this. A loss replaces its error. */
+  protected async endWith<M>(write: Write<M>, message: M, options: CallOptions): Promise<void> {
+    this.#stopWork(endError(undefined));
+    try {
+      await this.#resource.scope.call(write, message, done, forRelease(options));
+    } catch (error) {
+      const loss = this.endInBackground().error;
+      throw loss === undefined ? error : failed(loss);
+    }
+    this.endInBackground();
+  }
+
+  /** @internal Releases this without a result. */
+  protected async giveUp(options: CallOptions): Promise<void> {
+    checked(options);
     const wasHeld = this.isHeld;
     try {
-      await this.endWith(() => this.#ask(pb.requests.release, forRelease(options)));
+      await this.endWith(pb.requests.release, this.#resource, options);
     } catch (error) {
-      // After the client was closed, the end of the work has released this instead.
+      // After the client was closed, this was released in the background instead.
       if (wasHeld || (error as DEngineError).code !== "Closed") throw error;
     }
   }
 
-  /** @internal Sends a request that releases this. */
-  protected async endWith(request: () => Promise<void>): Promise<void> {
-    // The work must be told to stop before another client can take over.
-    this.stopWork(endError(undefined));
+  async #runWork<T>(work: Work<this, T>): Promise<Ending<T>> {
+    const notHeld = this.beginWork();
+    if (notHeld !== undefined) return { end: "cancelled", error: notHeld };
     try {
-      await request();
+      return { end: "returned", result: await inBlock(this.#resource, () => work(this)) };
     } catch (error) {
-      throw this.#endWork() ?? error;
+      return { end: "failed", error };
     }
-    this.#endWork();
   }
 
-  /** @internal Aborts the signal while this is still held. */
-  stopWork(reason: DEngineError): void {
+  /** Aborts the signal while this is still held. The work must be told to stop before another client can take over. */
+  #stopWork(reason: DEngineError): void {
     if (this.isHeld) this.#ended.abort(reason);
-  }
-
-  /** @internal Makes closing the client wait until this is released. It throws if this is no longer held. */
-  beginWork(): void {
-    if (this.#tryBeginWork()) return;
-    this.#endWork();
-    throw this.signal.reason;
-  }
-
-  /** @internal Runs the body of a block. The caller releases this afterwards. */
-  async runWork<T>(work: Work<this, T>): Promise<T> {
-    this.beginWork();
-    return await inBlock(this.#resource, () => work(this));
-  }
-
-  /**
-   * Releases this at the end of an `await using` block. It fails with `LeaseNotFound` if this was lost. It does not fail
-   * if no node is reachable: the lease then expires. Closing the client waits for that block.
-   */
-  get [Symbol.asyncDispose](): () => Promise<void> {
-    // `await using` reads this property when its scope begins, and gives no other sign of that.
-    this.#tryBeginWork();
-    return this.dispose;
-  }
-
-  /** @internal Ends a block. */
-  async dispose(): Promise<void> {
-    if (this.state !== "released") await this.release().catch(() => {});
-    const loss = this.#endWork();
-    if (loss === undefined) return;
-    // The signal does not tell of a loss that only the release has found, or that came after the client began to close.
-    throw this.signal.reason.code === "LeaseNotFound" && this.lossReason !== "clientClosed" ? this.signal.reason : loss;
-  }
-
-  #ask(write: typeof pb.requests.lost, options: CallOptions): Promise<void> {
-    return this.#resource.scope.call(write, this.#resource, done, checked(options));
   }
 
   /** Asks the Rust client for the state, and aborts the signal if that is due. Returns the reason of a loss. */
@@ -210,21 +243,32 @@ export class Held implements AsyncDisposable {
     if (!this.#ended.signal.aborted) this.#ended.abort(endError(reason));
     return reason;
   }
+}
 
-  #tryBeginWork(): boolean {
-    const { native, handle, scope } = this.#resource;
-    const hasBegun = native.beginWork(handle);
-    if (hasBegun) scope.queue.blocks.add(handle);
-    return hasBegun;
+/** A kept lease, a lock or a leadership, which `release` or `await using` ends. */
+export class Held extends Leased implements AsyncDisposable {
+  /**
+   * Releases a lock, resigns a leadership or revokes a lease, and returns once other clients can take over. It fails with
+   * `LeaseNotFound` if this was lost, but not if a closing client has only told its work to stop. The default timeout is 5
+   * seconds. Even after another error, this is no longer held; call it again to retry. A signal that has already aborted
+   * is ignored.
+   */
+  async release(options: CallOptions = {}): Promise<void> {
+    await this.giveUp(options);
   }
 
-  /** Ends the block, and releases this in the background if no request has done so. Returns the error of a true loss. */
-  #endWork(): DEngineError | undefined {
-    const { native, handle, scope } = this.#resource;
-    scope.queue.blocks.delete(handle);
-    const loss = native.endWork(handle);
-    this.#refresh();
-    return loss === null ? undefined : failed(pb.readOperationError(new Reader(loss), loss.length));
+  /**
+   * Releases this at the end of an `await using` block. It fails with `LeaseNotFound` if this was lost. It does not fail
+   * if no node is reachable: the lease then expires. Closing the client waits for that block.
+   */
+  get [Symbol.asyncDispose](): () => Promise<void> {
+    // `await using` reads this property when its scope begins, and gives no other sign of that.
+    this.beginWork();
+    return async () => {
+      // It does not tell how its scope has ended either, and keeps an error of the scope by itself.
+      const { error } = await this.endBlock({ end: "returned", result: undefined });
+      if (error !== undefined) throw failed(error);
+    };
   }
 }
 
@@ -240,38 +284,16 @@ function endError(reason: LossReason | undefined): DEngineError {
   return new DEngineError("LeaseNotFound", "unknown", message);
 }
 
-/** Work that runs while something is held. It should stop when the `signal` of its argument aborts. */
-export type Work<H, T> = (held: H) => T | PromiseLike<T>;
-
-/**
- * Runs `work`, and then releases `held`. A loss replaces an error of the work, and has it as its cause. So does the close of
- * the client, which has probably caused that error.
- */
-export async function during<H extends Held, T>(held: H, work: Work<H, T>): Promise<T> {
-  let result: T;
-  try {
-    result = await held.runWork(work);
-  } catch (cause) {
-    const loss = await held.dispose().then(
-      (): DEngineError | undefined => held.lossReason && endError(held.lossReason),
-      (error: DEngineError) => error,
-    );
-    throw loss === undefined ? cause : new DEngineError(loss.code, loss.outcome, loss.message, { cause });
-  }
-  await held.dispose();
-  return result;
-}
-
 /** A lease that is renewed in the background. `release` revokes it, which deletes its keys. */
 export class KeptLease extends Held {
-  /** The ID of the lease, for the `lease` option of a put. */
+  /** The ID of the lease, for the `lease` option of a put. It is the same as `lease`. */
   readonly id: bigint;
   /** How long the lease lasts without a renewal. */
   readonly ttlMs: number;
 
   /** @internal */
   constructor(resource: Resource, opened: pb.Opened) {
-    super(resource);
+    super(resource, opened);
     this.id = opened.lease;
     this.ttlMs = opened.ttlMs;
   }
@@ -281,16 +303,13 @@ export class KeptLease extends Held {
 export class Lock extends Held {
   /** The fencing token, which is greater than that of every earlier holder. */
   readonly token: FencingToken;
-  /** The lease behind the lock. Keys attached to it are deleted when the lock ends. */
-  readonly lease: bigint;
   /** Holds while this is held. With it, a transaction in the same namespace rejects the writes of a former holder. */
   readonly stillHeld: Condition;
 
   /** @internal */
-  constructor(resource: Resource, { epoch, revision, lease, key }: pb.Opened) {
-    super(resource);
-    this.token = new FencingToken(epoch, revision);
-    this.lease = lease;
-    this.stillHeld = Condition.createRevision(key, "equal", revision);
+  constructor(resource: Resource, opened: pb.Opened) {
+    super(resource, opened);
+    this.token = new FencingToken(opened.epoch, opened.revision);
+    this.stillHeld = Condition.createRevision(opened.key, "equal", opened.revision);
   }
 }

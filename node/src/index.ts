@@ -9,7 +9,13 @@
 import { addon } from "./native.js";
 
 export { Cache, type CacheOptions } from "./cache.js";
-export { Client, type GetManyResponse, type GetResponse, type LeaseOptions } from "./client.js";
+export {
+  Client,
+  type GetManyResponse,
+  type GetResponse,
+  type LeaseGrantResponse,
+  type LeaseOptions,
+} from "./client.js";
 export { Election, type ElectionLeader, type KeepLeadingOptions, Leadership } from "./election.js";
 export { DEngineError, type ErrorCode } from "./error.js";
 export { ERROR_NUMBERS } from "./generated/codes.js";
@@ -21,7 +27,6 @@ export type {
   IncrementResponse,
   KeyValue,
   LeaderHint,
-  LeaseGrantResponse,
   LeaseRenewResponse,
   LeaseRevokeResponse,
   LeaseSummary,
@@ -38,11 +43,21 @@ export type {
   Update,
   WatchEvent,
 } from "./generated/messages.js";
-export { type CampaignOptions, FencingToken, Held, KeptLease, Lock, type LockOptions, type Work } from "./held.js";
+export {
+  type CampaignOptions,
+  FencingToken,
+  Held,
+  KeptLease,
+  Leased,
+  Lock,
+  type LockOptions,
+  type Work,
+} from "./held.js";
 export type { Keys } from "./keys.js";
 export type { CacheState, HoldState, LossReason, Stats } from "./native.js";
 export { JobRun, type OnceOptions, type RunRecord, type Skipped } from "./once.js";
 export type { CallOptions, ClientOptions, Logger, ReadOptions } from "./options.js";
+export { RangePage, type RangePageOptions } from "./page.js";
 export { type RegisterOptions, Registration, type RegistrationState } from "./registration.js";
 export type { DeleteOptions, IncrementOptions, PutOptions, RangeOptions, Relation, Txn } from "./txn.js";
 export { Condition, Operation } from "./txn.js";

@@ -1,95 +1,73 @@
-/**
- * Finds the options that a method does not have. Programs share one object of options between requests, so an unknown
- * option is an error only if it asks for another result than the request gives. Any other causes one warning.
- */
+/** The names of each method's options. JavaScript would ignore any other name, and so do what was not asked for. */
 
-import { DEngineError } from "./error.js";
+import { DEngineError, invalid } from "./error.js";
+import { type CallOptions, duration } from "./options.js";
 
-// What an option asks for, in the spellings of this and similar clients. Names are matched in lower case, without "_".
-const EXPIRY = /ttl|timetolive|^expir|^[ep]x(at)?$|^maxage|^window/;
-const LEASE = /^(with)?lease/;
-const CONDITION = /^(if|onlyif|when|compare|expect)|^([nx]x|cas|version|(mod|create)revision|prev(value|exist|index))$/;
-const PREVIOUS = /^(with|return|get)?prev/;
-const RANGE = /prefix$|^(recurs(e|ive)|(range)?(start|end)|fromkey|namespace)$/;
-const LIMIT = /^(limit|count|offset|max(keys|results|count)?)$/;
-const ORDER = /^(desc(ending)?|reversed?|order(by)?|sort.*)$/;
-const REVISION = /revision$|^(min|at|from|start)?rev$|^(from|since|after)$/;
-const FRESHNESS = /^(consisten|lineari[sz]able|quorum)/;
-const BOUND = /^(min|max)(imum|value)?$|^(limit|by|delta|initial(value)?)$/;
-const FILTER = /^(no|only)(put|delete)s?$|^(put|delete)s?only$|^(only|filters?)$/;
-const PERMITS = /^(max)?(permits?|holders)$|^(limit|concurrency)$/;
-const RUN_POLICY = /overlap|takeover/;
-const NO_WAIT = /^(timeout|(no)?wait|blocking|now|ifavailable)$/;
-
-interface Rule {
-  readonly known: readonly string[];
-  readonly rejected: readonly RegExp[];
-}
-
-const call = ({ known, rejected }: Rule): Rule => ({ known: [...known, "timeoutMs", "signal"], rejected });
-const read = ({ known, rejected }: Rule): Rule =>
-  call({ known: [...known, "consistency", "minRevision", "revision"], rejected: [...rejected, REVISION, FRESHNESS] });
-
-const put: Rule = { known: ["lease", "ttlMs", "returnPrevious"], rejected: [EXPIRY, LEASE, CONDITION, PREVIOUS] };
-const deletion: Rule = { known: ["returnPrevious"], rejected: [CONDITION, PREVIOUS, RANGE, LIMIT] };
-const increment: Rule = { known: ["min", "max", "ttlMs"], rejected: [EXPIRY, LEASE, CONDITION, BOUND] };
-const range: Rule = { known: ["limit", "descending", "keysOnly"], rejected: [RANGE, LIMIT, ORDER, REVISION] };
-const watch: Rule = { known: ["previous", "progress"], rejected: [RANGE, REVISION, PREVIOUS, FILTER] };
-const campaign: Rule = { known: ["ttlMs"], rejected: [EXPIRY, LEASE, PERMITS, NO_WAIT] };
+const CALL = ["timeoutMs", "signal"];
+const READ = ["consistency", "minRevision", "revision", ...CALL];
+const PUT = ["lease", "ttlMs", "returnPrevious"];
+const INCREMENT = ["min", "max", "ttlMs"];
+const RANGE = ["limit", "descending", "keysOnly"];
+const WATCH = ["previous", "progress", ...CALL];
+const LOCK = ["ttlMs", "label", "value", ...CALL];
+const ONCE = ["ttlMs", "label", "overlap", "takeover", "manual", "nextTime", "retentionMs", ...CALL];
 
 /** By what the messages call a method, or a group of methods with the same options. */
-const RULES = {
-  "this request": call({ known: [], rejected: [] }),
-  "a read": read({ known: [], rejected: [RANGE] }),
-  "a deletion": call(deletion),
-  "a new lease": call({ known: ["id"], rejected: [LEASE] }),
-  "a lock": call({ ...campaign, known: ["ttlMs", "permits", "label", "value"] }),
-  "a campaign": call(campaign),
-  keepLeading: { known: ["ttlMs", "signal"], rejected: [...campaign.rejected, /^timeout/] },
-  once: call({
-    known: ["ttlMs", "label", "overlap", "takeover", "manual", "nextTime", "retentionMs"],
-    rejected: [...campaign.rejected, RUN_POLICY],
-  }),
-  register: call({ known: ["ttlMs"], rejected: [EXPIRY, LEASE, CONDITION, NO_WAIT] }),
-  put: call(put),
-  increment: call(increment),
-  compareAndSwap: call({ ...put, known: ["lease"] }),
-  range: read({ ...range, known: [...range.known, "throughCompaction"] }),
-  rangePage: read(range),
-  txn: read({ known: [], rejected: [EXPIRY, LEASE, CONDITION] }),
-  watch: call({ ...watch, known: [...watch.known, "fromRevision", "noPuts", "noDeletes", "keysOnly"] }),
-  watchFromSnapshot: call(watch),
-  cache: call({ known: ["lazy"], rejected: [RANGE, REVISION] }),
-  "the watch of a cache": call({ known: [], rejected: [RANGE, REVISION, FILTER] }),
-  leases: call({ known: ["consistency"], rejected: [FRESHNESS] }),
-  leaseTimeToLive: call({ known: ["keys"], rejected: [/keys$/] }),
-  close: { known: ["timeoutMs"], rejected: [] },
-  "a put in a transaction": put,
-  "a deletion in a transaction": deletion,
-  "an increment in a transaction": increment,
-  "a range in a transaction": range,
-  "a test cluster": { known: ["nodes", "serverArguments"], rejected: [] },
-} satisfies Record<string, Rule>;
+const NAMES = {
+  "this method": [],
+  "this request": CALL,
+  "a read": READ,
+  "a deletion": ["returnPrevious", ...CALL],
+  "a new lease": ["id", ...CALL],
+  "a lock": ["permits", ...LOCK],
+  semaphore: LOCK,
+  "a campaign": ["ttlMs", ...CALL],
+  keepLeading: ["ttlMs", "signal"],
+  once: ONCE,
+  finish: CALL,
+  register: ["ttlMs", ...CALL],
+  put: [...PUT, ...CALL],
+  increment: [...INCREMENT, ...CALL],
+  compareAndSwap: ["lease", ...CALL],
+  range: [...RANGE, "throughCompaction", ...READ],
+  rangePage: [...RANGE, "cursor", ...READ],
+  watch: ["fromRevision", "noPuts", "noDeletes", "keysOnly", ...WATCH],
+  watchFromSnapshot: WATCH,
+  cache: ["lazy", ...CALL],
+  leases: ["consistency", ...CALL],
+  leaseTimeToLive: ["keys", ...CALL],
+  close: ["timeoutMs"],
+  "a transaction": ["compare", "then", "otherwise"],
+  "a put in a transaction": PUT,
+  "a deletion in a transaction": ["returnPrevious"],
+  "an increment in a transaction": INCREMENT,
+  "a range in a transaction": RANGE,
+  OnceCoordinator: ["logger", "getTasks", ...ONCE],
+  "a test cluster": ["nodes", "serverArguments"],
+} satisfies Record<string, readonly string[]>;
 
-/** Bounds the memory and the output of a program that passes its data as options. */
-const WARNINGS_MAX = 100;
-const warned = new Set<string>();
-
-/** Returns `options`, after it has rejected or reported each one that is set and that `subject` does not have. */
-export function checked<T extends object>(options: T, subject: keyof typeof RULES = "this request"): T {
-  // A request rejects these in `checkCallOptions`. `keys.map(Operation.delete)` passes an index, which is harmless.
-  if (typeof options !== "object" || options === null) return options;
-  const { known, rejected }: Rule = RULES[subject];
-  for (const name of Object.keys(options)) {
-    if (known.includes(name) || (options[name as keyof T] ?? undefined) === undefined) continue;
-    const message = `${subject} has no option ${JSON.stringify(name)}; it has ${known.join(", ")}`;
-    const spelling = name.toLowerCase().replaceAll("_", "");
-    if (rejected.some((meaning) => meaning.test(spelling))) {
-      throw new DEngineError("InvalidArgument", "notApplied", message);
-    }
-    if (warned.has(message) || warned.size >= WARNINGS_MAX) continue;
-    warned.add(message);
-    process.emitWarning(`d-engine ignores an option: ${message}`, { code: "D_ENGINE_UNKNOWN_OPTION" });
+/** Returns `options`. It throws `InvalidArgument` for an option that `subject` lacks, or a wrong timeout or signal. */
+export function checked<T extends object>(options: T, subject: keyof typeof NAMES = "this request"): T {
+  const known: readonly string[] = NAMES[subject];
+  // A timeout or a signal in place of the options has no names to reject.
+  if (typeof options !== "object" || options === null || Array.isArray(options) || "aborted" in options) {
+    throw invalid(`the options of ${subject}`, `an object such as { ${known.join(", ")} }`, options);
+  }
+  for (const name in options) {
+    if (known.includes(name)) continue;
+    const message = `${subject} has no option ${JSON.stringify(name)}; it has ${known.join(", ") || "none"}`;
+    throw new DEngineError("InvalidArgument", "notApplied", message);
+  }
+  const { timeoutMs, signal } = options as CallOptions;
+  if (timeoutMs !== undefined) duration(timeoutMs, "timeoutMs");
+  // Not `instanceof`, since test runners and polyfills have classes of their own.
+  if (signal !== undefined && (typeof signal?.aborted !== "boolean" || typeof signal.addEventListener !== "function")) {
+    throw invalid("signal", "an AbortSignal", signal);
   }
   return options;
+}
+
+/** The options in an argument that is an index if the function is the callback of `map`. */
+export function unlessIndex<T extends object>(options: T | number): Partial<T> {
+  return typeof options === "number" ? {} : options;
 }

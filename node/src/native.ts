@@ -26,7 +26,7 @@ export interface Stats {
 
 /**
  * `"fresh"`: changes arrive as they happen. `"stale"`: no node is reachable, or a lazy cache is loading. `"ended"`: closed,
- * or ended by an error.
+ * or stopped by an error until its cause is gone.
  */
 export type CacheState = "fresh" | "stale" | "ended";
 
@@ -38,18 +38,21 @@ export type LossReason = "expired" | "revoked" | "keyDeleted" | "permissionLost"
 
 export interface NativeClient {
   submit(operations: Uint8Array, size: number): void;
-  close(timeoutMs: number, inside: number[]): void;
+  close(timeoutMs: number | undefined, inside: number[]): void;
   interrupted(): boolean;
   forget(handle: number): void;
   detach(handle: number): void;
-  beginWork(handle: number): boolean;
-  endWork(handle: number): Buffer | null;
+  beginWork(handle: number): Buffer | null;
+  endBlock(handle: number, end: number, error: string, candidate: number): Buffer;
   takeNotice(): Buffer | null;
   holdState(handle: number): string;
   holdError(handle: number): Buffer | null;
   registrationState(handle: number): number;
   cursor(handle: number): bigint;
-  cached(handle: number, start: Uint8Array, end: Uint8Array): Buffer;
+  cacheGet(handle: number, key: Uint8Array): Buffer;
+  cacheRange(handle: number, start: Uint8Array, end: Uint8Array): Buffer;
+  cacheError(handle: number): Buffer | null;
+  cacheRevision(handle: number): bigint;
   isCacheLoaded(handle: number): boolean;
   cacheState(handle: number): CacheState;
   leader(): LeaderHint | null;

@@ -10,6 +10,7 @@ import { setTimeout as pause } from "node:timers/promises";
 import type { RunCoordinator, ScheduledTask, TaskContext } from "node-cron";
 import type { Client } from "./client.js";
 import { invalid } from "./error.js";
+import { checked } from "./names.js";
 import type { JobRun, OnceOptions } from "./once.js";
 import type { Logger } from "./options.js";
 
@@ -36,7 +37,7 @@ interface Running {
 
 /** The options of `Client.once`, for every task, and those of the coordinator. A task's `noOverlap` overrides `overlap`. */
 export interface CoordinatorOptions extends Omit<OnceOptions, "ttlMs"> {
-  /** Gets a warning for each run that is missed. Default: `console`. */
+  /** Gets a warning for each run that is delayed or abandoned. The client logs skipped runs. Default: `console`. */
   readonly logger?: Pick<Logger, "warn"> | undefined;
   /** node-cron's `getTasks`. Pass it if this package cannot import the application's copy of node-cron. */
   readonly getTasks?: (() => Map<string, ScheduledTask>) | undefined;
@@ -54,7 +55,8 @@ export class OnceCoordinator implements RunCoordinator {
   readonly #running = new Map<string, Running>();
   readonly #followed = new WeakSet<Task | ChildProcess>();
 
-  constructor(client: Client, { logger = console, getTasks, ...options }: CoordinatorOptions = {}) {
+  constructor(client: Client, all: CoordinatorOptions = {}) {
+    const { logger = console, getTasks, ...options } = checked(all, "OnceCoordinator");
     this.#client = client;
     this.#options = options;
     this.#logger = logger;
@@ -73,9 +75,9 @@ export class OnceCoordinator implements RunCoordinator {
 
     const child = task?.forkProcess;
     const claim = this.#claim(task, name, new Date(time), ttlMs).then((run) => {
-      if (run.record.warning) this.#warn(key, run.record.warning);
       if (!run.won) return false;
-      run.beginWork();
+      const lost = run.beginWork();
+      if (lost !== undefined) throw lost;
       this.#running.set(key, { run, task });
       if (child?.connected === false) this.#abandon(key, "the task's process has ended");
       return this.#running.has(key);
@@ -93,7 +95,7 @@ export class OnceCoordinator implements RunCoordinator {
   async onComplete(key: string): Promise<void> {
     const running = this.#running.get(key);
     this.#running.delete(key);
-    await running?.run.finish(running.error);
+    await running?.run.finish(running.error, {});
   }
 
   /** The run of a task that is executing in this process, with its fencing token. `task.execute()` has no run. */
@@ -188,7 +190,7 @@ export class OnceCoordinator implements RunCoordinator {
     this.#running.delete(key);
     this.#warn(key, `the run is abandoned, because ${cause}`);
     // If this fails, the lease expires.
-    running.run.release().catch(() => {});
+    running.run.abandon().catch(() => {});
   }
 
   #warn(key: string, message: string): void {

@@ -2,23 +2,20 @@
 
 import * as pb from "./generated/messages.js";
 import type { Logger } from "./options.js";
-import { type Queue, whenAccepted } from "./queue.js";
-import { Reader } from "./wire.js";
+import { decode, type Queue } from "./queue.js";
 
 const WARNINGS: Logger = { info() {}, warn: (text) => console.warn(`d-engine: ${text}`) };
 
 /** Logs until the client is closed. It keeps neither the process nor the client alive. */
 export async function logNotices(queue: Queue, logger = WARNINGS): Promise<void> {
-  const next = (): Promise<pb.Noticed> =>
-    queue.call(undefined, pb.requests.nextNotice, undefined, pb.readNoticed, {}, false);
   try {
-    for (;;) log(logger, await whenAccepted(next));
+    for (;;) log(logger, await queue.call(undefined, pb.requests.nextNotice, undefined, pb.readNoticed, {}, false));
   } catch {
     await queue.closed;
   }
   // Closing may have warned of more.
   for (let left = queue.native.takeNotice(); left !== null; left = queue.native.takeNotice()) {
-    log(logger, pb.readNoticed(new Reader(left), left.length));
+    log(logger, decode(left, pb.readNoticed));
   }
 }
 

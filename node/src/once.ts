@@ -1,12 +1,12 @@
 /** Scheduled jobs that run once, although several replicas start them. */
 
-import { invalid } from "./error.js";
+import { describe, invalid, removed } from "./error.js";
 import * as pb from "./generated/messages.js";
-import { during, FencingToken, Lock, type Work } from "./held.js";
+import { FencingToken, Leased, type Work } from "./held.js";
 import { checked } from "./names.js";
-import { type CallOptions, forRelease, whole } from "./options.js";
-import { done } from "./queue.js";
+import { type CallOptions, whole } from "./options.js";
 import type { Resource, Scope } from "./scope.js";
+import { Condition } from "./txn.js";
 
 /** The options of `once`. */
 export interface OnceOptions extends CallOptions {
@@ -40,11 +40,11 @@ export interface RunRecord {
   readonly started: Date;
   /** When it finished, or `undefined` if it is running or was abandoned. */
   readonly ended: Date | undefined;
-  /** A run is abandoned if its winner died, lost its lease or released it without a result. */
+  /** A run is abandoned if its winner died, lost its lease or called `abandon`. */
   readonly status: "running" | "succeeded" | "failed" | "abandoned";
   /** Why it failed, cut after 400 characters. Empty unless it failed. */
   readonly error: string;
-  /** What the caller of `once` should log: an earlier time was missed, or its own was skipped and has no success. */
+  /** What the client has logged: an earlier time was missed, or this one was skipped and has no success. */
   readonly warning?: string | undefined;
 }
 
@@ -57,54 +57,93 @@ export interface Skipped {
   readonly record: RunRecord;
 }
 
-/** A run that this process has won. It is held like a lock until it finishes. Releasing it instead abandons it. */
-export class JobRun extends Lock {
+/**
+ * A run that this process has won. It is held like a lock until `execute` or `finish` records its result. It does not
+ * work with `await using`, which cannot tell a success from a failure.
+ */
+export class JobRun extends Leased {
   readonly won = true;
   /** The record of this run as it started. */
   readonly record: RunRecord;
-  readonly #resource: Resource;
+  /** The fencing token, which is greater than that of every earlier run. */
+  readonly token: FencingToken;
+  /** Holds while this is held. With it, a transaction in the same namespace rejects the writes of a lost run. */
+  readonly stillHeld: Condition;
+  readonly #handle: number;
   #isFinished = false;
 
   /** @internal */
   constructor(resource: Resource, opened: pb.Opened, record: RunRecord) {
     super(resource, opened);
-    this.#resource = resource;
     this.record = record;
+    this.token = new FencingToken(opened.epoch, opened.revision);
+    this.stillHeld = Condition.createRevision(opened.key, "equal", opened.revision);
+    this.#handle = resource.handle;
   }
 
   /**
    * Runs `work`, and finishes the run with its result. If the run is lost meanwhile, its `signal` aborts, and this fails
    * with `LeaseNotFound` once the work has ended. It also fails if a success could not be recorded.
    */
-  async execute<T>(work: Work<JobRun, T>): Promise<T> {
-    return await during(this, async () => {
-      this.signal.throwIfAborted();
-      let result: T;
-      try {
-        result = await work(this);
-      } catch (error) {
-        // The error of the work says more.
-        await this.finish(error ?? "").catch(() => {});
-        throw error;
-      }
-      await this.finish();
-      return result;
-    });
+  execute<T>(work: Work<JobRun, T>): Promise<T>;
+  async execute<T>(work: Work<JobRun, T>, options: object = {}): Promise<T> {
+    checked(options, "this method");
+    const result = await this.runBlock(work);
+    this.#isFinished = true;
+    return result;
   }
 
   /**
-   * Records that the run has succeeded, or failed with `error`, and releases it. Only the first call records. It fails
-   * with `LeaseNotFound` if the run was lost. After any error, the run is no longer held.
+   * Records that the run has succeeded, and releases it. Only the first call records. It fails with `LeaseNotFound` if the
+   * run was lost. After any error but `InvalidArgument`, the run is no longer held.
    * With takeover, the default timeout is an hour. After a timeout, the client keeps trying to record the result.
    */
-  async finish(error?: unknown, options: CallOptions = {}): Promise<void> {
+  finish(options?: CallOptions): Promise<void>;
+  /**
+   * The same for a run that has failed with `error`, unless that is `undefined` or `null`. A plain object counts as the
+   * error only if `options` follow.
+   */
+  finish(error: unknown, options?: CallOptions): Promise<void>;
+  async finish(first?: unknown, second?: CallOptions): Promise<void> {
+    const [error, options = {}] = second === undefined && isPlainObject(first) ? [undefined, first] : [first, second];
+    checked(options, "finish");
     if (this.#isFinished) return;
-    const { scope, handle } = this.#resource;
     const failed = error !== undefined && error !== null;
-    const request = { handle, failed, error: failed ? String(error).toWellFormed() : "" };
-    await this.endWith(() => scope.call(pb.requests.finish, request, done, checked(forRelease(options))));
+    await this.endWith(
+      pb.requests.finish,
+      { handle: this.#handle, failed, error: failed ? describe(error) : "" },
+      options,
+    );
     this.#isFinished = true;
   }
+
+  /** Releases the run without a result, so that a caller with `takeover` repeats it. It fails as `Lock.release` does. */
+  async abandon(options: CallOptions = {}): Promise<void> {
+    await this.giveUp(options);
+  }
+
+  /** @internal */
+  release(): never {
+    throw this.#misused("`release` for the run of a job");
+  }
+
+  /** @internal */
+  get [Symbol.asyncDispose](): never {
+    throw this.#misused("`await using` for the run of a job");
+  }
+
+  /** The caller will not end this run in another way, and it would block all later runs for as long as the process lives. */
+  #misused(name: string): TypeError {
+    this.endInBackground();
+    return removed(name, "call `execute` or `finish`, which record the result, or else `abandon`");
+  }
+}
+
+/** Also true for the objects of another realm, such as that of a test runner. */
+function isPlainObject(value: unknown): value is object {
+  if (typeof value !== "object" || value === null) return false;
+  const prototype: unknown = Object.getPrototypeOf(value);
+  return prototype === null || Object.getPrototypeOf(prototype) === null;
 }
 
 /** See `Client.once`. */

@@ -72,21 +72,8 @@ export interface ReadOptions extends CallOptions {
   readonly revision?: bigint | undefined;
 }
 
-/** Rejects a timeout or a signal in place of the options, which would be ignored, and what is not a signal. */
-export function checkCallOptions(options: CallOptions): void {
-  if (typeof options !== "object" || options === null || "aborted" in options) {
-    throw invalid("the options", "an object such as { timeoutMs, signal }", options);
-  }
-  const { signal } = options;
-  // Not `instanceof`, since test runners and polyfills have classes of their own.
-  if (signal !== undefined && (typeof signal?.aborted !== "boolean" || typeof signal.addEventListener !== "function")) {
-    throw invalid("signal", "an AbortSignal", signal);
-  }
-}
-
 /** Drops a signal that has already aborted: a release usually cleans up after the work that this signal has stopped. */
 export function forRelease(options: CallOptions): CallOptions {
-  checkCallOptions(options);
   return options.signal?.aborted ? { ...options, signal: undefined } : options;
 }
 

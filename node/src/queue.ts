@@ -4,13 +4,13 @@
  */
 
 import type { Buffer } from "node:buffer";
-import timers from "node:timers";
 import { MessageChannel } from "node:worker_threads";
 import { enclosingBlocks } from "./blocks.js";
-import { cancelled, codeOf, DEngineError, failed } from "./error.js";
+import { cancelled, DEngineError, failed, rejected } from "./error.js";
+import { ERROR_NUMBERS } from "./generated/codes.js";
 import * as pb from "./generated/messages.js";
 import { addon, type NativeClient } from "./native.js";
-import { type CallOptions, type ClientOptions, checkCallOptions, whole } from "./options.js";
+import { type CallOptions, type ClientOptions, whole } from "./options.js";
 import { onAbort } from "./signals.js";
 import { activeSpan } from "./trace.js";
 import { Reader, Writer } from "./wire.js";
@@ -31,6 +31,16 @@ export type Read<T> = (reader: Reader, end: number) => T;
 
 /** Reads a response that has no content. */
 export function done(): void {}
+
+/** Reads the result of a function of the addon. */
+export function decode<T>(encoded: Buffer, read: Read<T>): T {
+  return read(new Reader(encoded), encoded.length);
+}
+
+/** Reads the error that a function of the addon has returned, if there is one. */
+export function decodeError(encoded: Buffer | null): DEngineError | undefined {
+  return encoded === null ? undefined : failed(decode(encoded, pb.readOperationError));
+}
 
 interface Call {
   readonly read: Read<unknown>;
@@ -92,7 +102,6 @@ export class Queue {
     keepsAlive = true,
   ): Promise<T> {
     if (this.isClosed) throw new DEngineError("Closed", "notApplied", "the client was closed");
-    checkCallOptions(options);
     const { timeoutMs, signal } = options;
     if (signal?.aborted) throw cancelled(signal);
     const trace = activeSpan();
@@ -138,7 +147,7 @@ export class Queue {
   }
 
   /** Closes the client. A later call can shorten the timeout. */
-  close(timeoutMs: number): Promise<boolean> {
+  close(timeoutMs: number | undefined): Promise<boolean> {
     this.#flush();
     this.ref();
     this.#closed ??= new Promise((resolve) => {
@@ -212,7 +221,8 @@ export class Queue {
       reader.tag();
       const call = this.#take(reader.number());
       if (reader.tag() >> 3 === pb.AnswerField.error) {
-        call?.reject(failed(pb.readOperationError(reader, reader.end()), call.signal));
+        const error = pb.readOperationError(reader, reader.end());
+        call?.reject(failed(error, error.detail.code === ERROR_NUMBERS.Cancelled ? call.signal?.reason : undefined));
       } else {
         call?.resolve(call.read(reader, reader.end()));
       }
@@ -228,25 +238,4 @@ function environment(): Record<string, string> {
   );
   // A test may have replaced `process.env` with a plain object, which does not convert its values.
   return Object.fromEntries(set.map(([name, value]) => [name, String(value)]));
-}
-
-/** Converts an error of the addon. */
-function rejected(error: unknown): DEngineError {
-  const { code, message } = error as { code: string; message: string };
-  const known = codeOf(Number(code));
-  // The bridge's own message is for those who drain its queue.
-  const text = known === "QueueFull" ? "the client has too many requests in flight: send fewer at a time" : message;
-  return new DEngineError(known, "notApplied", text);
-}
-
-/** Repeats a wait that must not fail, while the application's requests fill the queue. */
-export async function whenAccepted<T>(wait: () => Promise<T>): Promise<T> {
-  for (;;) {
-    try {
-      return await wait();
-    } catch (error) {
-      if ((error as DEngineError).code !== "QueueFull") throw error;
-      await timers.promises.setTimeout(10);
-    }
-  }
 }

@@ -52,7 +52,7 @@ export class RateLimiterDEngine extends Store {
       return { points: delta, remainingMs: ttlMs ?? NEVER };
     }
     const { value, remainingMs } = await this.#send(key, (client) => client.increment(key, delta, { ttlMs }));
-    // An older server does not report the TTL.
+    // Only the leader reports the TTL.
     if (remainingMs === undefined)
       return { points: Number(value), remainingMs: (await this._get(key))?.remainingMs ?? 0 };
     return { points: Number(value), remainingMs: Number(remainingMs) || NEVER };

@@ -1,14 +1,14 @@
 /** Registrations: keys that the client keeps present. */
 
-import { type DEngineError, failed } from "./error.js";
+import type { DEngineError } from "./error.js";
 import * as pb from "./generated/messages.js";
 import { stoppable } from "./iteration.js";
 import { checked } from "./names.js";
-import { type CallOptions, checkCallOptions, forRelease } from "./options.js";
-import { done, whenAccepted } from "./queue.js";
+import { type CallOptions, forRelease } from "./options.js";
+import { decodeError, done } from "./queue.js";
 import type { Scope } from "./scope.js";
 import { onAbort } from "./signals.js";
-import { type Bytes, Reader } from "./wire.js";
+import type { Bytes } from "./wire.js";
 
 /** In the order of the library's numbers, which start at 1. */
 const STATES = ["registered", "pending", "superseded", "failed", "closed"] as const;
@@ -52,8 +52,7 @@ export class Registration implements AsyncDisposable {
 
   /** Why the state is `"superseded"` or `"failed"`. It is `undefined` in the other states. */
   get error(): DEngineError | undefined {
-    const encoded = this.#scope.queue.native.holdError(this.#handle);
-    return encoded === null ? undefined : failed(pb.readOperationError(new Reader(encoded), encoded.length));
+    return decodeError(this.#scope.queue.native.holdError(this.#handle));
   }
 
   /**
@@ -66,13 +65,12 @@ export class Registration implements AsyncDisposable {
   }
 
   async *#states(options: CallOptions, stop: AbortController): AsyncGenerator<RegistrationState, void, undefined> {
-    checkCallOptions(options);
     const { signal, timeoutMs } = checked(options);
     const stopListening = signal && onAbort(signal, () => stop.abort(signal.reason));
     if (signal?.aborted) stop.abort(signal.reason);
     const wait = { timeoutMs, signal: stop.signal };
     try {
-      for (let state = this.state; state !== "closed"; state = await whenAccepted(() => this.#next(state, wait))) {
+      for (let state = this.state; state !== "closed"; state = await this.#next(state, wait)) {
         yield state;
       }
     } catch (error) {
@@ -93,7 +91,9 @@ export class Registration implements AsyncDisposable {
    * Sets a new value and resolves at once, also during an outage. `waitRegistered` waits for the write. Await each
    * update: concurrent updates take effect in any order.
    */
-  async update(value: Bytes): Promise<void> {
+  update(value: Bytes): Promise<void>;
+  async update(value: Bytes, options: object = {}): Promise<void> {
+    checked(options, "this method");
     await this.#scope.call(pb.requests.proclaim, { handle: this.#handle, value }, done, {});
   }
 
@@ -110,8 +110,9 @@ export class Registration implements AsyncDisposable {
    * an error, the registration is closed, and the deletion continues in the background.
    */
   async close(options: CallOptions = {}): Promise<void> {
+    checked(options);
     try {
-      await this.#scope.call(pb.requests.release, { handle: this.#handle }, done, checked(forRelease(options)));
+      await this.#scope.call(pb.requests.release, { handle: this.#handle }, done, forRelease(options));
     } catch (error) {
       // Closing the client has closed the registration.
       if ((error as DEngineError).code !== "Closed") throw error;

@@ -1,9 +1,9 @@
 /** The parts of a transaction. The client's own writes use the same requests. */
 
-import { invalid } from "./error.js";
+import { DEngineError, invalid } from "./error.js";
 import type * as pb from "./generated/messages.js";
-import { bounds, type Keys } from "./keys.js";
-import { checked } from "./names.js";
+import { bounds, deletedBounds, type Keys } from "./keys.js";
+import { checked, unlessIndex } from "./names.js";
 import { whole } from "./options.js";
 import type { Bytes } from "./wire.js";
 
@@ -87,7 +87,7 @@ export const requestFor = {
   }),
   delete: (key: Bytes, { returnPrevious }: DeleteOptions): pb.DeleteRequest => ({ key, returnPrevious }),
   deleteRange: (keys: Keys, { returnPrevious }: DeleteOptions): pb.DeleteRangeRequest => ({
-    range: bounds(keys),
+    range: deletedBounds(keys),
     returnPrevious,
   }),
   increment: (key: Bytes, delta: bigint | number, { min, max, ttlMs }: IncrementOptions): pb.IncrementRequest => ({
@@ -107,16 +107,19 @@ export const Operation = {
     put: requestFor.put(key, value, checked(options, "a put in a transaction")),
   }),
   /** Reads a key. */
-  get: (key: Bytes): Operation => ({ get: { key } }),
-  /** Reads one page of keys. */
+  get: ((key: Bytes, options: object = {}) => {
+    checked(unlessIndex(options), "this method");
+    return { get: { key } };
+  }) as (key: Bytes) => Operation,
+  /** Reads keys. If they do not fit into about a megabyte, the transaction still applies, and `kvs` of this result throws. */
   range: (keys: Keys, options: RangeOptions = {}): { range: pb.RangeRequest } => ({
     range: requestFor.range(keys, checked(options, "a range in a transaction")),
   }),
   /** Deletes a key. */
   delete: (key: Bytes, options: DeleteOptions = {}): { delete: pb.DeleteRequest } => ({
-    delete: requestFor.delete(key, checked(options, "a deletion in a transaction")),
+    delete: requestFor.delete(key, checked(unlessIndex(options), "a deletion in a transaction")),
   }),
-  /** Deletes a range of keys. */
+  /** Deletes a range of keys, as `Client.deleteRange` does. */
   deleteRange: (keys: Keys, options: DeleteOptions = {}): { deleteRange: pb.DeleteRangeRequest } => ({
     deleteRange: requestFor.deleteRange(keys, checked(options, "a deletion in a transaction")),
   }),
@@ -132,17 +135,13 @@ export const Operation = {
   txn: (txn: Txn): { txn: pb.TxnRequest } => ({ txn }),
 };
 
-const PARTS = ["compare", "then", "otherwise"];
-
 /** Rejects the mistakes that would encode as a valid transaction with another meaning. The writer finds the others. */
 export function checkTxn(outermost: Txn): void {
   // The loop also visits what it adds, and a cycle only once.
   const all = new Set([outermost]);
   for (const txn of all) {
     // With a misspelled `compare`, the writes would be unconditional.
-    if (typeof txn !== "object" || txn === null || Object.keys(txn).some((name) => !PARTS.includes(name))) {
-      throw invalid("the transaction", `an object with only ${PARTS.join(", ")}`, txn);
-    }
+    checked(txn, "a transaction");
     for (const operation of [txn.then, txn.otherwise].flat()) {
       if (operation?.txn !== undefined) all.add(operation.txn);
       // To the servers, a missing range means every key.
@@ -154,10 +153,22 @@ export function checkTxn(outermost: Txn): void {
   }
 }
 
-/** Gives the results of a transaction its header, which the protocol sends only once. */
-export function shareHeader({ header, results }: pb.TxnResponse): void {
+/**
+ * Gives the results of a transaction its header, which the protocol sends only once. A range that was cut short gets keys
+ * that throw, because failing the request would hide that its writes were applied.
+ */
+export function completeResults({ header, results }: pb.TxnResponse): void {
   for (const result of results) {
     for (const response of Object.values(result)) Object.assign(response, { header, revision: header.revision });
-    if (result.txn !== undefined) shareHeader(result.txn);
+    if (result.range?.more && result.range.kvs.length === 0)
+      Object.defineProperty(result.range, "kvs", { get: cutShort });
+    if (result.txn !== undefined) completeResults(result.txn);
   }
+}
+
+function cutShort(): never {
+  const message =
+    "the range does not fit into the response of the transaction, whose other results are valid: " +
+    "set a smaller limit, or read the range outside the transaction, at its revision";
+  throw new DEngineError("InvalidArgument", "notApplied", message);
 }

@@ -5,7 +5,6 @@ import * as pb from "./generated/messages.js";
 import { stoppable } from "./iteration.js";
 import { checked } from "./names.js";
 import type { CallOptions } from "./options.js";
-import { whenAccepted } from "./queue.js";
 import type { Resource } from "./scope.js";
 import { onAbort } from "./signals.js";
 
@@ -88,7 +87,7 @@ export class Watch implements AsyncIterable<pb.Update>, AsyncDisposable {
 
   async *#updates(): AsyncGenerator<pb.Update, void, undefined> {
     try {
-      for (;;) yield await whenAccepted(() => this.next());
+      for (;;) yield await this.next();
     } catch (error) {
       if (!this.#isClosed || this.#signal?.aborted) throw error;
     } finally {

@@ -1,6 +1,7 @@
 /** The adapters in one process. tests/external/adapters has them in several, with faults. */
 
 import assert from "node:assert/strict";
+import { EventEmitter, once } from "node:events";
 import { test } from "node:test";
 import { setTimeout as pause } from "node:timers/promises";
 import { OnceCoordinator } from "d-engine/node-cron";
@@ -105,16 +106,15 @@ for (const signal of ["SIGKILL", "SIGTERM"]) {
 
 test("a task of node-cron overlaps, or is skipped with a warning", async () => {
   for (const noOverlap of [false, true]) {
-    const client = cluster.client();
+    const warnings = new EventEmitter();
+    const client = cluster.client({ logger: { info: quiet, warn: (text) => warnings.emit("warning", text) } });
     await client.once("long", new Date(1), { ttlMs: 600_000 });
-    const warnings: string[] = [];
-    const runCoordinator = new OnceCoordinator(client, {
-      overlap: true,
-      logger: { warn: (text) => warnings.push(text) },
-    });
+    const warned = once(warnings, "warning");
+    const runCoordinator = new OnceCoordinator(client, { overlap: true, logger: { warn: assert.fail } });
     const task = schedule("0 0 29 2 *", quiet, { name: "long", distributed: true, noOverlap, runCoordinator });
     const won = await runCoordinator.shouldRun("long:2020-01-01T00:00:00.000Z", 600_000).finally(() => task.destroy());
-    assert.deepEqual([won, warnings.length], noOverlap ? [false, 1] : [true, 0]);
+    assert.equal(won, !noOverlap);
+    if (noOverlap) assert.match((await inTime("a warning", warned))[0], /long/);
   }
 });
 

@@ -4,12 +4,10 @@ import assert from "node:assert/strict";
 import { getEventListeners, once } from "node:events";
 import { Readable } from "node:stream";
 import { describe, test } from "node:test";
-import { Client, Condition, DEngineError, ERROR_NUMBERS, FencingToken, Operation, type Txn, version } from "d-engine";
+import { Client, Condition, DEngineError, FencingToken, Operation, type Txn, version } from "d-engine";
 import { TestCluster } from "d-engine/testing";
-import { cli, collect, inTime, sharedCluster } from "./support.js";
+import { cli, collect, inTime, sharedCluster, untyped } from "./support.js";
 
-/** Lets a test pass what a JavaScript program can. */
-const untyped = (value: unknown): never => value as never;
 /** A lock of a test must not expire on a busy machine. */
 const ttlMs = 600_000;
 /** For the wait after a release, which a busy machine may finish in the background. */
@@ -127,39 +125,6 @@ describe("with one node", () => {
     assert.equal(await client.count({ prefix: "" }), 2);
   });
 
-  test("an unknown option that asks for another result is rejected", async () => {
-    const client = cluster.client();
-    for (const request of [
-      () => client.increment("key", 1, untyped({ max: 1, ttl: 1000 })),
-      () => client.increment("key", 1, untyped({ maximum: 0 })),
-      () => client.put("key", "", untyped({ lease_id: 1n })),
-      () => client.put("key", "", untyped({ NX: true })),
-      () => client.put("key", "", untyped({ ifNotExists: true })),
-      () => client.compareAndSwap("key", null, "", untyped({ ttlMs })),
-      () => client.get("key", untyped({ rev: 1n })),
-      () => client.deleteRange({ prefix: "" }, untyped({ limit: 1 })),
-      () => collect(client.range({ prefix: "" }, untyped({ reverse: true }))),
-      () => client.watch("key", untyped({ startRevision: 1n })),
-      () => client.watchFromSnapshot("key", untyped({ noPuts: true })),
-      () => client.withLock("job", () => {}, untyped({ timeout: 1000 })),
-      () => client.election("job").campaign("", untyped({ permits: 2 })),
-      async () => Operation.put("key", "", untyped({ ttl: 1000 })),
-      async () => Operation.range("key", untyped({ revision: 1n })),
-    ]) {
-      await assert.rejects(request, { code: "InvalidArgument", message: /has no option/ }, `${request}`);
-    }
-    assert.equal(await client.count({ prefix: "" }), 0);
-  });
-
-  test("any other unknown option causes one warning", async (t) => {
-    const client = cluster.client();
-    const { mock } = t.mock.method(process, "emitWarning", () => {});
-    const shared = { consistency: "linearizable", ttl: undefined, timeoutMs } as const;
-    await Promise.all([client.put("a", "", shared), client.put("b", "", shared), client.get("a", shared)]);
-    assert.equal(mock.callCount(), 1);
-    assert.match(`${mock.calls[0]?.arguments[0]}`, /put has no option "consistency"/);
-  });
-
   test("the stack of an error leads to the caller", async () => {
     const client = cluster.client();
     async function theCaller(): Promise<void> {
@@ -179,16 +144,6 @@ describe("with one node", () => {
       if (seen.push(kv) === 1) await client.delete("e");
     }
     assert.equal(keysOf(seen), "abcde");
-  });
-
-  test("a page has its revision, and the start of the next page", async () => {
-    const client = cluster.client();
-    await client.put("a", "");
-    const { revision } = await client.put("b", "");
-    await client.delete("b");
-    const first = await client.rangePage({ prefix: "" }, { limit: 1, revision });
-    const second = await client.rangePage({ start: first.next }, { revision: first.revision });
-    assert.deepEqual([first.more, second.kvs.map(({ key }) => `${key}`), second.more], [true, ["b"], false]);
   });
 
   test("a prefix may end with 0xff", async () => {
@@ -221,7 +176,7 @@ describe("with one node", () => {
       outcome: "notApplied",
       cause: "enough",
     });
-    assert.equal(await client.count("key"), 0);
+    assert.equal(await client.count({ key: "key" }), 0);
   });
 
   test("a watch loses nothing to a timeout or a cancellation, and ends with its loop", async () => {
@@ -266,7 +221,7 @@ describe("with one node", () => {
   });
 
   test("a watch that has ended with an error removes its listener", async () => {
-    const client = cluster.client();
+    const client = cluster.closable();
     const { signal } = new AbortController();
     const watch = await client.watch("key", { signal });
     await client.close();
@@ -284,7 +239,7 @@ describe("with one node", () => {
     assert.equal(cache.get("settings/b")?.value.toString(), "2");
     assert.deepEqual([cache.range().length, cache.get("settings/"), cache.revision >= revision], [2, undefined, true]);
     cache.close();
-    assert.deepEqual([cache.state, cache.error, cache.isLoaded], ["ended", undefined, false]);
+    assert.deepEqual([cache.state, cache.error?.code, cache.isLoaded], ["ended", "Closed", false]);
     assert.throws(() => cache.get("settings/b"), { code: "Closed" });
   });
 
@@ -293,7 +248,7 @@ describe("with one node", () => {
     const first = await client.lock("job", { ttlMs });
     {
       await using _ = first;
-      assert.equal(await client.tryLock("job"), undefined);
+      await assert.rejects(client.lockNow("job"), { code: "Locked" });
       assert.ok((await client.txn({ compare: [first.stillHeld] })).succeeded);
     }
     assert.deepEqual([first.isHeld, first.signal.reason.code], [false, "Closed"]);
@@ -316,33 +271,26 @@ describe("with one node", () => {
     assert.equal((await client.get(lock.stillHeld.key)).value?.toString(), "host1");
   });
 
-  test("a full queue neither hides the loss of a lease nor ends an observer", async (t) => {
-    const client = cluster.client();
-    const observer = client.election("primary").observe();
+  test("a full queue hides no loss, fails no release, and ends no observer", async () => {
+    const client = cluster.closable();
+    const observer = client.election("observed").observe();
     await observer.next();
-    await using _ = await client.election("primary").campaign("one", { ttlMs });
-    const { prototype } = require("./dist/native.js").addon.NativeClient;
-    const { holdState, submit } = prototype;
-    let isFull = false;
-    t.mock.method(prototype, "submit", function (this: unknown, ...args: unknown[]): void {
-      if (isFull) throw { code: `${ERROR_NUMBERS.QueueFull}` };
-      submit.apply(this, args);
-    });
-    const granted = client.keepLease(ttlMs);
-    // The request is submitted by then, and the wait for the loss is not.
-    await Promise.resolve();
-    isFull = true;
-    const { signal } = await granted;
-    const elected = observer.next();
-    await new Promise(setImmediate);
-    t.mock.method(prototype, "holdState", function (this: unknown, handle: number): string {
-      return isFull ? "expired" : holdState.call(this, handle);
-    });
-    await inTime("the loss of the lease", once(signal, "abort")).finally(() => {
-      isFull = false;
-    });
+    const [revoked, released] = [await client.lock("revoked", { ttlMs }), await client.lock("released", { ttlMs })];
+    const cache = await client.cache("idle");
+    // These waits never end. They come in batches, so that the last ones take every place that is left.
+    let rejected = 0;
+    for (let size = 4096; size >= 1; size /= 2) {
+      for (const before = rejected; rejected === before; await new Promise(setImmediate)) {
+        for (let count = 0; count < size; count++) cache.waitFor(2n ** 62n).catch(() => rejected++);
+      }
+    }
+    await assert.rejects(client.get("key"), { code: "QueueFull", message: /send fewer/ });
+    const [elected, lost, other] = [observer.next(), once(revoked.signal, "abort"), cluster.closable()];
+    await Promise.all([other.election("observed").campaign("one", { ttlMs }), other.revokeLease(revoked.lease)]);
+    await inTime("the loss of the lock", lost);
+    await released.release({ timeoutMs });
     assert.equal((await elected).value?.value.toString(), "one");
-    await observer.return();
+    await Promise.all([client.close({ timeoutMs: 0 }), other.close()]);
   });
 
   test("the loss of a lock aborts its signal and fails withLock", async () => {
@@ -379,12 +327,12 @@ describe("with one node", () => {
     const scheduled = new Date();
     const run = await client.once("report", scheduled, { ttlMs });
     assert.ok(run.won);
-    await run.finish(undefined, { signal: AbortSignal.abort(), timeoutMs });
+    await run.finish({ signal: AbortSignal.abort(), timeoutMs });
     assert.equal((await client.once("report", scheduled)).record.status, "succeeded");
   });
 
   test("a loop over the states of a registration ends with its iterator, its signal or its client", async () => {
-    const client = cluster.client();
+    const client = cluster.closable();
     const registration = await client.register("a", "one", { ttlMs });
     const stop = new AbortController();
     const [left, closed] = [registration.states(), registration.states()];
@@ -421,7 +369,7 @@ describe("with one node", () => {
   });
 
   test("close lets requests finish, aborts the signal of a lock and rejects later requests", async () => {
-    const client = cluster.client();
+    const client = cluster.closable();
     const lock = await client.lock("job", { ttlMs });
     const [put, aborted] = [client.put("key", ""), inTime("the end of the lock", once(lock.signal, "abort"))];
     await Promise.all([client.close({ timeoutMs: 60_000 }), put, aborted]);
@@ -498,19 +446,6 @@ test("a range outlasts a compaction only with throughCompaction", async () => {
   }
   await assert.rejects(readSlowly(false), { code: "Compacted" });
   assert.deepEqual(await readSlowly(true), ["b old", "c new"]);
-});
-
-test("a cache throws once its permission is revoked", async () => {
-  await using cluster = await TestCluster.start();
-  for (const user of ["root", "app"]) cli(cluster, `user add ${user} --new-password-file password --role root`);
-  cli(cluster, "auth enable", "root");
-  await assert.rejects(cluster.client().get("key"), { code: "Unauthenticated", isPermissionDenied: false });
-  const cache = await cluster.client({ user: "app", password: "sesame" }).cache("key");
-  cli(cluster, "user revoke-role app root", "root");
-  cli(cluster, "kv put key new", "root");
-  await assert.rejects(cache.waitFor(2n ** 62n, { timeoutMs: 60_000 }));
-  assert.throws(() => cache.get("key"), { code: "FailedPrecondition", isPermissionDenied: true });
-  assert.deepEqual([cache.state, cache.error?.isPermissionDenied], ["ended", true]);
 });
 
 test("a cluster that cannot start says why", async () => {

@@ -14,17 +14,18 @@ const clients = new Map<string, d.Client>();
 const calls = new Map<number, AbortController>();
 const opened: Json[] = [undefined];
 /** What ends the block of something that is held, and returns the outcome of the block. */
-const blocks = new Map<d.Held, (failure?: Error) => Promise<void>>();
+const blocks = new Map<d.Leased, (failure?: Error) => Promise<void>>();
 /** Continues the body of a block. */
-const bodies = new Map<d.Held, AsyncResource>();
+const bodies = new Map<d.Leased, AsyncResource>();
 
 const bytes = (text = ""): Buffer => Buffer.from(text, "latin1");
 const big = (number?: number | string): bigint | undefined => (number === undefined ? undefined : BigInt(number));
-const keys = (args: Json): d.Keys => ({ start: bytes(args.start), end: bytes(args.end) });
+const keys = ({ all, prefix, start, end }: Json): d.Keys =>
+  all ? { all } : prefix === undefined ? { start: bytes(start), end: bytes(end) } : { prefix: bytes(prefix) };
 const camel = (name: string): Json => name.replace(/_(.)/g, (_, letter: string) => letter.toUpperCase());
 const snake = (name: string): string => name.replace(/[A-Z]/g, (letter) => `_${letter.toLowerCase()}`);
 const keep = (resource: unknown): number => opened.push(resource) - 1;
-const held = (lock: d.Lock): Json => ({ handle: keep(lock), ...lock.token, lease: lock.lease });
+const held = (lock: d.Lock | d.JobRun): Json => ({ handle: keep(lock), ...lock.token, lease: lock.lease });
 
 /** Runs `work` in the span of a `traceparent` header, if there is one. */
 function inSpan<T>(traceparent: string | undefined, work: () => T): T {
@@ -36,7 +37,7 @@ function inSpan<T>(traceparent: string | undefined, work: () => T): T {
 }
 
 /** Starts a block such as `withLock`, and returns what it holds. */
-function enter<H extends d.Held>(block: (work: d.Work<H, void>) => Promise<void>): Promise<H> {
+function enter<H extends d.Leased>(block: (work: d.Work<H, void>) => Promise<void>): Promise<H> {
   return new Promise((entered, failed) => {
     const outcome = block(
       (held) =>
@@ -56,7 +57,7 @@ function enter<H extends d.Held>(block: (work: d.Work<H, void>) => Promise<void>
 }
 
 /** Waits for the signal alone, since every question to `held` would bring the signal up to date. */
-async function lost(held: d.Held, call: d.CallOptions): Promise<void> {
+async function lost(held: d.Leased, call: d.CallOptions): Promise<void> {
   const { signal } = held;
   const timeout = call.timeoutMs === undefined ? [] : [AbortSignal.timeout(call.timeoutMs)];
   const signals = [signal, call.signal ?? signal, ...timeout];
@@ -74,7 +75,7 @@ async function lead(client: d.Client, args: Json, signal: AbortSignal | undefine
     if (step === "fail") throw new Error("planned failure");
     if (step === "finish") return true;
     if (!stop.aborted) await once(stop, "abort");
-    throw stop.reason;
+    return true;
   }
   try {
     const election = client.election(bytes(args.name));
@@ -96,7 +97,9 @@ function tokens(args: Json): Json {
 }
 
 /** The arguments that the client does not take as options. */
-const POSITIONAL = "key keys value start end expected delta name now block traceparent scheduledMs".split(" ");
+const POSITIONAL = "key keys value start end prefix all expected delta name now block traceparent scheduledMs".split(
+  " ",
+);
 
 /** The arguments as options of the client. */
 function optionsOf(args: Json): Json {
@@ -104,7 +107,9 @@ function optionsOf(args: Json): Json {
   for (const name of ["lease", "revision", "minRevision", "fromRevision", "min", "max"])
     options[name] = big(options[name]);
   for (const name of POSITIONAL) delete options[name];
-  return { ...options, ttlMs: args.ttl_ms || undefined, consistency: args.consistency || undefined };
+  // The client rejects an option that the method lacks, even without a value.
+  const all = { ...options, ttlMs: args.ttl_ms || undefined, consistency: args.consistency || undefined };
+  return Object.fromEntries(Object.entries(all).filter(([, value]) => value !== undefined));
 }
 
 function txnOf({ compare = [], then = [], otherwise = [] }: Json): d.Txn {
@@ -119,7 +124,8 @@ function txnOf({ compare = [], then = [], otherwise = [] }: Json): d.Txn {
     if (name === "txn") return d.Operation.txn(txnOf(args));
     if (name === "put") return d.Operation.put(bytes(args.key), bytes(args.value), optionsOf(args));
     if (name === "increment") return d.Operation.increment(bytes(args.key), args.delta, optionsOf(args));
-    return d.Operation[camel(name) as "range"](name.endsWith("range") ? keys(args) : bytes(args.key), optionsOf(args));
+    if (name.endsWith("range")) return d.Operation[camel(name) as "range"](keys(args), optionsOf(args));
+    return d.Operation[name as "delete"](bytes(args.key), optionsOf(args));
   };
   return { compare: compare.map(condition), then: then.map(operation), otherwise: otherwise.map(operation) };
 }
@@ -154,6 +160,10 @@ async function request(client: d.Client, name: string, args: Json, call: d.CallO
       for await (const kv of client.range(keys(args), options)) kvs.push(kv);
       return { kvs };
     },
+    range_page: async () => {
+      const { kvs, cursor = "" } = await client.rangePage(keys(args), options);
+      return { kvs, cursor };
+    },
     count: async () => ({ count: await client.count(keys(args), options) }),
     delete: async () => revised(await client.delete(key, options)),
     delete_range: async () => revised(await client.deleteRange(keys(args), options)),
@@ -187,13 +197,21 @@ async function request(client: d.Client, name: string, args: Json, call: d.CallO
       return { handle: keep(lease), lease: lease.id, ttlMs: lease.ttlMs };
     },
     lock: async () => {
+      if (args.block && args.now) {
+        const scope = async (work: d.Work<d.Lock, void>): Promise<void> => {
+          await using lock = await client.lockNow(bytes(args.name), options);
+          await work(lock);
+        };
+        return held(await enter(scope));
+      }
       if (args.block) return held(await enter((work) => client.withLock(bytes(args.name), work, options)));
-      if (args.permits && !args.now) return held(await client.semaphore(bytes(args.name), args.permits, options));
+      const { permits, ...others } = options;
+      if (permits && !args.now) return held(await client.semaphore(bytes(args.name), permits, others));
       return held(await client[args.now ? "lockNow" : "lock"](bytes(args.name), options));
     },
     campaign: async () => {
       const election = client.election(bytes(args.name));
-      if (args.block) return held(await enter((work) => election.lead(value, work, options)));
+      if (args.block) return held(await enter((work) => election.withLeadership(value, work, options)));
       return held(await election.campaign(value, options));
     },
     lead: () => lead(client, args, call.signal),
@@ -221,12 +239,14 @@ async function request(client: d.Client, name: string, args: Json, call: d.CallO
       return { present: leader !== undefined, value: leader?.value ?? "", epoch: 0, revision: 0, ...leader?.token };
     },
     lost: () => lost(resource, call),
+    stopped: () => lost(resource, call),
     state: async () => ({
       held: !resource.signal.aborted,
       state: snake(resource.state === "lost" ? resource.lossReason : resource.state),
     }),
     token: async () => tokens(args),
-    release: () => blocks.get(resource)?.() ?? resource[resource instanceof d.Registration ? "close" : "release"](call),
+    release: () =>
+      blocks.get(resource)?.() ?? (resource.close ?? resource.abandon ?? resource.release).call(resource, call),
     register: async () => ({ handle: keep(await client.register(key, value, options)) }),
     update: () => resource.update(value),
     wait_registered: () => resource.waitRegistered(call),
@@ -234,12 +254,15 @@ async function request(client: d.Client, name: string, args: Json, call: d.CallO
       let { state } = resource;
       if (args.until) for await (state of resource.states(call)) if (state === args.until) break;
       const { error }: d.Registration = resource;
-      return { state, code: error ? d.ERROR_NUMBERS[error.code] : 0 };
+      return { state, code: error?.number ?? 0 };
     },
     cache: async () => ({ handle: keep(await client.cache(keys(args), options)) }),
     cached: async () => {
       if (args.wait) await resource.waitLoaded(call);
-      return { kvs: resource.range(), loaded: resource.isLoaded };
+      return {
+        kvs: args.key === undefined ? resource.range() : [resource.get(key) ?? []].flat(),
+        loaded: resource.isLoaded,
+      };
     },
     watch_cache: async () => ({ handle: keep(await resource.watch(call)) }),
   };
@@ -250,14 +273,18 @@ async function request(client: d.Client, name: string, args: Json, call: d.CallO
 
 async function execute({ id, do: name, client: clientName, timeout_ms, with: args = {} }: Json): Promise<Json> {
   const client = clients.get(clientName) as d.Client;
-  if (name === "hello") return { schema: 1, can: ["cancel", "lead", "lease_id", "without_session"] };
+  if (name === "hello")
+    return { schema: 1, can: ["cancel", "lead", "lease_id", "namespace", "stop", "without_session"] };
   if (name === "exit") process.exit(0);
   if (name === "open") {
     const { endpoints, call_timeout_ms, only_endpoints, without_session, tls, user, password } = args;
     const files = { tlsCaFile: tls?.ca_file, tlsCertFile: tls?.cert_file, tlsKeyFile: tls?.key_file };
     const options = { endpoints, onlyEndpoints: only_endpoints, sessions: !without_session, user, password, ...files };
     const [callTimeoutMs, followRestore] = [call_timeout_ms || undefined, args.follow_restore];
-    clients.set(clientName, new d.Client({ ...options, callTimeoutMs, followRestore }));
+    const all = { ...options, callTimeoutMs, followRestore };
+    clients.set(clientName, args.connect ? await d.Client.connect(all) : new d.Client(all));
+  } else if (name === "close" && args.namespace !== undefined) {
+    await using _ = client.namespace(bytes(args.namespace));
   } else if (name === "close") {
     const close = (): Promise<boolean> => client.close({ timeoutMs: args.within_ms });
     await (bodies.get(opened[args.inside])?.runInAsyncScope(close) ?? close());
@@ -291,7 +318,7 @@ async function respond(line: string): Promise<void> {
   } catch (error) {
     if (!(error instanceof d.DEngineError)) throw error;
     const { message, revision = 0, isPermissionDenied: permissionDenied } = error;
-    const [code, outcome] = [d.ERROR_NUMBERS[error.code], { notApplied: 1, applied: 2, unknown: 3 }[error.outcome]];
+    const [code, outcome] = [error.number, { notApplied: 1, applied: 2, unknown: 3 }[error.outcome]];
     console.log(encode({ id: command.id, error: { code, outcome, revision, permissionDenied, message } }));
   }
   calls.delete(command.id);

@@ -93,6 +93,11 @@ describe("with one node", () => {
     assert.equal(await client.election("relay").leader(), undefined);
   });
 
+  testProgram("Run a job once", 1, async (file) => {
+    await prints(["sending the invoices"])(file);
+    await prints(["skipped: taken"])(file);
+  });
+
   testProgram("Handle errors", 1, prints(["written"]));
 
   testProgram("Test your application", 1, async (file) => {

@@ -16,7 +16,7 @@ async function stopped({ signal }: Held): Promise<void> {
 describe("with one node", () => {
   const cluster = sharedCluster();
 
-  for (const method of ["keepLeading", "lead"]) {
+  for (const method of ["keepLeading", "withLeadership"]) {
     test(`a leader in ${method} exits with 0 at SIGTERM, and its successor does not wait for the TTL`, async () => {
       const script = `
         const client = new (require("d-engine").Client)({ callTimeoutMs: 60000 });
@@ -24,7 +24,7 @@ describe("with one node", () => {
         client.election("${method}").${method}("", async ({ signal }) => {
           console.log("leading");
           await require("node:events").once(signal, "abort");
-          ${method === "lead" ? "" : "signal.throwIfAborted();"}
+          ${method === "withLeadership" ? "" : "signal.throwIfAborted();"}
         }, { ttlMs: ${ttlMs} });`;
       using leader = new Program(cluster.endpoints(), "--eval", script);
       assert.equal(await leader.line(), "leading");
@@ -35,7 +35,7 @@ describe("with one node", () => {
   }
 
   test("a block that closing has cancelled fails with the true reason", async () => {
-    const client = cluster.client();
+    const client = cluster.closable();
     const work = async (lock: Held): Promise<void> => {
       void client.close({ timeoutMs: 60_000 });
       await stopped(lock);
@@ -46,7 +46,7 @@ describe("with one node", () => {
   });
 
   test("a run that ends after its client was closed does not pass for recorded", async () => {
-    const client = cluster.client();
+    const client = cluster.closable();
     const run = await client.once("report", new Date(), { ttlMs });
     assert.ok(run.won);
     await assert.rejects(

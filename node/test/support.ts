@@ -8,18 +8,33 @@ import { join } from "node:path";
 import { createInterface } from "node:readline";
 import type { Readable } from "node:stream";
 import { after, before } from "node:test";
-import type { Client } from "d-engine";
+import type { Client, ClientOptions } from "d-engine";
 import { TestCluster } from "d-engine/testing";
 
-/** Runs one node for the tests of a file. `client` gives each test a namespace of its own. */
-export function sharedCluster(): { readonly endpoints: () => readonly string[]; readonly client: () => Client } {
+interface SharedCluster {
+  endpoints(): readonly string[];
+  /** A new namespace of a new client. */
+  client(options?: ClientOptions): Client;
+  /** A new client that a test can close, without a namespace. */
+  closable(): Client;
+}
+
+/** Lets a test pass what a JavaScript program can. */
+export const untyped = (value: unknown): never => value as never;
+
+/** Runs one node for the tests of a file. */
+export function sharedCluster(): SharedCluster {
   let cluster: TestCluster;
   let namespaces = 0;
   before(async () => {
     cluster = await TestCluster.start();
   });
   after(() => cluster.close());
-  return { endpoints: () => cluster.endpoints, client: () => cluster.client().namespace(`${++namespaces}/`) };
+  return {
+    endpoints: () => cluster.endpoints,
+    client: (options) => cluster.client(options).namespace(`${++namespaces}/`),
+    closable: () => cluster.client(),
+  };
 }
 
 /** Runs a command of the CLI. Every password is "sesame". */

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use d_engine_bridge::messages::{Opened, key_value};
-use d_engine_bridge::{BridgeError, ClientCore, Core as _, OpenError, Options, Submitter, codes};
+use d_engine_bridge::messages::{EndBlock, Opened, key_value};
+use d_engine_bridge::{BridgeError, ClientCore, Core as _, OpenError, Options, Submitter};
 use d_engine_client::{CacheState, KeyRange, Revision};
 use napi::bindgen_prelude::{Buffer, BufferSlice, Function};
 use napi::threadsafe_function::{ThreadsafeCallContext, ThreadsafeFunctionCallMode};
@@ -77,13 +77,13 @@ impl NativeClient {
         self.shared.queue.submit(operations).map_err(|error| rejected(&error))
     }
 
-    /// Begins to close the client. `inside` has the handles of the blocks that the caller is in.
+    /// Begins to close the client, by default with the usual timeout. `inside` has the handles of the blocks that the caller is in.
     #[napi]
-    pub fn close(&self, timeout_ms: f64, inside: Vec<i64>) {
+    pub fn close(&self, timeout_ms: Option<f64>, inside: Vec<i64>) {
         let inside: Vec<u64> = inside.into_iter().map(i64::cast_unsigned).collect();
         let shared = Arc::clone(&self.shared);
         let close = async move {
-            let finished = shared.core.close_inside(duration(timeout_ms), &inside).await;
+            let finished = shared.core.close_inside(timeout_ms.map(duration), &inside).await;
             shared.interrupted.fetch_or(!finished, Ordering::SeqCst);
             shared.queue.close();
         };
@@ -109,19 +109,20 @@ impl NativeClient {
         self.shared.core.detach(handle.cast_unsigned());
     }
 
-    /// Begins a block, for which closing the client waits. False if the resource is no longer held.
+    /// Begins a block, for which closing the client waits. Returns an encoded `OperationError` if the resource is no
+    /// longer held.
     #[must_use]
     #[napi]
-    pub fn begin_work(&self, handle: i64) -> bool {
-        self.shared.core.begin_work(handle.cast_unsigned()).is_none()
+    pub fn begin_work(&self, handle: i64) -> Option<Buffer> {
+        self.shared.core.begin_work(handle.cast_unsigned()).map(|error| error.encode_to_vec().into())
     }
 
-    /// Ends the block, if there is one, and releases in the background what is not released yet. Returns an encoded
-    /// `OperationError` if the resource was lost, but not if a closing client has only told its work to stop.
+    /// Ends a block with the fields of an `EndBlock`, and releases in the background. Returns an encoded `Verdict`.
     #[must_use]
     #[napi]
-    pub fn end_work(&self, handle: i64) -> Option<Buffer> {
-        self.shared.core.end_work(handle.cast_unsigned()).map(|error| error.encode_to_vec().into())
+    pub fn end_block(&self, handle: i64, end: i32, error: String, candidate: i64) -> Buffer {
+        let (handle, candidate) = (handle.cast_unsigned(), candidate.cast_unsigned());
+        self.shared.core.end_block(EndBlock { handle, end, error: error.into(), candidate }).encode_to_vec().into()
     }
 
     /// Takes the next log record, an encoded `Noticed`. It also works after the queue has closed.
@@ -159,18 +160,41 @@ impl NativeClient {
         self.shared.core.cursor(handle.cast_unsigned()).map_or(0, Revision::get)
     }
 
-    /// Reads the keys of a cache from `start` to `end`. Returns an encoded `Opened`, which is empty for a closed cache.
+    /// Reads a key of a cache. Returns an encoded `Opened`, with the key if it exists, or with a failure.
     ///
     /// # Errors
     /// JavaScript has no memory for the result.
     #[napi]
-    pub fn cached<'env>(&self, env: &'env Env, handle: i64, start: &[u8], end: &[u8]) -> Result<BufferSlice<'env>> {
-        let read = self.shared.core.cache(handle.cast_unsigned()).map(|cache| {
-            let (failure, view) = (codes::cache_failure(&cache), cache.view());
-            let kvs = view.range(&KeyRange::between(start.to_vec(), end.to_vec())).cloned().map(key_value).collect();
-            Opened { revision: view.revision().get(), kvs, failure, ..Opened::default() }
-        });
-        BufferSlice::copy_from(env, read.unwrap_or_default().encode_to_vec())
+    pub fn cache_get<'env>(&self, env: &'env Env, handle: i64, key: &[u8]) -> Result<BufferSlice<'env>> {
+        let read = match self.shared.core.cache_get(handle.cast_unsigned(), key) {
+            Ok((_, kv)) => Opened { kvs: kv.into_iter().map(key_value).collect(), ..Opened::default() },
+            Err(error) => Opened { failure: Some(error), ..Opened::default() },
+        };
+        BufferSlice::copy_from(env, read.encode_to_vec())
+    }
+
+    /// Reads the keys of a cache from `start` to `end`. Returns an encoded `Opened`, with the keys or with a failure.
+    ///
+    /// # Errors
+    /// JavaScript has no memory for the result.
+    #[napi]
+    pub fn cache_range<'a>(&self, env: &'a Env, handle: i64, start: &[u8], end: &[u8]) -> Result<BufferSlice<'a>> {
+        let read = self.shared.core.cached(handle.cast_unsigned(), &KeyRange::between(start.to_vec(), end.to_vec()));
+        BufferSlice::copy_from(env, read.encode_to_vec())
+    }
+
+    /// The encoded `OperationError` of a cache that has ended.
+    #[must_use]
+    #[napi]
+    pub fn cache_error(&self, handle: i64) -> Option<Buffer> {
+        self.shared.core.cache_error(handle.cast_unsigned()).map(|error| error.encode_to_vec().into())
+    }
+
+    /// The revision that a cache has reached; 0 once it is closed.
+    #[must_use]
+    #[napi]
+    pub fn cache_revision(&self, handle: i64) -> u64 {
+        self.shared.core.cache(handle.cast_unsigned()).map_or(0, |cache| cache.revision().get())
     }
 
     /// Whether a cache has loaded. False once it is closed.
@@ -227,7 +251,7 @@ impl Drop for NativeClient {
         // No JavaScript runs any more, so its blocks would never end.
         self.shared.core.abandon_work();
         // With no time for its requests, they would be interrupted, and the locks kept until they expire.
-        self.close(5000.0, Vec::new());
+        self.close(None, Vec::new());
     }
 }
 
