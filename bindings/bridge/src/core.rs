@@ -149,6 +149,13 @@ impl ClientCore {
         self.handles.hold_state(handle)
     }
 
+    /// Whether it was really lost. Unlike [`hold_state`](Self::hold_state), this ignores the loss by which a closing
+    /// client tells work to stop.
+    #[must_use]
+    pub fn is_lost(&self, handle: u64) -> bool {
+        self.handles.actual_state(handle).loss().is_some()
+    }
+
     /// The error of a lease, a lock or a leadership that was lost. `None` if it is held or was released.
     /// For a registration, the cause while it is superseded or has failed.
     #[must_use]

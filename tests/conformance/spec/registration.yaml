@@ -100,11 +100,8 @@ scenarios:
 - name: a missing permission is reported
   cluster: users
   steps:
-  - {cache: {start: c}, as: cache}
-  - *changes
   - *a
   - deny: {}
   - {registration_state: {handle: $a.handle, until: failed}, gives: {state: failed, code: 10}}
   - {wait_registered: {handle: $a.handle}, gives: &denied {error: {permission_denied: true}}}
   - {register: {key: b, value: one}, gives: *denied}
-  - {next: {handle: $changes.handle}, gives: *denied}

@@ -81,7 +81,7 @@ pub mod operation {
         #[prost(message, tag = "111")]
         AskLeader(super::Claim),
         /// Reads keys and watches them from the next revision on. The response is `Opened`. Only `range`, `previous` and
-        /// `progress` apply.
+        /// `progress` may be set.
         #[prost(message, tag = "112")]
         WatchFromSnapshot(super::OpenWatch),
         /// Keeps a local copy of keys, which `ClientCore::cache` reads. The response is `Opened`.

@@ -381,6 +381,11 @@ impl Handles {
         create: OpenWatch,
         timeout: Option<Duration>,
     ) -> Result<ClientReply, ResourceError> {
+        if create.no_puts && create.no_deletes {
+            return Err(ResourceError::Invalid(
+                "a watch cannot omit both puts and deletions: remove one of the options",
+            ));
+        }
         let mut watch = client.watch_range(interval(create.range.unwrap_or_default()));
         if create.from_revision != 0 {
             watch = watch.from(Revision(create.from_revision));
@@ -407,6 +412,10 @@ impl Handles {
     }
 
     async fn watch_from_snapshot(&self, client: &Client, create: OpenWatch) -> Result<ClientReply, ResourceError> {
+        if create.from_revision != 0 || create.no_puts || create.no_deletes || create.keys_only {
+            let message = "a watch from a snapshot takes no start revision and no filter: remove that option";
+            return Err(ResourceError::Invalid(message));
+        }
         let mut watch = client.watch_from_snapshot(interval(create.range.unwrap_or_default()));
         if create.previous {
             watch = watch.previous();

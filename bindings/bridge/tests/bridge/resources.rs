@@ -312,3 +312,14 @@ async fn the_cursor_of_leases_leads_through_all_pages_up_to_the_limit() {
     let malformed = ClientRequest::LeasePage(LeasePage { request: None, cursor: "1-x-1".into() });
     assert_eq!(error(&ask(&core, malformed, None).await), Some(ErrorKind::InvalidArgument));
 }
+
+#[tokio::test]
+async fn a_watch_rejects_options_that_it_cannot_apply() {
+    let nodes = cluster(1);
+    let core = core_of(client(&[&nodes[0]], TIMEOUT));
+    let nothing = ClientRequest::Watch(OpenWatch { no_puts: true, no_deletes: true, ..OpenWatch::default() });
+    let filtered = ClientRequest::WatchFromSnapshot(OpenWatch { keys_only: true, ..OpenWatch::default() });
+    for request in [nothing, filtered] {
+        assert_eq!(error(&ask(&core, request, None).await), Some(ErrorKind::InvalidArgument));
+    }
+}
