@@ -231,10 +231,12 @@ async fn a_lock_and_a_campaign_wait_for_a_cluster_that_starts_later() {
         for _ in 0..2 {
             assert!(client.check_connection().await.unwrap_err().kind().is_outage());
         }
-        fake_store::start_at(1, &FakeStore::new(), &address)
+        let nodes = [fake_store::start_at(1, &FakeStore::new(), &address)];
+        fake_store::introduce(&nodes);
+        nodes
     };
     let all = async { tokio::join!(client.lock("l").acquire(), election.campaign("me"), starts) };
-    let (guard, leadership, _node) = soon("the lock and the leadership", all).await;
+    let (guard, leadership, _nodes) = soon("the lock and the leadership", all).await;
     assert!(guard.unwrap().is_held() && leadership.unwrap().is_leader());
 }
 

@@ -209,7 +209,7 @@ async fn holders_identify_themselves_and_locked_names_them() {
     held.release().await.unwrap();
 
     for set in ["", "mine"] {
-        let held = pool(&client, 1).label("unused").value(set).acquire().await.unwrap();
+        let held = pool(&client, 1).value(set).acquire().await.unwrap();
         assert_eq!(value(&held).await, set);
         held.release().await.unwrap();
     }
