@@ -5,11 +5,12 @@ pub mod src_client_api_28 {
 use d_engine::prelude::*;
 
 /// Counts how often it was called; the same code in both modes.
-async fn count<C: ClientApi>(client: &C) -> Result<u64, C::Error> {
+// Upgrade step: Rust: `ClientApi` is gone.
+async fn count(client: &Client) -> Result<u64, Error> {
     loop {
-        let before = client.get("calls").await?;
+        let before = client.get("calls").await?.into_value();
         let calls = before.as_deref().map_or(0, |text| String::from_utf8_lossy(text).parse().unwrap_or(0));
-        if client.compare_and_swap("calls", before, (calls + 1).to_string()).await? {
+        if client.compare_and_swap("calls", before, (calls + 1).to_string()).await?.succeeded {
             return Ok(calls + 1);
         }
     }
@@ -22,8 +23,8 @@ let file = directory.path().join("node.toml");
 std::fs::write(&file, format!("[cluster]\ndb_root_dir = {:?}", directory.path().join("db")))?;
 let engine = EmbeddedEngine::start_with(&file).await?;
 engine.wait_ready(std::time::Duration::from_secs(5)).await?;
-assert_eq!(count(&engine.client()).await?, 1);
-assert_eq!(count(&engine.client()).await?, 2);
+assert_eq!(count(&engine.connect().await?).await?, 1);
+assert_eq!(count(&engine.connect().await?).await?, 2);
 engine.stop().await?;
 Ok(()) }
 }
@@ -35,11 +36,12 @@ use d_engine::prelude::*;
 use std::time::Duration;
 
 /// Retries through elections, and returns an error that does not pass.
-async fn save<C: ClientApi>(client: &C) -> Result<(), C::Error> {
+// Upgrade step: Rust: `ClientApi` is gone.
+async fn save(client: &Client) -> Result<(), Error> {
     loop {
         match client.put("limit", "10").await {
             Err(error) if error.is_retryable() => tokio::time::sleep(Duration::from_millis(100)).await,
-            done => return done,
+            done => return done.map(drop),
         }
     }
 }
@@ -417,9 +419,10 @@ pub fn main() { run(async |client| {
 let uploads = client.semaphore("locks/uploads", 2);
 let first = uploads.clone().acquire().await?;
 let _second = uploads.clone().acquire().await?;
-assert!(uploads.clone().try_acquire().await?.is_none());
+// Upgrade step: Rust: `try_acquire` is gone.
+assert_eq!(uploads.clone().acquire_now().await.unwrap_err().kind(), d_engine_client::ErrorKind::Locked);
 first.release().await?;
-assert!(uploads.try_acquire().await?.is_some());
+let _third = uploads.acquire_now().await?;
 Ok(()) }) }
 }
 
@@ -695,7 +698,8 @@ use super::run;
 pub fn main() { run(async |client| {
 use std::time::Duration;
 
-client.put_with_ttl("cache/front-page", "<html>", Duration::from_millis(200)).await?;
+// Upgrade step: Rust: `put_with_ttl`, `through_outages` and `proclaim_by` are gone from the gRPC client.
+client.put("cache/front-page", "<html>").ttl(Duration::from_millis(200)).await?;
 let mut watch = client.watch("cache/front-page").await?;
 while client.get("cache/front-page").await?.into_value().is_some() {
     watch.next().await;
@@ -750,7 +754,8 @@ use d_engine_client::KeyRange;
 client.put("limits", "10").await?;
 client.put("limits/cpu", "2").await?;
 let limits = client.cache(KeyRange::key("limits")).await?;
-assert_eq!(limits.len(), 1);
+// Upgrade step: Rust: every read of a cache can fail.
+assert_eq!(limits.len()?, 1);
 Ok(()) }) }
 }
 
@@ -763,7 +768,8 @@ use d_engine_client::KeyRange;
 let services = client.cache(KeyRange::prefix("services/")).await?;
 let written = client.put("services/a", "10.0.0.1:80").await?.header.revision;
 services.wait_for(written).await?;
-assert!(services.get("services/a").is_some());
+// Upgrade step: Rust: every read of a cache can fail.
+assert!(services.get("services/a")?.is_some());
 Ok(()) }) }
 }
 
@@ -785,11 +791,13 @@ pub mod client_rust_src_watch_lazy_cache_12 {
 use super::run;
 pub fn main() { run(async |client| {
 let settings = client.cache_prefix("settings/").lazy();
-match settings.try_get("settings/theme") {
+// Upgrade step: Rust: every read of a cache can fail.
+match settings.get("settings/theme") {
     Ok(theme) => println!("the theme is {theme:?}"),
     Err(error) => println!("not ready: {error}"),
 }
-assert!(settings.loaded().await?.is_empty());
+settings.loaded().await?;
+assert!(settings.is_empty()?);
 Ok(()) }) }
 }
 
