@@ -1,6 +1,5 @@
 import dengine.Event;
 import dengine.Keys;
-import dengine.javaapi.CacheListener;
 import dengine.javaapi.CacheOptions;
 import dengine.javaapi.DEngineClient;
 
@@ -10,7 +9,7 @@ class Settings {
         // The cache waits for the cluster, and survives outages, compactions and restores.
         try (var client = DEngineClient.builder().followRestore(true).build();
                 var settings = client.cache(Keys.prefix(arguments[0]), CacheOptions.builder().lazy(true).build())) {
-            settings.addListener(CacheListener.resilient(Settings::print)).ended().join();
+            settings.addListener(Settings::print).ended().join();
         }
     }
 

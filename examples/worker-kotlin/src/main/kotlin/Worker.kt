@@ -2,8 +2,6 @@ import dengine.Client
 import dengine.Condition
 import dengine.Consistency
 import dengine.Operation
-import kotlinx.coroutines.runBlocking
-import kotlin.concurrent.thread
 import kotlin.time.Duration.Companion.seconds
 
 private val me = "worker ${ProcessHandle.current().pid()}"
@@ -13,7 +11,7 @@ suspend fun main(arguments: Array<String>) {
     val (job, steps) = arguments
     Client().use { client ->
         // After SIGTERM, another worker takes over at once. After a crash, it does so when the TTL has passed.
-        Runtime.getRuntime().addShutdownHook(thread(start = false) { runBlocking { client.shutdown() } })
+        Runtime.getRuntime().addShutdownHook(Thread(client::close))
         client.election("jobs/$job").keepLeading(value = me, ttl = 2.seconds) {
             println("$me leads")
             work(client, job, steps.toInt())

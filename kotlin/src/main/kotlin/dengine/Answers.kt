@@ -6,6 +6,7 @@ import dengine.internal.generated.DeleteRangeResponseMessage
 import dengine.internal.generated.FoundMessage
 import dengine.internal.generated.GetResponseMessage
 import dengine.internal.generated.KeyValueMessage
+import dengine.internal.generated.PageMessage
 import dengine.internal.generated.PutResponseMessage
 import dengine.internal.generated.RangeResponseMessage
 import dengine.internal.generated.ResponseHeaderMessage
@@ -48,7 +49,7 @@ public data class KeyValue internal constructor(
     val lease: Long,
 )
 
-/** The result of an operation, alone or within a transaction. */
+/** The result of an operation, alone or within a transaction. Later versions may add cases. */
 public sealed interface Response {
     /** Empty within a transaction, whose own header applies to all results. */
     public val header: Header
@@ -57,15 +58,13 @@ public sealed interface Response {
     public val revision: Long get() = header.revision
 }
 
-/** The result of a put, or of an increment within a transaction. */
+/** The result of a put. */
 public data class PutResponse internal constructor(
     override val header: Header,
     /** The key with its previous value, if it existed and `returnPrevious` was set. */
     val previous: KeyValue?,
     /** The lease that the key is now attached to, including a lease created for `ttl`, or 0 if there is none. */
     val lease: Long,
-    /** For [Operation.increment], the new value of the counter; [previous] and [lease] are then not reported. `null` for a put. */
-    val counter: Long?,
 ) : Response
 
 /** The result of a get. */
@@ -88,17 +87,36 @@ public data class GetManyResponse internal constructor(
     val values: List<Bytes?>,
 )
 
-/** A page of keys. */
+/** The result of a range read within a transaction. */
 public data class RangeResponse internal constructor(
     override val header: Header,
+    private val found: List<KeyValue>,
+    /** Whether the range has further keys. */
+    val more: Boolean,
+) : Response {
+    /**
+     * All keys of the range, up to its limit.
+     *
+     * @throws DEngineException with [ErrorKind.INVALID_ARGUMENT] if they did not fit into the response
+     */
+    val kvs: List<KeyValue>
+        get() {
+            if (!more || found.isNotEmpty()) return found
+            val text = "the range does not fit into the response of the transaction, whose other results are valid: " +
+                "set a smaller limit, or read the range outside the transaction, at its revision"
+            throw DEngineException(ErrorKind.INVALID_ARGUMENT, Outcome.NOT_APPLIED, text)
+        }
+}
+
+/** One page of a range: see [Client.rangePage]. */
+public data class RangePage internal constructor(
+    /** The responding node, and the revision that all pages reflect. */
+    val header: Header,
     /** The keys of this page. */
     val kvs: List<KeyValue>,
-    /** The number of keys, if only the count was requested. */
-    val count: Long?,
-    /** Whether there are further keys that did not fit. */
-    val more: Boolean,
-    internal val next: Bytes,
-) : Response
+    /** Where the next page begins, as opaque text that is safe in a URL. It is `null` on the last page. */
+    val cursor: String?,
+)
 
 /** The result of a deletion. */
 public data class DeleteResponse internal constructor(
@@ -146,7 +164,7 @@ internal fun Reader.keyValue(): KeyValue =
 internal fun List<Reader>.keyValues(): List<KeyValue> = map { it.keyValue() }
 
 internal fun Reader.put(): PutResponse =
-    PutResponseMessage(this).run { PutResponse(headerOf(header), previous?.keyValue(), lease, counter = null) }
+    PutResponseMessage(this).run { PutResponse(headerOf(header), previous?.keyValue(), lease) }
 
 internal fun Reader.get(): GetResponse = GetResponseMessage(this).run { GetResponse(headerOf(header), kv?.keyValue()) }
 
@@ -156,7 +174,10 @@ internal fun Reader.values(): GetManyResponse = ValuesMessage(this).run {
 }
 
 internal fun Reader.range(): RangeResponse =
-    RangeResponseMessage(this).run { RangeResponse(headerOf(header), kvs.keyValues(), count, more, next) }
+    RangeResponseMessage(this).run { RangeResponse(headerOf(header), kvs.keyValues(), more) }
+
+internal fun Reader.page(): RangePage =
+    PageMessage(this).run { RangePage(headerOf(header), kvs.keyValues(), cursor.ifEmpty { null }) }
 
 /** The replies for a key, an interval and a lease have the same fields: `deleted` of one key is 0 or 1. */
 internal fun Reader.delete(): DeleteResponse =
@@ -176,8 +197,7 @@ private fun Reader.result(): Response? {
         TxnResultField.GET -> message().get()
         TxnResultField.RANGE -> message().range()
         TxnResultField.DELETE, TxnResultField.DELETE_RANGE -> message().delete()
-        // Applications rely on the released subclasses of the sealed `Response` being all of them.
-        TxnResultField.INCREMENT -> message().increment().run { PutResponse(header, previous = null, lease = 0, counter = value) }
+        TxnResultField.INCREMENT -> message().increment()
         TxnResultField.TXN -> message().txn()
         else -> null
     }

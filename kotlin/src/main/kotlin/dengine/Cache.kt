@@ -1,6 +1,7 @@
 package dengine
 
 import dengine.internal.Proxyable
+import dengine.internal.Request
 import dengine.internal.generated.OperationField.REACH
 import dengine.internal.generated.OperationField.WATCH_CACHE
 import dengine.internal.generated.handle
@@ -15,8 +16,8 @@ import kotlin.time.Duration
  * The cache shows a committed state of these keys, which lags behind the cluster only by the time that changes take to arrive.
  * Use [waitFor] where a read has to include a certain revision, such as that of your own write.
  *
- * An error such as a revoked permission stops the updates until its cause is gone. Meanwhile [get] and
- * [range] throw that [error] instead of returning stale values. They also throw until a lazy cache has loaded, and after [close].
+ * A read either knows the answer or throws: while an [error] such as a revoked permission stops the updates, until a lazy cache
+ * has loaded, after the cache or its client was closed, and for keys outside the cached range.
  */
 @Proxyable
 public class Cache internal constructor(private val resource: Resource) : AutoCloseable {
@@ -31,10 +32,9 @@ public class Cache internal constructor(private val resource: Resource) : AutoCl
     /** The key with its value, or `null` if it does not exist. */
     public operator fun get(key: ByteArray): KeyValue? = range(Keys.key(key)).firstOrNull()
 
-    /** The keys in a range with their values, in byte order and all as of one revision. */
+    /** The keys in a range with their values, in byte order and all as of one revision. Default: all that are cached. */
     public fun range(keys: Keys = Keys.all()): List<KeyValue> {
         val found = copy.read(keys)
-        if (resource.closed) throw DEngineException(ErrorKind.CLOSED, Outcome.NOT_APPLIED, "the cache was closed")
         found.failure?.let { throw it }
         return found.kvs
     }
@@ -43,23 +43,25 @@ public class Cache internal constructor(private val resource: Resource) : AutoCl
     public val isLoaded: Boolean get() = copy.isLoaded
 
     /** The revision that the cache has reached; 0 before it has loaded, and once it was closed. */
-    public val revision: Long get() = copy.read(Keys.key(ByteArray(1))).revision
+    public val revision: Long get() = copy.revision
 
     /** Whether the cache receives changes at the moment. */
     public val state: CacheState get() = copy.state
 
-    /** Why the cache has ended or has not loaded. It is `null` in a later outage, and after the cache or client was closed. */
-    public val error: DEngineException? get() = copy.read(Keys.key(ByteArray(1))).failure
+    /** Why the [state] is [CacheState.ENDED]. It is `null` in the other states. */
+    public val error: DEngineException? get() = copy.error
 
     /**
-     * Returns the current keys, and a watch of the cache's later changes with the previous values. It sends no request. Unlike
-     * [Client.watch], it continues after a compaction, with the difference. Changes of a key are merged if the reader falls far
-     * behind. Once the cache has ended, the watch fails with the [error], or with [ErrorKind.CLOSED]. The watch keeps the cache
-     * from being garbage-collected. For a lazy cache, this first waits as [waitLoaded] does.
+     * Returns the current keys, and a watch of the cache's later changes with the previous values. It sends no request, but waits
+     * until the cache can be read, at most for [timeout] if that is set.
+     *
+     * Unlike [Client.watch], it continues after a compaction or an [error], with the difference. It fails only with
+     * [ErrorKind.CLOSED]. Changes of a key are merged if the reader falls far behind. The watch keeps the cache from being
+     * garbage-collected.
      */
-    public suspend fun watch(): SnapshotWatch {
-        if (isLoaded) error?.let { throw it }
-        return resource.client.open(WATCH_CACHE, null, { handle(resource.handle) }) { changes, opened ->
+    public suspend fun watch(timeout: Duration? = null): SnapshotWatch {
+        val request: Request = { handle(resource.handle) }
+        return resource.client.open(WATCH_CACHE, timeout, request) { changes, opened ->
             // From here on, the library keeps the cache for the watch.
             Reference.reachabilityFence(resource)
             SnapshotWatch(opened.revision, opened.kvs, Watch(changes, opened.revision))

@@ -14,7 +14,7 @@ import dengine.internal.generated.OperationField.INCREMENT
 import dengine.internal.generated.OperationField.KEEP_LEASE
 import dengine.internal.generated.OperationField.LAZY_CACHE
 import dengine.internal.generated.OperationField.LEASE_GRANT
-import dengine.internal.generated.OperationField.LEASE_LIST
+import dengine.internal.generated.OperationField.LEASE_PAGE
 import dengine.internal.generated.OperationField.LEASE_RENEW
 import dengine.internal.generated.OperationField.LEASE_REVOKE
 import dengine.internal.generated.OperationField.LEASE_TIME_TO_LIVE
@@ -23,16 +23,20 @@ import dengine.internal.generated.OperationField.MEMBERS
 import dengine.internal.generated.OperationField.ONCE
 import dengine.internal.generated.OperationField.PUT
 import dengine.internal.generated.OperationField.RANGE
+import dengine.internal.generated.OperationField.RANGE_PAGE
 import dengine.internal.generated.OperationField.REGISTER
 import dengine.internal.generated.OperationField.STATUS
 import dengine.internal.generated.OperationField.TXN
 import dengine.internal.generated.OperationField.WATCH
 import dengine.internal.generated.OperationField.WATCH_FROM_SNAPSHOT
+import dengine.internal.generated.PageMessage
+import dengine.internal.generated.RangeResponseMessage
 import dengine.internal.generated.compareAndSwapRequest
 import dengine.internal.generated.getManyRequest
 import dengine.internal.generated.getRequest
 import dengine.internal.generated.leaseGrantRequest
 import dengine.internal.generated.leaseListRequest
+import dengine.internal.generated.leasePage
 import dengine.internal.generated.leaseRenewRequest
 import dengine.internal.generated.leaseRevokeRequest
 import dengine.internal.generated.leaseTimeToLiveRequest
@@ -40,16 +44,22 @@ import dengine.internal.generated.openWatch
 import dengine.internal.generated.register
 import dengine.internal.nativeVersion
 import dengine.internal.ownDispatcher
+import kotlinx.coroutines.CancellationException
 import kotlinx.coroutines.CoroutineScope
+import kotlinx.coroutines.Deferred
 import kotlinx.coroutines.NonCancellable
 import kotlinx.coroutines.async
+import kotlinx.coroutines.currentCoroutineContext
 import kotlinx.coroutines.flow.Flow
 import kotlinx.coroutines.flow.emitAll
 import kotlinx.coroutines.flow.flow
+import kotlinx.coroutines.joinAll
+import kotlinx.coroutines.runBlocking
 import kotlinx.coroutines.withContext
 import java.time.Instant
+import kotlin.coroutines.CoroutineContext
+import kotlin.coroutines.EmptyCoroutineContext
 import kotlin.time.Duration
-import kotlin.time.Duration.Companion.seconds
 
 /**
  * A client for a d-engine cluster. It is safe to share between coroutines and threads. All requests share its connections and
@@ -74,9 +84,13 @@ import kotlin.time.Duration.Companion.seconds
  * - If the application uses OpenTelemetry, each request carries the current span to the servers.
  */
 @Proxyable
-public class Client private constructor(internal val queue: Queue, private val namespace: ByteArray) : AutoCloseable {
-    /** Creates a client without waiting for a connection; the first request waits. */
-    public constructor(options: ClientOptions) : this(Queue(options), ByteArray(0))
+public class Client private constructor(
+    internal val queue: Queue,
+    private val namespace: ByteArray,
+    private val isView: Boolean,
+) : AutoCloseable {
+    /** Creates a client without waiting for a connection; the first request waits. To fail early, use [connect]. */
+    public constructor(options: ClientOptions) : this(Queue(options), ByteArray(0), isView = false)
 
     /** Creates a client for the nodes at [endpoints], each `host:port` or a comma-separated list. Default: `D_ENGINE_ENDPOINTS`. */
     public constructor(vararg endpoints: String, configure: ClientOptions.() -> Unit = {}) :
@@ -160,7 +174,11 @@ public class Client private constructor(internal val queue: Queue, private val n
         return ask(GET_VALUES, timeout, { getManyRequest(keys.asList(), read::write) }, Reader::values)
     }
 
-    /** Reads keys as of one revision, page by page as the flow is collected. A [limit] of 0 means no limit. */
+    /**
+     * Reads all keys of a range as of one revision, page by page as the flow is collected. A [limit] of 0 means no limit. If that
+     * revision is compacted meanwhile, it fails with [ErrorKind.COMPACTED]. With [throughCompaction], it continues at the current
+     * revision instead.
+     */
     public fun range(
         keys: Keys,
         limit: Long = 0,
@@ -170,23 +188,43 @@ public class Client private constructor(internal val queue: Queue, private val n
         minRevision: Long = 0,
         revision: Long = 0,
         timeout: Duration? = null,
+        throughCompaction: Boolean = false,
     ): Flow<KeyValue> = flow {
-        emitAll(pages(RangeRequest(keys, ReadOptions(consistency, minRevision, revision), limit, descending, keysOnly), timeout))
+        val read = ReadOptions(consistency, minRevision, revision)
+        emitAll(pages(RangeRequest(keys, read, limit, descending, keysOnly, throughCompaction = throughCompaction), timeout))
     }
 
-    /** Reads the keys of all pages, beginning with [first]. */
-    internal fun pages(first: RangeRequest, timeout: Duration?): Flow<KeyValue> = flow {
-        var request: RangeRequest? = first
-        while (request != null) {
-            val page = range(request, timeout)
+    /**
+     * Reads one page of a range, with at most [limit] keys, or as many as fit if that is 0. For the next page, pass the same
+     * arguments and the [cursor][RangePage.cursor] of this one. All pages are as of one revision, as in [range].
+     */
+    public suspend fun rangePage(
+        keys: Keys,
+        cursor: String? = null,
+        limit: Long = 0,
+        descending: Boolean = false,
+        keysOnly: Boolean = false,
+        consistency: Consistency? = null,
+        minRevision: Long = 0,
+        revision: Long = 0,
+        timeout: Duration? = null,
+        throughCompaction: Boolean = false,
+    ): RangePage {
+        val read = ReadOptions(consistency, minRevision, revision)
+        val request = RangeRequest(keys, read, limit, descending, keysOnly, throughCompaction = throughCompaction)
+        return page(request.page(cursor, limitPerPage = true), timeout)
+    }
+
+    internal fun pages(request: RangeRequest, timeout: Duration?): Flow<KeyValue> = flow {
+        var cursor: String? = null
+        do {
+            val page = page(request.page(cursor, limitPerPage = false), timeout)
             page.kvs.forEach { emit(it) }
-            request = request.after(page)
-        }
+            cursor = page.cursor
+        } while (cursor != null)
     }
 
-    /** Reads a page of keys. */
-    internal suspend fun range(request: RangeRequest, timeout: Duration?): RangeResponse =
-        ask(RANGE, timeout, request::write, Reader::range)
+    internal suspend fun page(request: Request, timeout: Duration?): RangePage = ask(RANGE_PAGE, timeout, request, Reader::page)
 
     /** Counts keys. */
     public suspend fun count(
@@ -197,7 +235,7 @@ public class Client private constructor(internal val queue: Queue, private val n
         timeout: Duration? = null,
     ): Long {
         val read = ReadOptions(consistency, minRevision, revision)
-        return range(RangeRequest(keys, read, countOnly = true), timeout).count ?: 0
+        return ask(RANGE, timeout, RangeRequest(keys, read, countOnly = true)::write, ::RangeResponseMessage).count ?: 0
     }
 
     /** Deletes a key. */
@@ -208,7 +246,7 @@ public class Client private constructor(internal val queue: Queue, private val n
     public suspend fun delete(key: ByteArray, returnPrevious: Boolean = false, timeout: Duration? = null): DeleteResponse =
         ask(DELETE, timeout, deleting(key, returnPrevious), Reader::delete)
 
-    /** Atomically deletes a range of keys. */
+    /** Atomically deletes a range of keys. It rejects an empty prefix, start or end: to delete every key, pass [Keys.all]. */
     public suspend fun deleteRange(keys: Keys, returnPrevious: Boolean = false, timeout: Duration? = null): DeleteResponse =
         ask(DELETE_RANGE, timeout, deleting(keys, returnPrevious), Reader::delete)
 
@@ -278,7 +316,8 @@ public class Client private constructor(internal val queue: Queue, private val n
 
     /**
      * Opens a watch. It delivers every change after this returns or, if [from] is set, from that revision on, past or
-     * future. After a read, pass the revision of its header plus one.
+     * future. After a read, pass the revision of its header plus one. With [progress], the watch also periodically delivers
+     * updates without events when only other keys have changed.
      *
      * ```
      * client.watch(Keys.prefix("services/")).use { watch ->
@@ -294,21 +333,7 @@ public class Client private constructor(internal val queue: Queue, private val n
         deletes: Boolean = true,
         keysOnly: Boolean = false,
         timeout: Duration? = null,
-    ): Watch = watch(keys, progress = false, from, previous, puts, deletes, keysOnly, timeout)
-
-    /**
-     * Opens a watch, like the other overload. With [progress], the watch also periodically delivers updates without events when
-     * only other keys have changed.
-     */
-    public suspend fun watch(
-        keys: Keys,
-        progress: Boolean,
-        from: Long = 0,
-        previous: Boolean = false,
-        puts: Boolean = true,
-        deletes: Boolean = true,
-        keysOnly: Boolean = false,
-        timeout: Duration? = null,
+        progress: Boolean = false,
     ): Watch {
         val request: Request = { openWatch(keys::write, from, previous, !puts, !deletes, keysOnly, progress) }
         return open(WATCH, timeout, request) { resource, opened -> Watch(resource, opened.revision) }
@@ -327,14 +352,11 @@ public class Client private constructor(internal val queue: Queue, private val n
         }
     }
 
-    /** Opens a local copy of keys, and returns once it is loaded. */
-    public suspend fun cache(keys: Keys, timeout: Duration? = null): Cache = cache(keys, lazy = false, timeout)
-
     /**
-     * Like the other overload. With [lazy], it returns at once, and the cache loads in the background, so an application can start
-     * while the cluster is down: see [Cache.isLoaded].
+     * Opens a local copy of keys, and returns once it is loaded. With [lazy], it returns at once, and the cache loads in the
+     * background, so an application can start while the cluster is down: see [Cache.isLoaded].
      */
-    public suspend fun cache(keys: Keys, lazy: Boolean, timeout: Duration? = null): Cache =
+    public suspend fun cache(keys: Keys, lazy: Boolean = false, timeout: Duration? = null): Cache =
         open(if (lazy) LAZY_CACHE else CACHE, timeout, keys::write) { resource, _ -> Cache(resource) }
 
     /**
@@ -373,15 +395,13 @@ public class Client private constructor(internal val queue: Queue, private val n
 
     /** Lists all leases, ordered by ID. */
     public fun leases(timeout: Duration? = null): Flow<LeaseStatus> = flow {
-        var (after, revision) = LongArray(2)
+        var cursor = ""
         do {
-            // The next node may be behind the one that served the first page.
-            val read = ReadOptions(null, minRevision = revision, revision = 0)
-            val page = ask(LEASE_LIST, timeout, { leaseListRequest(0, after, read::write) }, Reader::leases)
-            page.leases.forEach { emit(it) }
-            after = page.leases.lastOrNull()?.id ?: return@flow
-            if (revision == 0L) revision = page.header.revision
-        } while (page.more)
+            val request: Request = { leasePage({ leaseListRequest(0, 0, null) }, cursor.encodeToByteArray()) }
+            val page = ask(LEASE_PAGE, timeout, request, ::PageMessage)
+            page.leases.forEach { emit(it.leaseSummary()) }
+            cursor = page.cursor
+        } while (cursor.isNotEmpty())
     }
 
     /** Grants a lease and keeps it alive until it is revoked or closed, or the client or the process ends. */
@@ -399,13 +419,9 @@ public class Client private constructor(internal val queue: Queue, private val n
     /**
      * Acquires a lock, and waits for it, at most for [timeout] if that is set. Waiters acquire it in arrival order. If this
      * process dies, the lock is freed after [ttl] (default: 10 seconds). Locks are not reentrant.
-     */
-    public suspend fun lock(name: String, ttl: Duration? = null, timeout: Duration? = null): Lock =
-        lock(name, ttl, timeout, permits = 1)
-
-    /**
-     * Like the other overload. More than one of [permits] makes the lock a [semaphore]. Other clients can see [label] (up to 256
-     * bytes) beside the holder's host and process ID.
+     *
+     * More than one of [permits] makes the lock a [semaphore]. Other clients can see [label] (up to 256 bytes) beside the
+     * holder's host and process ID.
      */
     public suspend fun lock(
         name: String,
@@ -417,8 +433,8 @@ public class Client private constructor(internal val queue: Queue, private val n
 
     /**
      * Acquires one of the [permits] (1 to 1000) of a semaphore, and waits for it as [lock] does. It fails with
-     * [ErrorKind.FAILED_PRECONDITION] if the current holders use another number of permits. [withLock], [lockNow] and [tryLock]
-     * take `permits`, too.
+     * [ErrorKind.FAILED_PRECONDITION] if the current holders use another number of permits. [withLock] and [lockNow] take
+     * `permits`, too.
      */
     public suspend fun semaphore(
         name: String,
@@ -430,12 +446,12 @@ public class Client private constructor(internal val queue: Queue, private val n
 
     /**
      * Acquires a lock if it is free, and otherwise fails with [ErrorKind.LOCKED] and a message that names the holder. Use it for
-     * work that only one process should do.
+     * work that only one process should do. It has the options of [lock].
+     *
+     * ```
+     * client.lockNow("nightly").use { lock -> writeReport(lock.token) }
+     * ```
      */
-    public suspend fun lockNow(name: String, ttl: Duration? = null, timeout: Duration? = null): Lock =
-        lockNow(name, ttl, timeout, permits = 1)
-
-    /** Like the other overload, with the [permits] and the [label] of [lock]. */
     public suspend fun lockNow(
         name: String,
         ttl: Duration? = null,
@@ -445,22 +461,6 @@ public class Client private constructor(internal val queue: Queue, private val n
     ): Lock {
         val request = claiming(name.encodeToByteArray(), ttl = ttl, now = true, permits = permits, label = label)
         return held(opened(LOCK, timeout, request))
-    }
-
-    /** Like [lockNow], but returns `null` if another client holds the lock. */
-    public suspend fun tryLock(name: String, ttl: Duration? = null, timeout: Duration? = null): Lock? =
-        tryLock(name, ttl, timeout, permits = 1)
-
-    /** Like the other overload, with the [permits] and the [label] of [lock]. */
-    public suspend fun tryLock(
-        name: String,
-        ttl: Duration? = null,
-        timeout: Duration? = null,
-        permits: Int = 1,
-        label: String = "",
-    ): Lock? {
-        val request = claiming(name.encodeToByteArray(), ttl = ttl, atOnce = true, permits = permits, label = label)
-        return opened(LOCK, timeout, request).takeIf { it.handle != 0L }?.let(::held)
     }
 
     /**
@@ -484,21 +484,13 @@ public class Client private constructor(internal val queue: Queue, private val n
     ): OnceResult = opened(ONCE, timeout, claimingRun(name, scheduled, ttl, label, overlap, takeover)).onceResult(this)
 
     /**
-     * Runs [work] under a lock. If the lock is lost meanwhile, the work is cancelled, and this fails with
-     * [ErrorKind.LEASE_NOT_FOUND].
+     * Runs [work] under a lock, with the options of [lock]. If the lock is lost meanwhile, the work is cancelled, and this fails
+     * with [ErrorKind.LEASE_NOT_FOUND].
      *
      * ```
      * client.withLock("nightly") { lock -> writeReport(lock.token) }
      * ```
      */
-    public suspend fun <T> withLock(
-        name: String,
-        ttl: Duration? = null,
-        timeout: Duration? = null,
-        work: suspend (Lock) -> T,
-    ): T = lock(name, ttl, timeout).during(work)
-
-    /** Like the other overload, with the [permits] and the [label] of [lock]. */
     public suspend fun <T> withLock(
         name: String,
         ttl: Duration? = null,
@@ -524,35 +516,58 @@ public class Client private constructor(internal val queue: Queue, private val n
     /**
      * A client that is confined to the keys under [prefix]. The prefix is added to every key and range of a request, and stripped
      * from every key of a response. It also applies to the names of locks and elections. Leases are not namespaced. The returned
-     * client is cheap, and shares everything else with this client: closing one of them closes both.
+     * client is a cheap view that shares everything else with this client. Closing a view does nothing.
      */
-    public fun namespace(prefix: String): Client = Client(queue, namespace + prefix.encodeToByteArray())
+    public fun namespace(prefix: String): Client = Client(queue, namespace + prefix.encodeToByteArray(), isView = true)
 
-    /** Like [shutdown] with a timeout of zero: it waits up to a second for cancelled blocks, and five for releases. */
+    /** Like [shutdown] with its default timeout, but it blocks the thread. An interrupt does not affect it. */
     override fun close() {
-        queue.library.close(Duration.ZERO, inside = queue.threadHolds.beginBlocks().map { it.resource.handle })
+        if (isView) return
+        val closing = beginClosing(timeout = null, ownBlocks())
+        var isInterrupted = false
+        while (true) {
+            try {
+                // Inside `runBlocking`, this runs the thread's other coroutines, whose blocks could not end otherwise.
+                runBlocking { closing.await() }
+                break
+            } catch (_: InterruptedException) {
+                isInterrupted = true
+            }
+        }
+        if (isInterrupted) Thread.currentThread().interrupt()
     }
 
     /**
      * Closes the client. It deletes registered keys, and cancels the blocks of [withLock] and its like. Blocks and requests then
-     * have up to [timeout] to finish, and the result is true if all have. Other requests fail and report their outcome.
+     * have up to [timeout] (default: 5 seconds) to finish, and the result is true if all have. Other requests fail and report
+     * their outcome. A block that calls this is not waited for.
      *
      * Locks and leaderships count as lost with [LossReason.CLIENT_CLOSED], but a block that still returns succeeds. They are
-     * released, at the latest when their block ends. They expire after their TTL instead if a write was interrupted. The keys of a
-     * kept lease expire, too.
+     * released, at the latest when their block ends. They expire after their TTL instead if a write was interrupted. The keys of
+     * a kept lease expire, too.
+     *
+     * On a [namespace], it does nothing, and returns false.
      */
-    public suspend fun shutdown(timeout: Duration = 5.seconds): Boolean {
-        val blocks = enclosingBlocks().filter { it.resource.client.queue === queue }
-        val inside = (blocks + queue.threadHolds.beginBlocks()).map { it.resource.handle }
-        val closing = CoroutineScope(ownDispatcher()).async { queue.library.close(timeout, inside) }
+    public suspend fun shutdown(timeout: Duration? = null): Boolean {
+        if (isView) return false
+        val blocks = ownBlocks(currentCoroutineContext())
+        val closing = beginClosing(timeout, blocks)
         try {
             // Closing cancels the caller's own block, which must not end the wait for the others.
             return if (blocks.isEmpty()) closing.await() else withContext(NonCancellable) { closing.await() }
-        } finally {
-            // If this coroutine was cancelled, this ends the wait.
-            close()
-            withContext(NonCancellable) { closing.join() }
+        } catch (cancelled: CancellationException) {
+            withContext(NonCancellable) { listOf(beginClosing(Duration.ZERO, blocks), closing).joinAll() }
+            throw cancelled
         }
+    }
+
+    /** The blocks of this client that the caller is inside. */
+    internal fun ownBlocks(caller: CoroutineContext = EmptyCoroutineContext): List<Held> =
+        enclosingBlocks(caller).filter { it.resource.client.queue === queue }
+
+    private fun beginClosing(timeout: Duration?, ownBlocks: List<Held>): Deferred<Boolean> {
+        val inside = (ownBlocks + queue.threadHolds.beginBlocks()).map { it.resource.handle }
+        return CoroutineScope(ownDispatcher()).async { queue.library.close(timeout, inside).also { queue.closed.complete() } }
     }
 
     internal suspend fun <T> ask(
@@ -581,12 +596,29 @@ public class Client private constructor(internal val queue: Queue, private val n
     private fun held(opened: Opened) =
         Lock(Resource(this, opened.handle), opened.token, opened.lease, opened.stillHeld)
 
-    /** About the library. */
+    /** Creates connected clients, and describes the library. */
     public companion object {
+        /**
+         * Creates a client, and waits for the cluster. It fails if no node responds within [ClientOptions.callTimeout], or if the
+         * cluster rejects the client's credentials.
+         */
+        public suspend fun connect(options: ClientOptions): Client = Client(options).connected()
+
+        /** Like the other overload, with the arguments of the constructor. */
+        public suspend fun connect(vararg endpoints: String, configure: ClientOptions.() -> Unit = {}): Client =
+            Client(*endpoints, configure = configure).connected()
+
         /** The version of the library, such as "0.1.0". */
         @JvmStatic
         public val version: String get() = nativeVersion()
     }
+}
+
+private suspend fun Client.connected(): Client = try {
+    apply { members() }
+} catch (failed: Exception) {
+    withContext(NonCancellable) { shutdown(Duration.ZERO) }
+    throw failed
 }
 
 private fun leaseRequest(ttl: Duration, id: Long): Request = { leaseGrantRequest(ttl.inWholeMilliseconds, id) }

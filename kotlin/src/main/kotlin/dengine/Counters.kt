@@ -6,13 +6,12 @@ import dengine.internal.generated.IncrementResponseMessage
 import dengine.internal.generated.incrementRequest
 import kotlin.time.Duration
 
-/** The result of an increment. Within a transaction, the result is a [PutResponse] with a [PutResponse.counter] instead. */
+/** The result of an increment. */
 public data class IncrementResponse internal constructor(
-    /** The responding node, and the revision of the write. */
-    val header: Header,
+    override val header: Header,
     /** The new value of the counter. */
     val value: Long,
-)
+) : Response
 
 internal fun incrementing(key: ByteArray, delta: Long, min: Long?, max: Long?, ttl: Duration?): Request = {
     // 0 would stand for none.

@@ -20,7 +20,7 @@ public enum class Outcome {
 
 /** The error of a request. The message names its cause, outcome and remedy; it is meant for humans, and may change. */
 public class DEngineException internal constructor(
-    /** The kind of the error, for callers to act on. */
+    /** The kind of the error, for callers to act on. Later versions may add kinds. */
     public val kind: ErrorKind,
     /** Whether a write was applied. */
     public val outcome: Outcome,
@@ -36,7 +36,7 @@ public class DEngineException internal constructor(
      */
     public val isPermissionDenied: Boolean = false,
 ) : RuntimeException(message) {
-    /** The error's number in the error reference. It tells apart the errors whose [kind] is [ErrorKind.UNRECOGNIZED]. */
+    /** The error's number in the error reference. With [ErrorKind.UNRECOGNIZED], it is the number that the server sent. */
     public var code: Int = kind.number
         internal set
 

@@ -1,29 +1,41 @@
 package dengine
 
 import dengine.internal.Library
+import dengine.internal.Request
+import dengine.internal.generated.OperationField.END_BLOCK
 import dengine.internal.generated.OperationField.LOST
 import dengine.internal.generated.OperationField.RELEASE
-import dengine.internal.patiently
-import kotlinx.coroutines.CancellationException
+import dengine.internal.generated.VerdictMessage
+import dengine.internal.generated.endBlock
+import dengine.internal.ownDispatcher
+import kotlinx.coroutines.CoroutineScope
 import kotlinx.coroutines.CoroutineStart
+import kotlinx.coroutines.Deferred
 import kotlinx.coroutines.NonCancellable
-import kotlinx.coroutines.currentCoroutineContext
-import kotlinx.coroutines.isActive
-import kotlinx.coroutines.launch
+import kotlinx.coroutines.async
 import kotlinx.coroutines.withContext
 import java.lang.ref.Reference
-import kotlin.coroutines.AbstractCoroutineContextElement
-import kotlin.coroutines.CoroutineContext
 import kotlin.time.Duration
+import dengine.internal.generated.WorkEndValue as WorkEnd
 
 /**
- * A resource that is held until it is released or lost: a lease that is kept alive, a lock or a leadership. It is renewed,
- * however busy this process is. Releasing it after a loss fails with [ErrorKind.LEASE_NOT_FOUND].
+ * A resource that is held until it is released or lost: a lease that is kept alive, a lock, a leadership or a run. It is
+ * renewed, however busy this process is. Releasing it after a loss fails with [ErrorKind.LEASE_NOT_FOUND].
+ *
+ * It is not [AutoCloseable], because the standard `use` could neither stop its block after a loss nor report one.
  */
-public abstract class Held internal constructor(internal val resource: Resource) : AutoCloseable {
-    /** Set once a release or a finish has succeeded. A run that finishes while its client closes still counts as lost. */
-    @Volatile
-    private var hasEnded = false
+public abstract class Held internal constructor(internal val resource: Resource) {
+    /** One wait for all who ask, because the library always accepts one for each handle, however full its queue is. */
+    internal val ended: Deferred<Unit> by lazy {
+        CoroutineScope(ownDispatcher()).async(start = CoroutineStart.UNDISPATCHED) {
+            try {
+                resource.ask(LOST, null, {})
+            } catch (failed: DEngineException) {
+                // A closed client rejects the wait, and holds nothing.
+                if (isHeld) throw failed
+            }
+        }
+    }
 
     internal val threadHolds: ThreadHolds get() = resource.client.queue.threadHolds
 
@@ -38,19 +50,11 @@ public abstract class Held internal constructor(internal val resource: Resource)
 
     /** Waits until the resource is no longer held: it was lost or released. */
     public suspend fun awaitLost() {
-        try {
-            patiently { if (isHeld) resource.ask(LOST, null, {}) }
-        } catch (failed: DEngineException) {
-            // A closed client rejects the wait, and holds nothing.
-            if (isHeld) throw failed
-        }
+        if (isHeld) ended.await()
     }
 
-    /**
-     * Releases the resource in the background. If that fails, it expires after its TTL. A kept lease is not revoked, but expires,
-     * too. This reports no error, not even a loss: prefer [Client.withLock] and its like to `use`.
-     */
-    override fun close() {
+    /** Releases it in the background, and reports no error. A kept lease is not revoked, but expires. */
+    internal fun discard() {
         threadHolds.remove(this)
         if (state != HoldState.LOST) {
             resource.close()
@@ -71,7 +75,6 @@ public abstract class Held internal constructor(internal val resource: Resource)
         val needsRequest = recordsResult && state != HoldState.RELEASED
         try {
             request()
-            hasEnded = true
         } catch (failed: DEngineException) {
             endWork()?.let { throw lossError ?: it }
             if (failed.kind != ErrorKind.CLOSED) throw failed
@@ -82,27 +85,34 @@ public abstract class Held internal constructor(internal val resource: Resource)
     }
 
     /**
-     * Releases it after the work that needed it. If no node can be reached, that is not an error, and it expires by
-     * itself. This fails only if it was lost during the work, so that others may have held it.
+     * Ends a block, also in a cancelled coroutine. The library releases, records the result of a run, and decides what the block
+     * reports. [candidate] is the handle of the candidate whose term this is.
      */
-    internal suspend fun giveUpAfterWork() {
-        try {
-            if (!hasEnded) giveUp(null)
+    internal suspend fun end(how: WorkEnd, error: String = "", candidate: Long = 0): VerdictMessage {
+        val request: Request = { endBlock(resource.handle, how.number, error.encodeToByteArray(), candidate) }
+        return try {
+            withContext(NonCancellable) { resource.ask(END_BLOCK, null, ::VerdictMessage) { request() } }
         } catch (_: DEngineException) {
-            endWork()?.let { throw it }
+            // The queue of a closed client takes no more operations.
+            query { endBlock(request) }
+        } finally {
+            threadHolds.remove(this)
         }
     }
 
     private val lossError: DEngineException? get() = query(Library::holdError)
-
-    internal val cancellationError: DEngineException? get() = query(Library::cancellationError)
 
     /** Records that the current thread works under it. */
     internal fun assignToThread(holder: Holder? = null): Unit = threadHolds.add(this, holder)
 
     internal fun beginWork(): DEngineException? = query(Library::beginWork)
 
-    internal fun endWork(): DEngineException? = query(Library::endWork).also { threadHolds.remove(this) }
+    /** Like [end] without work, and in the background. Returns the error after a loss. */
+    private fun endWork(): DEngineException? {
+        threadHolds.remove(this)
+        val request: Request = { endBlock(resource.handle, WorkEnd.NONE.number, ByteArray(0), 0) }
+        return query { endBlock(request) }.error?.error()
+    }
 
     /** Asks the library, which forgets the handle once [resource] is garbage-collected. */
     private inline fun <T> query(ask: Library.(Long) -> T): T =
@@ -140,41 +150,4 @@ public enum class LossReason {
 
     /** The cluster was restored from a backup. Without [ClientOptions.followRestore], a new client is needed. */
     CLUSTER_RESTORED,
-}
-
-/** The blocks that a coroutine is inside. Closing their client from there must not wait for them. */
-private class Blocks(val holds: List<Held>) : AbstractCoroutineContextElement(Blocks) {
-    companion object : CoroutineContext.Key<Blocks>
-}
-
-internal suspend fun enclosingBlocks(): List<Held> = currentCoroutineContext()[Blocks]?.holds.orEmpty()
-
-/** Cancels the work of a block. */
-private class HoldLost(val loss: DEngineException) : Exception(loss)
-
-/** Runs [work] as long as this is held, and releases it afterwards. */
-internal suspend fun <H : Held, T> H.during(work: suspend (H) -> T): T {
-    var returned: Result<T>? = null
-    val done = runCatching {
-        beginWork()?.let { throw it }
-        withContext(Blocks(enclosingBlocks() + this)) {
-            val watcher = launch(start = CoroutineStart.UNDISPATCHED) {
-                awaitLost()
-                cancellationError?.let { throw HoldLost(it) }
-            }
-            returned = Result.success(work(this@during))
-            watcher.cancel()
-        }
-    }
-    val lost = withContext(NonCancellable) { runCatching { giveUpAfterWork() } }.exceptionOrNull()
-    val failed = done.exceptionOrNull()
-    val result = returned
-    throw when {
-        // A closing client tells the work to stop. If the work still returns, it has succeeded unless the hold was really lost.
-        result != null && (failed == null || failed is HoldLost) -> lost ?: return result.getOrThrow()
-        failed is HoldLost -> (lost ?: failed.loss).apply { failed.suppressed.forEach(::addSuppressed) }
-        // The work has noticed the loss first. Its exception would end the caller silently.
-        failed is CancellationException && currentCoroutineContext().isActive && lost != null -> lost
-        else -> checkNotNull(failed).apply { lost?.let(::addSuppressed) }
-    }
 }

@@ -2,7 +2,6 @@ package dengine
 
 import dengine.internal.Reader
 import dengine.internal.generated.LeaseGrantResponseMessage
-import dengine.internal.generated.LeaseListResponseMessage
 import dengine.internal.generated.LeaseSummaryMessage
 import dengine.internal.generated.LeaseTimeToLiveResponseMessage
 import kotlin.time.Duration
@@ -41,7 +40,7 @@ public data class LeaseStatus internal constructor(
     val remaining: Duration get() = remainingMillis.milliseconds
 }
 
-/** A lease that is renewed in the background, however busy this process is. */
+/** A lease that is renewed in the background, however busy this process is. Its block is [Client.withLease]. */
 public class KeptLease internal constructor(
     resource: Resource,
     /** The ID of the lease: keys are attached to it by `lease = id`. */
@@ -53,6 +52,9 @@ public class KeptLease internal constructor(
     public suspend fun revoke(timeout: Duration? = null) {
         giveUp(timeout)
     }
+
+    /** Stops renewing the lease. Its keys stay until its TTL has passed. */
+    public fun close(): Unit = discard()
 }
 
 /** The replies to a grant and to a renewal have the same fields. */
@@ -61,10 +63,5 @@ internal fun Reader.lease(): Lease = LeaseGrantResponseMessage(this).run { Lease
 internal fun Reader.leaseStatus(): LeaseStatus =
     LeaseTimeToLiveResponseMessage(this).run { LeaseStatus(lease, ttlMs, remainingMs, keyCount, keys) }
 
-internal class LeasePage(val header: Header, val leases: List<LeaseStatus>, val more: Boolean)
-
-internal fun Reader.leases(): LeasePage =
-    LeaseListResponseMessage(this).run { LeasePage(headerOf(header), leases.map { it.leaseSummary() }, more) }
-
-private fun Reader.leaseSummary(): LeaseStatus =
+internal fun Reader.leaseSummary(): LeaseStatus =
     LeaseSummaryMessage(this).run { LeaseStatus(lease, ttlMs, remainingMs, keyCount, emptyList()) }

@@ -66,6 +66,15 @@ public class Lock internal constructor(
     public val stillHeld: Condition,
 ) : Held(resource) {
     /**
+     * Runs [work], and releases the lock afterwards. If the lock is lost meanwhile, the work is cancelled, and this fails with
+     * [ErrorKind.LEASE_NOT_FOUND].
+     */
+    public suspend fun <T> use(work: suspend (Lock) -> T): T = during(work)
+
+    /** Like [release], but in the background and without an error. If the release fails, the lock expires after its TTL. */
+    public fun close(): Unit = discard()
+
+    /**
      * Releases the lock, and returns once other clients can acquire it. [timeout] is 5 seconds unless set. After an error, call
      * it again to retry.
      */
@@ -94,7 +103,7 @@ public class Election internal constructor(private val client: Client, private v
      * Leads for one term: waits until this candidate is elected, runs [work], and resigns. If the leadership is lost meanwhile,
      * the work is cancelled, and this fails with [ErrorKind.LEASE_NOT_FOUND]. [keepLeading] campaigns again instead.
      */
-    public suspend fun <T> lead(
+    public suspend fun <T> withLeadership(
         value: String = "",
         ttl: Duration? = null,
         timeout: Duration? = null,
@@ -158,6 +167,15 @@ public class Leadership internal constructor(
      */
     public val stillLeads: Condition,
 ) : Held(resource) {
+    /**
+     * Runs [work], and resigns afterwards. If the leadership is lost meanwhile, the work is cancelled, and this fails with
+     * [ErrorKind.LEASE_NOT_FOUND].
+     */
+    public suspend fun <T> use(work: suspend (Leadership) -> T): T = during(work)
+
+    /** Like [resign], but in the background and without an error. If that fails, the leadership expires after its TTL. */
+    public fun close(): Unit = discard()
+
     /** Publishes a new value to the observers. [timeout] is the client's [ClientOptions.callTimeout] unless set. */
     public suspend fun proclaim(value: String, timeout: Duration? = null) {
         proclaim(value.encodeToByteArray(), timeout)
@@ -181,12 +199,11 @@ internal fun claiming(
     name: ByteArray,
     value: ByteArray = ByteArray(0),
     ttl: Duration? = null,
-    atOnce: Boolean = false,
     now: Boolean = false,
     permits: Int = 1,
     label: String = "",
 ): Request = {
-    claim(name, value, ttl.asTtlMillis, atOnce, now, permits.coerceAtLeast(0).toLong(), label.encodeToByteArray())
+    claim(name, value, ttl.asTtlMillis, now, permits.coerceAtLeast(0).toLong(), label.encodeToByteArray())
 }
 
 /** The TTL for the library, where 0 is the default. */

@@ -5,10 +5,6 @@ import dengine.internal.generated.LastRunMessage
 import dengine.internal.generated.OperationField.FINISH
 import dengine.internal.generated.claimRun
 import dengine.internal.generated.finishRun
-import kotlinx.coroutines.NonCancellable
-import kotlinx.coroutines.currentCoroutineContext
-import kotlinx.coroutines.isActive
-import kotlinx.coroutines.withContext
 import java.time.Instant
 import kotlin.time.Duration
 
@@ -25,7 +21,7 @@ public data class Skipped internal constructor(
     override val record: RunRecord,
 ) : OnceResult
 
-/** A run that this process has won. It is held like a lock until it finishes. Releasing or closing it first abandons it. */
+/** A run that this process has won. It is held like a lock until it finishes. Releasing it first abandons it. */
 public class JobRun internal constructor(resource: Resource, opened: Opened, override val record: RunRecord) :
     Held(resource),
     OnceResult {
@@ -44,11 +40,7 @@ public class JobRun internal constructor(resource: Resource, opened: Opened, ove
      */
     public suspend fun <T> execute(work: suspend (JobRun) -> T): T {
         checkNotEnded()
-        return during {
-            val done = runCatching { work(this) }
-            if (done.isSuccess || currentCoroutineContext().isActive) withContext(NonCancellable) { finishAfterWork(done) }
-            done.getOrThrow()
-        }
+        return during(work)
     }
 
     /**
@@ -70,16 +62,6 @@ public class JobRun internal constructor(resource: Resource, opened: Opened, ove
 
     internal fun checkNotEnded() {
         check(state != HoldState.RELEASED) { "this run has ended: call once() again for the next scheduled time" }
-    }
-
-    internal suspend fun finishAfterWork(done: Result<*>) {
-        val failure = done.exceptionOrNull()
-        try {
-            finish(failure?.toString())
-        } catch (unrecorded: DEngineException) {
-            if (failure != null) return failure.addSuppressed(unrecorded)
-            throw endWork() ?: unrecorded
-        }
     }
 }
 

@@ -6,7 +6,7 @@ import dengine.internal.generated.OpenedMessage
 
 /** A resource that the library has opened. */
 internal class Opened(
-    /** Its handle; 0: somebody else holds the lock. */
+    /** Its handle; 0: another client has won the scheduled time of a job. */
     val handle: Long = 0,
     val revision: Long = 0,
     val epoch: Long = 0,
@@ -15,7 +15,7 @@ internal class Opened(
     val kvs: List<KeyValue> = emptyList(),
     /** The key of the holder of a lock or a leadership, which [revision] has created. */
     val key: ByteArray = ByteArray(0),
-    /** Of a read of a cache: the error that has ended the cache. */
+    /** Of a read of a cache: why it has failed. */
     val failure: DEngineException? = null,
     /** Of a claim of a scheduled time. */
     val lastRun: LastRunMessage? = null,

@@ -7,6 +7,7 @@ import dengine.internal.generated.RangeOrderValue
 import dengine.internal.generated.deleteRangeRequest
 import dengine.internal.generated.deleteRequest
 import dengine.internal.generated.putRequest
+import dengine.internal.generated.rangePage
 import dengine.internal.generated.rangeRequest
 import dengine.internal.generated.readOptions
 import kotlin.time.Duration
@@ -46,6 +47,7 @@ internal class RangeRequest(
     val descending: Boolean = false,
     val keysOnly: Boolean = false,
     val countOnly: Boolean = false,
+    val throughCompaction: Boolean = false,
 ) {
     init {
         require(limit >= 0) { "the limit is $limit keys: it must be 0, for no limit, or more" }
@@ -57,15 +59,9 @@ internal class RangeRequest(
         to.rangeRequest(keys::write, read?.let { it::write }, limit, order.number, keysOnly, countOnly)
     }
 
-    /** The request for the next page, at the same revision; `null` if there is none. */
-    fun after(page: RangeResponse): RangeRequest? {
-        val left = limit - page.kvs.size
-        if (!page.more || (limit != 0L && left <= 0)) return null
-        val next = page.next.toByteArray()
-        // The next node may be behind the one that served this page.
-        val read = ReadOptions(read?.consistency, maxOf(read?.minRevision ?: 0, page.revision), page.revision)
-        val rest = if (descending) Keys.between(keys.start, next) else Keys.between(next, keys.end)
-        return RangeRequest(rest, read, if (limit == 0L) 0 else left, descending, keysOnly)
+    /** The request for the page at [cursor]. Without [limitPerPage], the [limit] applies to all pages together. */
+    fun page(cursor: String?, limitPerPage: Boolean): Request = {
+        rangePage(this@RangeRequest::write, cursor.orEmpty().encodeToByteArray(), limitPerPage, throughCompaction)
     }
 }
 
@@ -83,5 +79,5 @@ internal fun putting(
 internal fun deleting(key: ByteArray, returnPrevious: Boolean): Request = { deleteRequest(key, returnPrevious) }
 
 internal fun deleting(keys: Keys, returnPrevious: Boolean): Request = {
-    deleteRangeRequest(keys::write, returnPrevious)
+    deleteRangeRequest(keys::writeForDeletion, returnPrevious)
 }

@@ -187,7 +187,11 @@ public class Operation private constructor(private val field: Int, private val r
             return Operation(TxnOperationField.GET) { getRequest(kept, null) }
         }
 
-        /** Reads a page of keys, with the options of [Client.range]. */
+        /**
+         * Reads keys, with the options of [Client.range]. All ranges of a transaction must together fit into one page: see
+         * [RangeResponse.kvs]. The transaction is rejected if a later operation of the branch deletes an overlapping range: use
+         * `returnPrevious` of that deletion instead.
+         */
         @JvmStatic
         @JvmOverloads
         public fun range(keys: Keys, limit: Long = 0, descending: Boolean = false, keysOnly: Boolean = false): Operation =
@@ -205,15 +209,15 @@ public class Operation private constructor(private val field: Int, private val r
         public fun delete(key: ByteArray, returnPrevious: Boolean = false): Operation =
             Operation(TxnOperationField.DELETE, deleting(key.copyOf(), returnPrevious))
 
-        /** Deletes keys. */
+        /** Deletes a range of keys, as [Client.deleteRange] does. */
         @JvmStatic
         @JvmOverloads
         public fun deleteRange(keys: Keys, returnPrevious: Boolean = false): Operation =
             Operation(TxnOperationField.DELETE_RANGE, deleting(keys, returnPrevious))
 
         /**
-         * Adds to a counter, with the options of [Client.increment]. The result is a [PutResponse], whose [PutResponse.counter] is
-         * the new value. If the increment fails, the whole transaction fails.
+         * Adds to a counter, with the options of [Client.increment]. The result is an [IncrementResponse]. If the increment
+         * fails, the whole transaction fails.
          */
         public fun increment(
             key: String,

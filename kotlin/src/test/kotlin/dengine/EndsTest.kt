@@ -3,6 +3,8 @@ package dengine
 import dengine.internal.changed
 import dengine.internal.generated.OperationField
 import dengine.internal.patiently
+import dengine.javaapi.DEngineClient
+import dengine.javaapi.LockOptions
 import dengine.testing.DEngineCluster
 import java.net.InetAddress
 import java.net.ServerSocket
@@ -59,9 +61,9 @@ class EndsTest {
 
     @Test
     fun `an interrupted call says what became of it`() = ServerSocket(0, 50, InetAddress.getLoopbackAddress()).use { listener ->
-        DEngineBlocking("127.0.0.1:${listener.localPort}").use { client ->
+        DEngineClient.create("127.0.0.1:${listener.localPort}").use { client ->
             Thread.currentThread().interrupt()
-            val interrupted = assertThrows<DEngineException> { client.within(Duration.ofHours(1)).put("key", "value") }
+            val interrupted = assertThrows<DEngineException> { client.withTimeout(Duration.ofHours(1)).put("key", "value") }
             assertTrue(Thread.interrupted())
             assertEquals(ErrorKind.CANCELLED to Outcome.NOT_APPLIED, interrupted.kind to interrupted.outcome)
         }
@@ -117,8 +119,8 @@ class EndsTest {
 
     @Test
     fun `work that was done counts when no node answers, unless its lock was lost`(): Unit = DEngineCluster().use { cluster ->
-        val other = cluster.blockingClient()
-        val kept = other.lock("kept", Duration.ofHours(1))
+        val other = cluster.javaClient()
+        val kept = other.lock("kept", LockOptions.builder().ttl(Duration.ofHours(1)).build())
         // Both clients wait for a node until their releases time out, so they do that at the same time.
         val killed = CompletableFuture<Unit>()
         val closed = killed.thenRunAsync { other.use { kept.close() } }
@@ -193,6 +195,16 @@ class EndsTest {
             patiently { throw DEngineException(ErrorKind.CLOSED, Outcome.NOT_APPLIED, "closed") }
         }
         assertEquals(ErrorKind.CLOSED, other.kind)
+    }
+
+    @Test
+    fun `connect fails if no node responds`() = ServerSocket(0, 50, InetAddress.getLoopbackAddress()).use { listener ->
+        val address = "127.0.0.1:${listener.localPort}"
+        val errors = listOf(
+            assertThrows<DEngineException> { runBlocking { Client.connect(address) { callTimeout = 50.milliseconds } } },
+            assertThrows<DEngineException> { DEngineClient.builder().endpoints(address).callTimeout(Duration.ofMillis(50)).connect() },
+        )
+        assertTrue(errors.all { it.kind.isOutage }, "$errors")
     }
 
     @Test

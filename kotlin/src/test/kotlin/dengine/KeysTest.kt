@@ -56,9 +56,40 @@ class KeysTest {
         assertEquals(keys, read())
         assertEquals(keys.reversed(), read(descending = true))
         assertEquals(keys.take(25), read(limit = 25))
+        val first = client.rangePage(Keys.prefix("pages/"), limit = 8)
+        client.delete("pages/39")
+        val pages = mutableListOf(first)
+        while (true) pages += client.rangePage(Keys.prefix("pages/"), pages.last().cursor ?: break, limit = 8)
+        assertEquals(keys.chunked(8), pages.map { page -> page.kvs.map { it.key.text } })
+        client.put("pages/39", "")
         assertEquals(30, client.count(Keys.prefix("pages/")))
         assertEquals(30, client.deleteRange(Keys.prefix("pages/")).deleted)
         assertEquals(emptyList<String>(), read())
+    }
+
+    @Test
+    fun `a range that does not fit into a transaction fails when it is read`(client: Client) = runBlocking<Unit> {
+        repeat(15) { client.put("jobs/$it", ByteArray(100_000)) }
+        val jobs = Keys.prefix("jobs/")
+        val (some, all) = client.txn(then = listOf(Operation.range(jobs, limit = 2), Operation.range(jobs))).results
+        assertEquals(ErrorKind.INVALID_ARGUMENT, assertThrows<DEngineException> { (all as RangeResponse).kvs }.kind)
+        assertEquals(2, (some as RangeResponse).kvs.size)
+        assertThrows<DEngineException> { client.txn(then = listOf(Operation.range(jobs), Operation.deleteRange(jobs))) }
+        assertEquals(15, client.count(jobs))
+    }
+
+    @Test
+    fun `a deletion has no bound only on request`(shared: Client) = runBlocking<Unit> {
+        val client = shared.namespace("unbounded/")
+        val last = byteArrayOf(-1)
+        for (key in listOf("a", "b", "c")) client.put(key, "")
+        client.put(last, last)
+        for (unset in listOf(Keys.prefix(""), Keys.from(""), Keys.between("a", ""), Keys.between("", "c"))) {
+            assertEquals(ErrorKind.INVALID_ARGUMENT, assertThrows<DEngineException> { client.deleteRange(unset) }.kind)
+            val nested = Operation.txn(then = listOf(Operation.deleteRange(Keys.from("c")), Operation.deleteRange(unset)))
+            assertEquals(ErrorKind.INVALID_ARGUMENT, assertThrows<DEngineException> { client.txn(then = listOf(nested)) }.kind)
+        }
+        assertEquals(listOf(1L, 2L, 1L), listOf(Keys.prefix(last), Keys.from("b"), Keys.all()).map { client.deleteRange(it).deleted })
     }
 
     @Test
@@ -80,6 +111,7 @@ class KeysTest {
         val changes = listOf<suspend () -> Unit>(
             { client.put("late", "1") },
             { client.compareAndSwap("late", "1", "1") },
+            { client.txn(then = listOf(Operation.increment("late", 0))) },
             { client.txn(then = listOf(get, Operation.txn(then = listOf(put)))) },
         )
         val others = listOf<suspend () -> Unit>(
@@ -102,8 +134,11 @@ class KeysTest {
     }
 
     @Test
-    fun `a namespace sees its keys without their prefix`(client: Client) = runBlocking<Unit> {
+    fun `a namespace sees its keys without their prefix, and closes nothing`(client: Client) = runBlocking<Unit> {
         val inside = client.namespace("tenants/7/")
+        // Only the client that was created closes.
+        inside.close()
+        assertEquals(false, client.namespace("").shutdown())
         inside.put("a", "1")
         assertEquals("1", client.get("tenants/7/a").value?.text)
         assertEquals(listOf("a"), inside.range(Keys.all()).map { it.key.text }.toList())

@@ -7,7 +7,7 @@ import dengine.javaapi.PutOptions
 import dengine.testing.DEngineCluster
 import java.io.File
 import java.time.Duration
-import java.util.concurrent.CompletableFuture
+import java.util.concurrent.LinkedBlockingQueue
 import java.util.concurrent.TimeUnit
 import kotlin.time.Duration.Companion.minutes
 import kotlinx.coroutines.runBlocking
@@ -49,35 +49,23 @@ class PermissionsTest {
         admin("role add writer")
         admin("role grant-permission writer write a/ --prefix")
         admin("user grant-role app writer")
-        admin("kv put a/key old")
+        admin("user revoke-role app root")
         val ttl = Duration.ofHours(1)
-        DEngineBlocking(options).use { client ->
-            fun put(key: String) = client.put(key.toByteArray(), "new".toByteArray(), 0, ttl)
-            assertEquals("old", put("a/key").previous?.value?.text)
-            admin("user revoke-role app root")
-            assertEquals(null, put("a/key").previous)
-            assertTrue(assertThrows<DEngineException> { put("b/key") }.isPermissionDenied)
-        }
         DEngineClient.builder().endpoints(options.endpoints).user(options.user).password(options.password)
             .callTimeout(Duration.ofMinutes(1)).build()
             .use { it.put("a/key", "new", PutOptions.builder().ttl(ttl).build()) }
     }
 
     @Test
-    fun `a cache throws once its permission is revoked`() = withUser { options ->
+    fun `a cache throws while its permission is revoked, and its listener resumes`() = withUser { options ->
         admin("kv put a/key old")
         Client(options).use { client ->
             val cache = runBlocking { client.cache(Keys.prefix("a/")) }
             assertEquals(1, cache.range().size)
-            val reported = CompletableFuture<Throwable>()
-            val listener = object : CacheListener {
-                override fun onChange(event: Event) {}
-
-                override fun onError(error: Throwable) {
-                    reported.complete(error)
-                }
-            }
+            val values = LinkedBlockingQueue<String>()
+            val listener = CacheListener { values.add((it as Event.Put).kv.value.text) }
             LocalCache(cache).addListener(listener)
+            assertEquals("old", values.poll(1, TimeUnit.MINUTES))
             assertEquals(null, cache.error)
             admin("user revoke-role app root")
             admin("kv put a/key new")
@@ -86,7 +74,10 @@ class PermissionsTest {
             assertEquals(ErrorKind.FAILED_PRECONDITION to CacheState.ENDED, denied.kind to cache.state)
             assertTrue(denied.isPermissionDenied, denied.message)
             assertEquals(denied.message, cache.error?.message)
-            assertTrue((reported.get(1, TimeUnit.MINUTES) as DEngineException).isPermissionDenied)
+            // A listener that is added meanwhile gets the keys after the recovery, too.
+            LocalCache(cache).addListener(listener)
+            admin("user grant-role app root")
+            assertEquals(listOf("new", "new"), List(2) { values.poll(1, TimeUnit.MINUTES) })
         }
     }
 }

@@ -1,5 +1,7 @@
 package dengine
 
+import dengine.javaapi.DEngineClient
+import dengine.javaapi.LockOptions
 import dengine.testing.DEngineCluster
 import dengine.testing.DEngineExtension
 import java.lang.ref.WeakReference
@@ -38,6 +40,9 @@ import org.junit.jupiter.api.assertThrows
 import org.junit.jupiter.api.extension.ExtendWith
 
 private val PATIENCE = 1.minutes
+
+private suspend fun Client.isLocked(name: String): Boolean =
+    (runCatching { lockNow(name) }.exceptionOrNull() as? DEngineException)?.kind == ErrorKind.LOCKED
 
 @ExtendWith(DEngineExtension::class)
 class ResourcesTest {
@@ -152,7 +157,8 @@ class ResourcesTest {
             assertEquals("1", cache["cache/a"]?.value?.text)
             cache.waitFor(client.put("cache/b", "2").revision, PATIENCE)
             assertEquals(listOf("1", "2"), cache.range().map { it.value.text })
-            assertNull(cache["elsewhere"])
+            assertNull(cache["cache/c"])
+            assertEquals(ErrorKind.INVALID_ARGUMENT, assertThrows<DEngineException> { cache["elsewhere"] }.kind)
             assertEquals(CacheState.FRESH, cache.state)
         }
     }
@@ -226,7 +232,7 @@ class ResourcesTest {
         val observer = launch { election.observe().collect { seen.send(it?.value?.text) } }
         withTimeout(PATIENCE) {
             assertNull(seen.receive())
-            election.lead("one", ttl = 30.seconds) { leadership ->
+            election.withLeadership("one", ttl = 30.seconds) { leadership ->
                 assertEquals("one", seen.receive())
                 leadership.proclaim("still one")
                 assertEquals("still one", election.leader()?.value?.text)
@@ -235,7 +241,7 @@ class ResourcesTest {
         }
         observer.cancel()
         assertNull(election.leader())
-        val given = election.lead { leadership ->
+        val given = election.withLeadership { leadership ->
             leadership.resign()
             // The release is not reported as a loss, which would cancel this block.
             yield()
@@ -313,7 +319,7 @@ class ResourcesTest {
         client.lock("forgotten")
         val garbage = WeakReference(Any())
         while (garbage.get() != null) System.gc()
-        repeat(20) { assertNull(client.tryLock("forgotten")) }
+        repeat(20) { assertTrue(client.isLocked("forgotten")) }
     }
 
     @Test
@@ -329,7 +335,7 @@ class ResourcesTest {
         runBlocking {
             withTimeout(PATIENCE) {
                 while (library.get() != null) System.gc().also { yield() }
-                assertNull(cluster.client().tryLock("collected"))
+                assertTrue(cluster.client().isLocked("collected"))
                 cluster.client().put("collected-instance", "successor")
                 runInterruptible(Dispatchers.IO) { generateSequence(lines::take).first { "collected-instance" in it } }
             }
@@ -339,7 +345,7 @@ class ResourcesTest {
 
     @Test
     fun `closing releases the locks of its own, ended and idle threads, and of working ones when they end`(cluster: DEngineCluster) {
-        val (client, hour) = DEngineBlocking(*cluster.endpoints.toTypedArray()) to java.time.Duration.ofHours(1)
+        val (client, hour) = cluster.javaClient() to LockOptions.builder().ttl(java.time.Duration.ofHours(1)).build()
         val (worker, idle) = Executors.newSingleThreadExecutor() to Executors.newSingleThreadExecutor()
         client.lock("own", hour)
         thread { client.lock("of-ended", hour) }.join()
@@ -353,15 +359,15 @@ class ResourcesTest {
             }
         }
         entered.await()
-        client.close()
-        val other = cluster.blockingClient()
-        assertEquals(listOf("of-working"), listOf("own", "of-ended", "of-idle", "of-working").filter { other.tryLock(it) == null })
+        client.shutdown(java.time.Duration.ofSeconds(1))
+        val other = cluster.javaClient()
+        assertEquals(listOf("of-working"), listOf("own", "of-ended", "of-idle", "of-working").filter { other.tryLock(it).isEmpty })
         listOf(worker, idle).forEach { it.shutdownNow() }
-        other.within(java.time.Duration.ofMinutes(1)).lock("of-working")
+        other.withTimeout(java.time.Duration.ofMinutes(1)).lock("of-working")
     }
 
     @Test
-    fun `asking often whether a lock is lost leaves room for other calls`(client: DEngineBlocking) {
+    fun `asking often whether a lock is lost leaves room for other calls`(client: DEngineClient) {
         client.lock("asked").use { lock ->
             // More than the calls that a client may have in flight.
             repeat(140_000) { lock.lost() }

@@ -1,15 +1,18 @@
 package dengine
 
+import dengine.javaapi.HeldRun
 import dengine.testing.DEngineCluster
 import dengine.testing.DEngineExtension
 import java.util.concurrent.TimeUnit
 import kotlin.time.Duration.Companion.hours
+import kotlin.time.Duration.Companion.minutes
 import kotlin.time.Duration.Companion.seconds
 import kotlinx.coroutines.CancellationException
 import kotlinx.coroutines.CompletableDeferred
 import kotlinx.coroutines.Dispatchers
 import kotlinx.coroutines.async
 import kotlinx.coroutines.awaitCancellation
+import kotlinx.coroutines.launch
 import kotlinx.coroutines.runBlocking
 import org.junit.jupiter.api.Assertions.assertEquals
 import org.junit.jupiter.api.Assertions.assertFalse
@@ -53,11 +56,63 @@ class ShutdownTest {
     }
 
     @Test
+    fun `close lets a block on its own thread end, and releases`(client: Client, other: Client) = runBlocking<Unit> {
+        val begun = CompletableDeferred<Unit>()
+        launch {
+            assertThrows<DEngineException> {
+                client.withLock("same thread", ttl = 1.hours) {
+                    begun.complete(Unit)
+                    awaitCancellation()
+                }
+            }
+        }
+        begun.await()
+        client.close()
+        // This blocks the thread, so the block has no later chance to end.
+        wait { other.lock("same thread", timeout = 1.minutes) }
+    }
+
+    @Test
+    fun `work that a close has cut short has not finished`(client: Client) = runBlocking<Unit> {
+        val begun = CompletableDeferred<Unit>()
+        val result = async {
+            client.election("cut short").keepLeading {
+                begun.complete(Unit)
+                runCatching { awaitCancellation() }
+                "half done"
+            }
+        }
+        begun.await()
+        client.shutdown(1.hours)
+        assertNull(result.await())
+    }
+
+    @Test
+    fun `a loss stops the block of use, and fails it`(client: Client) = runBlocking<Unit> {
+        suspend fun lose(lease: Long) {
+            client.revokeLease(lease)
+            awaitCancellation()
+        }
+        val errors = listOf(
+            assertThrows<DEngineException> { client.lockNow("used").use { lose(it.lease) } },
+            assertThrows<DEngineException> { client.election("used").campaign().use { lose(it.lease) } },
+        )
+        assertEquals(setOf(ErrorKind.LEASE_NOT_FOUND), errors.map { it.kind }.toSet())
+    }
+
+    @Test
+    fun `the standard use, which ignores a loss and a result, does not compile`() {
+        for (type in listOf(Held::class, JobRun::class, KeptLease::class, Lock::class, Leadership::class, HeldRun::class)) {
+            assertFalse(AutoCloseable::class.java.isAssignableFrom(type.java), "$type")
+        }
+    }
+
+    @Test
     fun `a loss does not hide behind a cancellation`(cluster: DEngineCluster, client: Client) = runBlocking<Unit> {
         val lost = assertThrows<DEngineException> {
             // Nothing suspends, so the work notices the loss before the block does.
             client.withLock("hidden") { lock ->
-                cluster.blockingClient().revokeLease(lock.lease)
+                cluster.javaClient().revokeLease(lock.lease)
                 while (lock.isHeld) Thread.yield()
                 throw CancellationException()
             }
@@ -80,6 +135,9 @@ class ShutdownTest {
         val cache = client.cache(Keys.all()).also(Cache::close)
         assertEquals(ErrorKind.CLOSED, assertThrows<DEngineException> { cache["key"] }.kind)
         assertFalse(cache.isLoaded)
+        val orphan = client.cache(Keys.all())
+        client.close()
+        assertEquals(ErrorKind.CLOSED, assertThrows<DEngineException> { orphan["key"] }.kind)
     }
 
     @Test

@@ -7,23 +7,17 @@ import dengine.ErrorKind
 import dengine.Held
 import dengine.Leadership
 import dengine.Outcome
-import dengine.internal.patiently
 import kotlinx.coroutines.Job
 import kotlinx.coroutines.awaitCancellation
 import kotlinx.coroutines.coroutineScope
 import kotlinx.coroutines.currentCoroutineContext
-import kotlinx.coroutines.delay
 import kotlinx.coroutines.ensureActive
 import kotlinx.coroutines.joinAll
 import kotlinx.coroutines.launch
 import kotlinx.coroutines.withTimeoutOrNull
 import java.util.concurrent.ConcurrentHashMap
+import java.util.concurrent.ExecutionException
 import kotlin.time.Duration
-import kotlin.time.Duration.Companion.days
-import kotlin.time.Duration.Companion.seconds
-
-/** With a timeout, the library retries until that has passed. Without one, it reports a cluster that it has never reached. */
-private val FOREVER: Duration = 36_500.days
 
 /**
  * The candidates of [DEngineClient.lead] and [DEngineClient.joinElection], for a client and all of its views. Applications rely on
@@ -36,21 +30,25 @@ internal class Candidates {
     private val terms: MutableMap<Held, Job> = ConcurrentHashMap()
 
     @JvmSynthetic
-    fun join(client: Client, name: String, value: String, ttl: Duration?, listener: CandidateListener): Subscription =
-        client.queue.subscriptions.start(listener) {
-            val election = client.election(name)
-            while (running.isActive) patiently { election.win(value, ttl) }.use { serveTerm(HeldLeadership(it), listener) }
+    fun join(client: Client, name: String, value: String, ttl: Duration?, listener: CandidateListener): Subscription {
+        val subscriptions = client.queue.subscriptions
+        return subscriptions.start(listener) {
+            // A term counts as finished if the application has released it. This candidate campaigns again then, too.
+            do {
+                val hasFinished = serve(client.election(name), value, ttl) { it.serveTerm(listener, subscriptions) }
+            } while (hasFinished)
             currentCoroutineContext().ensureActive()
             throw DEngineException(ErrorKind.CLOSED, Outcome.NOT_APPLIED, "the client was closed")
         }
+    }
 
-    /** Returns whether the work has finished. */
+    /** Runs [work] in each term, until it finishes or [stop] is called. Returns whether it has finished. */
     @JvmSynthetic
-    suspend fun lead(election: Election, value: String, ttl: Duration?, work: LeaderWork): Boolean {
+    suspend fun serve(election: Election, value: String, ttl: Duration?, work: suspend (Leadership) -> Unit): Boolean {
         var hasFinished = false
         untilStopped {
             hasFinished = election.keepLeading(value, ttl) { term ->
-                inTerm(term) { if (running.isActive) WorkThread(term, work).runToEnd() else awaitCancellation() }
+                inTerm(term) { if (running.isActive) work(term) else awaitCancellation() }
             } != null
         }
         return hasFinished
@@ -63,19 +61,6 @@ internal class Candidates {
         running.complete()
         val others = terms.filterKeys { !it.threadHolds.waitsForCaller(it) }.values
         withTimeoutOrNull(timeout) { others.joinAll() }
-    }
-
-    private suspend fun serveTerm(leadership: HeldLeadership, listener: CandidateListener) {
-        val term = leadership.held
-        inTerm(term) {
-            if (!running.isActive || term.beginWork() != null) return
-            try {
-                term.call { listener.onElected(leadership) }
-                untilStopped { term.awaitLost() }
-            } finally {
-                term.call { listener.onDeposed(leadership) }
-            }
-        }
     }
 
     private inline fun inTerm(term: Held, work: () -> Unit) {
@@ -95,24 +80,24 @@ internal class Candidates {
     }
 }
 
+private suspend fun Leadership.serveTerm(listener: CandidateListener, subscriptions: Subscriptions) {
+    val leadership = HeldLeadership(this)
+    try {
+        call { listener.onElected(leadership) }
+        awaitLost()
+    } catch (error: Error) {
+        // A candidate outlasts only exceptions, whereas a listener outlasts whatever it throws.
+        throw ExecutionException(error)
+    } finally {
+        call { subscriptions.call("the end of its leadership") { listener.onDeposed(leadership) } }
+    }
+}
+
 private fun Held.call(listener: () -> Unit) {
     assignToThread()
     try {
         listener()
     } finally {
         threadHolds.remove(this)
-    }
-}
-
-private suspend fun Election.win(value: String, ttl: Duration?): Leadership {
-    while (true) {
-        try {
-            return campaign(value, ttl, FOREVER)
-        } catch (error: DEngineException) {
-            if (error.kind != ErrorKind.WRONG_CLUSTER) throw error
-        }
-        delay(1.seconds)
-        // This fails too, unless the client has moved to a restored cluster.
-        leader(FOREVER)
     }
 }

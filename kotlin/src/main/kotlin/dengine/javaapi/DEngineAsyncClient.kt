@@ -14,6 +14,7 @@ import dengine.LeaseStatus
 import dengine.Members
 import dengine.NodeStatus
 import dengine.PutResponse
+import dengine.RangePage
 import dengine.SwapResponse
 import dengine.TxnResponse
 import dengine.internal.Proxyable
@@ -88,6 +89,15 @@ public class DEngineAsyncClient internal constructor(private val client: Client,
     @JvmOverloads
     public fun range(keys: Keys, options: RangeOptions = RangeOptions.builder().build()): CompletableFuture<List<KeyValue>> =
         future { client.pages(options.request(keys), timeout.kotlin).toList() }
+
+    /** See [DEngineClient.rangePage]. */
+    @JvmOverloads
+    public fun rangePage(
+        keys: Keys,
+        cursor: String?,
+        options: RangeOptions = RangeOptions.builder().build(),
+    ): CompletableFuture<RangePage> =
+        future { client.page(options.request(keys).page(cursor, limitPerPage = true), timeout.kotlin) }
 
     /** See [DEngineClient.count]. */
     @JvmOverloads

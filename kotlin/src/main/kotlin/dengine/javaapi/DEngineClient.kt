@@ -14,11 +14,12 @@ import dengine.LeaseStatus
 import dengine.Members
 import dengine.NodeStatus
 import dengine.PutResponse
+import dengine.RangePage
 import dengine.Stats
 import dengine.SwapResponse
 import dengine.TxnResponse
+import dengine.during
 import dengine.internal.Proxyable
-import dengine.pagesBlocking
 import dengine.wait
 import dengine.waitInterruptibly
 import dengine.waitUninterruptibly
@@ -34,6 +35,9 @@ import kotlin.time.toKotlinDuration
 
 /** Bounded, because a listener may wait for the thread that closes the client, as `System.exit` waits for shutdown hooks. */
 private val DEPOSE_TIMEOUT = 30.seconds
+
+/** How long listeners have to end in a plain `close`, at the same time as blocks and requests. */
+private val LISTENER_TIMEOUT = 5.seconds
 
 /**
  * The client for Java. It is thread-safe, and an application needs only one. Its methods block; [async] has variants that return
@@ -53,15 +57,20 @@ public class DEngineClient internal constructor(
     private val client: Client,
     private val timeout: Duration?,
     private val candidates: Candidates = Candidates(),
+    private val isView: Boolean = false,
 ) : AutoCloseable {
     /** Returns a view of this client whose methods return futures. It has the same timeout and namespace. */
     public fun async(): DEngineAsyncClient = DEngineAsyncClient(client, timeout)
 
-    /** Returns a view of this client with another [timeout] for each request, including the wait for a lock or a leadership. */
-    public fun withTimeout(timeout: Duration): DEngineClient = DEngineClient(client, timeout, candidates)
+    /**
+     * Returns a view of this client with another [timeout] for each request, including the wait for a lock or a leadership.
+     * Closing a view does nothing.
+     */
+    public fun withTimeout(timeout: Duration): DEngineClient = DEngineClient(client, timeout, candidates, isView = true)
 
-    /** Returns a view of this client that is confined to the keys, locks and elections under [prefix]. */
-    public fun namespace(prefix: String): DEngineClient = DEngineClient(client.namespace(prefix), timeout, candidates)
+    /** Returns a view that is confined to the keys, locks and elections under [prefix]. Closing a view does nothing. */
+    public fun namespace(prefix: String): DEngineClient =
+        DEngineClient(client.namespace(prefix), timeout, candidates, isView = true)
 
     /** Writes a key, and returns once the write is durable. */
     @JvmOverloads
@@ -105,8 +114,19 @@ public class DEngineClient internal constructor(
 
     /** Like [range], but reads page by page as the stream is consumed. Use it for large ranges. */
     @JvmOverloads
-    public fun stream(keys: Keys, options: RangeOptions = RangeOptions.builder().build()): Stream<KeyValue> =
-        client.pagesBlocking(options.request(keys), timeout.kotlin).asStream()
+    public fun stream(keys: Keys, options: RangeOptions = RangeOptions.builder().build()): Stream<KeyValue> {
+        val request = options.request(keys)
+        fun read(cursor: String?) = wait { client.page(request.page(cursor, limitPerPage = false), timeout.kotlin) }
+        return generateSequence({ read(null) }) { it.cursor?.let(::read) }.flatMap { it.kvs }.asStream()
+    }
+
+    /**
+     * Reads one page of a range. Pass `null` as the [cursor] of the first page, and then the cursor of the page before, with the
+     * same [keys] and [options]. All pages are as of one revision.
+     */
+    @JvmOverloads
+    public fun rangePage(keys: Keys, cursor: String?, options: RangeOptions = RangeOptions.builder().build()): RangePage =
+        wait { client.page(options.request(keys).page(cursor, limitPerPage = true), timeout.kotlin) }
 
     /** Counts keys. */
     @JvmOverloads
@@ -123,7 +143,7 @@ public class DEngineClient internal constructor(
     public fun delete(key: ByteArray, options: DeleteOptions = DeleteOptions.builder().build()): DeleteResponse =
         wait { options.delete(client, key, timeout) }
 
-    /** Atomically deletes a range of keys. */
+    /** Atomically deletes a range of keys. It rejects an empty prefix, start or end: to delete every key, pass [Keys.all]. */
     @JvmOverloads
     public fun deleteRange(keys: Keys, options: DeleteOptions = DeleteOptions.builder().build()): DeleteResponse =
         wait { options.delete(client, keys, timeout) }
@@ -227,7 +247,7 @@ public class DEngineClient internal constructor(
 
     /**
      * Acquires a lock or a permit of a semaphore, and waits for it, by default without a timeout. Waiters acquire it in arrival
-     * order.
+     * order. A loss fails the end of a `try` block, whereas [withLock] also interrupts the work.
      *
      * @throws IllegalStateException if there is no timeout, and this thread has already acquired the lock, or all permits, from
      *   this client. Locks are not reentrant. Use [async] for a lock that another thread will release.
@@ -237,6 +257,24 @@ public class DEngineClient internal constructor(
         val holder = client.holder(name)
         check(timeout != null || !holder.holdsAll(options.permits)) { "deadlock: ${holder.nestingProblem}" }
         return wait { options.lock(client, name, timeout) }.also { it.held.assignToThread(holder) }
+    }
+
+    /**
+     * Runs [work] on this thread under a lock, which it acquires as [lock] does. If the lock is lost or the client closes
+     * meanwhile, the thread is interrupted, and this fails with `LEASE_NOT_FOUND` once the work has ended. That interrupt is
+     * cleared.
+     *
+     * ```java
+     * client.withLock("nightly", lock -> writeReport(lock.getToken()));
+     * ```
+     *
+     * @throws Exception what the work has thrown
+     */
+    @JvmOverloads
+    @Throws(Exception::class)
+    public fun withLock(name: String, options: LockOptions = LockOptions.builder().build(), work: LockWork) {
+        val lock = lock(name, options)
+        waitUninterruptibly { lock.held.during { interruptibly { work.run(lock) } } }
     }
 
     /** Returns a reentrant [java.util.concurrent.locks.Lock], without acquiring it. [withTimeout] does not apply to it. */
@@ -296,12 +334,11 @@ public class DEngineClient internal constructor(
         value: String,
         options: CampaignOptions = CampaignOptions.builder().build(),
         work: LeaderWork,
-    ): Boolean = waitInterruptibly { candidates.lead(client.election(election), value, options.ttl.kotlin, work) }
+    ): Boolean = waitInterruptibly {
+        candidates.serve(client.election(election), value, options.ttl.kotlin) { WorkThread(it, work).runToEnd() }
+    }
 
-    /**
-     * Waits until this candidate is elected, by default without a timeout. Other clients can see its [value]. It fails if the
-     * client has never reached the cluster, whereas [lead] waits.
-     */
+    /** Waits until this candidate is elected, by default without a timeout. Other clients can see its [value]. */
     @JvmOverloads
     public fun campaign(
         election: String,
@@ -318,9 +355,8 @@ public class DEngineClient internal constructor(
     ): HeldLeadership = wait { options.campaign(client, election, value, timeout) }.also { it.held.assignToThread() }
 
     /**
-     * Campaigns in the background, and again whenever its leadership has ended, until the subscription is closed or a campaign
-     * fails. Outages and this client's timeout do not fail a campaign, nor does a restore that the client
-     * [follows][DEngineClientBuilder.followRestore].
+     * Campaigns in the background, and again whenever its leadership has ended, until the subscription is closed. It outlasts the
+     * same errors as [lead], and exceptions of the [listener]. This client's timeout does not apply.
      */
     @JvmOverloads
     public fun joinElection(
@@ -348,34 +384,54 @@ public class DEngineClient internal constructor(
     public val stats: Stats get() = client.stats
 
     /**
-     * Like [shutdown], but it gives blocks only a second, and requests and listeners no time. The leaders of [lead] and
-     * [joinElection] have up to 30 seconds to stop their work, and can still use the client meanwhile.
+     * Like [shutdown] with a timeout of 5 seconds. Before that, the leaders of [lead] and [joinElection] have up to 30 seconds to
+     * stop their work, and can still use the client meanwhile. An interrupt does not affect it.
      */
-    override fun close(): Unit = client.use { waitUninterruptibly { candidates.stop(DEPOSE_TIMEOUT) } }
+    override fun close() {
+        if (isView) return
+        waitUninterruptibly {
+            candidates.stop(DEPOSE_TIMEOUT)
+            val deadline = TimeSource.Monotonic.markNow() + LISTENER_TIMEOUT
+            client.shutdown()
+            client.queue.subscriptions.endWithin(-deadline.elapsedNow())
+        }
+    }
 
     /**
-     * Closes the client and all of its views. It stops the leaders of [lead] and [joinElection], deletes registered keys, and
-     * completes [Hold.lost]. Leaders, blocks, requests and listeners together have up to [timeout] to finish, and the result is
-     * true if all have. A block or a listener that calls this is not waited for.
+     * Closes the client. It stops the leaders of [lead] and [joinElection], deletes registered keys, interrupts the work of
+     * [withLock], and completes [Hold.lost]. Leaders, blocks, requests and listeners together have up to [timeout] to finish, and
+     * the result is true if all have. A block or a listener that calls this is not waited for.
      *
      * Locks, leaderships and runs are released, at the latest when their block ends. They expire after their TTL instead if a
-     * write was interrupted. A block is a [reentrantLock], [HeldRun.execute], or whatever another busy thread has acquired without
-     * [async]. A block that ends while the client closes succeeds.
+     * write was interrupted. Whatever another busy thread has acquired without [async] counts as a block.
+     *
+     * On a view, it does nothing, and returns false.
      */
-    public fun shutdown(timeout: Duration): Boolean = client.use {
+    public fun shutdown(timeout: Duration): Boolean {
+        if (isView) return false
         val begun = TimeSource.Monotonic.markNow()
         val left = { timeout.toKotlinDuration() - begun.elapsedNow() }
-        wait {
-            candidates.stop(left())
+        val close: suspend () -> Boolean = {
+            // After an interrupt, the next step closes the client at once, and reports the interrupt.
+            runCatching { candidates.stop(left()) }
             client.shutdown(left()) and client.queue.subscriptions.endWithin(left())
         }
+        // Closing interrupts the caller's own block, which must not end the wait for the others.
+        return if (client.ownBlocks().isEmpty()) wait(close) else waitUninterruptibly(close)
     }
 
     /** Creates clients. */
     public companion object {
-        /** Creates a client with default options. Each of the [endpoints] is `host:port` or a comma-separated list. */
+        /**
+         * Creates a client with default options, without waiting for a connection. Each of the [endpoints] is `host:port` or a
+         * comma-separated list.
+         */
         @JvmStatic
         public fun create(vararg endpoints: String): DEngineClient = builder().endpoints(*endpoints).build()
+
+        /** Like [create], but fails early: see [DEngineClientBuilder.connect]. */
+        @JvmStatic
+        public fun connect(vararg endpoints: String): DEngineClient = builder().endpoints(*endpoints).connect()
 
         /** Returns a builder for a client with other options. */
         @JvmStatic

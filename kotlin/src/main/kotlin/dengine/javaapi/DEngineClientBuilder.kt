@@ -3,6 +3,7 @@ package dengine.javaapi
 import dengine.Client
 import dengine.ClientOptions
 import dengine.Consistency
+import dengine.wait
 import java.nio.file.Path
 import java.time.Duration
 
@@ -66,4 +67,7 @@ public class DEngineClientBuilder internal constructor() {
 
     /** Creates the client without waiting for a connection. Fails with `INVALID_ARGUMENT` if an option is invalid. */
     public fun build(): DEngineClient = DEngineClient(Client(options), timeout = null)
+
+    /** Like [build], but waits for the cluster. It fails if no node responds within the call timeout, or rejects the client. */
+    public fun connect(): DEngineClient = DEngineClient(wait { Client.connect(options) }, timeout = null)
 }

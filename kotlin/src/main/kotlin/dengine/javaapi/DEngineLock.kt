@@ -15,9 +15,8 @@ import java.util.concurrent.locks.Lock
  * A fair distributed [Lock] that is reentrant for each thread, from [DEngineClient.reentrantLock]. All objects with the same
  * client and name are the same lock.
  *
- * Waiting for it continues through an outage. [lock] and [lockInterruptibly] throw a [DEngineException] if the client has never
- * reached the cluster. Unlike a local lock, it can be lost: reentering it and the last [unlock] then fail with `LEASE_NOT_FOUND`.
- * Protect writes with the fencing token of [held].
+ * Waiting for it continues through an outage. Unlike a local lock, it can be lost: reentering it and the last [unlock] then fail
+ * with `LEASE_NOT_FOUND`. Protect writes with the fencing token of [held].
  */
 @Proxyable
 public class DEngineLock internal constructor(

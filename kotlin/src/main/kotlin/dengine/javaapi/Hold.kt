@@ -1,6 +1,5 @@
 package dengine.javaapi
 
-import dengine.BlockingHold
 import dengine.Condition
 import dengine.FencingToken
 import dengine.Held
@@ -9,20 +8,24 @@ import dengine.KeptLease
 import dengine.Leadership
 import dengine.Lock
 import dengine.LossReason
+import dengine.error
+import dengine.internal.generated.WorkEndValue
 import dengine.wait
 import dengine.waitUninterruptibly
+import kotlinx.coroutines.future.asCompletableFuture
 import java.time.Duration
 import java.util.Optional
 import java.util.concurrent.CompletableFuture
 import java.util.concurrent.TimeUnit
 import java.util.concurrent.TimeoutException
+import java.util.concurrent.atomic.AtomicBoolean
 
 /**
- * A lock, a permit, a leadership or a kept lease. It is renewed in the background until it is released or lost. Any thread may
- * use and release it. An interrupt does not affect a release.
+ * A lock, a permit, a leadership, a kept lease or a run. It is renewed in the background until it is released or lost. Any thread
+ * may use and release it. An interrupt does not affect a release.
  */
-public sealed class Hold(@get:JvmSynthetic internal val held: Held) : AutoCloseable {
-    private val block = BlockingHold(held)
+public sealed class Hold(@get:JvmSynthetic internal val held: Held) {
+    private val loss: CompletableFuture<Void?> by lazy { held.ended.asCompletableFuture().thenApply<Void?> { null } }
 
     /** Whether the [state] is `HELD`. */
     public open val isHeld: Boolean get() = held.isHeld
@@ -34,7 +37,7 @@ public sealed class Hold(@get:JvmSynthetic internal val held: Held) : AutoClosea
     public val lossReason: Optional<LossReason> get() = Optional.ofNullable(held.lossReason)
 
     /** Completes once this is lost or released. Each future takes memory until then, so a loop should check [isHeld] instead. */
-    public open fun lost(): CompletableFuture<Void?> = block.lost()
+    public open fun lost(): CompletableFuture<Void?> = if (held.isHeld) loss.copy() else CompletableFuture.completedFuture(null)
 
     /**
      * Releases this, and returns once other clients can acquire it. The [timeout] is 5 seconds by default. It fails with
@@ -46,19 +49,27 @@ public sealed class Hold(@get:JvmSynthetic internal val held: Held) : AutoClosea
     /** Like [release], with a future. Cancelling the future does not stop the release. */
     public fun releaseAsync(): CompletableFuture<Void?> = completion { held.giveUp(null) }
 
+    /** Releases a hold that the application has never seen. */
+    @JvmSynthetic
+    internal fun discard(): Unit = held.discard()
+}
+
+/** A [Hold] that a `try` block can release. A run is none, because `close` cannot know whether its work has succeeded. */
+public sealed class CloseableHold(held: Held) : Hold(held), AutoCloseable {
+    private val isClosed = AtomicBoolean()
+
     /**
      * Releases this at the end of a `try` block. It fails with `LEASE_NOT_FOUND` if this was lost, because another client may
      * have held it during the block. An outage alone is no error: this then expires after its TTL. Closing it again does nothing.
      */
-    override fun close(): Unit = block.close()
-
-    /** Releases a hold that the application has never seen. */
-    @JvmSynthetic
-    internal fun discard(): Unit = held.close()
+    override fun close() {
+        if (isClosed.getAndSet(true)) return
+        wait { held.end(WorkEndValue.RETURNED) }.error?.let { throw it.error() }
+    }
 }
 
 /** A lock, or a permit of a semaphore. */
-public class HeldLock internal constructor(private val lock: Lock) : Hold(lock) {
+public class HeldLock internal constructor(private val lock: Lock) : CloseableHold(lock) {
     /** The fencing token, which is greater than that of every earlier holder. */
     public val token: FencingToken get() = lock.token
 
@@ -71,7 +82,7 @@ public class HeldLock internal constructor(private val lock: Lock) : Hold(lock) 
 
 /** The leadership in an election. Releasing it resigns. */
 public class HeldLeadership internal constructor(private val leadership: Leadership, private val work: WorkThread? = null) :
-    Hold(leadership) {
+    CloseableHold(leadership) {
     /** One for all sleeps, because each future takes memory until the leadership ends. */
     private val ended: CompletableFuture<Void?> by lazy(::lost)
 
@@ -125,7 +136,7 @@ public class HeldLeadership internal constructor(private val leadership: Leaders
 }
 
 /** A lease that is kept alive. Releasing it revokes the lease and deletes its keys. */
-public class HeldLease internal constructor(private val lease: KeptLease) : Hold(lease) {
+public class HeldLease internal constructor(private val lease: KeptLease) : CloseableHold(lease) {
     /** The ID of the lease, for [PutOptions.Builder.lease]. */
     public val id: Long get() = lease.id
 

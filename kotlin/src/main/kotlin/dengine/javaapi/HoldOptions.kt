@@ -2,6 +2,7 @@ package dengine.javaapi
 
 import dengine.Client
 import dengine.DEngineException
+import dengine.ErrorKind
 import java.time.Duration
 
 /** The options of a lock or a semaphore. */
@@ -39,11 +40,11 @@ public data class LockOptions private constructor(
 
     @JvmSynthetic
     internal suspend fun tryLock(client: Client, name: String, waitTime: Duration, timeout: Duration?): HeldLock? {
-        if (waitTime <= Duration.ZERO) return client.tryLock(name, ttl.kotlin, timeout.kotlin, permits, label)?.let(::HeldLock)
+        val waits = waitTime > Duration.ZERO
         return try {
-            lock(client, name, waitTime)
+            if (waits) lock(client, name, waitTime) else lockNow(client, name, timeout)
         } catch (error: DEngineException) {
-            if (error.kind.isOutage) null else throw error
+            if (error.kind == ErrorKind.LOCKED || (waits && error.kind.isOutage)) null else throw error
         }
     }
 

@@ -28,7 +28,7 @@ internal class WorkThread(val leadership: Leadership, private val work: LeaderWo
         ended.complete(runCatching { work.run(HeldLeadership(leadership, this)) })
     }
 
-    /** Starts the work, and waits for its end, also after a cancellation. Work that was told to stop never counts as finished. */
+    /** Starts the work, and waits for its end, also after a cancellation. */
     @JvmSynthetic
     suspend fun runToEnd() {
         start()
@@ -39,8 +39,6 @@ internal class WorkThread(val leadership: Leadership, private val work: LeaderWo
             withContext(NonCancellable) { ended.await() }
             throw cancelled
         }
-        // The work may have noticed a loss before this coroutine did.
-        leadership.cancellationError?.let { throw it }
     }
 
     /** Records that the work has learned of the stop. It winds down without an interrupt, which would cancel its requests. */

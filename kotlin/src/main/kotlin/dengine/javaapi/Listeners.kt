@@ -12,13 +12,16 @@ import java.util.Optional
 /**
  * What all listeners have in common. The methods of a listener are called one at a time and in order, on daemon threads of the
  * client. They may block and use the client: a slow listener delays only its own events.
+ *
+ * If a method throws, the client logs that and goes on with the next event. A listener that must not skip an event catches the
+ * exception, and closes its [Subscription].
  */
 public interface Listener {
     /**
      * Called once if the [Subscription] ends for any other reason than its `close`. No method is called afterwards. An outage
      * does not end a subscription. By default, this logs the error, unless the client or the cache was closed.
      *
-     * @param error a [DEngineException], or what another method of this listener has thrown, unless it is `resilient`
+     * @param error a [DEngineException], unless the JVM has failed
      */
     public fun onError(error: Throwable) {
         if ((error as? DEngineException)?.kind == ErrorKind.CLOSED) return
@@ -30,17 +33,6 @@ public interface Listener {
 public fun interface WatchListener : Listener {
     /** Called with the changes of one or more complete revisions. */
     public fun onUpdate(update: Update)
-
-    /** Wraps listeners. */
-    public companion object {
-        /** Returns a listener that logs each exception of [listener] and goes on, instead of ending its subscription. */
-        @JvmStatic
-        public fun resilient(listener: WatchListener): WatchListener = object : WatchListener {
-            override fun onUpdate(update: Update) = logging("revision ${update.revision}") { listener.onUpdate(update) }
-
-            override fun onError(error: Throwable) = listener.onError(error)
-        }
-    }
 }
 
 /** Receives the contents of a [LocalCache], and then its changes. */
@@ -48,42 +40,18 @@ public fun interface CacheListener : Listener {
     /**
      * Called with a put for each key that the cache has when the listener is added, and then for each change. The cache already
      * includes the change, and may include later ones. Several changes of a key are merged into one if the listener falls far
-     * behind, or if the cache reloads after a compaction or a restore.
+     * behind, or if the cache reloads after a compaction, a restore or an [error][LocalCache.error].
      */
     public fun onChange(event: Event)
 
     /** Called once, after the keys that the cache had when the listener was added. */
     public fun onInitialized() {}
-
-    /** Wraps listeners. */
-    public companion object {
-        /** Returns a listener that logs each exception of [listener] and goes on, instead of ending its subscription. */
-        @JvmStatic
-        public fun resilient(listener: CacheListener): CacheListener = object : CacheListener {
-            override fun onChange(event: Event) = logging("the key \"${event.key}\"") { listener.onChange(event) }
-
-            override fun onInitialized() = logging("the initial keys") { listener.onInitialized() }
-
-            override fun onError(error: Throwable) = listener.onError(error)
-        }
-    }
 }
 
 /** Follows the state of a [ServiceRegistration]. */
 public fun interface RegistrationListener : Listener {
     /** Called with the current state, and then for each new one. A brief state may be skipped. */
     public fun onState(state: RegistrationState)
-
-    /** Wraps listeners. */
-    public companion object {
-        /** Returns a listener that logs each exception of [listener] and goes on, instead of ending its subscription. */
-        @JvmStatic
-        public fun resilient(listener: RegistrationListener): RegistrationListener = object : RegistrationListener {
-            override fun onState(state: RegistrationState) = logging("the state $state") { listener.onState(state) }
-
-            override fun onError(error: Throwable) = listener.onError(error)
-        }
-    }
 }
 
 /** Observes an election. */
@@ -93,22 +61,14 @@ public fun interface LeaderListener : Listener {
      * that was replaced quickly may be skipped.
      */
     public fun onLeader(leader: Optional<ElectionLeader>)
-
-    /** Wraps listeners. */
-    public companion object {
-        /** Returns a listener that logs each exception of [listener] and goes on, instead of ending its subscription. */
-        @JvmStatic
-        public fun resilient(listener: LeaderListener): LeaderListener = object : LeaderListener {
-            override fun onLeader(leader: Optional<ElectionLeader>) = logging("a change of leader") { listener.onLeader(leader) }
-
-            override fun onError(error: Throwable) = listener.onError(error)
-        }
-    }
 }
 
 /** Starts and stops the work of a candidate: see [DEngineClient.joinElection]. */
 public interface CandidateListener : Listener {
-    /** Called when this candidate is elected. Start the work on another thread and return, because [onDeposed] waits for this. */
+    /**
+     * Called when this candidate is elected. Start the work on another thread and return, because [onDeposed] waits for this. If
+     * it throws, the candidate resigns after [onDeposed], and campaigns again after a pause that grows from 1 to 30 seconds.
+     */
     public fun onElected(leadership: HeldLeadership)
 
     /**
@@ -116,12 +76,4 @@ public interface CandidateListener : Listener {
      * when this returns. If the leadership was lost, [Hold.lossReason] says why, and another candidate may already lead.
      */
     public fun onDeposed(leadership: HeldLeadership)
-}
-
-private inline fun logging(subject: String, call: () -> Unit) {
-    try {
-        call()
-    } catch (error: Exception) {
-        defaultLogger.log(System.Logger.Level.ERROR, "a listener has failed on $subject, and goes on with the next event", error)
-    }
 }

@@ -3,6 +3,7 @@ package dengine.javaapi
 import dengine.Cache
 import dengine.CacheState
 import dengine.DEngineException
+import dengine.ErrorKind
 import dengine.Event
 import dengine.KeyValue
 import dengine.Keys
@@ -15,12 +16,13 @@ import kotlinx.coroutines.ensureActive
 import java.time.Duration
 import java.util.Optional
 import java.util.concurrent.CompletableFuture
+import kotlin.time.Duration.Companion.seconds
 
 /**
  * A local copy of a range of keys, kept up to date. Reading it sends no request and never waits, even during an outage.
  *
- * An error such as a revoked permission stops the updates until its cause is gone. Meanwhile, [get] and
- * [range] throw that [error] instead of returning stale values. They also throw until a lazy cache has loaded, and after [close].
+ * A read either knows the answer or throws: while an [error] such as a revoked permission stops the updates, until a lazy cache
+ * has loaded, after the cache or its client was closed, and for keys outside the cached range.
  */
 @Proxyable
 public class LocalCache internal constructor(private val cache: Cache) : AutoCloseable {
@@ -30,7 +32,7 @@ public class LocalCache internal constructor(private val cache: Cache) : AutoClo
     /** The key with its value, if it exists. */
     public fun get(key: ByteArray): Optional<KeyValue> = Optional.ofNullable(cache[key])
 
-    /** The keys in a range with their values, in byte order and all as of one revision. Default: all keys. */
+    /** The keys in a range with their values, in byte order and all as of one revision. Default: all that are cached. */
     @JvmOverloads
     public fun range(keys: Keys = Keys.all()): List<KeyValue> = cache.range(keys)
 
@@ -43,7 +45,7 @@ public class LocalCache internal constructor(private val cache: Cache) : AutoClo
     /** Whether the cache receives changes at the moment. */
     public val state: CacheState get() = cache.state
 
-    /** Why the cache has ended or has not loaded. It is empty in a later outage, and after the cache or client was closed. */
+    /** Why the [state] is `ENDED`. It is empty in the other states. */
     public val error: Optional<DEngineException> get() = Optional.ofNullable(cache.error)
 
     /** Waits until the cache includes [revision], such as that of your own write. Fails with `DEADLINE_EXCEEDED` otherwise. */
@@ -63,16 +65,22 @@ public class LocalCache internal constructor(private val cache: Cache) : AutoClo
     public fun waitLoadedAsync(): CompletableFuture<Void?> = completion { cache.waitLoaded() }
 
     /**
-     * Passes the current keys to [listener], and then every change after this returns. It sends no request and never waits: the
-     * listener of a lazy cache gets the keys once they have loaded.
+     * Passes the current keys to [listener], and then every change after this returns. It sends no request. If the cache cannot be
+     * read, the listener gets the keys later. After an [error], it gets the difference once the cache has recovered.
      */
     public fun addListener(listener: CacheListener): Subscription {
         val subscriptions = cache.client.queue.subscriptions
-        if (state != CacheState.ENDED && !isLoaded) {
-            return subscriptions.start(listener) { CacheEvents(patiently { cache.watch() }).use { it.deliverTo(listener) } }
+        val events = watchIfReadable()?.let { CacheEvents(it, subscriptions) }
+        return subscriptions.start(listener, events) {
+            (events ?: CacheEvents(patiently { cache.watch() }, subscriptions)).use { it.deliverTo(listener) }
         }
-        val events = CacheEvents(wait { cache.watch() })
-        return subscriptions.start(listener, events) { events.deliverTo(listener) }
+    }
+
+    private fun watchIfReadable(): SnapshotWatch? = try {
+        // The timeout passes only if the cache fails right after this check.
+        if (isLoaded && cache.error == null) wait { cache.watch(1.seconds) } else null
+    } catch (failed: DEngineException) {
+        if (failed.kind == ErrorKind.DEADLINE_EXCEEDED) null else throw failed
     }
 
     /** Ends the cache and the subscriptions of its listeners. Reads then throw `CLOSED`. */
@@ -80,15 +88,15 @@ public class LocalCache internal constructor(private val cache: Cache) : AutoClo
 }
 
 /** The keys of a cache, and then its changes. It does not keep the first values in memory once it has delivered them. */
-private class CacheEvents(snapshot: SnapshotWatch) : AutoCloseable {
+private class CacheEvents(snapshot: SnapshotWatch, private val subscriptions: Subscriptions) : AutoCloseable {
     private val changes = snapshot.watch
     private val events = snapshot.kvs.mapTo(ArrayDeque<Event>()) { Event.Put(it, previous = null) }
 
     suspend fun deliverTo(listener: CacheListener) {
         deliverPending(listener)
-        listener.onInitialized()
+        subscriptions.call("the initial keys") { listener.onInitialized() }
         while (true) {
-            events += patiently { changes.next() }.events
+            events += changes.next().events
             deliverPending(listener)
         }
     }
@@ -96,7 +104,8 @@ private class CacheEvents(snapshot: SnapshotWatch) : AutoCloseable {
     private suspend fun deliverPending(listener: CacheListener) {
         while (true) {
             currentCoroutineContext().ensureActive()
-            listener.onChange(events.removeFirstOrNull() ?: return)
+            val event = events.removeFirstOrNull() ?: return
+            subscriptions.call("the key \"${event.key}\"") { listener.onChange(event) }
         }
     }
 

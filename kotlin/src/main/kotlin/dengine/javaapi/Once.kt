@@ -8,6 +8,7 @@ import dengine.OnceResult
 import dengine.RunRecord
 import dengine.SkipReason
 import dengine.Skipped
+import dengine.runBlock
 import dengine.wait
 import dengine.waitUninterruptibly
 import java.time.Duration
@@ -27,7 +28,7 @@ public class RunClaim internal constructor(result: OnceResult) {
     public val record: RunRecord = result.record
 }
 
-/** A run that this process has won. It is held like a lock until it finishes. Releasing or closing it first abandons it. */
+/** A run that this process has won. It is held like a lock until it finishes. Releasing it first abandons it. */
 public class HeldRun internal constructor(private val run: JobRun) : Hold(run) {
     /** The fencing token, which is greater than that of every earlier run of the job. */
     public val token: FencingToken get() = run.token
@@ -39,16 +40,15 @@ public class HeldRun internal constructor(private val run: JobRun) : Hold(run) {
     public fun stillHeld(): Condition = run.stillHeld
 
     /**
-     * Runs [work] on this thread, and finishes the run with its result. It fails with `LEASE_NOT_FOUND` if the run was lost, and
-     * also if a success could not be recorded.
+     * Runs [work] on this thread, and finishes the run with its result. If the run is lost meanwhile, the thread is interrupted,
+     * and this fails with `LEASE_NOT_FOUND`. It also fails if a success could not be recorded. A closing client interrupts the
+     * work only after its timeout.
      */
-    public fun execute(work: Runnable): Unit = use {
+    public fun execute(work: Runnable) {
         run.checkNotEnded()
         run.assignToThread()
-        run.beginWork()?.let { throw it }
-        val done = runCatching(work::run)
-        waitUninterruptibly { run.finishAfterWork(done) }
-        done.getOrThrow()
+        // A Runnable usually returns after an interrupt. While the run is still held, that would be recorded as a success.
+        waitUninterruptibly { run.runBlock(outlastsClosing = true) { interruptibly(work::run) }.report() }
     }
 
     /**

@@ -63,6 +63,7 @@ public data class RangeOptions private constructor(
     private val limit: Long,
     private val descending: Boolean,
     private val keysOnly: Boolean,
+    private val throughCompaction: Boolean,
 ) {
     /** Builds immutable [RangeOptions]. */
     public class Builder internal constructor() {
@@ -72,6 +73,7 @@ public data class RangeOptions private constructor(
         private var limit: Long = 0
         private var descending: Boolean = false
         private var keysOnly: Boolean = false
+        private var throughCompaction: Boolean = false
 
         /** How fresh the result must be. Default: the client's consistency, or else the server's. */
         public fun consistency(consistency: Consistency): Builder = apply { this.consistency = consistency }
@@ -82,7 +84,7 @@ public data class RangeOptions private constructor(
         /** Reads as of this past revision. Default: 0, the current revision. */
         public fun revision(revision: Long): Builder = apply { this.revision = revision }
 
-        /** The maximum number of keys. Default: 0, no limit. */
+        /** The maximum number of keys, in [DEngineClient.rangePage] for each page. Default: 0, no limit. */
         public fun limit(limit: Long): Builder = apply { this.limit = limit }
 
         /** Whether to return the keys in descending order. Default: false. */
@@ -91,13 +93,19 @@ public data class RangeOptions private constructor(
         /** Whether to omit the values. Default: false. */
         public fun keysOnly(keysOnly: Boolean): Builder = apply { this.keysOnly = keysOnly }
 
+        /** Whether to continue at the current revision if that of the first page is compacted, instead of failing. Default: false. */
+        public fun throughCompaction(throughCompaction: Boolean): Builder = apply { this.throughCompaction = throughCompaction }
+
         /** Returns the options. */
-        public fun build(): RangeOptions = RangeOptions(consistency, minRevision, revision, limit, descending, keysOnly)
+        public fun build(): RangeOptions =
+            RangeOptions(consistency, minRevision, revision, limit, descending, keysOnly, throughCompaction)
     }
 
     @JvmSynthetic
-    internal fun request(keys: Keys): RangeRequest =
-        RangeRequest(keys, ReadOptions(consistency, minRevision, revision), limit, descending, keysOnly)
+    internal fun request(keys: Keys): RangeRequest {
+        val read = ReadOptions(consistency, minRevision, revision)
+        return RangeRequest(keys, read, limit, descending, keysOnly, throughCompaction = throughCompaction)
+    }
 
     /** Creates options. */
     public companion object {
@@ -174,7 +182,7 @@ public data class WatchOptions private constructor(
 
     @JvmSynthetic
     internal suspend fun watch(client: Client, keys: Keys, timeout: Duration?): Watch =
-        client.watch(keys, progress, fromRevision, previous, puts, deletes, keysOnly, timeout.kotlin)
+        client.watch(keys, fromRevision, previous, puts, deletes, keysOnly, timeout.kotlin, progress)
 
     /** Creates options. */
     public companion object {

@@ -43,8 +43,12 @@ public class ServiceRegistration internal constructor(private val registration: 
     public fun awaitRegisteredAsync(): CompletableFuture<Void?> = completion { registration.awaitRegistered() }
 
     /** Passes the current state to [listener], and then each new one. The subscription ends after `CLOSED`, without an error. */
-    public fun addListener(listener: RegistrationListener): Subscription =
-        registration.queue.subscriptions.start(listener) { registration.states.collect { listener.onState(it) } }
+    public fun addListener(listener: RegistrationListener): Subscription {
+        val subscriptions = registration.queue.subscriptions
+        return subscriptions.start(listener) {
+            registration.states.collect { state -> subscriptions.call("the state $state") { listener.onState(state) } }
+        }
+    }
 
     /**
      * Ends the registration, and deletes the key unless another client has written it since. It waits for that, also on an

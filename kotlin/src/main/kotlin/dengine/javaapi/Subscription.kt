@@ -3,13 +3,12 @@ package dengine.javaapi
 import dengine.Client
 import dengine.ElectionObserver
 import dengine.Watch
+import dengine.internal.Log
 import dengine.internal.ownDispatcher
-import dengine.internal.patiently
 import kotlinx.coroutines.CancellationException
 import kotlinx.coroutines.CoroutineScope
 import kotlinx.coroutines.Job
 import kotlinx.coroutines.asContextElement
-import kotlinx.coroutines.isActive
 import kotlinx.coroutines.job
 import kotlinx.coroutines.joinAll
 import kotlinx.coroutines.launch
@@ -60,7 +59,7 @@ private class Delivery(private val job: Job) : Subscription {
 }
 
 /** The subscriptions of a client that have not ended. */
-internal class Subscriptions {
+internal class Subscriptions(private val log: Log) {
     private val running: MutableSet<Job> = ConcurrentHashMap.newKeySet()
 
     /** Runs [deliver], which calls [listener], in the background, and closes [source] afterwards. */
@@ -71,8 +70,7 @@ internal class Subscriptions {
                 try {
                     deliver()
                 } catch (error: Throwable) {
-                    // A listener that joins a cancelled future also throws a CancellationException.
-                    if (isActive || error !is CancellationException) listener.onError(error)
+                    if (error !is CancellationException) call("its error") { listener.onError(error) }
                 }
             }
         }
@@ -82,6 +80,12 @@ internal class Subscriptions {
             source?.close()
         }
         return Delivery(job)
+    }
+
+    /** Calls a [method] of a listener, and logs what it throws. One bad [event] must not end the listener on every replica. */
+    @JvmSynthetic
+    fun call(event: String, method: () -> Unit) {
+        runCatching(method).onFailure { log.warn("a listener has failed on $event: $it", it) }
     }
 
     /** Waits until the subscriptions of a closed client have ended, except for the caller's own. Returns whether all have. */
@@ -96,12 +100,25 @@ internal class Subscriptions {
 @JvmSynthetic
 internal fun Watch.deliverTo(client: Client, listener: WatchListener): WatchSubscription {
     val start = cursor
-    val subscription = client.queue.subscriptions.start(listener, this) { while (true) listener.onUpdate(patiently { next() }) }
+    val subscriptions = client.queue.subscriptions
+    val subscription = subscriptions.start(listener, this) {
+        while (true) {
+            val update = next()
+            subscriptions.call("revision ${update.revision}") { listener.onUpdate(update) }
+        }
+    }
     return object : WatchSubscription, Subscription by subscription {
         override val startRevision: Long = start
     }
 }
 
 @JvmSynthetic
-internal fun ElectionObserver.deliverTo(client: Client, listener: LeaderListener): Subscription =
-    client.queue.subscriptions.start(listener, this) { while (true) listener.onLeader(Optional.ofNullable(patiently { next() })) }
+internal fun ElectionObserver.deliverTo(client: Client, listener: LeaderListener): Subscription {
+    val subscriptions = client.queue.subscriptions
+    return subscriptions.start(listener, this) {
+        while (true) {
+            val leader = Optional.ofNullable(next())
+            subscriptions.call("a change of leader") { listener.onLeader(leader) }
+        }
+    }
+}

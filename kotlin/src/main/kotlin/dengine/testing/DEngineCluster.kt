@@ -3,7 +3,6 @@ package dengine.testing
 import dengine.Client
 import dengine.ClientOptions
 import dengine.Consistency
-import dengine.DEngineBlocking
 import dengine.javaapi.DEngineClient
 import kotlinx.coroutines.runBlocking
 import java.net.InetAddress
@@ -59,9 +58,6 @@ public class DEngineCluster @JvmOverloads constructor(nodes: Int = 1) : AutoClos
 
     /** A client of the cluster for Java. It is otherwise the same as [client]. */
     public fun javaClient(): DEngineClient = DEngineClient(client(), timeout = null)
-
-    /** A blocking client of the cluster. It is otherwise the same as [client]. */
-    public fun blockingClient(): DEngineBlocking = DEngineBlocking(options()).also(clients::add)
 
     /** Kills a node (numbered from 0) to simulate a crash. */
     public fun kill(node: Int) {

@@ -1,7 +1,6 @@
 package dengine.testing
 
 import dengine.Client
-import dengine.DEngineBlocking
 import dengine.javaapi.DEngineClient
 import org.junit.jupiter.api.extension.AfterAllCallback
 import org.junit.jupiter.api.extension.AfterEachCallback
@@ -15,7 +14,7 @@ import java.util.concurrent.ConcurrentHashMap
 /**
  * Runs a [DEngineCluster] for tests with JUnit 5, and removes it afterwards: one for all tests of a class or, as a
  * field of an instance with `@RegisterExtension`, one for each test. Tests may have a parameter of the type
- * [DEngineCluster], [Client], [DEngineClient] or [DEngineBlocking].
+ * [DEngineCluster], [Client] or [DEngineClient].
  *
  * ```
  * @ExtendWith(DEngineExtension::class)
@@ -50,14 +49,12 @@ public class DEngineExtension @JvmOverloads constructor(private val nodes: Int =
     override fun afterAll(context: ExtensionContext): Unit = stop(context)
 
     override fun supportsParameter(parameter: ParameterContext, context: ExtensionContext): Boolean =
-        parameter.parameter.type in
-            setOf(DEngineCluster::class.java, Client::class.java, DEngineClient::class.java, DEngineBlocking::class.java)
+        parameter.parameter.type in setOf(DEngineCluster::class.java, Client::class.java, DEngineClient::class.java)
 
     override fun resolveParameter(parameter: ParameterContext, context: ExtensionContext): Any {
         val client: AutoCloseable = when (parameter.parameter.type) {
             Client::class.java -> cluster.client()
             DEngineClient::class.java -> cluster.javaClient()
-            DEngineBlocking::class.java -> cluster.blockingClient()
             else -> return cluster
         }
         // Otherwise its locks and registrations would remain for all later tests.

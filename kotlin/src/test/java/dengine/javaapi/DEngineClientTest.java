@@ -2,7 +2,10 @@ package dengine.javaapi;
 
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertFalse;
+import static org.junit.jupiter.api.Assertions.assertInstanceOf;
 import static org.junit.jupiter.api.Assertions.assertNotEquals;
+import static org.junit.jupiter.api.Assertions.assertNull;
+import static org.junit.jupiter.api.Assertions.assertSame;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
@@ -12,16 +15,21 @@ import dengine.HoldState;
 import dengine.Keys;
 import dengine.LossReason;
 import dengine.Operation;
+import dengine.RunStatus;
 import dengine.testing.DEngineExtension;
 import java.io.File;
+import java.io.IOException;
 import java.lang.reflect.Executable;
 import java.lang.reflect.Modifier;
 import java.time.Duration;
+import java.time.Instant;
 import java.util.List;
 import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CompletionException;
+import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.TimeUnit;
+import java.util.concurrent.locks.LockSupport;
 import java.util.stream.Stream;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.Timeout;
@@ -66,6 +74,85 @@ class DEngineClientTest {
         var last = async.range(Keys.all(), RangeOptions.builder().descending(true).limit(1).build()).join();
         assertEquals(client.getMany(List.of("b")).getKvs(), last);
         assertNotEquals(0, last.get(0).getLease());
+    }
+
+    @Test
+    void pagesAndStreamsHaveEveryKey(DEngineClient root) {
+        var client = root.namespace("pages/");
+        for (int i = 0; i < 15; i++) client.put("key" + i, new byte[100_000]);
+        assertEquals(15, client.stream(Keys.all()).count());
+        var eight = RangeOptions.builder().limit(8).build();
+        assertEquals(8, client.stream(Keys.all(), eight).count());
+        var first = client.rangePage(Keys.all(), null, eight);
+        var last = client.async().rangePage(Keys.all(), first.getCursor(), eight).join();
+        assertEquals(client.range(Keys.all()), Stream.concat(first.getKvs().stream(), last.getKvs().stream()).toList());
+        assertNull(last.getCursor());
+    }
+
+    @Test
+    void closingAViewClosesNothing(DEngineClient client) {
+        try (var lock = client.lock("viewed", LONG)) {
+            client.namespace("view/").close();
+            client.withTimeout(Duration.ofMinutes(1)).close();
+            assertFalse(client.withTimeout(Duration.ofMinutes(1)).shutdown(Duration.ZERO));
+            assertTrue(client.txn(Txn.builder().when(lock.stillHeld()).build()).getSucceeded());
+        }
+    }
+
+    @Test
+    void lossInterruptsWithLockAndFailsIt(DEngineClient client) {
+        var caller = Thread.currentThread();
+        var lost = assertThrows(DEngineException.class, () -> client.withLock("interrupting", LONG, lock -> {
+            assertSame(caller, Thread.currentThread());
+            client.async().revokeLease(lock.getLease());
+            new CountDownLatch(1).await();
+        }));
+        assertEquals(ErrorKind.LEASE_NOT_FOUND, lost.getKind());
+        assertInstanceOf(InterruptedException.class, lost.getCause());
+        assertFalse(Thread.interrupted());
+    }
+
+    @Test
+    void withLockPassesOnAnExceptionAndReleases(DEngineClient client) {
+        assertThrows(IOException.class, () -> client.withLock("throwing", LONG, lock -> {
+            throw new IOException("planned failure");
+        }));
+        assertThrows(InterruptedException.class, () -> client.withLock("throwing", LONG, lock -> {
+            Thread.currentThread().interrupt();
+            new CountDownLatch(1).await();
+        }));
+        client.lockNow("throwing").close();
+    }
+
+    @Test
+    void lossInterruptsARunAndFailsIt(DEngineClient client) {
+        var run = client.once("interrupted-job", Instant.now()).getRun().orElseThrow();
+        var lost = assertThrows(DEngineException.class, () -> run.execute(() -> {
+            client.async().revokeLease(run.getLease());
+            while (!Thread.currentThread().isInterrupted()) LockSupport.park();
+        }));
+        assertEquals(ErrorKind.LEASE_NOT_FOUND, lost.getKind());
+        assertFalse(Thread.interrupted());
+    }
+
+    @Test
+    void closingLetsARunFinishWithoutAnInterrupt(DEngineClient client, DEngineClient other) {
+        var scheduled = Instant.now();
+        var run = client.once("closing-job", scheduled).getRun().orElseThrow();
+        run.execute(() -> {
+            new Thread(() -> client.shutdown(Duration.ofHours(1))).start();
+            run.lost().join();
+            client.put("closing-job-result", "");
+        });
+        assertEquals(RunStatus.SUCCEEDED, other.once("closing-job", scheduled).getRecord().getStatus());
+    }
+
+    @Test
+    void tryBlockFailsIfItsClientWasClosed(DEngineClient client) {
+        var lock = client.lock("closed-client");
+        client.close();
+        assertEquals(ErrorKind.LEASE_NOT_FOUND, assertThrows(DEngineException.class, lock::close).getKind());
+        assertTrue(lock.lost().isDone());
     }
 
     @Test

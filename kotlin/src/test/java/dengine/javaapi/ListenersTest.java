@@ -35,6 +35,7 @@ class ListenersTest {
 
         @Override
         public void onUpdate(Update update) {
+            calls.add("updated");
             throw new IllegalStateException("a bug in the listener");
         }
 
@@ -73,20 +74,56 @@ class ListenersTest {
     }
 
     @Test
-    void anExceptionOfAListenerEndsItsSubscription(DEngineClient client) throws Exception {
-        var subscription = client.async().watch(Keys.key("failing"), new Recorder()).join();
-        client.put("failing", "");
-        subscription.ended().get();
-        assertEquals(List.of("a bug in the listener"), List.copyOf(calls));
+    void watchListenerGoesOnAfterAnException(DEngineClient client) throws Exception {
+        client.async().watch(Keys.key("failing"), new Recorder()).join();
+        for (int round = 0; round < 2; round++) {
+            client.put("failing", "");
+            expect("updated");
+        }
     }
 
     @Test
-    void aResilientListenerGoesOnAfterAnException(DEngineClient client) throws Exception {
+    void cacheListenerGoesOnAfterAnException(DEngineClient client) throws Exception {
         client.put("limit", "2o");
-        client.cache(Keys.key("limit")).addListener(CacheListener.resilient(
-                event -> calls.add("limit " + Integer.parseInt(((Event.Put) event).getKv().getValue().getText()))));
+        client.cache(Keys.key("limit")).addListener(
+                event -> calls.add("limit " + Integer.parseInt(((Event.Put) event).getKv().getValue().getText())));
         client.put("limit", "20");
         expect("limit 20");
+    }
+
+    @Test
+    void observerAndRegistrationListenerGoOnAfterAnError(DEngineClient client) throws Exception {
+        client.observe("failing", leader -> failAfter("has leader: " + leader.isPresent()));
+        expect("has leader: false");
+        client.campaign("failing", "one", LONG);
+        expect("has leader: true");
+        var registration = client.register("failing-instance", "");
+        registration.addListener(state -> failAfter(state.name()));
+        expect("REGISTERED");
+        registration.close();
+        expect("CLOSED");
+    }
+
+    private void failAfter(String call) {
+        calls.add(call);
+        throw new StackOverflowError("a bug in the listener");
+    }
+
+    @Test
+    void candidateCampaignsAgainAfterItsListenerHasFailed(DEngineClient client) throws Exception {
+        var candidate = client.joinElection("failed", "one", LONG, new Recorder() {
+            @Override
+            public void onElected(HeldLeadership leadership) {
+                failAfter("elected");
+            }
+
+            @Override
+            public void onDeposed(HeldLeadership leadership) {
+                failAfter("deposed");
+            }
+        });
+        expect("elected", "deposed", "elected");
+        candidate.close();
     }
 
     @Test
@@ -175,6 +212,8 @@ class ListenersTest {
             expect("elected");
             client.revokeLease(recorder.latest.getLease());
             expect("deposed while LOST", "elected");
+            recorder.latest.release();
+            expect("deposed while RELEASED", "elected");
         }
         expect("deposed while HELD");
         client.campaign("joined", "two").close();
@@ -221,7 +260,7 @@ class ListenersTest {
         });
         expect("elected");
         assertFalse(client.shutdown(Duration.ofMillis(50)));
-        assertEquals("one", cluster.blockingClient().leader("hung").getValue().getText());
+        assertEquals("one", cluster.javaClient().leader("hung").orElseThrow().getValue().getText());
         proceed.complete(null);
     }
 

@@ -17,9 +17,12 @@ import kotlin.time.Duration
 import kotlinx.coroutines.CompletableDeferred
 import kotlinx.coroutines.CoroutineScope
 import kotlinx.coroutines.Dispatchers
+import kotlinx.coroutines.Job
 import kotlinx.coroutines.NonCancellable
 import kotlinx.coroutines.channels.Channel
 import kotlinx.coroutines.completeWith
+import kotlinx.coroutines.currentCoroutineContext
+import kotlinx.coroutines.job
 import kotlinx.coroutines.launch
 import kotlinx.coroutines.withContext
 import kotlinx.serialization.json.JsonObject
@@ -68,6 +71,9 @@ internal class Block {
     private val entered = CompletableDeferred<Any>()
     private val ended = CompletableDeferred<Unit>()
 
+    /** Completes when the body is told to stop. */
+    val stopped = CompletableDeferred<Unit>()
+
     /** Starts a [block] that calls [body], and returns what it holds. */
     suspend fun enter(block: suspend Block.() -> Unit): Any {
         CoroutineScope(Dispatchers.IO).launch {
@@ -76,9 +82,17 @@ internal class Block {
         return entered.await()
     }
 
-    suspend fun body(hold: Any) = withContext(NonCancellable) {
-        entered.complete(hold)
-        for (step in steps) step()
+    suspend fun body(hold: Any) {
+        val work = Job(currentCoroutineContext().job)
+        work.invokeOnCompletion { if (it != null) stopped.complete(Unit) }
+        try {
+            withContext(NonCancellable) {
+                entered.complete(hold)
+                for (step in steps) step()
+            }
+        } finally {
+            work.complete()
+        }
     }
 
     suspend fun inside(work: suspend () -> Unit) {
@@ -97,6 +111,14 @@ internal class Block {
 internal fun Args.scheduled(): Instant = Instant.ofEpochMilli(number("scheduled_ms"))
 
 internal fun Args.keys() = Keys.between(bytes("start"), bytes("end"))
+
+internal fun Args.deletedKeys(): Keys = when {
+    flag("all") -> Keys.all()
+    has("prefix") -> Keys.prefix(bytes("prefix"))
+    else -> keys()
+}
+
+internal fun Args.cursor(): String? = text("cursor").ifEmpty { null }
 
 internal fun Args.manyKeys(): Array<ByteArray> = texts("keys").map { it.toByteArray(Charsets.ISO_8859_1) }.toTypedArray()
 
@@ -146,7 +168,7 @@ internal fun operations(with: Args, branch: String): List<Operation> = with.all(
         "range" ->
             Operation.range(args.keys(), args.number("limit"), args.flag("descending"), args.flag("keys_only"))
         "delete" -> Operation.delete(args.bytes("key"), returnPrevious)
-        "delete_range" -> Operation.deleteRange(args.keys(), returnPrevious)
+        "delete_range" -> Operation.deleteRange(args.deletedKeys(), returnPrevious)
         "increment" -> Operation.increment(
             args.bytes("key"), checkNotNull(args.signed("delta")), args.signed("min"), args.signed("max"), args.duration("ttl_ms"),
         )

@@ -28,14 +28,14 @@ import kotlinx.serialization.json.putJsonArray
  * It executes commands, each a line of JSON, in a coroutine for each, and answers each with its id.
  */
 fun main(arguments: Array<String>) {
-    val driver = Driver(if (arguments.single() == "java") ::JavaCalls else ::KotlinCalls)
+    val driver = Driver(isJava = arguments.single() == "java")
     while (true) {
         val line = readlnOrNull() ?: return
         if (!driver.begin(Json.parseToJsonElement(line).jsonObject)) return
     }
 }
 
-internal class Driver(private val open: (Driver, Args) -> Calls) {
+internal class Driver(private val isJava: Boolean) {
     private val scope = CoroutineScope(Dispatchers.Default)
     private val clients = ConcurrentHashMap<String, Calls>()
     private val calls = ConcurrentHashMap<Long, Job>()
@@ -78,9 +78,9 @@ internal class Driver(private val open: (Driver, Args) -> Calls) {
         when (said.text("do")) {
             "hello" -> return buildJsonObject {
                 put("schema", 1)
-                putJsonArray("can") { listOf("cancel", "lead", "lease_id", "without_session").forEach { add(JsonPrimitive(it)) } }
+                putJsonArray("can") { FEATURES.forEach { add(JsonPrimitive(it)) } }
             }
-            "open" -> clients[said.text("client")] = open(this, with)
+            "open" -> clients[said.text("client")] = if (isJava) JavaCalls.open(this, with) else KotlinCalls.open(this, with)
             "token" -> return token(with)
             "cancel" -> calls[with.number("id")]?.cancel()
             "idle" -> {
@@ -94,6 +94,8 @@ internal class Driver(private val open: (Driver, Args) -> Calls) {
         return JsonObject(emptyMap())
     }
 }
+
+private val FEATURES = listOf("cancel", "lead", "lease_id", "namespace", "stop", "without_session")
 
 private fun token(with: Args): JsonObject = try {
     val (token, other) = FencingToken.parse(with.text("text")) to FencingToken.parse(with.text("other"))

@@ -5,6 +5,7 @@ import dengine.Update
 import dengine.javaapi.CacheListener
 import dengine.javaapi.CacheOptions
 import dengine.javaapi.CampaignOptions
+import dengine.javaapi.CloseableHold
 import dengine.javaapi.DEngineClient
 import dengine.javaapi.DeleteOptions
 import dengine.javaapi.GetOptions
@@ -25,6 +26,7 @@ import dengine.javaapi.ServiceRegistration
 import dengine.javaapi.Txn
 import dengine.javaapi.WatchListener
 import dengine.javaapi.WatchOptions
+import dengine.wait
 import java.nio.file.Path
 import java.time.Duration
 import java.util.concurrent.CountDownLatch
@@ -40,18 +42,7 @@ import kotlinx.coroutines.runInterruptible
 import kotlinx.serialization.json.JsonObject
 
 /** Makes the calls of commands with the client for Java. Each blocks a thread, and is cancelled by an interrupt. */
-internal class JavaCalls(private val driver: Driver, options: Args) : Calls {
-    private val client = DEngineClient.builder().apply {
-        endpoints(options.texts("endpoints")).onlyEndpoints(options.flag("only_endpoints"))
-        sessions(!options.flag("without_session")).user(options.text("user")).password(options.text("password"))
-        followRestore(options.flag("follow_restore"))
-        options.time("call_timeout_ms")?.let(::callTimeout)
-        if (options.has("tls")) {
-            val (ca, certificate, key) = listOf("ca_file", "cert_file", "key_file").map { Path.of(options.args("tls").text(it)) }
-            tlsCa(ca).tlsIdentity(certificate, key)
-        }
-    }.build()
-
+internal class JavaCalls(private val driver: Driver, private val client: DEngineClient) : Calls {
     @Volatile
     private var isClosing = false
 
@@ -68,7 +59,7 @@ internal class JavaCalls(private val driver: Driver, options: Args) : Calls {
         val terms = Terms(with)
         val work = LeaderWork { leadership ->
             val options = PutOptions.builder().lease(leadership.lease).build()
-            runBlocking { terms.work({ key, value -> client.put(key, value, options) }) { Thread.sleep(Long.MAX_VALUE) } }
+            wait { terms.work({ key, value -> client.put(key, value, options) }) { leadership.sleep(Duration.ofDays(1)) } }
         }
         val finished = try {
             runInterruptible(Dispatchers.IO) { client.lead(with.text("name"), with.text("value"), with.campaignOptions(), work) }
@@ -80,8 +71,9 @@ internal class JavaCalls(private val driver: Driver, options: Args) : Calls {
 
     private fun DEngineClient.call(operation: String, with: Args): JsonObject = when (operation) {
         "close" -> done {
-            isClosing = true
-            val stop: () -> Unit = { with.time("within_ms")?.let(::shutdown) ?: close() }
+            if (!with.has("namespace")) isClosing = true
+            val closed = if (with.has("namespace")) client.namespace(with.text("namespace")) else client
+            val stop: () -> Unit = { with.time("within_ms")?.let(closed::shutdown) ?: closed.close() }
             val block = if (with.has("inside")) (driver.find(with.number("inside")) as Kept).block else null
             if (block == null) stop() else runBlocking { block.inside { stop() } }
         }
@@ -92,22 +84,26 @@ internal class JavaCalls(private val driver: Driver, options: Args) : Calls {
         }
         "get" -> response(get(with.bytes("key"), with.getOptions()))
         "get_many", "get_values" -> many(operation, getMany(with.manyKeys(), with.getOptions()))
-        "range" -> {
+        "range", "range_page" -> {
             val options = RangeOptions.builder().minRevision(with.number("min_revision")).revision(with.number("revision"))
             options.limit(with.number("limit")).descending(with.flag("descending")).keysOnly(with.flag("keys_only"))
             with.consistency()?.let(options::consistency)
-            answer("kvs" to stream(with.keys(), options.build()).toList())
+            if (operation == "range") {
+                answer("kvs" to range(with.keys(), options.build()))
+            } else {
+                page(rangePage(with.keys(), with.cursor(), options.build()))
+            }
         }
         "count" -> answer("count" to count(with.keys(), with.getOptions()))
         "delete" -> response(delete(with.bytes("key"), with.deleteOptions()))
-        "delete_range" -> response(deleteRange(with.keys(), with.deleteOptions()))
+        "delete_range" -> response(deleteRange(with.deletedKeys(), with.deleteOptions()))
         "compare_and_swap" -> swap(compareAndSwap(with.bytes("key"), with.expected(), with.bytes("value")))
         "increment" -> {
             val options = IncrementOptions.builder()
             with.signed("min")?.let(options::min)
             with.signed("max")?.let(options::max)
             with.time("ttl_ms")?.let(options::ttl)
-            sum(increment(with.bytes("key"), checkNotNull(with.signed("delta")), options.build()))
+            response(increment(with.bytes("key"), checkNotNull(with.signed("delta")), options.build()))
         }
         "txn" -> {
             val txn = Txn.builder().`when`(*conditions(with).toTypedArray()).then(*operations(with, "then").toTypedArray())
@@ -140,9 +136,8 @@ internal class JavaCalls(private val driver: Driver, options: Args) : Calls {
             with.time("ttl_ms")?.let(options::ttl)
             with.signed("permits")?.let { options.permits(it.toInt()) }
             val name = with.text("name")
-            if (with.flag("block") && !with.has("permits")) {
-                val lock = reentrantLock(name, options.build())
-                keep(enter { body -> lock.withLock { body(lock.held()) } })
+            if (with.flag("block") && !with.flag("now")) {
+                keep(enter { body -> withLock(name, options.build()) { body(it) } })
             } else {
                 keep(acquire(with) { if (with.flag("now")) lockNow(name, options.build()) else lock(name, options.build()) })
             }
@@ -152,23 +147,23 @@ internal class JavaCalls(private val driver: Driver, options: Args) : Calls {
             with.time("ttl_ms")?.let(options::ttl)
             val claim = once(with.text("name"), with.scheduled(), options.label(with.text("label")).build())
             val run = claim.run.getOrNull()
-            val kept = run?.let { if (with.flag("block")) enter { body -> it.execute { body(it) } } else acquire(with) { it } }
+            val kept = run?.let { if (with.flag("block")) enter { body -> it.execute { body(it) } } else unassigned(it) }
             claimed(kept?.let(driver::keep), run?.lease, claim.skipReason.getOrNull(), claim.record)
         }
         "campaign" -> keep(acquire(with) { campaign(with.text("name"), with.bytes("value"), with.campaignOptions()) })
         else -> error("no operation is called $operation")
     }
 
-    private fun acquire(with: Args, acquire: () -> Hold): Kept {
-        if (with.flag("block")) return enter { body -> acquire().use(body) }
-        // The pool reuses this thread for commands that stand for other threads.
-        return Kept(acquire().apply { held.threadHolds.remove(held) }, null)
-    }
+    private fun acquire(with: Args, acquire: () -> CloseableHold): Kept =
+        if (with.flag("block")) enter { body -> acquire().use(body) } else unassigned(acquire())
 
-    /** Runs [scope] on one thread, whose body waits for commands. */
+    /** The pool reuses this thread for commands that stand for other threads. */
+    private fun unassigned(hold: Hold) = Kept(hold.apply { held.threadHolds.remove(held) }, null)
+
+    /** Runs [scope] on one thread, whose body waits for commands. An interrupt cancels the body. */
     private fun enter(scope: (body: (Hold) -> Unit) -> Unit): Kept = runBlocking {
         val block = Block()
-        Kept(block.enter { scope { runBlocking { body(it) } } } as Hold, block)
+        Kept(block.enter { scope { wait { body(it) } } } as Hold, block)
     }
 
     private fun keep(kept: Kept): JsonObject = when (val it = kept.hold) {
@@ -182,7 +177,8 @@ internal class JavaCalls(private val driver: Driver, options: Args) : Calls {
         if (operation == "next") return update((resource as Updates).next())
         if (operation == "cached" && resource is LocalCache) {
             if (with.flag("wait")) resource.waitLoaded(timeout)
-            return answer("kvs" to resource.range(), "loaded" to resource.isLoaded)
+            val kvs = if (with.has("key")) listOfNotNull(resource.get(with.bytes("key")).getOrNull()) else resource.range()
+            return answer("kvs" to kvs, "loaded" to resource.isLoaded)
         }
         if (resource is LocalCache) return answer("handle" to driver.keep(Updates { isClosing }.also(resource::addListener)))
         if (resource is ServiceRegistration) return resource.call(operation, with, timeout)
@@ -193,6 +189,7 @@ internal class JavaCalls(private val driver: Driver, options: Args) : Calls {
                 (hold as HeldRun).execute(it)
             }
             "state" -> state(hold.state, hold.lossReason.getOrNull(), !hold.lost().isDone)
+            "stopped" -> done { runBlocking { checkNotNull(block).stopped.await() } }
             "lost" -> done { hold.lost().get() }
             "release" -> done { if (block == null) hold.release(timeout) else runBlocking { block.leave() } }
             else -> error("no operation is called $operation")
@@ -212,6 +209,23 @@ internal class JavaCalls(private val driver: Driver, options: Args) : Calls {
     }
 
     private data class Kept(val hold: Hold, val block: Block?)
+
+    companion object {
+        suspend fun open(driver: Driver, options: Args): Calls = runInterruptible(Dispatchers.IO) {
+            val builder = DEngineClient.builder().apply {
+                endpoints(options.texts("endpoints")).onlyEndpoints(options.flag("only_endpoints"))
+                sessions(!options.flag("without_session")).user(options.text("user")).password(options.text("password"))
+                followRestore(options.flag("follow_restore"))
+                options.time("call_timeout_ms")?.let(::callTimeout)
+                if (options.has("tls")) {
+                    val tls = options.args("tls")
+                    val (ca, certificate, key) = listOf("ca_file", "cert_file", "key_file").map { Path.of(tls.text(it)) }
+                    tlsCa(ca).tlsIdentity(certificate, key)
+                }
+            }
+            JavaCalls(driver, if (options.flag("connect")) builder.connect() else builder.build())
+        }
+    }
 }
 
 /** Hands each update to one `next` command, and blocks until then, as a slow listener does. A closing client waits for that. */

@@ -15,6 +15,7 @@ import dengine.Lease
 import dengine.LeaseStatus
 import dengine.LossReason
 import dengine.PutResponse
+import dengine.RangePage
 import dengine.RangeResponse
 import dengine.RegistrationState
 import dengine.Response
@@ -123,8 +124,7 @@ internal fun many(operation: String, found: GetManyResponse): JsonObject = when 
     else -> answer("revision" to found.header.revision, "kvs" to found.kvs)
 }
 
-internal fun sum(sum: IncrementResponse): JsonObject =
-    answer("revision" to sum.header.revision, "value" to JsonPrimitive(sum.value))
+internal fun page(page: RangePage): JsonObject = answer("kvs" to page.kvs, "cursor" to page.cursor.orEmpty())
 
 internal fun swap(response: SwapResponse): JsonObject = answer(
     "revision" to response.header.revision,
@@ -133,8 +133,8 @@ internal fun swap(response: SwapResponse): JsonObject = answer(
 )
 
 internal fun response(response: Response): JsonObject = when (response) {
-    is PutResponse -> response.counter?.let { answer("value" to JsonPrimitive(it)) }
-        ?: answer("revision" to response.revision, "previous" to response.previous, "lease" to response.lease)
+    is PutResponse -> answer("revision" to response.revision, "previous" to response.previous, "lease" to response.lease)
+    is IncrementResponse -> answer("revision" to response.revision, "value" to JsonPrimitive(response.value))
     is GetResponse -> answer("revision" to response.revision, "kv" to response.kv)
     is RangeResponse -> answer("kvs" to response.kvs)
     is DeleteResponse ->
@@ -148,7 +148,8 @@ internal fun response(response: Response): JsonObject = when (response) {
 }
 
 private fun name(response: Response) = when (response) {
-    is PutResponse -> if (response.counter == null) "put" else "increment"
+    is PutResponse -> "put"
+    is IncrementResponse -> "increment"
     is GetResponse -> "get"
     is RangeResponse -> "range"
     is DeleteResponse -> "delete"

@@ -2,6 +2,7 @@ package dengine.conformance
 
 import dengine.Cache
 import dengine.Client
+import dengine.ClientOptions
 import dengine.Held
 import dengine.JobRun
 import dengine.KeptLease
@@ -12,35 +13,26 @@ import dengine.Skipped
 import dengine.Watch
 import kotlin.time.Duration
 import kotlinx.coroutines.CancellationException
+import kotlinx.coroutines.Dispatchers
 import kotlinx.coroutines.awaitCancellation
 import kotlinx.coroutines.flow.first
 import kotlinx.coroutines.flow.toList
+import kotlinx.coroutines.withContext
 import kotlinx.serialization.json.JsonObject
 
 /** Makes the calls of commands with the client for Kotlin. */
-internal class KotlinCalls(private val driver: Driver, options: Args) : Calls {
-    private val client = Client(*options.texts("endpoints").toTypedArray()) {
-        callTimeout = options.duration("call_timeout_ms")
-        onlyEndpoints = options.flag("only_endpoints")
-        followRestore = options.flag("follow_restore")
-        sessions = !options.flag("without_session")
-        user = options.text("user")
-        password = options.text("password")
-        if (options.has("tls")) {
-            val tls = options.args("tls")
-            tlsCaFile = tls.text("ca_file")
-            tlsCertFile = tls.text("cert_file")
-            tlsKeyFile = tls.text("key_file")
-        }
-    }
-
+internal class KotlinCalls(private val driver: Driver, private val client: Client) : Calls {
     override suspend fun make(operation: String, with: Args, timeout: Duration?): JsonObject {
         val consistency = with.consistency()
         val (minRevision, revision) = with.number("min_revision") to with.number("revision")
         val (lease, ttl) = with.number("lease") to with.duration("ttl_ms")
         return when (operation) {
             "close" -> done {
-                val close: suspend () -> Unit = { with.duration("within_ms")?.let { client.shutdown(it) } ?: client.close() }
+                val close: suspend () -> Unit = {
+                    val closed = if (with.has("namespace")) client.namespace(with.text("namespace")) else client
+                    // The plain close blocks its thread, and the driver has only a few.
+                    with.duration("within_ms")?.let { closed.shutdown(it) } ?: withContext(Dispatchers.IO) { closed.close() }
+                }
                 if (with.has("inside")) checkNotNull((driver.find(with.number("inside")) as Kept).block).inside(close) else close()
             }
             "put" ->
@@ -54,14 +46,15 @@ internal class KotlinCalls(private val driver: Driver, options: Args) : Calls {
                 val found = client.range(with.keys(), limit, descending, keysOnly, consistency, minRevision, revision, timeout)
                 answer("kvs" to found.toList())
             }
+            "range_page" -> page(client.rangePage(with.keys(), with.cursor(), with.number("limit"), timeout = timeout))
             "count" -> answer("count" to client.count(with.keys(), consistency, minRevision, revision, timeout))
             "delete" -> response(client.delete(with.bytes("key"), with.flag("return_previous"), timeout))
-            "delete_range" -> response(client.deleteRange(with.keys(), with.flag("return_previous"), timeout))
+            "delete_range" -> response(client.deleteRange(with.deletedKeys(), with.flag("return_previous"), timeout))
             "compare_and_swap" ->
                 swap(client.compareAndSwap(with.bytes("key"), with.expected(), with.bytes("value"), timeout = timeout))
             "increment" -> {
                 val delta = checkNotNull(with.signed("delta"))
-                sum(client.increment(with.bytes("key"), delta, with.signed("min"), with.signed("max"), ttl, timeout))
+                response(client.increment(with.bytes("key"), delta, with.signed("min"), with.signed("max"), ttl, timeout))
             }
             "txn" -> response(client.txn(conditions(with), operations(with, "then"), operations(with, "otherwise"), timeout))
             "lease_grant" -> granted(client.grantLease(checkNotNull(ttl), lease, timeout))
@@ -80,7 +73,7 @@ internal class KotlinCalls(private val driver: Driver, options: Args) : Calls {
             "cache" -> answer("handle" to driver.keep(client.cache(with.keys(), with.flag("lazy"), timeout)))
             "cached" -> (driver.find(with.number("handle")) as Cache).run {
                 if (with.flag("wait")) waitLoaded(timeout)
-                answer("kvs" to range(), "loaded" to isLoaded)
+                answer("kvs" to if (with.has("key")) listOfNotNull(get(with.bytes("key"))) else range(), "loaded" to isLoaded)
             }
             "lead" -> lead(with)
             "watch_cache" -> answer("handle" to driver.keep((driver.find(with.number("handle")) as Cache).watch().watch))
@@ -106,7 +99,7 @@ internal class KotlinCalls(private val driver: Driver, options: Args) : Calls {
         val terms = Terms(with)
         val result = try {
             client.election(with.text("name")).keepLeading(with.text("value"), with.duration("ttl_ms")) { leadership ->
-                terms.work({ key, value -> client.put(key, value, leadership.lease) }) { awaitCancellation() }
+                terms.work({ key, value -> client.put(key, value, leadership.lease) }) { runCatching { awaitCancellation() } }
             }
         } catch (_: CancellationException) {
             null
@@ -133,10 +126,12 @@ internal class KotlinCalls(private val driver: Driver, options: Args) : Calls {
         val (name, ttl) = with.text("name") to with.duration("ttl_ms")
         val block = Block()
         val held = block.enter {
-            when (operation) {
-                "keep_lease" -> client.withLease(checkNotNull(ttl), ::body)
-                "campaign" -> client.election(name).lead(with.text("value"), ttl, timeout, ::body)
-                else -> client.withLock(name, ttl, timeout, with.signed("permits")?.toInt() ?: 1, with.text("label"), ::body)
+            val (permits, label) = (with.signed("permits")?.toInt() ?: 1) to with.text("label")
+            when {
+                operation == "keep_lease" -> client.withLease(checkNotNull(ttl), ::body)
+                operation == "campaign" -> client.election(name).withLeadership(with.text("value"), ttl, timeout, ::body)
+                with.flag("now") -> client.lockNow(name, ttl, timeout, permits, label).use(::body)
+                else -> client.withLock(name, ttl, timeout, permits, label, ::body)
             }
         }
         return Kept(held as Held, { block.leave() }, block)
@@ -158,6 +153,7 @@ internal class KotlinCalls(private val driver: Driver, options: Args) : Calls {
                 (held as JobRun).execute { work.run() }
             }
             "state" -> state(held.state, held.lossReason, held.isHeld)
+            "stopped" -> done { checkNotNull(block).stopped.await() }
             "lost" -> done { held.awaitLost() }
             "release" -> done { release(timeout) }
             else -> error("no operation is called $operation")
@@ -173,4 +169,25 @@ internal class KotlinCalls(private val driver: Driver, options: Args) : Calls {
     }
 
     private data class Kept(val held: Held, val release: suspend (timeout: Duration?) -> Unit, val block: Block? = null)
+
+    companion object {
+        suspend fun open(driver: Driver, options: Args): Calls {
+            val configured = ClientOptions().apply {
+                endpoints = options.texts("endpoints")
+                callTimeout = options.duration("call_timeout_ms")
+                onlyEndpoints = options.flag("only_endpoints")
+                followRestore = options.flag("follow_restore")
+                sessions = !options.flag("without_session")
+                user = options.text("user")
+                password = options.text("password")
+                if (options.has("tls")) {
+                    val tls = options.args("tls")
+                    tlsCaFile = tls.text("ca_file")
+                    tlsCertFile = tls.text("cert_file")
+                    tlsKeyFile = tls.text("key_file")
+                }
+            }
+            return KotlinCalls(driver, if (options.flag("connect")) Client.connect(configured) else Client(configured))
+        }
+    }
 }

@@ -1,0 +1,96 @@
+package dengine
+
+import dengine.internal.generated.VerdictMessage
+import kotlinx.coroutines.CancellationException
+import kotlinx.coroutines.DisposableHandle
+import kotlinx.coroutines.Job
+import kotlinx.coroutines.asContextElement
+import kotlinx.coroutines.currentCoroutineContext
+import kotlinx.coroutines.ensureActive
+import kotlinx.coroutines.isActive
+import kotlinx.coroutines.job
+import kotlinx.coroutines.withContext
+import kotlin.coroutines.AbstractCoroutineContextElement
+import kotlin.coroutines.CoroutineContext
+import dengine.internal.generated.WorkEndValue as WorkEnd
+
+// Runs work under a lock, a lease, a leadership or a run. This only stops the work, and tells the library how it has ended. The
+// library decides what the block reports.
+
+private class Blocks(val holds: List<Held>) : AbstractCoroutineContextElement(Blocks) {
+    companion object : CoroutineContext.Key<Blocks>
+}
+
+/** A copy of [Blocks] for `close` and for blocking code, which cannot see the coroutine. */
+private val blocksOfThread = ThreadLocal<List<Held>?>()
+
+/** The blocks that the caller is inside. Closing their client from there must not wait for them. */
+internal fun enclosingBlocks(caller: CoroutineContext): List<Held> = caller[Blocks]?.holds ?: blocksOfThread.get().orEmpty()
+
+/** Runs [work] as long as this is held, and releases it afterwards. */
+internal suspend fun <H : Held, T> H.during(work: suspend (H) -> T): T = runBlock { work(this) }.report()
+
+/** What the work of a block has returned or thrown, and the library's verdict on that. */
+internal class BlockEnd<T>(val result: Result<T>, val verdict: VerdictMessage, private val isCallerCancelled: Boolean) {
+    /** Returns or throws what the block reports. */
+    suspend fun report(): T {
+        val failure = result.exceptionOrNull()
+        if (isCallerCancelled) {
+            // The work's own exception may have the outcome of a request.
+            failure?.let { throw it }
+            currentCoroutineContext().ensureActive()
+        }
+        verdict.error?.let { throw it.error().initCause(failure) }
+        return result.getOrThrow()
+    }
+}
+
+/**
+ * Runs [work] until it ends or this is lost, and ends the block. With [candidate], this is a term of that candidate. With
+ * [outlastsClosing], a closing client cancels the work only after its timeout.
+ */
+internal suspend fun <T> Held.runBlock(
+    candidate: Long = 0,
+    outlastsClosing: Boolean = false,
+    work: suspend () -> T,
+): BlockEnd<T> {
+    var done: Result<T>? = null
+    var how = WorkEnd.CANCELLED
+    val scope = runCatching {
+        beginWork()?.let { throw it }
+        val holds = enclosingBlocks(currentCoroutineContext()) + this
+        withContext(Blocks(holds) + blocksOfThread.asContextElement(holds)) {
+            cancelAtLoss(coroutineContext.job, outlastsClosing)
+            val failure = runCatching { work() }.also { done = it }.exceptionOrNull()
+            how = when {
+                failure == null -> WorkEnd.RETURNED
+                // A cancellation of the work's own, such as that of `withTimeout`, is a failure.
+                failure.isStop && !isActive -> WorkEnd.CANCELLED
+                else -> WorkEnd.FAILED
+            }
+        }
+    }
+    val result: Result<T> = done ?: Result.failure(checkNotNull(scope.exceptionOrNull()))
+    val isCallerCancelled = !currentCoroutineContext().isActive
+    if (isCallerCancelled) how = WorkEnd.CANCELLED
+    // A candidate logs the exception itself, with its stack trace.
+    val error = if (how == WorkEnd.FAILED && candidate == 0L) result.exceptionOrNull().toString() else ""
+    return BlockEnd(result, end(how, error, candidate), isCallerCancelled)
+}
+
+private fun Held.cancelAtLoss(work: Job, outlastsClosing: Boolean) {
+    fun DisposableHandle.untilWorkEnds() = work.invokeOnCompletion { dispose() }
+    ended.invokeOnCompletion {
+        if (outlastsClosing && lossReason == LossReason.CLIENT_CLOSED) {
+            resource.client.queue.closed.invokeOnCompletion { work.cancel() }.untilWorkEnds()
+        } else if (state == HoldState.LOST) {
+            work.cancel()
+        }
+    }.untilWorkEnds()
+}
+
+/** Whether this is how suspending or blocking work reacts when it is told to stop. */
+private val Throwable.isStop: Boolean
+    get() = this is CancellationException ||
+        this is InterruptedException ||
+        (this is DEngineException && kind == ErrorKind.CANCELLED)
