@@ -290,7 +290,7 @@ export interface EndBlock {
   readonly handle?: number | undefined;
   readonly end?: WorkEnd | undefined;
   readonly error: Bytes;
-  readonly candidate?: bigint | undefined;
+  readonly candidate?: number | undefined;
 }
 
 export function writeEndBlock(w: Writer, m: EndBlock): void {
