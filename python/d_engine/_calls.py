@@ -9,8 +9,8 @@ from datetime import UTC, datetime, timedelta
 from typing import TYPE_CHECKING, Generic, NamedTuple, TypeVar
 
 from d_engine import _native
-from d_engine.answers import FencingToken, KeyValue, RunRecord
-from d_engine.errors import cancelled_too_late
+from d_engine.answers import FencingToken, Header, KeyValue, LeaseStatus, RunRecord
+from d_engine.errors import Error, cancelled_too_late
 from d_engine.types import Between, Data, Duration
 
 if TYPE_CHECKING:
@@ -101,6 +101,12 @@ def describe_keys(key: Data | None, prefix: Data | None, between: Between | None
     return next((f"{name}={keys!r}" for name, keys in chosen.items() if keys is not None), "prefix=''")
 
 
+def describe_failure(error: BaseException | str | None) -> bytes | None:
+    """The text that a run records as its error."""
+    text = f"{type(error).__name__}: {error}" if isinstance(error, BaseException) else error
+    return None if text is None else text.encode(errors="backslashreplace")
+
+
 def unix_ms(scheduled: datetime | float) -> int:
     """A scheduled time in whole milliseconds. The library rejects the 0 that stands for times before 1970."""
     if not isinstance(scheduled, datetime):
@@ -128,3 +134,23 @@ class Opened(NamedTuple):
     """Of the holder of a lock or a leadership."""
     record: RunRecord | None
     """Of a run of a job."""
+
+
+class Page(NamedTuple):
+    """A page of a range, or of the list of leases."""
+
+    header: Header
+    kvs: list[KeyValue]
+    leases: list[LeaseStatus]
+    cursor: str | None
+
+
+class Verdict(NamedTuple):
+    """What the library has decided at the end of a block."""
+
+    error: Error | None
+    """What the block raises, instead of returning or raising its own exception."""
+    campaign_again: bool
+    """For a term of `lead`: the work has not finished."""
+    work_failed: bool
+    """For a term of `lead`: the work has failed without having been told to stop."""

@@ -1,37 +1,87 @@
-"""Matches the end of a block with its beginning, for an object that several threads or tasks enter at once."""
+"""The open `with` blocks of locks, leaderships, kept leases and runs.
 
+A block belongs to its `with` statement, not to a thread or a task. A framework may begin it in one pool thread, serve
+other requests with that thread, and end it in another one. Only the call stack shows that a caller is inside a block.
+"""
+
+import inspect
+import signal
+import traceback
+from collections.abc import Iterable, Iterator
 from contextvars import ContextVar
-from typing import Generic, TypeVar
+from itertools import pairwise
+from types import FrameType
+from typing import Literal
 
 from d_engine import _native
 
-T = TypeVar("T")
 
-enclosing_blocks: ContextVar[tuple[_native.Handle, ...]] = ContextVar("enclosing_blocks", default=())
-"""The blocks that the caller is in, or that have started its task. They may be waiting for it, so `close` must not."""
+class OpenBlock:
+    """Records a block in the caller's context, from now until `end`."""
+
+    def __init__(self, handle: _native.Handle, lock_id: tuple[int, bytes] | None, callers: Iterable[FrameType]) -> None:
+        self.handle = handle
+        self.lock_id = lock_id
+        # The frame of the `with` statement, while the block is open.
+        self.frame = next((frame for frame in callers if frame.f_code.co_qualname != "Opening.__aenter__"), None)
+        _blocks.set((*_open(), self))
+
+    def end(self) -> None:
+        """Ends the block, also in the contexts of other threads and tasks."""
+        self.frame = None
+        _blocks.set(_open())
 
 
-class Entered(Generic[T]):
-    """The open blocks of an object, each with its owner (a thread or a task) and the resource that it uses.
+_blocks: ContextVar[tuple[OpenBlock, ...]] = ContextVar("blocks", default=())
 
-    It needs no mutex, which a signal handler or a forked child could find locked: each step is one operation of a dict.
-    """
 
-    def __init__(self) -> None:
-        self._blocks: dict[object, tuple[object, T]] = {}
+def _open() -> tuple[OpenBlock, ...]:
+    return tuple(block for block in _blocks.get() if block.frame is not None)
 
-    def add(self, owner: object, resource: T) -> None:
-        """Begins a block."""
-        self._blocks[object()] = (owner, resource)
 
-    def innermost(self, owner: object) -> T | None:
-        """The resource of the owner's innermost block."""
-        return next((resource for other, resource in reversed(self._blocks.copy().values()) if other is owner), None)
+def enclosing_blocks() -> tuple[_native.Handle, ...]:
+    """The blocks that the caller is in, or that have started its task. They may wait for it, so `close` must not."""
+    return tuple(block.handle for block in _open())
 
-    def pop(self, owner: object) -> T | None:
-        """Ends the owner's innermost block, or else the oldest: frameworks may end a block in another thread."""
-        while blocks := self._blocks.copy():
-            key = next((key for key in reversed(blocks) if blocks[key][0] is owner), next(iter(blocks)))
-            if block := self._blocks.pop(key, None):
-                return block[1]
-        return None
+
+def is_held_by(callers: Iterable[FrameType], lock_id: tuple[int, bytes]) -> bool:
+    """Whether a `with` statement of one of these frames holds the lock, and so cannot end before its callee."""
+    holders = [block.frame for block in _open() if block.lock_id == lock_id and block.handle.hold_state() == "held"]
+    # A function that calls the method by name may leave the end of the block to another thread or task.
+    return bool(holders) and any(
+        frame in holders and {"__enter__", "__aenter__"}.isdisjoint(frame.f_code.co_names) for frame in callers
+    )
+
+
+def callers(frame: FrameType | None) -> Iterator[FrameType]:
+    """The frames below this one on the call stack, the innermost first."""
+    while frame is not None and (frame := frame.f_back) is not None:
+        yield frame
+
+
+def work_end(error: BaseException | None) -> Literal["returned", "failed", "cancelled"]:
+    """How the work of a block has ended. Work that calls `sys.exit` reports its result in the exit code."""
+    if error is None:
+        return "returned"
+    if isinstance(error, SystemExit) and not _is_from_signal_handler(error):
+        return "returned" if error.code in (None, 0) else "failed"
+    return "failed" if isinstance(error, Exception) else "cancelled"
+
+
+def _is_from_signal_handler(error: BaseException) -> bool:
+    """A handler that calls `sys.exit(0)` has interrupted the work at an arbitrary line, so that is no success."""
+    installed = {getattr(signal.getsignal(number), "__code__", None) for number in signal.valid_signals()}
+    frames = [frame for frame, _ in traceback.walk_tb(error.__traceback__)]
+    for caller, frame in pairwise(frames):
+        # gevent runs handlers in another greenlet, and throws their exit into the waiting one.
+        is_gevent = frame.f_globals.get("__name__", "").partition(".")[0] == "gevent"
+        if is_gevent or frame.f_code in installed or _has_argument(frame, caller):
+            return True
+    return False
+
+
+def _has_argument(frame: FrameType, interrupted: FrameType) -> bool:
+    """Python passes the interrupted frame to a handler, also to one that is wrapped or has uninstalled itself."""
+    names, rest, _, values = inspect.getargvalues(frame)
+    arguments = [*map(values.get, names), *(values.get(rest) or () if rest else ())]
+    return any(argument is interrupted for argument in arguments)

@@ -11,7 +11,6 @@ from weakref import WeakKeyDictionary
 
 import gevent
 from gevent.event import AsyncResult
-from gevent.thread import allocate_lock
 from gevent.util import wrap_errors
 
 from d_engine import _native
@@ -22,9 +21,6 @@ from d_engine.types import Duration
 T = TypeVar("T")
 
 _READABLE = 1
-
-current: Callable[[], object] = gevent.getcurrent
-new_lock: Callable[[], Any] = allocate_lock
 
 
 def can_wait() -> bool:

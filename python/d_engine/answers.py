@@ -113,18 +113,37 @@ class GetManyResponse(_Response):
 
 @answer
 class RangeResponse(_Response):
-    """A page of the keys in a range."""
+    """The result of a range in a transaction."""
 
-    kvs: list[KeyValue]
+    _kvs: list[KeyValue] | Exception
     count: int | None
     """The number of keys, if only the count was requested."""
     more: bool
-    """Whether there are further keys that did not fit."""
+    """Whether the range has further keys."""
     next: bytes
-    """Where the next page begins."""
+    """Where the further keys begin, if the limit was reached."""
+
+    @property
+    def kvs(self) -> list[KeyValue]:
+        """The keys. If they did not fit into the response, it raises `InvalidArgument` instead of returning a part."""
+        if isinstance(self._kvs, Exception):
+            raise self._kvs
+        return self._kvs
 
     def __bool__(self) -> bool:
         return bool(self.kvs or self.count)
+
+
+@answer
+class RangePage(_Response):
+    """One page of the keys in a range."""
+
+    kvs: list[KeyValue]
+    cursor: str | None
+    """Where the next page begins, as opaque text that is safe in a URL. `None` if this page is the last."""
+
+    def __bool__(self) -> bool:
+        return bool(self.kvs)
 
 
 @answer
@@ -415,7 +434,7 @@ class RunRecord:
     error: str
     """Why it failed, cut after 400 characters. Empty unless it failed."""
     warning: str = ""
-    """What the caller of `once` should log: an earlier time was missed, or its own was skipped and has no success."""
+    """The warning that `once` has logged: an earlier time was missed, or this one was skipped and has no success."""
 
 
 @answer

@@ -88,7 +88,6 @@ class OnceExecutor(_Executor, ThreadPoolExecutor):
                     raise ValueError(f"the job {job.name!r} is a coroutine function: use AsyncOnceExecutor")
                 with self._waiting(), if_delayed(partial(_warn_of_delay, job, due)):
                     run = self._claim(due)
-                _warn(job, due, run.record.warning)
                 if run:
                     with run:
                         current_run.set(run)
@@ -153,7 +152,6 @@ class AsyncOnceExecutor(_Executor, AsyncIOExecutor):
             with _reporting_errors(job, due, events):
                 check(job)
                 run = await self._claim(job, due)
-                _warn(job, due, run.record.warning)
                 if run:
                     async with run:
                         current_run.set(run)
@@ -174,7 +172,7 @@ class AsyncOnceExecutor(_Executor, AsyncIOExecutor):
 async def _run_in_thread(*arguments: Any) -> Any:
     """Ignores the cancellation by a shutdown: the thread cannot be stopped, so its run must stay held."""
     done = asyncio.get_running_loop().run_in_executor(None, copy_context().run, partial(run_job, *arguments))
-    handle = current_run.get()._own.handle
+    handle = current_run.get()._opened.handle
     threaded_runs[handle] = done
     done.add_done_callback(lambda _: threaded_runs.pop(handle))
     while not done.done():
@@ -208,13 +206,9 @@ def _missed(job: Job, due: Due) -> JobEvent:
     return JobExecutionEvent(EVENT_JOB_MISSED, job.id, job._jobstore_alias, due.time)
 
 
-def _warn(job: Job, due: Due, warning: str) -> None:
-    if warning:
-        logger.warning("the job %r at %s: %s", job.id, due.time, warning)
-
-
 def _warn_of_delay(job: Job, due: Due) -> None:
-    _warn(job, due, f"{DELAYED} or for another run" if "manual" in due.claim else DELAYED)
+    warning = f"{DELAYED} or for another run" if "manual" in due.claim else DELAYED
+    logger.warning("the job %r at %s: %s", job.id, due.time, warning)
 
 
 @contextmanager

@@ -89,12 +89,10 @@ class OnceScheduler(beat.Scheduler):
             scheduled = entry.last_due(now)
             following = entry.after(scheduled)
             timeout = claim_timeout((claim_deadline(scheduled, following) - now).total_seconds())
-            warn = partial(self.logger.warning, "Scheduler: Task %s at %s: %s", entry.name, scheduled)
-            with if_delayed(partial(warn, DELAYED)):
+            warn = partial(self.logger.warning, "Scheduler: Task %s at %s: %s", entry.name, scheduled, DELAYED)
+            with if_delayed(warn):
                 # A replica that died while it was sending must not hold up the next time.
                 run = self.client.once(name, scheduled, overlap=True, next_time=following, timeout=timeout)
-            if run.record.warning:
-                warn(run.record.warning)
             if run:
                 with run:
                     self.logger.info("Scheduler: Sending due task %s (%s)", entry.name, entry.task)

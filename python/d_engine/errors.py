@@ -201,7 +201,10 @@ class Closed(Error):
 
 
 class Unrecognized(Error):
-    """The server sent an error code that this version of the client does not know."""
+    """The server sent an error code that this version of the client does not know.
+
+    Its `code` is the number that the server sent.
+    """
 
     code = 101
 
@@ -245,7 +248,9 @@ def make_error(
 ) -> Error:
     """The exception for an error in a response."""
     kind = PermissionDenied if permission_denied else _CLASSES.get(code, Unrecognized)
-    return kind(message, outcome=outcome, remedy=remedy, revision=revision)
+    error = kind(message, outcome=outcome, remedy=remedy, revision=revision)
+    error.code = code
+    return error
 
 
 def _used_after_fork(parent: int, child: int) -> UsedAfterFork:  # pyright: ignore[reportUnusedFunction]

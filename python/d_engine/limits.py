@@ -137,7 +137,7 @@ class DEngineStorage(Storage, SlidingWindowCounterSupport, TimestampedSlidingWin
     def reset(self) -> int:
         """Deletes all counters, and returns their number."""
         with self._client() as client:
-            return client.delete_range(prefix="").deleted
+            return client.delete_range(all=True).deleted
 
     def clear(self, key: str) -> None:
         """Deletes a counter."""

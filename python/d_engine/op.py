@@ -88,7 +88,10 @@ def range(
     descending: bool = False,
     keys_only: bool = False,
 ) -> "_native.Request[RangeResponse]":
-    """Reads one page of keys: as many as fit, up to `limit` if it is not 0."""
+    """Reads a range of keys, up to `limit` if it is not 0.
+
+    If they do not fit into the response, about a megabyte, reading the `kvs` of the result raises an error.
+    """
     return _native.range((None, prefix, between), (None, None, None), limit, descending, keys_only, False)
 
 
@@ -98,10 +101,10 @@ def delete(key: Data, *, return_previous: bool = False) -> "_native.Request[Dele
 
 
 def delete_range(
-    *, prefix: Data | None = None, between: Between | None = None, return_previous: bool = False
+    *, prefix: Data | None = None, between: Between | None = None, all: bool = False, return_previous: bool = False
 ) -> "_native.Request[DeleteRangeResponse]":
-    """Deletes a range of keys."""
-    return _native.delete_range((None, prefix, between), return_previous)
+    """Deletes a range of keys, or with `all=True` every key, as `Client.delete_range` does."""
+    return _native.delete_range(prefix, between, all, return_previous)
 
 
 def increment(

@@ -25,7 +25,7 @@ LeaseId: TypeAlias = SupportsIndex
 Between: TypeAlias = tuple[Data, Data | None]
 """A key range from a start (inclusive) to an end (exclusive).
 
-An end of `None` means no upper bound. Deletions reject an empty end.
+An end of `None` means no upper bound. Deletions reject an empty start or end.
 """
 
 Consistency = Literal["linearizable", "lease", "eventual"]

@@ -10,10 +10,11 @@ import json
 import os
 import sys
 import threading
-from collections.abc import Callable, Coroutine
-from contextlib import AbstractContextManager, AsyncExitStack, nullcontext, suppress
+from collections.abc import AsyncIterator, Callable, Coroutine
+from contextlib import AbstractContextManager, AsyncExitStack, ExitStack, asynccontextmanager, nullcontext, suppress
 from contextvars import Context, copy_context
 from inspect import isawaitable
+from types import ModuleType
 from typing import Any, TypeAlias
 
 import d_engine
@@ -42,6 +43,13 @@ def text(data: bytes) -> str:
 
 def between(args: Json) -> tuple[bytes, bytes | None]:
     return data(args["start"]), data(args["end"]) or None
+
+
+def to_delete(args: Json) -> Json:
+    """The keys of a range deletion. An empty bound stays empty."""
+    if "prefix" in args:
+        return {"prefix": data(args["prefix"])}
+    return {"all": True} if args.get("all") else {"between": (data(args["start"]), data(args["end"]))}
 
 
 def chosen(args: Json, *names: str) -> Json:
@@ -122,7 +130,7 @@ def operation(args: Json) -> op.Operation:
         case "delete":
             return op.delete(data(given["key"]), **chosen(given, "return_previous"))
         case "delete_range":
-            return op.delete_range(between=between(given), **chosen(given, "return_previous"))
+            return op.delete_range(**to_delete(given), **chosen(given, "return_previous"))
         case "increment":
             return op.increment(data(given["key"]), **chosen(given, "delta", "min", "max"), **seconds(given))
         case _:
@@ -137,25 +145,88 @@ def branches(args: Json) -> Json:
     }
 
 
+@asynccontextmanager
+async def entered(manager: Any) -> AsyncIterator[Any]:
+    """A `with` or an `async with` block, as the client needs it."""
+    async with AsyncExitStack() as block:
+        is_async = type(manager).__module__.startswith("d_engine.aio")
+        yield await block.enter_async_context(manager) if is_async else block.enter_context(manager)
+
+
+class ThreadBlock:
+    """A `with` block, which another command ends in another thread."""
+
+    context: Context
+
+    async def begin(self, manager: Any) -> Any:
+        """Returns the guard."""
+        self._block = ExitStack()
+        guard = self._block.enter_context(manager)
+        self.context = copy_context()
+        return guard
+
+    async def end(self, error: Exception | None = None) -> None:
+        """Lets the work return, or raise `error`."""
+        with self._block:
+            if error:
+                raise error
+
+
+class TaskBlock:
+    """An `async with` block in a task of its own. If its work is cancelled, it still waits for `end`."""
+
+    context: Context
+    stopped: asyncio.Event
+    """Set once the work was cancelled."""
+
+    async def begin(self, manager: Any) -> Any:
+        """Returns the guard."""
+        loop, self.stopped = asyncio.get_running_loop(), asyncio.Event()
+        begun, self._ending = loop.create_future(), loop.create_future()
+        self._task = asyncio.create_task(self._work(manager, begun))
+        try:
+            await asyncio.wait([begun, self._task], return_when=asyncio.FIRST_COMPLETED)
+        except asyncio.CancelledError:
+            self._task.cancel()
+        return begun.result() if begun.done() else await self._task
+
+    async def _work(self, manager: Any, begun: asyncio.Future[Any]) -> None:
+        async with manager as guard:
+            self.context = copy_context()
+            begun.set_result(guard)
+            try:
+                await asyncio.shield(self._ending)
+            except asyncio.CancelledError:
+                if not guard.loss_reason:
+                    raise
+                self.stopped.set()
+            if error := await self._ending:
+                raise error
+
+    async def end(self, error: Exception | None = None) -> None:
+        """Lets the work return, or raise `error`."""
+        self._ending.set_result(error)
+        await self._task
+
+
 class Driver:
     """Makes the calls."""
 
-    def __init__(self, client: Callable[..., Any], can: list[str]) -> None:
-        self.client = client
+    def __init__(self, module: ModuleType, can: list[str]) -> None:
+        self.module = module
         self.can = can
         self.clients: dict[str, Any] = {}
         self.opened: dict[int, Any] = {}
         # By guard.
-        self.blocks: dict[Any, AsyncExitStack] = {}
-        self.contexts: dict[Any, Context] = {}
+        self.blocks: dict[Any, Any] = {}
 
     async def acquire(self, called: Any, args: Json) -> Any:
         """The guard of a call. With `block`, it is that of a `with` or `async with` block, which `release` ends."""
         if not args.get("block"):
             return await done(called)
-        block, is_async = AsyncExitStack(), self.client is d_engine.aio.Client
-        guard = await block.enter_async_context(called) if is_async else block.enter_context(called)
-        self.blocks[guard], self.contexts[guard] = block, copy_context()
+        block = TaskBlock() if self.module is d_engine.aio else ThreadBlock()
+        guard = await block.begin(called)
+        self.blocks[guard] = block
         return guard
 
     async def finish(self, run: Any, args: Json) -> None:
@@ -166,13 +237,11 @@ class Driver:
             await done(run.finish(args["error"] if args.get("failed") else None))
             return
         with suppress(EOFError):
-            async with block:
-                if args.get("failed"):
-                    raise EOFError(args["error"])
+            await block.end(EOFError(args["error"]) if args.get("failed") else None)
 
     async def lead(self, client: Any, args: Json) -> Json:
         """Runs the planned work in each term."""
-        terms, is_async = 0, self.client is d_engine.aio.Client
+        terms, is_async = 0, self.module is d_engine.aio
 
         async def work(leadership: Any) -> bool:
             nonlocal terms
@@ -184,8 +253,10 @@ class Driver:
                 case "finish":
                     return True
                 case _:
-                    await (asyncio.Event().wait() if is_async else done(leadership.sleep(3600)))
-                    return False
+                    # Work that was told to stop has not finished, even if it says so.
+                    with suppress(asyncio.CancelledError):
+                        await (asyncio.Event().wait() if is_async else done(leadership.sleep(3600)))
+                    return True
 
         finished, given = False, work if is_async else lambda leadership: at_once(work(leadership))
         with suppress(asyncio.CancelledError):
@@ -220,14 +291,21 @@ class Driver:
                 tls = d_engine.Tls(**args["tls"]) if "tls" in args else None
                 timeout, sessions = args["call_timeout_ms"] / 1000, not args.get("without_session", False)
                 more = chosen(args, "only_endpoints", "user", "password", "follow_restore")
-                client = self.client(*args["endpoints"], call_timeout=timeout, tls=tls, sessions=sessions, **more)
-                self.clients[line["client"]] = client
+                create = self.module.connect if args.get("connect") else self.module.Client
+                client = create(*args["endpoints"], call_timeout=timeout, tls=tls, sessions=sessions, **more)
+                self.clients[line["client"]] = await done(client)
+            case "close" if "namespace" in args:
+                async with entered(self.clients[line["client"]].namespace(data(args["namespace"]))):
+                    pass
             case "close":
                 if "inside" in args:
                     # This thread or task continues the body of that block.
-                    for variable, value in self.contexts[self.opened[args["inside"]]].items():
+                    for variable, value in self.blocks[self.opened[args["inside"]]].context.items():
                         variable.set(value)
-                await done(self.clients[line["client"]].close(timeout=args["within_ms"] / 1000))
+                within = {"timeout": args["within_ms"] / 1000} if "within_ms" in args else {}
+                await done(self.clients[line["client"]].close(**within))
+            case "stopped":
+                await self.blocks[self.opened[args["handle"]]].stopped.wait()
             case "token":
                 return tokens(args)
             case "state":
@@ -265,6 +343,10 @@ class Driver:
                 kvs = client.range(between=between(args), **more, **read)
                 found = [kv async for kv in kvs] if hasattr(kvs, "__aiter__") else list(kvs)
                 return {"kvs": [key_value(kv) for kv in found]}
+            case "range_page":
+                more = chosen(args, "cursor") | {"limit": args.get("limit") or None}
+                page = await done(client.range_page(between=between(args), **more, **read))
+                return {"kvs": [key_value(kv) for kv in page.kvs], "cursor": page.cursor or ""}
             case "count":
                 return {"count": await done(client.count(between=between(args), **read))}
             case "delete" | "delete_range":
@@ -272,7 +354,7 @@ class Driver:
                 if name == "delete":
                     answer = await done(client.delete(data(args["key"]), **more))
                 else:
-                    answer = await done(client.delete_range(between=between(args), **more))
+                    answer = await done(client.delete_range(**to_delete(args), **more))
                 return {"revision": answer.revision, **deleted(answer)}
             case "compare_and_swap":
                 expected = None if args["expected"] is None else data(args["expected"])
@@ -352,7 +434,7 @@ class Driver:
                 guard = self.opened[args["handle"]]
                 block = self.blocks.pop(guard, None)
                 release = guard.release if hasattr(guard, "release") else guard.close
-                await done(block.aclose() if block else release(**timeout))
+                await done(block.end() if block else release(**timeout))
             case _:
                 return await self.discover(client, name, args, timeout)
         return {}
@@ -379,7 +461,8 @@ class Driver:
             case "cached":
                 if args.get("wait"):
                     await done(resource.wait_loaded(**timeout))
-                return {"kvs": [key_value(kv) for kv in resource.kvs()], "loaded": resource.is_loaded}
+                kvs = [resource.kv(data(args["key"]))] if "key" in args else resource.kvs()
+                return {"kvs": [key_value(kv) for kv in kvs if kv], "loaded": resource.is_loaded}
             case "watch_cache":
                 return {"handle": self.keep(await done(resource.watch()))}
             case _:
@@ -435,7 +518,7 @@ def at_once(answering: Coroutine[Any, Any, Any]) -> Any:
 
 
 def blocking() -> None:
-    driver = Driver(d_engine.Client, ["fork", "lead", "lease_id", "without_session"])
+    driver = Driver(d_engine, ["fork", "lead", "lease_id", "namespace", "without_session"])
     for said in sys.stdin:
         line = json.loads(said)
         match line["do"]:
@@ -458,7 +541,7 @@ def blocking() -> None:
 
 
 async def aio() -> None:
-    driver = Driver(d_engine.aio.Client, ["cancel", "lead", "lease_id", "without_session"])
+    driver = Driver(d_engine.aio, ["cancel", "lead", "lease_id", "namespace", "stop", "without_session"])
     calls: dict[int, asyncio.Task[None]] = {}
 
     async def answer(line: Json) -> None:

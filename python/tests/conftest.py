@@ -30,10 +30,16 @@ def prefix() -> str:
 
 
 @pytest.fixture
-def client(_found_by_examples: None, prefix: str) -> Iterator[d_engine.Client]:
-    """A client that sees only the keys of one test."""
+def whole(_found_by_examples: None) -> Iterator[d_engine.Client]:
+    """A client that sees all keys."""
     with d_engine.Client(call_timeout=PATIENCE) as client:
-        yield client.namespace(prefix)
+        yield client
+
+
+@pytest.fixture
+def client(whole: d_engine.Client, prefix: str) -> d_engine.Client:
+    """The namespace of `whole` that has the keys of one test."""
+    return whole.namespace(prefix)
 
 
 @pytest.fixture

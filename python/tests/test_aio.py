@@ -200,36 +200,6 @@ def test_a_cancelled_write_carries_its_outcome(run: Run, prefix: str) -> None:
     run(work())
 
 
-def test_a_lock_can_be_used_in_several_blocks(run: Run, prefix: str) -> None:
-    async def work() -> None:
-        async with aio.Client(call_timeout=PATIENCE) as client:
-            lock = await client.lock(prefix)
-            tokens: list[d_engine.FencingToken] = []
-            inside: list[int] = []
-
-            async def enter() -> None:
-                async with lock, lock:
-                    inside.append(1)
-                    tokens.append(lock.token)
-                    assert await client.try_lock(prefix) is None
-                    assert (len(inside), lock.is_held) == (1, True)
-                    inside.pop()
-
-            tasks = [asyncio.create_task(enter()) for _ in range(5)]
-            await asyncio.sleep(0)
-            # One that is cancelled while it waits is in nobody's way.
-            tasks[2].cancel()
-            ends = await asyncio.gather(*tasks, return_exceptions=True)
-            assert [type(end) for end in ends if end is not None] == [asyncio.CancelledError]
-            assert not lock.is_held
-            assert len(set(tokens)) == 4
-            with pytest.raises(d_engine.Locked):
-                async with client.lock(prefix), client.lock_now(prefix):
-                    pytest.fail("two hold it")
-
-    run(work())
-
-
 async def answered(asker: aio.Client, call: Coroutine[Any, Any, object]) -> asyncio.Task[object]:
     """Makes a call, and returns once its answer has arrived unread. The client must have made a call before."""
     task = asyncio.create_task(call)

@@ -1,9 +1,11 @@
-"""Objects that several blocks share, and blocks that lose what they hold. The conformance suite has each loss."""
+"""Who owns a block, and blocks that lose what they hold. The conformance suite has each loss."""
 
 import asyncio
 import threading
+from collections.abc import AsyncIterator, Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, nullcontext, suppress
+from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, contextmanager, nullcontext, suppress
+from typing import Any
 
 import pytest
 from patience import PATIENCE, wait_until
@@ -14,12 +16,31 @@ from d_engine import aio
 TTL = 600
 """Nothing may expire on a busy machine."""
 
+ACQUIRE: dict[str, Callable[..., Any]] = {
+    "lock": lambda client, **more: client.lock("job", ttl=TTL, **more),
+    "lock_now": lambda client, **more: client.lock_now("job", ttl=TTL, **more),
+    "semaphore": lambda client, **more: client.semaphore("job", 2, ttl=TTL, **more),
+    "campaign": lambda client, **more: client.election("job").campaign("me", ttl=TTL, **more),
+    # Only a renewal notices that a lease was revoked.
+    "keep_lease": lambda client, **more: client.keep_lease(15, **more),
+    "try_lock": lambda client, **more: client.try_lock("job", ttl=TTL, **more),
+    "once": lambda client, **more: client.once("job", 1, ttl=TTL, **more),
+}
 
-def test_semaphore_decorator_admits_as_many_threads_as_permits(client: d_engine.Client) -> None:
+
+def run(prefix: str, test: Callable[[aio.Client], Any]) -> None:
+    async def main() -> None:
+        async with aio.Client(call_timeout=PATIENCE) as client, asyncio.timeout(PATIENCE):
+            await test(client.namespace(prefix))
+
+    asyncio.run(main())
+
+
+def test_locked_admits_as_many_threads_as_permits(client: d_engine.Client) -> None:
     is_full: list[bool] = []
     together = threading.Barrier(3, lambda: is_full.append(client.try_lock("pool", permits=3) is None), PATIENCE)
 
-    @client.semaphore("pool", 3, ttl=TTL)
+    @client.locked("pool", permits=3, ttl=TTL)
     def work(_: int) -> None:
         together.wait()
 
@@ -28,75 +49,137 @@ def test_semaphore_decorator_admits_as_many_threads_as_permits(client: d_engine.
     assert (is_full, client.count()) == ([True, True], 0)
 
 
-def test_shared_semaphore_refers_to_the_permit_of_the_block(client: d_engine.Client) -> None:
-    pool = client.semaphore("pool", 2, ttl=TTL, timeout=PATIENCE)
+@pytest.mark.parametrize("call", ACQUIRE)
+def test_guard_can_be_entered_only_once(client: d_engine.Client, call: str) -> None:
+    guard = ACQUIRE[call](client)
 
-    def lose(other: d_engine.FencingToken) -> None:
-        with pool as permit:
-            with pool:
-                assert pool.token == permit.token > other
-            client.revoke_lease(pool)
-            pool.lost(timeout=PATIENCE)
+    def enter() -> None:
+        with pytest.raises(RuntimeError, match=r"call `\w+`.* for each"), guard:
+            pytest.fail("two blocks share one acquisition")
 
-    with ThreadPoolExecutor() as threads, pool:
-        with pytest.raises(d_engine.LeaseNotFound):
-            threads.submit(lose, pool.token).result()
-        assert pool.is_held
-    assert client.count() == 0
+    with ThreadPoolExecutor() as threads, guard:
+        enter()
+        threads.submit(enter).result()
+        assert guard.is_held
+    enter()
+    assert guard.state == "released"
 
 
-def test_blocks_of_a_semaphore_may_end_in_other_threads(client: d_engine.Client) -> None:
-    pool = client.semaphore("pool", 2, ttl=TTL, timeout=PATIENCE)
-    with ExitStack() as blocks:
-        for _ in range(2):
-            with ThreadPoolExecutor() as thread:
-                thread.submit(blocks.enter_context, pool).result()
-        assert client.count() == 2
-    assert client.count() == 0
+def test_released_lock_cannot_be_entered(client: d_engine.Client) -> None:
+    guard = client.lock("job", ttl=TTL)
+    guard.release()
+    with pytest.raises(RuntimeError, match=r"call `lock`.* for each block.*`@client\.locked`"), guard:
+        pytest.fail("the lock is not held")
 
 
 @pytest.mark.parametrize("is_awaited", [False, True])
-@pytest.mark.parametrize("permits", [1, 3])
-def test_tasks_share_an_asyncio_lock_object(prefix: str, permits: int, is_awaited: bool) -> None:
-    async def work() -> None:
-        async with aio.Client(call_timeout=PATIENCE) as client, asyncio.timeout(PATIENCE):
-            opening = client.lock(prefix, permits=permits, ttl=TTL)
-            shared = await opening if is_awaited else opening
-            together = asyncio.Barrier(permits)
+def test_asyncio_lock_can_be_entered_only_once(prefix: str, is_awaited: bool) -> None:
+    async def test(client: aio.Client) -> None:
+        opening = client.lock("job", ttl=TTL)
+        shared = await opening if is_awaited else opening
 
-            async def enter() -> d_engine.FencingToken:
-                async with shared as outer, shared as inner:
-                    await together.wait()
-                    assert await client.try_lock(prefix, permits=permits) is None
-                    await together.wait()
-                    assert (inner.token, inner.is_held) == (outer.token, True)
-                    return inner.token
+        async def enter() -> None:
+            with pytest.raises(RuntimeError, match=r"call `lock`.* for each block.*`@client\.locked`"):
+                async with shared:
+                    pytest.fail("two blocks share one acquisition")
 
-            assert len(set(await asyncio.gather(*[enter() for _ in range(6)]))) == 6
-            assert await client.count(prefix=prefix) == 0
+        async with shared as guard:
+            await enter()
+            await asyncio.create_task(enter())
+            assert guard.is_held
+        await enter()
+        assert await client.count() == 0
 
-    asyncio.run(work())
+    run(prefix, test)
 
 
-def test_nested_blocks_do_not_hide_a_loss(client: d_engine.Client) -> None:
-    def work() -> None:
-        with client.lock("job", ttl=TTL) as guard:
-            client.delete_range(prefix="")
-            guard.lost(timeout=PATIENCE)
-            for _ in range(2):
-                with pytest.raises(d_engine.LeaseNotFound), guard:
-                    pytest.fail("the lock is lost")
+@pytest.mark.parametrize("style", ["generator", "exit stack", "by name"])
+def test_pool_thread_waits_for_a_block_that_it_has_begun(client: d_engine.Client, style: str) -> None:
+    """FastAPI begins the block of a dependency in a pool thread, which then serves the next request."""
 
-    with pytest.raises(d_engine.LeaseNotFound, match="before the block ended"):
-        work()
+    @contextmanager
+    def dependency() -> Iterator[None]:
+        with client.lock("job", ttl=TTL):
+            yield
+
+    def serve_two_requests() -> None:
+        if style == "by name":
+            first.push(client.lock("job", ttl=TTL).__enter__())
+        else:
+            first.enter_context(dependency() if style == "generator" else client.lock("job", ttl=TTL))
+        client.lock("job", ttl=TTL).release()
+
+    with ThreadPoolExecutor(1) as pool:
+        with ExitStack() as first:
+            served = pool.submit(serve_two_requests)
+            wait_until(lambda: served.done() or client.count() == 2)
+        served.result(PATIENCE)
+    assert client.count() == 0
+
+
+def test_task_waits_for_a_block_that_another_task_ends(prefix: str, caplog: pytest.LogCaptureFixture) -> None:
+    async def test(client: aio.Client) -> None:
+        async def end_when_one_waits() -> None:
+            while await client.count() < 2:
+                pass
+            await first.aclose()
+
+        first = AsyncExitStack()
+        await first.enter_async_context(client.lock("job", ttl=TTL))
+        ending = asyncio.create_task(end_when_one_waits())
+        async with client.lock("job", ttl=TTL):
+            await ending
+
+    run(prefix, test)
+    assert "deadlock" not in caplog.text
+
+
+@pytest.mark.parametrize("call", ACQUIRE)
+@pytest.mark.parametrize("options", [{}, {"cancel_on_loss": False}], ids=["default", "off"])
+def test_loss_cancels_an_asyncio_block_and_always_fails_it(prefix: str, call: str, options: dict[str, bool]) -> None:
+    async def test(client: aio.Client) -> None:
+        steps: list[str] = []
+
+        async def work() -> None:
+            async with await ACQUIRE[call](client, **options) as guard:
+                await client.revoke_lease(guard)
+                await guard.lost()
+                await (client.get("key") if options else asyncio.Event().wait())
+                steps.append("went on")
+
+        with pytest.raises(d_engine.LeaseNotFound, match="before the block ended"):
+            await work()
+        assert steps == (["went on"] if options else [])
+
+    run(prefix, test)
+
+
+@pytest.mark.parametrize("style", ["locked", "generator"])
+def test_loss_cancels_work_that_has_no_guard(prefix: str, style: str) -> None:
+    async def test(client: aio.Client) -> None:
+        @asynccontextmanager
+        async def dependency() -> AsyncIterator[None]:
+            async with client.lock("job", ttl=TTL):
+                yield
+
+        @(client.locked("job", ttl=TTL) if style == "locked" else dependency())
+        async def work() -> None:
+            await client.delete_range(prefix="job/")
+            await asyncio.Event().wait()
+
+        with pytest.raises(d_engine.LeaseNotFound):
+            await work()
+
+    run(prefix, test)
 
 
 def test_block_that_closes_its_client_succeeds_and_releases(client: d_engine.Client, prefix: str) -> None:
-    own = d_engine.Client(call_timeout=PATIENCE).namespace(prefix)
+    closing = d_engine.Client(call_timeout=PATIENCE)
+    own = closing.namespace(prefix)
     with own.lock("released", ttl=TTL) as released:
         released.release(timeout=PATIENCE)
         with own.lock("held", ttl=TTL) as held:
-            own.close()
+            closing.close()
             assert client.try_lock("held") is None
     assert (held.state, held.loss_reason) == ("lost", "client_closed")
     assert (released.state, released.loss_reason) == ("released", None)
@@ -115,11 +198,12 @@ def test_asyncio_block_that_closes_its_client_succeeds_and_releases(client: d_en
 
 
 def test_work_that_a_close_waits_for_succeeds(client: d_engine.Client, prefix: str) -> None:
-    own = d_engine.Client(call_timeout=PATIENCE).namespace(prefix)
+    closing = d_engine.Client(call_timeout=PATIENCE)
+    own = closing.namespace(prefix)
     run = own.once("job", 1, ttl=TTL)
     assert run
     with ThreadPoolExecutor() as thread, own.lock("lock", ttl=TTL) as guard, run:
-        closed = thread.submit(own.close, timeout=PATIENCE)
+        closed = thread.submit(closing.close, timeout=PATIENCE)
         guard.lost(timeout=PATIENCE)
         assert own.txn(when=[guard.still_held])
     assert closed.result()
@@ -129,7 +213,7 @@ def test_work_that_a_close_waits_for_succeeds(client: d_engine.Client, prefix: s
 @pytest.mark.parametrize("finishes", [False, True])
 def test_block_that_a_close_cancels_fails_unless_it_finishes(prefix: str, finishes: bool) -> None:
     async def work(guard: aio.LockGuard) -> None:
-        async with guard, guard.cancel_on_loss():
+        async with guard:
             with suppress(*[asyncio.CancelledError] if finishes else []):
                 await asyncio.Event().wait()
 
@@ -144,26 +228,44 @@ def test_block_that_a_close_cancels_fails_unless_it_finishes(prefix: str, finish
     asyncio.run(main())
 
 
-def test_failed_nested_block_keeps_the_lock_of_a_closing_client(client: d_engine.Client, prefix: str) -> None:
-    own = d_engine.Client(call_timeout=PATIENCE).namespace(prefix)
-    with ThreadPoolExecutor() as thread, suppress(d_engine.LeaseNotFound), own.lock("job", ttl=TTL) as guard:
-        closed = thread.submit(own.close, timeout=PATIENCE)
-        guard.lost(timeout=PATIENCE)
-        with pytest.raises(d_engine.LeaseNotFound), guard:
-            pass
-        own.put("still", "open")
-        assert client.try_lock("job") is None
-    assert closed.result()
-    client.lock_now("job").release()
+def test_block_that_goes_on_after_closing_its_client_is_cancelled_when_its_lock_expires(prefix: str) -> None:
+    async def main() -> None:
+        client = aio.Client(call_timeout=PATIENCE)
+        async with asyncio.timeout(PATIENCE), client.lock(prefix, ttl=10):
+            await client.close()
+            steps.append("closed")
+            await asyncio.Event().wait()
+
+    steps: list[str] = []
+    with pytest.raises(d_engine.LeaseNotFound, match="expired"):
+        asyncio.run(main())
+    assert steps == ["closed"]
+
+
+def test_closing_a_namespace_leaves_the_client_open(whole: d_engine.Client, prefix: str) -> None:
+    with whole.lock(prefix, ttl=TTL) as guard:
+        with whole.namespace(prefix) as view:
+            assert view.close()
+        whole.namespace("").close()
+        assert guard.is_held
+        view.put("still", "open")
+
+    async def test(client: aio.Client) -> None:
+        async with client.lock("job", ttl=TTL) as guard:
+            async with client.namespace("inner/") as view:
+                assert await view.close()
+            assert await client.txn(when=[guard.still_held])
+
+    run(prefix, test)
 
 
 @pytest.mark.parametrize("cause", ["revoke", "close", "revoke and cancel"])
-def test_cancel_on_loss_interrupts_only_its_block(prefix: str, cause: str) -> None:
+def test_loss_interrupts_only_its_block(prefix: str, cause: str) -> None:
     async def work(guard: aio.LockGuard) -> int:
         task = asyncio.current_task()
         assert task is not None
         with suppress(d_engine.LeaseNotFound):
-            async with guard, guard.cancel_on_loss():
+            async with guard:
                 try:
                     await asyncio.Event().wait()
                 finally:
@@ -184,20 +286,17 @@ def test_cancel_on_loss_interrupts_only_its_block(prefix: str, cause: str) -> No
     asyncio.run(main())
 
 
-def test_cancel_on_loss_ignores_a_release_and_a_later_loss(prefix: str) -> None:
-    async def main() -> None:
-        async with aio.Client(call_timeout=PATIENCE) as client:
-            async with client.lock(prefix, ttl=TTL) as guard, guard.cancel_on_loss():
-                await guard.release()
-                await client.get(prefix)
-            guard = await client.lock(prefix, ttl=TTL)
-            async with guard.cancel_on_loss():
-                await client.get(prefix)
-            await client.revoke_lease(guard)
-            await guard.lost(timeout=PATIENCE)
-            await client.get(prefix)
-            with pytest.raises(d_engine.LeaseNotFound):
-                async with guard.cancel_on_loss():
-                    pytest.fail("the lock is lost")
+def test_release_or_a_loss_outside_a_block_cancels_nothing(prefix: str) -> None:
+    async def test(client: aio.Client) -> None:
+        async with client.lock("job", ttl=TTL) as guard:
+            await guard.release()
+            await client.get("key")
+        guard = await client.lock("job", ttl=TTL)
+        await client.revoke_lease(guard)
+        await guard.lost()
+        await client.get("key")
+        with pytest.raises(d_engine.LeaseNotFound, match="before the block began"):
+            async with guard:
+                pytest.fail("the lock is lost")
 
-    asyncio.run(main())
+    run(prefix, test)

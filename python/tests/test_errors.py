@@ -40,6 +40,11 @@ def test_there_is_a_class_for_every_error_of_the_vocabulary() -> None:
     assert {kind.__name__ for kind in classes} <= set(d_engine.__all__)
 
 
+def test_unknown_error_keeps_its_code() -> None:
+    error = pickle.loads(pickle.dumps(d_engine.errors.make_error(77, "new", "unknown", "", None)))
+    assert (type(error), error.code) == (d_engine.Unrecognized, 77)
+
+
 def test_python_has_names_for_some(client: d_engine.Client) -> None:
     with pytest.raises(ValueError, match="key") as invalid:
         client.put("", "value")

@@ -28,7 +28,7 @@ def in_child(work: Callable[[], object]) -> None:
     assert process.exitcode == 0
 
 
-def test_namespaces_share_one_new_client_in_a_child(client: d_engine.Client) -> None:
+def test_namespaces_share_one_new_client_in_a_child(whole: d_engine.Client, client: d_engine.Client) -> None:
     inner, election = client.namespace("inner/"), client.election("boss")
     client.put("parent", "")
 
@@ -39,7 +39,7 @@ def test_namespaces_share_one_new_client_in_a_child(client: d_engine.Client) -> 
         assert (client.stats().calls, client.stats().sessions) == (inner.stats().calls, 1)
         assert election.lead("child", lambda _: "led") == "led"
         in_child(lambda: inner.increment("count"))
-        client.close()
+        whole.close()
         with pytest.raises(d_engine.Closed):
             inner.get("count")
         assert threading.active_count() == 1
@@ -48,12 +48,12 @@ def test_namespaces_share_one_new_client_in_a_child(client: d_engine.Client) -> 
     assert (client.increment("count").value, inner.increment("count").value) == (5, 6)
 
 
-def test_what_was_closed_stays_closed_in_a_child(client: d_engine.Client) -> None:
+def test_what_was_closed_stays_closed_in_a_child(whole: d_engine.Client, client: d_engine.Client) -> None:
     with d_engine.Client(call_timeout=PATIENCE) as closed, client.cache(prefix="") as closed_cache:
         orphan = closed.cache(prefix="none/")
 
     def work() -> None:
-        assert client.close()
+        assert whole.close()
         for use in (lambda: client.get("key"), lambda: closed.get("key"), closed_cache.kvs, orphan.kvs):
             with pytest.raises(d_engine.Closed):
                 use()
@@ -63,7 +63,7 @@ def test_what_was_closed_stays_closed_in_a_child(client: d_engine.Client) -> Non
     client.get("key")
 
 
-def test_child_neither_uses_nor_releases_what_its_parent_holds(client: d_engine.Client) -> None:
+def test_child_neither_uses_nor_releases_what_its_parent_holds(whole: d_engine.Client, client: d_engine.Client) -> None:
     lock, leadership = client.lock("lock", ttl=TTL), client.election("boss").campaign("me", ttl=TTL)
     lease, registration, watch = client.keep_lease(TTL), client.register("me", "", ttl=TTL), client.watch("key")
 
@@ -73,7 +73,7 @@ def test_child_neither_uses_nor_releases_what_its_parent_holds(client: d_engine.
             with pytest.raises(d_engine.UsedAfterFork, match=f"belongs to process {os.getppid()}"):
                 use()
         assert not lock.is_held
-        client.close()
+        whole.close()
 
     in_child(work)
     assert client.txn(when=[lock.still_held, leadership.still_leads], then=[d_engine.op.put("key", "", lease=lease)])
@@ -111,16 +111,15 @@ def test_cache_of_a_child_passes_no_key_off_as_absent_in_an_outage() -> None:
         in_child(work)
 
 
-def test_forks_work_beside_busy_threads(client: d_engine.Client) -> None:
+def test_forks_work_beside_busy_threads(whole: d_engine.Client, client: d_engine.Client) -> None:
     cache, done = client.cache(prefix="count"), threading.Event()
 
     @client.locked("new", ttl=PATIENCE)
     def new() -> None:
         cache.wait_for(client.increment("count").revision, timeout=PATIENCE)
 
-    # This decorator keeps one guard, with a mutex that another thread holds at most forks.
-    @client.lock("kept", ttl=PATIENCE)
-    def kept() -> None:
+    @client.locked("read", ttl=PATIENCE)
+    def read() -> None:
         cache.kvs()
 
     def repeat(work: Callable[[], object]) -> None:
@@ -132,17 +131,18 @@ def test_forks_work_beside_busy_threads(client: d_engine.Client) -> None:
             other.get("key")
 
     with ThreadPoolExecutor(4) as threads:
-        busy = [threads.submit(repeat, work) for work in (new, kept, kept, open_and_close)]
+        busy = [threads.submit(repeat, work) for work in (new, read, read, open_and_close)]
         try:
             for _ in range(10):
-                in_child(lambda: (new(), kept(), client.close()))
+                in_child(lambda: (new(), read(), whole.close()))
         finally:
             done.set()
     assert [thread.exception() for thread in busy] == [None] * 4
 
 
 def test_asyncio_client_works_in_a_child(prefix: str) -> None:
-    client = aio.Client(call_timeout=PATIENCE).namespace(prefix)
+    whole = aio.Client(call_timeout=PATIENCE)
+    client = whole.namespace(prefix)
 
     @client.locked("job", ttl=TTL)
     async def count() -> int:
@@ -154,9 +154,9 @@ def test_asyncio_client_works_in_a_child(prefix: str) -> None:
     in_child(lambda: asyncio.run(count()))
     assert loop.run_until_complete(count()) == 2
     # The parent's loop, which the parent no longer uses.
-    in_child(lambda: (loop.run_until_complete(count()), loop.run_until_complete(client.close())))
+    in_child(lambda: (loop.run_until_complete(count()), loop.run_until_complete(whole.close())))
     assert asyncio.run(count()) == 4
-    asyncio.run(client.close())
+    asyncio.run(whole.close())
     loop.close()
 
 
@@ -167,3 +167,9 @@ def test_child_logs_warnings(client: d_engine.Client, caplog: pytest.LogCaptureF
             wait_until(lambda: "registered" in caplog.text)
 
     in_child(work)
+
+
+def test_child_leaves_the_block_of_its_parent_without_releasing(client: d_engine.Client) -> None:
+    with client.lock("lock", ttl=TTL) as guard:
+        in_child(lambda: guard.__exit__(None, None, None))
+        assert client.txn(when=[guard.still_held])

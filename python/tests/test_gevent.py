@@ -12,7 +12,8 @@ def under_gevent(prefix: str, program: str, patch: str = "patch_all()") -> str:
     """The output of a program whose client is older than the patch, as with `gunicorn --preload`."""
     start = f"""
         import os, gevent, gevent.event, gevent.monkey, d_engine
-        client = d_engine.Client(call_timeout=60).namespace({prefix!r})
+        whole = d_engine.Client(call_timeout=60)
+        client = whole.namespace({prefix!r})
         gevent.monkey.{patch}
     """
     return ends_well(python(textwrap.dedent(start) + textwrap.dedent(program)))
@@ -21,15 +22,13 @@ def under_gevent(prefix: str, program: str, patch: str = "patch_all()") -> str:
 @pytest.mark.parametrize("patch", ["patch_all()", "patch_all(thread=False)"])
 def test_greenlets_take_turns_with_a_lock(prefix: str, patch: str) -> None:
     program = """
-        def count(lock):
-            with lock():
+        def count():
+            with client.lock("count", ttl=600):
                 value = int(client.get("count").value or 0)
                 gevent.sleep(0)
                 client.put("count", str(value + 1))
 
-        shared = client.lock("shared", ttl=600)
-        for lock in (lambda: shared, lambda: client.lock("own", ttl=600)):
-            gevent.joinall([gevent.spawn(count, lock) for _ in range(10)], raise_error=True)
+        gevent.joinall([gevent.spawn(count) for _ in range(20)], raise_error=True)
         print(client.get("count").text)
     """
     assert under_gevent(prefix, program, patch) == "20\n"
@@ -59,14 +58,14 @@ def test_close_lets_a_sleeping_leader_end(prefix: str) -> None:
 
         def work(leadership):
             working.set()
-            return leadership.sleep(600), client.get("last").text
+            print(leadership.sleep(600), client.get("last").text)
 
         leader = gevent.spawn(client.election("boss").lead, "me", work, ttl=600)
         working.wait()
         client.put("last", "request")
-        print(client.close(timeout=600), leader.get())
+        print(whole.close(timeout=600), leader.get())
     """
-    assert under_gevent(prefix, program) == "True (False, 'request')\n"
+    assert under_gevent(prefix, program) == "False request\nTrue None\n"
 
 
 def test_close_in_a_plain_signal_handler_resigns(client: d_engine.Client, prefix: str) -> None:
@@ -78,7 +77,7 @@ def test_close_in_a_plain_signal_handler_resigns(client: d_engine.Client, prefix
             leadership.sleep(600)
             print("stopped")
 
-        signal.signal(signal.SIGALRM, lambda *_: (client.close(timeout=600), sys.exit()))
+        signal.signal(signal.SIGALRM, lambda *_: (whole.close(timeout=600), sys.exit()))
         gevent.spawn(client.election("boss").lead, "me", work, ttl=600)
         gevent.sleep(600)
     """
@@ -94,7 +93,20 @@ def test_forked_worker_loads_its_cache_beside_other_greenlets(prefix: str) -> No
         else:
             readers = [gevent.spawn(cache.text, "key") for _ in range(3)]
             print([reader.get() for reader in readers])
-        client.close()
+        whole.close()
         other.close()
     """
     assert under_gevent(prefix, program) == "['value', 'value', 'value']\n"
+
+
+def test_exit_in_a_signal_handler_abandons_a_run(client: d_engine.Client, prefix: str) -> None:
+    program = """
+        import signal, sys
+
+        gevent.signal_handler(signal.SIGALRM, sys.exit, 0)
+        with whole, client.once("job", 1, ttl=600):
+            signal.setitimer(signal.ITIMER_REAL, 0.01)
+            gevent.sleep(600)
+    """
+    under_gevent(prefix, program)
+    assert client.once("job", 1).record.status == "abandoned"

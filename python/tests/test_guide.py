@@ -27,6 +27,7 @@ STEPS: dict[str, list[str | signal.Signals | Callable[[d_engine.Client], object]
     "Install and connect 1": [],
     SECURE: [],
     "Read, write and list 1": ["admin", "None", "users/ada admin", "users/bob guest"],
+    "Read, write and list 2": ["jobs/1", "None"],
     "Change a value safely 1": ["ada is the owner", "bob is the owner", "1"],
     "Follow changes 1": [
         "found jobs/1 queued",

@@ -73,7 +73,34 @@ def test_ranges_come_in_order_and_whole(client: d_engine.Client) -> None:
     found = client.get_many(["a/3", "none", "a/1"])
     assert ([kv.value for kv in found.kvs], found.values) == ([b"3", b"1"], [b"3", None, b"1"])
     assert client.delete_range(prefix="a/").deleted == 5
-    assert client.delete_range(prefix="").deleted == 2
+    assert client.delete_range(all=True).deleted == 2
+
+
+def test_pages_continue_at_their_cursor_and_revision(client: d_engine.Client) -> None:
+    for key in "abc":
+        client.put(key, "")
+    first = client.range_page(limit=2)
+    client.delete("c")
+    last = client.range_page(limit=2, cursor=first.cursor)
+    assert [[kv.key for kv in page.kvs] for page in (first, last)] == [[b"a", b"b"], [b"c"]]
+    assert (last.cursor, last.revision) == (None, first.revision)
+    with pytest.raises(d_engine.InvalidArgument, match="cursor"):
+        client.range_page(cursor="?")
+    with pytest.raises(ValueError, match="pass None"):
+        client.range_page(limit=0)
+
+
+def test_range_in_a_transaction_is_complete_or_fails(client: d_engine.Client) -> None:
+    for number in range(15):
+        client.put(f"queue/{number}", "x" * 100_000)
+    with pytest.raises(d_engine.InvalidArgument, match="previous"):
+        client.txn(then=[op.range(prefix="queue/"), op.delete_range(prefix="queue/")])
+    limited, cut = client.txn(then=[op.range(prefix="queue/", limit=2), op.range(prefix="queue/")]).results
+    for read in (lambda: cut.kvs, lambda: bool(cut)):
+        with pytest.raises(d_engine.InvalidArgument):
+            read()
+    assert (len(limited.kvs), limited.more) == (2, True)
+    assert len(client.delete_range(prefix="queue/", return_previous=True).previous) == 15
 
 
 def test_a_loop_over_many_keys_can_outlast_the_history(client: d_engine.Client, d_engine_server: Server) -> None:

@@ -37,12 +37,14 @@ def test_failure_is_logged_and_retried_but_not_that_of_stopped_work(
 
 
 def test_close_stops_the_leader_and_the_standby(client: d_engine.Client, prefix: str) -> None:
-    def work(leadership: d_engine.Leadership) -> None:
+    def work(leadership: d_engine.Leadership) -> str:
         own.put("working", "")
         while leadership.sleep(TTL):
             pass
+        return "cut short"
 
-    with ThreadPoolExecutor() as threads, d_engine.Client(call_timeout=PATIENCE).namespace(prefix) as own:
+    with ThreadPoolExecutor() as threads, d_engine.Client(call_timeout=PATIENCE) as closing:
+        own = closing.namespace(prefix)
         candidates = [threads.submit(own.election("boss").lead, "me", work, ttl=TTL) for _ in range(2)]
         wait_until(lambda: client.count() == 3)
     assert [candidate.result() for candidate in candidates] == [None, None]
@@ -98,8 +100,9 @@ def test_cancellation_waits_for_the_work_and_resigns(prefix: str, ends: str) -> 
 
 
 def test_close_does_not_interrupt_the_cleanup_of_cancelled_work(prefix: str) -> None:
-    async def test(client: aio.Client) -> None:
-        working, steps = asyncio.Event(), []
+    async def test(_: aio.Client) -> None:
+        whole = aio.Client(call_timeout=PATIENCE)
+        client, working, steps = whole.namespace(prefix), asyncio.Event(), []
 
         async def work(leadership: aio.Leadership) -> None:
             try:
@@ -112,7 +115,7 @@ def test_close_does_not_interrupt_the_cleanup_of_cancelled_work(prefix: str) -> 
         leader = asyncio.create_task(client.election("boss").lead("me", work, ttl=TTL))
         await working.wait()
         leader.cancel()
-        assert await client.close(timeout=PATIENCE)
+        assert await whole.close(timeout=PATIENCE)
         await asyncio.wait([leader])
         assert (leader.cancelled(), steps) == (True, [1])
 

@@ -3,8 +3,6 @@
 import array
 import asyncio
 import ctypes
-import logging
-import threading
 from collections.abc import Iterator
 from typing import Any
 
@@ -55,15 +53,21 @@ def test_locked_needs_a_name(client: Any) -> None:
         client.locked(lambda: None)
 
 
-def test_lock_as_a_decorator_works_and_warns(client: d_engine.Client, caplog: pytest.LogCaptureFixture) -> None:
-    @client.lock_now("job")
-    def holders(more: int) -> int:
-        return client.count(prefix="job/") + more
+def test_lock_is_no_decorator(client: Any) -> None:
+    with pytest.raises(TypeError, match=r"@client\.locked"):
+        client.lock("job", ttl=600)(print)
+    client.lock("job", timeout=PATIENCE).release()
+    with pytest.raises(TypeError, match=r"@client\.locked"):
+        aio.Client().lock("job")(print)
 
-    assert "@client.locked" in caplog.text
-    assert client.count(prefix="job/") == 0
-    assert (holders(0), holders(more=10), holders.__name__) == (1, 11, "holders")
-    assert client.count(prefix="job/") == 0
+
+def test_cancel_on_loss_names_its_replacement(prefix: str) -> None:
+    async def work() -> None:
+        async with aio.Client(call_timeout=PATIENCE) as client, client.lock(prefix) as guard, guard.cancel_on_loss():
+            pass
+
+    with pytest.raises(TypeError, match="by itself"):
+        asyncio.run(work())
 
 
 def test_decorator_rejects_a_function_that_would_run_after_the_release(client: d_engine.Client) -> None:
@@ -74,16 +78,15 @@ def test_decorator_rejects_a_function_that_would_run_after_the_release(client: d
 
     for function in (coroutine, generator):
         with pytest.raises(TypeError, match="plain functions"):
-            client.lock("job")(function)
+            client.locked("job")(function)
         assert client.count(prefix="job/") == 0
 
 
-@pytest.mark.parametrize("decorator", [aio.Client.locked, aio.Client.lock])
-def test_asyncio_decorator_holds_the_lock_only_during_calls(prefix: str, decorator: Any) -> None:
+def test_asyncio_decorator_holds_the_lock_only_during_calls(prefix: str) -> None:
     async def work() -> None:
         async with aio.Client(call_timeout=PATIENCE) as client:
 
-            @decorator(client, f"{prefix}job")
+            @client.locked(f"{prefix}job")
             async def holders() -> int:
                 return await client.count(prefix=prefix)
 
@@ -95,15 +98,18 @@ def test_asyncio_decorator_holds_the_lock_only_during_calls(prefix: str, decorat
 
 
 def test_nested_lock_raises_instead_of_hanging(client: d_engine.Client) -> None:
-    @client.lock("jobs/a")
+    @client.locked("jobs/a")
     def inner() -> None: ...
 
-    with client.lock("jobs/a") as guard:
+    with pytest.raises(RuntimeError, match="not reentrant"):
+        client.locked("jobs/a")(inner)()
+
+    with client.lock("jobs/a"):
         for nested in (lambda: client.lock("jobs/a"), lambda: client.namespace("jobs/").lock("a"), inner):
             with pytest.raises(RuntimeError, match="not reentrant"):
                 nested()
         assert client.try_lock("jobs/a") is None
-        with client.namespace("other/").lock("jobs/a"), guard:
+        with client.namespace("other/").lock("jobs/a"):
             pass
 
 
@@ -115,24 +121,6 @@ def test_nested_asyncio_lock_warns_and_can_time_out(prefix: str, caplog: pytest.
     with pytest.raises(TimeoutError):
         asyncio.run(work())
     assert "not reentrant" in caplog.text
-
-
-def test_waiting_for_an_own_lock_outside_a_block_warns(
-    client: d_engine.Client, caplog: pytest.LogCaptureFixture
-) -> None:
-    guard = client.lock("job")
-    releasing = threading.Thread(target=guard.release)
-
-    class ReleaseOnWarning(logging.Filter):
-        def filter(self, record: logging.LogRecord) -> bool:
-            if "possible deadlock" in record.getMessage():
-                releasing.start()
-            return True
-
-    # The second request ends only after the warning has started the release.
-    with caplog.filtering(ReleaseOnWarning()):
-        client.lock("job").release()
-    releasing.join()
 
 
 def test_timeout_zero_acquires_a_free_lock_and_does_not_wait(client: d_engine.Client, prefix: str) -> None:
@@ -161,12 +149,38 @@ def test_numbers_and_pointers_are_not_stored_as_memory(client: d_engine.Client) 
     assert client.get("key").value == vector.tobytes()
 
 
-def test_empty_end_deletes_nothing(client: d_engine.Client) -> None:
+def test_empty_prefix_or_bound_deletes_nothing(client: d_engine.Client) -> None:
     client.put("z", "kept")
+    mistakes: list[Any] = [{"prefix": ""}, {"between": ("a", "")}, {"between": ("", "zz")}, {"between": ("", None)}]
     for delete_range in (client.delete_range, op.delete_range):
-        with pytest.raises(ValueError, match="pass None"):
-            delete_range(between=("a", ""))
+        for keys in mistakes:
+            with pytest.raises(d_engine.InvalidArgument, match="all=True"):
+                delete_range(**keys)
+        with pytest.raises(TypeError, match="in one way"):
+            delete_range(prefix="a", all=True)
     assert client.delete_range(between=("a", None)).deleted == 1
+
+
+def test_deleting_everything_stays_in_its_namespace(client: d_engine.Client) -> None:
+    for key in (b"a/\x00", b"a/\xff", b"b/\xff\xff", b"c/1", b"d"):
+        client.put(key, "")
+    assert client.namespace("a/").delete_range(all=True).deleted == 2
+    assert client.namespace("b/").delete_range(prefix=b"\xff").deleted == 1
+    client.namespace("c/").txn(then=[op.txn(then=[op.delete_range(all=True)])])
+    assert [kv.key for kv in client.range()] == [b"d"]
+
+
+def test_empty_name_is_no_lock(client: d_engine.Client) -> None:
+    for acquire in (lambda: client.lock(""), lambda: client.election("").lead("me", print)):
+        with pytest.raises(d_engine.InvalidArgument, match="empty"):
+            acquire()
+
+
+def test_option_is_applied_or_rejected(client: Any) -> None:
+    with pytest.raises(TypeError, match="cancel_on_loss"):
+        client.lock("job", cancel_on_loss=True)
+    with pytest.raises(d_engine.InvalidArgument, match="label"):
+        client.lock("job", value="mine", label="import")
 
 
 def test_ttl_zero_is_not_reported_as_one(client: d_engine.Client) -> None:

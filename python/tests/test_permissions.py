@@ -87,9 +87,10 @@ def test_lock_survives_a_password_file_that_is_updated_late(
         assert app.count(prefix="a/l/") == 1
 
 
-def test_cache_raises_once_its_permission_is_revoked(app: d_engine.Client, admin: Admin) -> None:
+def test_cache_raises_while_its_permission_is_revoked(app: d_engine.Client, admin: Admin) -> None:
     app.put("a/key", "old")
     cache = app.cache(prefix="a/")
+    changes = cache.watch()
     assert cache.error is None
     admin("user revoke-role app team")
     admin("kv put a/key new")
@@ -101,3 +102,6 @@ def test_cache_raises_once_its_permission_is_revoked(app: d_engine.Client, admin
     for read in reads:
         with pytest.raises(d_engine.PermissionDenied, match="no longer updated"):
             read()
+    admin("user grant-role app team")
+    assert [event.kv.text for event in changes.next(timeout=PATIENCE)] == ["new"]
+    assert (cache.text("a/key"), cache.error) == ("new", None)

@@ -145,6 +145,24 @@ def test_closed_cache_passes_no_key_off_as_absent(client: d_engine.Client) -> No
     assert (cache.state, cache.error, cache.is_loaded) == ("ended", None, False)
 
 
+def test_cache_of_a_closed_client_serves_no_frozen_values(whole: d_engine.Client, client: d_engine.Client) -> None:
+    client.put("a", "1")
+    cache = client.cache(prefix="")
+    whole.close()
+    for read in READS:
+        with pytest.raises(d_engine.Closed):
+            read(cache)
+
+
+def test_cache_rejects_a_key_outside_its_range(client: d_engine.Client) -> None:
+    client.put("features/checkout", "on")
+    with client.cache(prefix="settings/") as cache:
+        for read in (cache.get, cache.text, cache.kv, cache.__getitem__, cache.__contains__):
+            with pytest.raises(d_engine.InvalidArgument, match="features/checkout"):
+                read("features/checkout")
+        assert (cache.text("settings/theme", "light"), len(cache)) == ("light", 0)
+
+
 def test_lazy_cache_loads_once_the_cluster_is_up() -> None:
     with Server() as server, server.client(call_timeout=PATIENCE) as client:
         client.put("a", "1")
@@ -208,7 +226,7 @@ def test_the_timeout_of_what_reads_many_pages_is_that_of_the_whole(client: d_eng
     # The machine may have become faster after the measurement.
     assert any(is_cut_off(client.cache) for _ in range(10))
     assert any(is_cut_off(client.watch_from_snapshot) for _ in range(10))
-    client.delete_range(prefix="")
+    client.delete_range(all=True)
 
 
 def test_a_loop_over_a_cache_goes_on_when_keys_are_deleted(client: d_engine.Client) -> None:
@@ -249,58 +267,6 @@ def test_a_lock_that_is_taken_can_be_an_error(client: d_engine.Client) -> None:
         with pytest.raises(d_engine.Locked), client.lock_now("nightly"):
             pytest.fail("two hold it")
         assert guard.is_held
-    # Entering it again is the same attempt again.
-    with client.lock("nightly"), pytest.raises(d_engine.Locked), guard:
-        pytest.fail("two hold it")
-
-
-def test_a_lock_can_be_used_in_several_blocks(client: d_engine.Client) -> None:
-    lock = client.lock("report")
-    tokens: list[d_engine.FencingToken] = []
-    inside: list[int] = []
-
-    def work() -> None:
-        with lock:
-            inside.append(1)
-            assert (len(inside), lock.is_held, client.try_lock("report")) == (1, True, None)
-            # A block inside it belongs to it.
-            with lock:
-                tokens.append(lock.token)
-            assert lock.is_held
-            inside.pop()
-
-    with ThreadPoolExecutor() as threads:
-        for done in [threads.submit(work) for _ in range(4)]:
-            done.result(PATIENCE)
-    assert not lock.is_held
-    assert len(set(tokens)) == 4
-    assert tokens == sorted(tokens)
-
-
-def test_a_block_waits_for_those_of_other_threads_as_long_as_for_the_lock(client: d_engine.Client) -> None:
-    lock = client.lock("report", timeout=5)
-
-    def enter() -> None:
-        with lock:
-            pytest.fail("two hold it")
-
-    with ThreadPoolExecutor() as threads, lock, pytest.raises(d_engine.DeadlineExceeded):
-        threads.submit(enter).result(PATIENCE)
-    with lock:
-        assert lock.is_held
-
-
-def test_leases_and_leaderships_can_be_used_in_several_blocks(client: d_engine.Client) -> None:
-    lease, leadership = client.keep_lease(30), client.election("boss").campaign("me")
-    ids: set[int] = set()
-    for _ in range(2):
-        with lease, leadership:
-            ids |= {lease.id, leadership.lease}
-            client.put("service", "here", lease=lease.id)
-            assert lease.is_held
-            assert client.txn(when=[leadership.still_leads])
-        assert client.count(prefix="") == 0
-    assert len(ids) == 4
 
 
 def test_a_block_does_not_begin_with_a_lock_that_was_lost(client: d_engine.Client) -> None:
@@ -309,8 +275,6 @@ def test_a_block_does_not_begin_with_a_lock_that_was_lost(client: d_engine.Clien
     wait_until(lambda: not guard.is_held)
     with pytest.raises(d_engine.LeaseNotFound, match="before the block began"), guard:
         pytest.fail("what was done since then was not protected")
-    with guard:
-        assert guard.is_held
 
 
 def test_a_client_that_is_closed_releases_its_locks(client: d_engine.Client, prefix: str) -> None:
@@ -338,12 +302,10 @@ def test_only_who_still_holds_a_lock_or_leads_can_write(client: d_engine.Client)
 
 def test_a_lock_lasts_as_long_as_its_client_without_a_variable(client: d_engine.Client, prefix: str) -> None:
     with d_engine.Client(call_timeout=PATIENCE) as other:
-        guard = weakref.ref(other.lock(f"{prefix}singleton"))
+        other.lock(f"{prefix}singleton", ttl=600)
         gc.collect()
         assert client.try_lock("singleton") is None
-        assert guard() is not None
-    gc.collect()
-    assert guard() is None
+    client.lock("singleton", timeout=PATIENCE).release()
 
 
 def test_a_client_that_is_closed_leaves_the_queues_in_which_it_stands(client: d_engine.Client, prefix: str) -> None:
@@ -411,9 +373,9 @@ def test_a_block_says_that_others_may_have_had_its_lock(client: d_engine.Client)
         client.lock("nightly") as guard,
     ):
         client.revoke_lease(guard.lease)
-    # The error of the block says more.
-    with pytest.raises(KeyError), client.lock("nightly") as guard:
+    with pytest.raises(d_engine.LeaseNotFound) as caught, client.lock("nightly") as guard:
         raise KeyError(client.revoke_lease(guard.lease))
+    assert isinstance(caught.value.__cause__, KeyError)
 
 
 def test_a_leader_is_seen_by_all(client: d_engine.Client) -> None:

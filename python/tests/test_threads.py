@@ -2,7 +2,9 @@
 
 import asyncio
 import sys
+import threading
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 
 import pytest
 from patience import PATIENCE
@@ -19,13 +21,13 @@ def test_import_leaves_the_gil_disabled() -> None:
     assert not vars(sys)["_is_gil_enabled"]()
 
 
-def test_threads_share_a_guard_a_cache_and_a_watch(client: d_engine.Client) -> None:
-    guard, cache, watch = client.lock("lock", ttl=600), client.cache(prefix="count"), client.watch("count")
+def test_threads_share_a_lock_a_cache_and_a_watch(client: d_engine.Client) -> None:
+    cache, watch = client.cache(prefix="count"), client.watch("count")
 
     def count(_: int) -> list[int]:
         seen: list[int] = []
         for _ in range(ROUNDS):
-            with guard:
+            with client.lock("lock", ttl=600):
                 written = client.put("count", str(int(cache.get("count", b"0")) + 1))
                 cache.wait_for(written.revision, timeout=PATIENCE)
                 seen += [int(event.kv.value) for event in watch.next(timeout=PATIENCE)]
@@ -36,6 +38,19 @@ def test_threads_share_a_guard_a_cache_and_a_watch(client: d_engine.Client) -> N
     with ThreadPoolExecutor(THREADS) as threads:
         seen = [number for numbers in threads.map(count, range(THREADS)) for number in numbers]
     assert sorted(seen) == list(range(1, THREADS * ROUNDS + 1))
+
+
+def test_one_of_several_threads_enters_a_guard(client: d_engine.Client) -> None:
+    guard, together = client.lock("lock", ttl=600), threading.Barrier(THREADS, timeout=PATIENCE)
+
+    def enter(_: int) -> bool:
+        together.wait()
+        with suppress(RuntimeError), guard:
+            return True
+        return False
+
+    with ThreadPoolExecutor(THREADS) as threads:
+        assert sum(threads.map(enter, range(THREADS))) == 1
 
 
 def test_event_loops_of_several_threads_share_a_client(prefix: str) -> None:

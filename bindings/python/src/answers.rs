@@ -2,9 +2,11 @@
 
 use std::sync::Arc;
 
-use d_engine_bridge::messages::{self, ClientReply, Found, LastRun, Leader, Opened, Reply, Update, Values};
+use d_engine_bridge::messages::{
+    self, ClientReply, Found, LastRun, Leader, Opened, Page, Reply, Update, Values, Verdict,
+};
 use d_engine_bridge::{BridgeError, ClientCore, codes};
-use d_engine_client::{Error, ErrorKind, KeyValue, Leader as KnownLeader, RegistrationState, Stats};
+use d_engine_client::{Error, ErrorKind, KeyValue, Leader as KnownLeader, RANGE_CUT_SHORT, RegistrationState, Stats};
 use d_engine_proto::v1::{self, answer, txn_result, watch_event::Kind};
 use prost::DecodeError;
 use pyo3::exceptions::PyException;
@@ -21,6 +23,7 @@ from_python! {
     get_class = "d_engine.answers" "GetResponse",
     get_many_class = "d_engine.answers" "GetManyResponse",
     range_class = "d_engine.answers" "RangeResponse",
+    page_class = "d_engine._calls" "Page",
     delete_class = "d_engine.answers" "DeleteResponse",
     delete_range_class = "d_engine.answers" "DeleteRangeResponse",
     revoke_lease_class = "d_engine.answers" "RevokeLeaseResponse",
@@ -40,6 +43,7 @@ from_python! {
     token_class = "d_engine.answers" "FencingToken",
     election_leader_class = "d_engine.answers" "ElectionLeader",
     opened_class = "d_engine._calls" "Opened",
+    verdict_class = "d_engine._calls" "Verdict",
     run_record_class = "d_engine.answers" "RunRecord",
     skipped_class = "d_engine.answers" "Skipped",
     from_unix_ms = "d_engine._calls" "from_unix_ms",
@@ -91,7 +95,11 @@ fn make<'py>(py: Python<'py>, reply: &Reply, handle: Option<Bound<'py, Handle>>)
             let state = RegistrationState::ALL.iter().find(|state| **state as u32 == change.state);
             Ok(state.map(|state| state.name()).into_pyobject(py)?)
         }
-        Reply::Client(ClientReply::Done(_) | ClientReply::Noticed(_)) => Ok(py.None().into_bound(py)),
+        Reply::Client(ClientReply::Verdict(verdict)) => self::verdict(py, verdict),
+        Reply::Client(ClientReply::Page(page)) => self::page(py, page),
+        Reply::Client(ClientReply::Done(_) | ClientReply::Noticed(_) | ClientReply::Closed(_)) => {
+            Ok(py.None().into_bound(py))
+        }
     }
 }
 
@@ -127,21 +135,6 @@ fn protocol<'py>(py: Python<'py>, reply: &answer::Reply) -> PyResult<Object<'py>
             lease.key_count,
             PyList::new(py, lease.keys.iter().map(|key| PyBytes::new(py, key)))?,
         )),
-        Answer::LeaseList(list) => {
-            let leases = PyList::empty(py);
-            for lease in &list.leases {
-                let (ttl, remaining) = (seconds(lease.ttl_ms), seconds(lease.remaining_ms));
-                leases.append(lease_status_class(py)?.call1((
-                    lease.lease,
-                    ttl,
-                    remaining,
-                    lease.key_count,
-                    PyList::empty(py),
-                ))?)?;
-            }
-            let revision = list.header.unwrap_or_default().revision;
-            Ok((leases, list.more, revision).into_pyobject(py)?.into_any())
-        }
         Answer::Members(members) => self::members(py, members),
         Answer::Status(status) => self::status(py, status),
         _ => Err(unrecognized()),
@@ -202,9 +195,29 @@ fn values<'py>(py: Python<'py>, found: &Values) -> PyResult<Object<'py>> {
 }
 
 fn range<'py>(py: Python<'py>, range: &v1::RangeResponse) -> PyResult<Object<'py>> {
-    let kvs = key_values(py, &range.kvs)?;
+    let kvs = if range.more && range.kvs.is_empty() {
+        invalid_argument(RANGE_CUT_SHORT).into_value(py).into_bound(py).into_any()
+    } else {
+        key_values(py, &range.kvs)?.into_any()
+    };
     let next = PyBytes::new(py, &range.next);
     range_class(py)?.call1((header(py, range.header)?, kvs, range.count, range.more, next))
+}
+
+fn page<'py>(py: Python<'py>, page: &Page) -> PyResult<Object<'py>> {
+    let leases = PyList::empty(py);
+    for lease in &page.leases {
+        let (ttl, remaining, keys) = (seconds(lease.ttl_ms), seconds(lease.remaining_ms), PyList::empty(py));
+        leases.append(lease_status_class(py)?.call1((lease.lease, ttl, remaining, lease.key_count, keys))?)?;
+    }
+    let cursor = (!page.cursor.is_empty()).then_some(page.cursor.as_str());
+    page_class(py)?.call1((header(py, page.header)?, key_values(py, &page.kvs)?, leases, cursor))
+}
+
+/// The verdict on a block. Its error is returned, not raised.
+pub(crate) fn verdict<'py>(py: Python<'py>, verdict: &Verdict) -> PyResult<Object<'py>> {
+    let error = verdict.error.as_ref().map(|error| operation_error(error).into_value(py));
+    verdict_class(py)?.call1((error, verdict.campaign_again, verdict.work_failed))
 }
 
 fn delete<'py>(py: Python<'py>, delete: &v1::DeleteResponse) -> PyResult<Object<'py>> {
@@ -403,8 +416,8 @@ pub(crate) fn error(error: BridgeError) -> PyErr {
     })
 }
 
-pub(crate) fn closed_cache() -> PyErr {
-    not_sent(ErrorKind::Closed.number(), "the cache was closed, so it cannot tell which keys exist".to_owned())
+pub(crate) fn invalid_argument(message: &str) -> PyErr {
+    not_sent(ErrorKind::InvalidArgument.number(), message.to_owned())
 }
 
 pub(crate) fn unrecognized() -> PyErr {

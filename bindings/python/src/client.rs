@@ -20,9 +20,6 @@ use crate::trace::current_span;
 /// How often a waiting thread lets Python handle signals.
 const SIGNALS: Duration = Duration::from_millis(50);
 
-/// The default timeout of `close`.
-const CLOSE: Duration = Duration::from_secs(5);
-
 #[pyclass(frozen, module = "d_engine._native")]
 pub(crate) struct Client {
     connector: Arc<Connector>,
@@ -161,10 +158,10 @@ impl Client {
     fn close(&self, py: Python<'_>, timeout: Option<Seconds>, inside: Vec<Bound<'_, Handle>>) -> PyResult<bool> {
         self.connector.mark_closed();
         let Some(core) = self.connector.opened() else { return Ok(true) };
-        let timeout = timeout.map_or(CLOSE, |Seconds(timeout)| timeout);
+        let timeout = timeout.map(|Seconds(timeout)| timeout);
         let inside: Vec<u64> = inside.into_iter().filter_map(|handle| handle.get().number_in(core)).collect();
         let (ended, raised) =
-            wait(py, core.io_thread(), core.close_inside(timeout, &inside), || core.client().close())?;
+            wait(py, core.io_thread(), core.close_inside(timeout, &inside), || core.client().abort())?;
         raised.map_or(Ok(ended), Err)
     }
 }

@@ -16,7 +16,7 @@ from_python! {
     forward_log = "d_engine._log" "forward",
 }
 
-/// What the clients of all namespaces share: closing one closes all.
+/// What a client and its namespaces share.
 pub(crate) struct Connector {
     options: Options,
     /// The list has the client of each ancestor of this process that opened one, and then that of this process.

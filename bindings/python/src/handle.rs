@@ -3,8 +3,10 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use d_engine_bridge::{ClientCore, ForkGuard, codes};
-use d_engine_client::{Cache, CacheState, ErrorKind, HoldState, LossReason, RegistrationState};
+use d_engine_bridge::messages::{EndBlock, Verdict, WorkEnd};
+use d_engine_bridge::{ClientCore, ForkGuard};
+use d_engine_client::{Cache, CacheState, CacheView, ErrorKind, HoldState, KeyRange, LossReason, RegistrationState};
+use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use pyo3::types::PyList;
 
@@ -39,15 +41,33 @@ impl Handle {
         Ok(self.core.get().map_err(error)?.cache(self.number))
     }
 
-    /// The cache, to read its keys. Raises an error if it is closed, has not loaded, or is no longer updated.
-    fn readable_cache(&self) -> PyResult<Cache> {
-        let cache = self.cache()?.ok_or_else(answers::closed_cache)?;
-        codes::cache_failure(&cache).map_or(Ok(cache), |failure| Err(answers::operation_error(&failure)))
+    /// All keys of a cache. Raises an error if it is closed, has not loaded, or is no longer updated.
+    fn cache_view(&self) -> PyResult<CacheView> {
+        let view = self.core.get().map_err(error)?.cache_view(self.number, &KeyRange::all());
+        view.map_err(|failure| answers::operation_error(&failure))
+    }
+
+    /// The request that ends the block of this resource.
+    pub(crate) fn end_request(&self, end: &str, error: Option<Data>, candidate: Option<&Self>) -> PyResult<EndBlock> {
+        let end = match end {
+            "none" => WorkEnd::None,
+            "returned" => WorkEnd::Returned,
+            "failed" => WorkEnd::Failed,
+            "cancelled" => WorkEnd::Cancelled,
+            other => return Err(PyValueError::new_err(format!("a block has no end {other:?}"))),
+        };
+        let error = error.map(|Data(error)| error).unwrap_or_default();
+        Ok(EndBlock { handle: self.number()?, end: end.into(), error, candidate: candidate.map_or(0, |it| it.number) })
     }
 }
 
 #[pymethods]
 impl Handle {
+    /// Raises `UsedAfterFork` if the resource is inherited.
+    fn check_process(&self) -> PyResult<()> {
+        self.number().map(drop)
+    }
+
     /// Whether the resource belongs to the process that this one was forked from.
     fn is_inherited(&self) -> bool {
         self.core.get().is_err()
@@ -57,6 +77,11 @@ impl Handle {
     fn hold_state(&self) -> &'static str {
         // A forked child cannot use the client of its parent.
         self.core.get().map_or(HoldState::Lost(LossReason::ClientClosed), |core| core.hold_state(self.number)).name()
+    }
+
+    /// Whether it was really lost. Unlike `hold_state`, this ignores the loss by which a closing client stops work.
+    fn is_lost(&self) -> bool {
+        self.core.get().is_ok_and(|core| core.is_lost(self.number))
     }
 
     /// The error of a lease, a lock or a leadership that is lost. `None` in a forked child: its parent has lost nothing.
@@ -74,21 +99,18 @@ impl Handle {
         Ok(self.core.get().map_err(error)?.begin_work(self.number).as_ref().map(answers::operation_error))
     }
 
-    /// Ends the block, if there is one, and releases in the background what is not released yet.
-    fn end_work(&self) {
-        if let Ok(core) = self.core.get() {
-            let _ = core.end_work(self.number);
-        }
-    }
-
-    /// The error of a block that has lost what it held.
-    fn block_error(&self) -> Option<PyErr> {
-        self.core.get().ok()?.block_error(self.number).as_ref().map(answers::operation_error)
-    }
-
-    /// The error of a block that was cancelled because of a loss, or because its client is closing.
-    fn cancellation_error(&self) -> Option<PyErr> {
-        self.core.get().ok()?.cancellation_error(self.number).as_ref().map(answers::operation_error)
+    /// Ends the block, if there is one, and releases in the background what is not released yet. Returns the verdict.
+    /// In a forked child it does nothing.
+    #[pyo3(signature = (end, error=None, candidate=None))]
+    fn end_block<'py>(
+        &self,
+        py: Python<'py>,
+        end: &str,
+        error: Option<Data>,
+        candidate: Option<&Self>,
+    ) -> PyResult<Bound<'py, PyAny>> {
+        let Ok(core) = self.core.get() else { return answers::verdict(py, &Verdict::default()) };
+        answers::verdict(py, &core.end_block(self.end_request(end, error, candidate)?))
     }
 
     /// Notes that the application has received the resource, which then outlives this handle while it is needed. The
@@ -106,24 +128,25 @@ impl Handle {
 
     /// A key of a cache, with its value.
     fn cache_get<'py>(&self, py: Python<'py>, key: Data) -> PyResult<Option<Bound<'py, PyAny>>> {
-        let found = self.readable_cache()?.get(key.0);
+        let found = self.core.get().map_err(error)?.cache_get(self.number, &key.0);
+        let (_, found) = found.map_err(|failure| answers::operation_error(&failure))?;
         found.map(|kv| answers::cached(py, kv)).transpose()
     }
 
     /// All keys of a cache with their values, as of one revision.
     fn cache_all<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyList>> {
         let all = PyList::empty(py);
-        for kv in self.readable_cache()?.iter() {
-            all.append(answers::cached(py, kv)?)?;
+        for kv in self.cache_view()?.iter() {
+            all.append(answers::cached(py, kv.clone())?)?;
         }
         Ok(all)
     }
 
-    /// The error that has ended the cache.
+    /// The error that stops the updates of the cache, unless the application has closed it or its client.
     fn cache_error(&self) -> PyResult<Option<PyErr>> {
-        let has_failed = |cache: &Cache| cache.error().is_some_and(|error| error.kind() != ErrorKind::Closed);
-        let failure = self.cache()?.filter(has_failed).as_ref().and_then(codes::cache_failure);
-        Ok(failure.as_ref().map(answers::operation_error))
+        let failure = self.core.get().map_err(error)?.cache_error(self.number);
+        let code = failure.as_ref().and_then(|failure| failure.detail.as_ref()).map(|detail| detail.code);
+        Ok(failure.filter(|_| code != Some(ErrorKind::Closed.number())).as_ref().map(answers::operation_error))
     }
 
     fn cache_is_loaded(&self) -> PyResult<bool> {
@@ -131,7 +154,7 @@ impl Handle {
     }
 
     fn cache_len(&self) -> PyResult<usize> {
-        Ok(self.readable_cache()?.len())
+        Ok(self.cache_view()?.len())
     }
 
     fn cache_revision(&self) -> PyResult<u64> {

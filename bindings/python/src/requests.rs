@@ -2,9 +2,10 @@
 
 use d_engine_bridge::Request as BridgeRequest;
 use d_engine_bridge::messages::{
-    Claim, ClaimRun, ClientRequest, FinishRun, Handle as HandleId, NextState, OpenWatch, Proclaim, Reach, Register,
+    Claim, ClaimRun, ClientRequest, FinishRun, Handle as HandleId, LeasePage, NextState, OpenWatch, Proclaim,
+    RangePage, Reach, Register,
 };
-use d_engine_client::{KeyRange, RegistrationState};
+use d_engine_client::{Bytes, KeyRange, RegistrationState};
 use d_engine_proto::v1::{
     self,
     compare::{Relation, Target},
@@ -15,6 +16,7 @@ use pyo3::exceptions::{PyTypeError, PyValueError};
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyString};
 
+use crate::answers;
 use crate::handle::Handle;
 use crate::input::{Between, Data, Number, Seconds, Signed, listed};
 
@@ -42,15 +44,15 @@ impl Request {
             _ => None,
         }
     }
-}
 
-#[pymethods]
-impl Request {
     /// Whether the request acquires one of several permits.
     pub(crate) fn is_semaphore(&self) -> bool {
         self.claim().is_some_and(|claim| claim.permits.is_some_and(|permits| permits != 1))
     }
+}
 
+#[pymethods]
+impl Request {
     /// The name of the lock, the election or the job that the request claims.
     fn name(&self) -> &[u8] {
         match &self.0 {
@@ -218,23 +220,14 @@ fn range(
     .into())
 }
 
-/// The request for the next page of a range, at the revision of the page before, which `next` is from, too. Revision 0
-/// is the current one.
+/// The request for the page of a range that begins at `cursor`, which is empty for the first.
 #[pyfunction]
-fn range_rest(request: &Request, next: Data, revision: Number, limit: Option<Number>) -> PyResult<Request> {
+fn range_page(request: &Request, cursor: Data, limit_per_page: bool, through_compaction: bool) -> PyResult<Request> {
     let BridgeRequest::Protocol(operation::Request::Range(range)) = &request.0 else {
-        return Err(PyTypeError::new_err("only a range has a next page"));
+        return Err(PyTypeError::new_err("only a range has pages"));
     };
-    let mut range = range.clone();
-    let descending = range.order() == v1::RangeOrder::Descending;
-    let keys = range.range.get_or_insert_default();
-    *(if descending { &mut keys.end } else { &mut keys.start }) = next.0;
-    let read = range.read.get_or_insert_default();
-    read.revision = revision.0;
-    // The next node may be behind the one that served this page.
-    read.min_revision = read.min_revision.max(revision.0);
-    range.limit = number(limit);
-    Ok(operation::Request::Range(range).into())
+    let request = Some(range.clone());
+    Ok(ClientRequest::RangePage(RangePage { request, cursor: cursor.0, limit_per_page, through_compaction }).into())
 }
 
 #[pyfunction]
@@ -243,15 +236,27 @@ fn delete(key: Data, return_previous: bool) -> Request {
 }
 
 #[pyfunction]
-fn delete_range(keys: Keys, return_previous: bool) -> PyResult<Request> {
-    if matches!(keys, (None, None, None)) {
-        return Err(PyTypeError::new_err("choose the keys to delete by prefix= or between=; prefix=\"\" means all"));
+fn delete_range(prefix: Option<Data>, between: Option<Between>, all: bool, return_previous: bool) -> PyResult<Request> {
+    let open_end = || Bytes::from_static(KeyRange::OPEN_END);
+    let range = match (prefix, between, all) {
+        (None, None, true) => v1::KeyRange { start: Bytes::from_static(b"\0"), end: open_end() },
+        (Some(Data(prefix)), None, false) => {
+            let v1::KeyRange { start, end } = KeyRange::prefix(prefix).into();
+            v1::KeyRange { start, end: if end.is_empty() { open_end() } else { end } }
+        }
+        (None, Some(Between(Data(start), end)), false) => {
+            v1::KeyRange { start, end: end.map_or_else(open_end, |Data(end)| end) }
+        }
+        _ => return Err(PyTypeError::new_err("choose the keys to delete in one way: prefix=, between= or all=True")),
+    };
+    // The client would reject it too, but cannot name Python's arguments.
+    if range.start.is_empty() || range.end.is_empty() {
+        return Err(answers::invalid_argument(
+            "the prefix, start or end of a deletion is empty, perhaps from an unset variable: to delete every key, \
+             pass all=True; to delete up to the last key, pass None as the end",
+        ));
     }
-    // Such as from an unset variable. In the protocol, an empty end stands for no end.
-    if matches!(&keys.2, Some(Between(_, Some(Data(end)))) if end.is_empty()) {
-        return Err(PyValueError::new_err("the end of between= is empty; to delete up to the last key, pass None"));
-    }
-    let range = Some(key_range(keys)?);
+    let range = Some(range);
     Ok(operation::Request::DeleteRange(v1::DeleteRangeRequest { range, return_previous, session: None }).into())
 }
 
@@ -360,9 +365,9 @@ fn lease_time_to_live(lease: Number, keys: bool, read: Read) -> PyResult<Request
 }
 
 #[pyfunction]
-fn leases(after: Option<Number>, read: Read) -> PyResult<Request> {
-    let (after, read) = (number(after), read_options(read)?);
-    Ok(operation::Request::LeaseList(v1::LeaseListRequest { limit: 0, after, read }).into())
+fn lease_page(cursor: Data, read: Read) -> PyResult<Request> {
+    let request = Some(v1::LeaseListRequest { limit: 0, after: 0, read: read_options(read)? });
+    Ok(ClientRequest::LeasePage(LeasePage { request, cursor: cursor.0 }).into())
 }
 
 #[pyfunction]
@@ -442,10 +447,9 @@ fn candidate(name: Data, value: Data, ttl: Option<Seconds>) -> Request {
     ClientRequest::Candidate(claim(name, Some(value), ttl)).into()
 }
 
-/// Campaigns until the candidate is elected, after a pause if its work has `failed`. Python logs the exception itself.
 #[pyfunction]
-fn next_term(candidate: &Handle, failed: bool) -> PyResult<Request> {
-    Ok(ClientRequest::NextTerm(FinishRun { handle: candidate.number()?, failed, ..FinishRun::default() }).into())
+fn next_term(candidate: &Handle) -> PyResult<Request> {
+    Ok(ClientRequest::NextTerm(HandleId { handle: candidate.number()? }).into())
 }
 
 #[pyfunction]
@@ -468,6 +472,12 @@ fn once(
 fn finish(run: &Handle, error: Option<Data>) -> PyResult<Request> {
     let (failed, error) = (error.is_some(), error.map(|Data(error)| error).unwrap_or_default());
     Ok(ClientRequest::Finish(FinishRun { handle: run.number()?, failed, error }).into())
+}
+
+/// Ends a block, as the method of `Handle` does, but waits for the release.
+#[pyfunction]
+fn end_block(held: &Handle, end: &str, error: Option<Data>, candidate: Option<&Handle>) -> PyResult<Request> {
+    Ok(ClientRequest::EndBlock(held.end_request(end, error, candidate)?).into())
 }
 
 #[pyfunction]
@@ -546,7 +556,7 @@ pub(crate) fn add(module: &Bound<'_, PyModule>) -> PyResult<()> {
         wrap_pyfunction!(get, module)?,
         wrap_pyfunction!(get_many, module)?,
         wrap_pyfunction!(range, module)?,
-        wrap_pyfunction!(range_rest, module)?,
+        wrap_pyfunction!(range_page, module)?,
         wrap_pyfunction!(delete, module)?,
         wrap_pyfunction!(delete_range, module)?,
         wrap_pyfunction!(compare_and_swap, module)?,
@@ -557,7 +567,7 @@ pub(crate) fn add(module: &Bound<'_, PyModule>) -> PyResult<()> {
         wrap_pyfunction!(renew_lease, module)?,
         wrap_pyfunction!(revoke_lease, module)?,
         wrap_pyfunction!(lease_time_to_live, module)?,
-        wrap_pyfunction!(leases, module)?,
+        wrap_pyfunction!(lease_page, module)?,
         wrap_pyfunction!(members, module)?,
         wrap_pyfunction!(status, module)?,
         wrap_pyfunction!(watch, module)?,
@@ -569,6 +579,7 @@ pub(crate) fn add(module: &Bound<'_, PyModule>) -> PyResult<()> {
         wrap_pyfunction!(next_term, module)?,
         wrap_pyfunction!(once, module)?,
         wrap_pyfunction!(finish, module)?,
+        wrap_pyfunction!(end_block, module)?,
         wrap_pyfunction!(ask_leader, module)?,
         wrap_pyfunction!(observe, module)?,
         wrap_pyfunction!(next_update, module)?,

@@ -23,6 +23,9 @@ _NO_LIMIT = timedelta(days=365)
 threaded_runs: dict[_native.Handle, asyncio.Future[Any]] = {}
 """The runs of scheduled jobs in threads. No shutdown can stop them, and the process cannot exit before they end."""
 
+closed_inside: WeakKeyDictionary[asyncio.Task[Any], list[_native.Handle]] = WeakKeyDictionary()
+"""For each task, the blocks inside which it has closed their client."""
+
 
 class AsyncCalls:
     """The awaitable calls of a client, in any event loop."""
@@ -37,6 +40,20 @@ class AsyncCalls:
         self, request: _native.Request[T], timeout: Duration | None = None, late: Callable[[T], None] | None = None
     ) -> T:
         """Makes a call and waits for its answer. If it succeeds although it was cancelled, `late` gets the answer."""
+        queue, id, answer = self._submit(request, timeout)
+        try:
+            return await answer
+        except asyncio.CancelledError as cancelled:
+            raise cancelled from await queue.cancel(request, id, answer, late)
+
+    def notify(self, request: _native.Request[T], ended: Callable[[], None]) -> None:
+        """Makes a call without a task. The loop calls `ended` after it, whether it has succeeded or failed."""
+        _, _, answer = self._submit(request, None)
+        # asyncio would log an error that was never retrieved.
+        answer.add_done_callback(lambda done: done.exception())
+        answer.add_done_callback(lambda _: ended())
+
+    def _submit(self, request: _native.Request[T], timeout: Duration | None) -> tuple["_Queue", int, asyncio.Future[T]]:
         loop = asyncio.get_running_loop()
         queue = self._queues.get(loop)
         if queue is None or queue.native.is_inherited():
@@ -44,10 +61,7 @@ class AsyncCalls:
         id = queue.native.submit(request, timeout)
         answer = queue.waiting[id] = loop.create_future()
         queue.send_soon(loop)
-        try:
-            return await answer  # type: ignore[no-any-return]
-        except asyncio.CancelledError as cancelled:
-            raise cancelled from await queue.cancel(request, id, answer, late)
+        return queue, id, answer
 
     def lock_id(self, request: _native.Request[T]) -> tuple[int, bytes] | None:
         """Identifies the lock or the election that a request acquires; `None` for any other request."""
@@ -55,6 +69,8 @@ class AsyncCalls:
 
     async def close(self, timeout: Duration | None, inside: tuple[_native.Handle, ...]) -> bool:
         """Closes the client, as `Calls.close` does. The default timeout starts when its threaded runs have ended."""
+        if task := asyncio.current_task():
+            closed_inside.setdefault(task, []).extend(filter(self._client.owns, inside))
         loop = asyncio.get_running_loop()
         # For their tasks, the calls of this round of the loop are in flight already.
         if (queue := self._queues.get(loop)) and not queue.native.is_inherited():
@@ -116,7 +132,7 @@ class AsyncReader(Generic[T]):
         turns.append(turn)
         try:
             if turns[0] is not turn:
-                timeout = await wait_for_turn(turn, timeout)
+                timeout = await _wait_for_turn(turn, timeout)
             if self._late:
                 return self._late.popleft()
             return await self._calls.call(request, timeout, self._late.append)
@@ -127,7 +143,7 @@ class AsyncReader(Generic[T]):
                 turns[0].set_result(None)
 
 
-async def wait_for_turn(turn: asyncio.Future[None], timeout: Duration | None) -> float | None:
+async def _wait_for_turn(turn: asyncio.Future[None], timeout: Duration | None) -> float | None:
     """Waits for a turn, and returns the time that is left."""
     begun = time.monotonic()
     try:

@@ -3,12 +3,9 @@
 import inspect
 from collections.abc import AsyncIterator, Callable, Coroutine, Generator
 from contextlib import AbstractAsyncContextManager
-from functools import partial, wraps
+from functools import wraps
 from types import TracebackType
-from typing import Any, ParamSpec, TypeVar, cast
-
-from d_engine._entered import Entered
-from d_engine.aio._blocks import AsyncBlocks, AsyncDecorator, AsyncUsage
+from typing import TYPE_CHECKING, Any, NoReturn, ParamSpec, TypeVar
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -18,40 +15,40 @@ T_co = TypeVar("T_co", covariant=True)
 class Opening(Coroutine[Any, Any, T_co]):
     """A call that opens a resource: `await` returns it, `async with` also closes it, `async for` iterates over it.
 
-    Each `await` and each block opens the resource anew. Only nested blocks of one task share a lock or a lease.
+    Like any coroutine, it can be used only once.
     """
 
-    def __init__(self, call: Callable[[], Coroutine[Any, Any, T_co]]) -> None:
-        self._call = call
-        self._opens = call()
+    def __init__(self, opens: Coroutine[Any, Any, T_co], name: str) -> None:
+        self._opens = opens
+        self._name = name
         self._opened: Any = None
-        self._entered: Entered[Any] = Entered()
 
     def _open(self) -> Coroutine[Any, Any, T_co]:
-        # The first coroutine exists from the start, so that Python warns if it is never awaited.
-        return self._opens if inspect.getcoroutinestate(self._opens) == inspect.CORO_CREATED else self._call()
+        if inspect.getcoroutinestate(self._opens) != inspect.CORO_CREATED:
+            raise RuntimeError(
+                f"the result of `{self._name}` can be used only once: call `{self._name}` for each block, "
+                "or decorate a function that needs a lock with `@client.locked`"
+            )
+        return self._opens
 
-    def __call__(self, function: Callable[P, Coroutine[Any, Any, T]]) -> Callable[P, Coroutine[Any, Any, T]]:
-        """Decorates an async function, so that each call of it opens the resource, and closes it at the end."""
-        self._opens.close()
-        return AsyncDecorator(lambda: Opening[Any](self._call))(function)
+    # Hidden from type checkers, so that they still report the mistake.
+    if not TYPE_CHECKING:
+
+        def __call__(self, function: object) -> NoReturn:
+            self._opens.close()
+            raise TypeError(f"`{self._name}` is no decorator: use `@client.locked`, or a block inside the function")
 
     def __await__(self) -> Generator[Any, Any, T_co]:
         return self._open().__await__()
 
     async def __aenter__(self: "Opening[AbstractAsyncContextManager[T]]") -> T:
-        resource: Any = self._entered.innermost(AsyncBlocks.current())
-        is_shared = isinstance(resource, AsyncUsage)
-        self._opened = opened = cast("Any", resource if is_shared else await self._open())
-        entered: T = await opened.__aenter__()
-        self._entered.add(AsyncBlocks.current(), opened)
-        return entered
+        self._opened = opened = await self._open()
+        return await opened.__aenter__()
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        if (resource := self._entered.pop(AsyncBlocks.current())) is not None:
-            await resource.__aexit__(kind, error, trace)
+        await self._opened.__aexit__(kind, error, trace)
 
     def __aiter__(self: "Opening[AsyncIterator[T]]") -> AsyncIterator[T]:
         return self
@@ -79,6 +76,6 @@ def opening(call: Callable[P, Coroutine[Any, Any, T]]) -> Callable[P, Opening[T]
 
     @wraps(call)
     def opens(*args: P.args, **kwargs: P.kwargs) -> Opening[T]:
-        return Opening(partial(call, *args, **kwargs))
+        return Opening(call(*args, **kwargs), call.__name__)
 
     return opens

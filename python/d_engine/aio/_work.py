@@ -9,6 +9,8 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
+_STRAY_CANCELLATION = "the work was cancelled, but not by its caller"
+
 
 def check_work(work: object) -> None:
     """Rejects work that could never succeed."""
@@ -30,8 +32,13 @@ async def run_work(work: Callable[["Leadership"], Awaitable[T]], leadership: "Le
         return caller.cancelling() > earlier
 
     async def block() -> T:
-        async with leadership, leadership._cancel_on_loss(is_cancelled):  # pyright: ignore[reportPrivateUsage]
-            return await work(leadership)
+        async with leadership:
+            try:
+                return await work(leadership)
+            except asyncio.CancelledError as cancelled:
+                if is_cancelled() or not leadership.is_held:
+                    raise
+                raise RuntimeError(_STRAY_CANCELLATION) from cancelled
 
     try:
         # In the caller's task, the work could change the count: before Python 3.13, a failed `TaskGroup` does.
@@ -39,7 +46,7 @@ async def run_work(work: Callable[["Leadership"], Awaitable[T]], leadership: "Le
     except asyncio.CancelledError as cancelled:
         if is_cancelled():
             raise
-        raise RuntimeError("the work was cancelled, but not by its caller") from cancelled
+        raise RuntimeError(_STRAY_CANCELLATION) from cancelled
     except Exception as error:
         if is_cancelled():
             raise asyncio.CancelledError from error

@@ -26,7 +26,9 @@ class Cache(Mapping[bytes, bytes]):
     During an outage the cache keeps returning the last known values. An error such as a revoked permission stops the
     updates until its cause is gone. Meanwhile, every read raises that error.
 
-    No read passes a key off as absent: it raises `Unavailable` until the cache has loaded, and `Closed` after `close`.
+    No read passes a key off as absent: it raises `Unavailable` until the cache has loaded, `InvalidArgument` for a key
+    outside the cached range, and `Closed` once the cache or its client is closed.
+
     In a forked child, the cache loads again at its first use. Reads then wait for that, up to the client's
     `call_timeout` in total, and would block an event loop: call `wait_loaded` first there.
     """
@@ -104,7 +106,7 @@ class Cache(Mapping[bytes, bytes]):
 
     @property
     def error(self) -> Error | None:
-        """The error that has ended the cache. There is none during an outage, or after it or its client was closed."""
+        """The error that stops the updates. There is none in an outage, or once the cache or its client is closed."""
         return handle.cache_error() if (handle := self._handle.if_open()) else None
 
     @property
@@ -128,8 +130,8 @@ class Cache(Mapping[bytes, bytes]):
         """Returns the current keys, as `kvs`, and a watch of the cache's later changes. Events have previous values.
 
         It sends no request, but waits until the cache has loaded. After a compaction or a restore, or if its reader
-        falls far behind, the watch delivers the difference to the new contents. Once the cache has ended, the watch
-        raises its `error`, or else `Closed`.
+        falls far behind, the watch delivers the difference to the new contents. The same goes for a cache that
+        recovers from an `error`. The watch raises `Closed` once the cache or its client is closed.
         """
         opened = await self._calls.call(_native.watch_cache(self._handle.get()))
         return SnapshotWatch(self._calls, opened, self._keys, progress=False)

@@ -16,7 +16,7 @@ from d_engine.aio._calls import AsyncCalls
 from d_engine.aio._opening import Opening, opening
 from d_engine.aio.cache import Cache
 from d_engine.aio.election import Election
-from d_engine.aio.held import KeptLease, LockGuard, forget_lost
+from d_engine.aio.held import KeptLease, LockGuard
 from d_engine.aio.once import JobRun
 from d_engine.aio.registration import Registration
 from d_engine.aio.watch import SnapshotWatch, Watch
@@ -33,13 +33,14 @@ from d_engine.answers import (
     LeaseStatus,
     Members,
     PutResponse,
+    RangePage,
     RevokeLeaseResponse,
     Skipped,
     Stats,
     Status,
     TxnResponse,
 )
-from d_engine.errors import Compacted, Locked
+from d_engine.errors import Locked
 from d_engine.op import Condition, Operation
 from d_engine.types import Between, Consistency, Data, Duration, LeaseId, Tls, addresses, tls_options
 
@@ -64,6 +65,7 @@ class Client:
     - `revision`: read as of this past revision.
     - `prefix`, `between`: select the keys that begin with a prefix, or the range from a start key (inclusive) to an end
       key (exclusive).
+    - `cancel_on_loss`, only in asyncio: whether losing a lock, a leadership, a lease or a run cancels its block.
 
     If the application uses OpenTelemetry, each request carries the current span to the servers.
 
@@ -116,6 +118,7 @@ class Client:
         timeouts, login = (call_timeout, connect_timeout), (user, password)
         nodes = addresses(endpoints)
         self._use(_native.Client(nodes, only_endpoints, *timeouts, tls_options(tls), login, more), nodes)
+        self._is_namespace = False
 
     def _use(self, native: _native.Client, endpoints: list[str]) -> None:
         self._native = native
@@ -129,9 +132,13 @@ class Client:
         return f"<Client {endpoints}{namespace} {'closed' if self._native.is_closed() else 'open'}>"
 
     def namespace(self, prefix: Data) -> "Client":
-        """Returns a client confined to the keys under this prefix, which it adds and strips automatically."""
+        """Returns a client confined to the keys under this prefix, which it adds and strips automatically.
+
+        It is a view of this client, and needs no closing: its `close` and the end of its `with` block do nothing.
+        """
         client = Client.__new__(Client)
         client._use(self._native.namespace(prefix), self._endpoints)
+        client._is_namespace = True
         return client
 
     @property
@@ -144,11 +151,11 @@ class Client:
         return self._native.stats()
 
     async def close(self, *, timeout: Duration | None = None) -> bool:
-        """Closes the client, and every other client that shares its connections.
+        """Closes the client, and with it all of its namespaces. On a namespace, it does nothing.
 
         1. Registered keys are deleted.
-        2. Everything that the client holds reports a loss, which tells its `with` block to stop. It is in fact still
-           held, so a block that returns normally succeeds.
+        2. Everything that the client holds reports a loss, which tells its `with` block to stop, and cancels it in
+           asyncio. It is in fact still held, so a block that returns normally succeeds.
         3. Those blocks, and then the requests in flight, get `timeout` to finish. The default is 5 s, after the jobs
            that an `AsyncOnceExecutor` runs in threads have ended. Blocks that the caller is in are not waited for.
         4. Locks and leaderships are released. A block that still runs releases its own when it ends. They expire
@@ -157,8 +164,9 @@ class Client:
         Releasing may take up to 5 s, even with a shorter `timeout`. Returns whether everything finished in time.
         Closing the client in a forked child does not affect the parent.
         """
-        ended = await self._calls.close(timeout, enclosing_blocks.get())
-        forget_lost()
+        if self._is_namespace:
+            return True
+        ended = await self._calls.close(timeout, enclosing_blocks())
         _log.join_closed()
         return ended
 
@@ -236,23 +244,39 @@ class Client:
         read = (consistency, min_revision, revision)
         request = _native.range((None, prefix, between), read, limit, descending, keys_only, False)
         # Servers take a limit of 0 for no limit.
-        if limit == 0:
-            return
-        page = await self._calls.call(request, timeout)
-        while True:
+        cursor = None if limit == 0 else ""
+        while cursor is not None:
+            page = await self._calls.call(_native.range_page(request, cursor, False, through_compaction), timeout)
             for kv in page.kvs:
                 yield kv
-            if limit is not None:
-                limit -= len(page.kvs)
-            if not page.more or limit == 0:
-                return
-            try:
-                request = _native.range_rest(request, page.next, page.revision, limit)
-                page = await self._calls.call(request, timeout)
-            except Compacted:
-                if not through_compaction or revision is not None:
-                    raise
-                page = await self._calls.call(_native.range_rest(request, page.next, 0, limit), timeout)
+            cursor = page.cursor
+
+    async def range_page(
+        self,
+        *,
+        prefix: Data | None = None,
+        between: Between | None = None,
+        cursor: str | None = None,
+        limit: int | None = None,
+        descending: bool = False,
+        keys_only: bool = False,
+        consistency: Consistency | None = None,
+        min_revision: int | None = None,
+        revision: int | None = None,
+        timeout: Duration | None = None,
+    ) -> RangePage:
+        """Reads one page of a range: up to `limit` keys, and about a megabyte at most.
+
+        For the next page, pass the same arguments and the `cursor` of this one. All pages have the revision of the
+        first, so a cursor fails with `Compacted` after ten minutes by default. A malformed cursor, or one outside the
+        range, raises `InvalidArgument`.
+        """
+        if limit == 0:
+            raise ValueError("a page needs a limit of 1 or more: for as many keys as fit, pass None")
+        read = (consistency, min_revision, revision)
+        request = _native.range((None, prefix, between), read, limit, descending, keys_only, False)
+        page = await self._calls.call(_native.range_page(request, cursor or "", True, False), timeout)
+        return RangePage(page.header, page.kvs, page.cursor)
 
     async def count(
         self,
@@ -280,11 +304,15 @@ class Client:
         *,
         prefix: Data | None = None,
         between: Between | None = None,
+        all: bool = False,
         return_previous: bool = False,
         timeout: Duration | None = None,
     ) -> DeleteRangeResponse:
-        """Deletes a range of keys atomically. The prefix "" matches every key."""
-        return await self._calls.call(_native.delete_range((None, prefix, between), return_previous), timeout)
+        """Deletes a range of keys atomically, or with `all=True` every key of the store or the namespace.
+
+        An empty prefix, start or end, such as that of an unset variable, raises `InvalidArgument`.
+        """
+        return await self._calls.call(_native.delete_range(prefix, between, all, return_previous), timeout)
 
     async def compare_and_swap(
         self,
@@ -336,6 +364,9 @@ class Client:
 
         Conditions and operations come from `d_engine.op`. Each operation sees the writes of earlier operations. The
         read options apply only to a transaction without writes, which is served as a read.
+
+        A branch that reads a range and then deletes an overlapping one raises `InvalidArgument`, because the read might
+        return only a part. Use `op.delete_range(..., return_previous=True)` instead.
         """
         read = (consistency, min_revision, revision)
         return await self._calls.call(_native.txn(when, then, otherwise, read), timeout)
@@ -440,18 +471,19 @@ class Client:
         self, *, consistency: Consistency | None = None, timeout: Duration | None = None
     ) -> AsyncIterator[LeaseStatus]:
         """Lists all leases, ordered by ID."""
-        after, more, seen = None, True, None
-        while more:
-            # The next node may be behind the one that served the page before.
-            page, more, seen = await self._calls.call(_native.leases(after, (consistency, seen, None)), timeout)
-            for lease in page:
-                after = lease.id
+        cursor: str | None = ""
+        while cursor is not None:
+            page = await self._calls.call(_native.lease_page(cursor, (consistency, None, None)), timeout)
+            for lease in page.leases:
                 yield lease
+            cursor = page.cursor
 
     @opening
-    async def keep_lease(self, ttl: Duration, *, id: int | None = None, timeout: Duration | None = None) -> KeptLease:
+    async def keep_lease(
+        self, ttl: Duration, *, id: int | None = None, timeout: Duration | None = None, cancel_on_loss: bool = True
+    ) -> KeptLease:
         """Grants a lease and keeps it alive until the `with` block ends."""
-        return await KeptLease.open(self._calls, _native.keep_lease(ttl, id), timeout)
+        return await KeptLease.open(self._calls, _native.keep_lease(ttl, id), timeout, cancel_on_loss)
 
     @opening
     async def lock(
@@ -463,18 +495,22 @@ class Client:
         label: str = "",
         permits: int = 1,
         timeout: Duration | None = None,
+        cancel_on_loss: bool = True,
     ) -> LockGuard:
         """Acquires a lock, and holds it until the `with` block ends. Without a `timeout`, it may wait forever.
 
         If this process dies, the lock is freed after `ttl` (default: 10 s). With `timeout=0`, it acquires a free lock
         and raises `DeadlineExceeded` if the lock is held. More than one of `permits` makes the lock a `semaphore`.
 
-        Other clients can see the holder's host, process ID and `label` (up to 256 bytes). A `value` replaces all three.
+        Other clients can see the holder's host, process ID and `label` (up to 256 bytes), or else a `value` of your
+        own. Passing both raises `InvalidArgument`.
 
-        Locks are not reentrant: waiting without a `timeout` for a lock inside a block that holds it raises
-        `RuntimeError` in a thread. In an asyncio task, which may be cancelled, it logs a warning and waits.
+        The result is one acquisition, for one block: call `lock` for each block, or use `locked`. Locks are not
+        reentrant. Waiting without a `timeout` inside a `with` statement that holds the same lock raises `RuntimeError`.
+        In an asyncio task, which may be cancelled, it logs a warning and waits.
         """
-        return await LockGuard.open(self._calls, _native.lock(name, value, ttl, False, permits, label), timeout)
+        request = _native.lock(name, value, ttl, False, permits, label)
+        return await LockGuard.open(self._calls, request, timeout, cancel_on_loss)
 
     def locked(
         self,
@@ -485,6 +521,7 @@ class Client:
         label: str = "",
         permits: int = 1,
         timeout: Duration | None = None,
+        cancel_on_loss: bool = True,
     ) -> AsyncDecorator:
         """Returns a decorator that holds a lock during each call of a function. It has the options of `lock`.
 
@@ -493,6 +530,7 @@ class Client:
         # Rejects invalid arguments now, such as the function itself in `@client.locked` without a name.
         _native.lock(name, value, ttl, False, permits, label)
         lock = partial(self.lock, name, ttl=ttl, value=value, label=label, permits=permits, timeout=timeout)
+        lock = partial(lock, cancel_on_loss=cancel_on_loss)  # Only in asyncio.
         return AsyncDecorator(lock)
 
     @opening
@@ -505,9 +543,11 @@ class Client:
         label: str = "",
         permits: int = 1,
         timeout: Duration | None = None,
+        cancel_on_loss: bool = True,
     ) -> LockGuard:
         """Acquires a lock if it is free, and otherwise raises `Locked`, whose message names the holder."""
-        return await LockGuard.open(self._calls, _native.lock(name, value, ttl, True, permits, label), timeout)
+        request = _native.lock(name, value, ttl, True, permits, label)
+        return await LockGuard.open(self._calls, request, timeout, cancel_on_loss)
 
     async def try_lock(
         self,
@@ -518,25 +558,33 @@ class Client:
         label: str = "",
         permits: int = 1,
         timeout: Duration | None = None,
+        cancel_on_loss: bool = True,
     ) -> LockGuard | None:
         """Like `lock_now`, but returns `None` if another client holds the lock. Always check the result."""
+        request = _native.lock(name, value, ttl, True, permits, label)
         try:
-            return await self.lock_now(name, ttl=ttl, value=value, label=label, permits=permits, timeout=timeout)
+            return await LockGuard.open(self._calls, request, timeout, cancel_on_loss)
         except Locked:
             return None
 
     @opening
     async def semaphore(
-        self, name: Data, permits: int, *, ttl: Duration | None = None, label: str = "", timeout: Duration | None = None
+        self,
+        name: Data,
+        permits: int,
+        *,
+        ttl: Duration | None = None,
+        label: str = "",
+        timeout: Duration | None = None,
+        cancel_on_loss: bool = True,
     ) -> LockGuard:
         """Acquires one of the `permits` (1 to 1000) of a semaphore, and holds it until the `with` block ends.
 
         Waiters are served in arrival order. It raises `FailedPrecondition` if the current holders use another number of
         permits. In all else it is like `lock`. To avoid waiting, pass `permits` to `lock_now` or `try_lock`.
-
-        Threads or tasks that share the result each get a permit of their own.
         """
-        return await LockGuard.open(self._calls, _native.lock(name, None, ttl, False, permits, label), timeout)
+        request = _native.lock(name, None, ttl, False, permits, label)
+        return await LockGuard.open(self._calls, request, timeout, cancel_on_loss)
 
     async def once(
         self,
@@ -551,6 +599,7 @@ class Client:
         next_time: datetime | float | None = None,
         retention: Duration | None = None,
         timeout: Duration | None = None,
+        cancel_on_loss: bool = True,
     ) -> JobRun | Skipped:
         """Claims a job for the time for which it was `scheduled`: a datetime with a time zone, or Unix time in seconds.
 
@@ -573,7 +622,7 @@ class Client:
         opened = await self._calls.call(request, timeout)
         if isinstance(opened, Skipped):
             return opened
-        return JobRun(self._calls, cast("_native.Request[Opened]", request), timeout, opened)
+        return JobRun(self._calls, cast("_native.Request[Opened]", request), opened, cancel_on_loss)
 
     def election(self, name: Data) -> Election:
         """The election with this name. No request is sent yet."""

@@ -40,8 +40,8 @@ class Election:
           cancelled. Other work must look at `Leadership.sleep` or `is_held`.
         - If the work raises an `Exception`, it logs that, resigns, and campaigns again after a pause that grows from
           1 to 30 s. Work that was told to stop may raise any `Exception`.
-        - If the client closes, it tells the work to stop, waits for it, resigns, and returns `None`, or the result of
-          work that has returned.
+        - If the client closes, it tells the work to stop, waits for it, resigns, and returns `None`. Work that was told
+          to stop has not finished, whatever it returns.
         - A cancellation, `KeyboardInterrupt` or `SystemExit` is raised once the work has ended and it has resigned.
 
         It raises only errors that cannot pass, such as `InvalidArgument` or `WrongCluster`. A denied permission, a
@@ -62,19 +62,21 @@ class Election:
         campaign: _native.Request[Opened],
         work: Callable[["Leadership"], T],
     ) -> T:
-        has_failed = False
         while True:
-            term = self._calls.call(_native.next_term(candidate, has_failed))
-            leadership = Leadership(self._calls, campaign, None, term)
+            term = self._calls.call(_native.next_term(candidate))
+            leadership = Leadership(self._calls, campaign, term)
+            leadership._candidate = candidate  # pyright: ignore[reportPrivateUsage]
             try:
-                return run_work(work, leadership)
+                result = run_work(work, leadership)
             except Exception:
-                has_failed = term.handle.hold_error() is None
-                if has_failed:
+                if leadership._verdict.work_failed:  # pyright: ignore[reportPrivateUsage]
                     logger.exception("the leader's work in the election %r has failed, and is retried", self._name)
+            else:
+                if not leadership._verdict.campaign_again:  # pyright: ignore[reportPrivateUsage]
+                    return result
             finally:
                 # An interrupt may have come before the block began.
-                term.handle.end_work()
+                term.handle.end_block("none")
 
     def campaign(
         self, value: Data, *, ttl: Duration | None = None, timeout: Duration | None = None
@@ -96,6 +98,8 @@ class Election:
 
 class Leadership(LockGuard):
     """The leadership of an election, held by this process."""
+
+    _USE_ONCE = "call `campaign` for each block, or use `lead`, whose work needs no block of its own"
 
     @property
     def still_leads(self) -> op.Condition:
