@@ -7,6 +7,12 @@ extension Client {
     public func cache(_ keys: KeyRange, timeout: Duration? = nil) async throws -> Cache {
         Cache(self, try await call(.cache, timeout: timeout, keys.write))
     }
+
+    /// Opens a cache of the keys in a range, and returns at once. The cache loads in the background, so an application
+    /// can start while the cluster is down. Its reads throw ``DEngineError/Kind/unavailable`` until then.
+    public func lazyCache(_ keys: KeyRange) async throws -> Cache {
+        Cache(self, try await call(.lazyCache, keys.write))
+    }
 }
 
 /// A local copy of a range of keys, kept up to date. Reading it sends no request and never waits, even while no node
@@ -16,18 +22,18 @@ extension Client {
 /// arrive. Use ``wait(for:timeout:)`` where a read has to include a certain revision, such as that of your own write.
 /// The cache ends when the last reference to it is released.
 ///
-/// An error such as a revoked permission stops the updates until its cause is gone. ``error``
-/// then has that error. ``tryGet(_:)`` and ``tryRange(_:)`` throw it. The other reads keep returning the last contents,
-/// and the client logs a warning.
+/// A read either knows the answer or throws: until a lazy cache has loaded, for keys outside the cached range, while an
+/// ``error`` such as a revoked permission stops the updates, and after the client was closed.
 public final class Cache: Sendable {
     /// Whether a cache is up to date.
     public enum State: Sendable {
         /// Changes arrive as they happen.
         case fresh
-        /// No node can be reached at the moment. The contents are as of the cache's revision.
+        /// No node can be reached at the moment, or a lazy cache has not loaded. The contents are as of the cache's
+        /// revision.
         case stale
-        /// The cache has stopped updating: its client was closed, or ``Cache/error`` has ended it. After the cluster
-        /// was restored from a backup, a new client is needed, unless the client has `followRestore`.
+        /// The cache has stopped updating: reads throw ``Cache/error`` until its cause is gone. After the cluster was
+        /// restored from a backup, a new client is needed, unless the client has `followRestore`.
         case ended
     }
 
@@ -41,30 +47,20 @@ public final class Cache: Sendable {
         copy = client.library.copy(handle)
     }
 
-    var isLoaded: Bool { copy.isLoaded }
-
     /// The key with its value, or `nil` if it does not exist.
-    public subscript(key: some DEngineBytes) -> KeyValue? {
-        copy.get(key.dEngineBytes)
+    public func get(_ key: some DEngineBytes) throws -> KeyValue? {
+        try copy.read(.key(key)).first
     }
 
-    /// The keys in a range with their values, in byte order and all as of one revision.
-    public func range(_ keys: KeyRange) -> [KeyValue] {
-        copy.range(keys)
+    /// The keys in a range with their values, in byte order and all as of one revision. ``KeyRange/all`` means all that
+    /// are cached.
+    public func range(_ keys: KeyRange = .all) throws -> [KeyValue] {
+        try copy.read(keys)
     }
 
-    /// Like the subscript, but throws the ``error`` that has ended the cache instead of returning a stale value.
-    public func tryGet(_ key: some DEngineBytes) throws -> KeyValue? {
-        try tryRange(.key(key)).first
-    }
-
-    /// Like ``range(_:)``, but throws the ``error`` that has ended the cache instead of returning stale values.
-    public func tryRange(_ keys: KeyRange) throws -> [KeyValue] {
-        let found = copy.read(keys)
-        if let failure = found.failure {
-            throw failure
-        }
-        return found.keyValues
+    /// Whether the cache has loaded, which a lazy cache does in the background.
+    public var isLoaded: Bool {
+        copy.isLoaded
     }
 
     /// The revision that the cache has reached.
@@ -77,21 +73,30 @@ public final class Cache: Sendable {
         copy.state
     }
 
-    /// The error that has stopped the updates, until the cache has recovered. It is `nil` during an outage, and
-    /// if the client was closed.
+    /// Why the ``state`` is ``State/ended``. It is `nil` in the other states, and so during an outage.
     public var error: DEngineError? {
-        copy.failure
+        copy.error
     }
 
     /// Returns the current keys, and a watch of the cache's later changes, which keeps the cache open. Events have
-    /// previous values. Sends no request.
+    /// previous values. It sends no request, but waits until the cache can be read.
     ///
-    /// After a compaction or a restore, or if its reader falls far behind, the watch delivers the difference to the new
-    /// contents. Once the cache has ended, the watch throws its ``error``, or else ``DEngineError/Kind/closed``.
-    public func watch() async throws -> (keyValues: [KeyValue], watch: Watch) {
+    /// After a compaction, a restore or an ``error``, or if its reader falls far behind, the watch delivers the
+    /// difference to the new contents. It throws only ``DEngineError/Kind/closed``.
+    ///
+    /// - Parameter timeout: How long to wait. `nil` means no timeout.
+    public func watch(timeout: Duration? = nil) async throws -> (keyValues: [KeyValue], watch: Watch) {
         defer { withExtendedLifetime(copy) {} }
-        let opened: Opened = try await client.call(.watchCache) { $0.handle(handle: handle) }
+        let opened: Opened = try await client.call(.watchCache, timeout: timeout) { $0.handle(handle: handle) }
         return (opened.keyValues, Watch(client, opened))
+    }
+
+    /// Waits until a lazy cache has loaded.
+    ///
+    /// - Parameter timeout: How long to wait. `nil` means no timeout.
+    /// - Throws: An error that needs an operator, such as a denied permission. The cache then keeps trying.
+    public func waitLoaded(timeout: Duration? = nil) async throws {
+        try await wait(for: 0, timeout: timeout)
     }
 
     /// Waits until the cache has all changes up to a revision.

@@ -22,8 +22,11 @@ public final class Client: Sendable {
     var library: Library { core.calls.library }
     /// The prefix that all keys leave out.
     private let namespace: Data
+    /// Whether ``namespace(_:)`` has made it, so that it does not own what it shares.
+    private let isView: Bool
 
-    /// Creates a client without waiting for a connection; the first request waits.
+    /// Creates a client without waiting for a connection, so that it can start before the cluster. To fail early, use
+    /// `connect`.
     ///
     /// - Parameters:
     ///   - endpoints: The nodes for the initial connection, each `host:port`. One reachable node is enough, because the
@@ -43,7 +46,6 @@ public final class Client: Sendable {
     ///   - followRestore: Whether registrations, caches and new requests continue on a cluster that was restored from a
     ///     backup. Locks and leases are still lost, and plain watches and requests in flight throw
     ///     ``DEngineError/Kind/wrongCluster``.
-    ///   - logger: Receives new leaders, resumed watches and lost leases, as values.
     ///   - traceparent: Returns the current span as a W3C `traceparent` header, or `nil` if there is none. The spans of
     ///     the servers become its children. It is called in the task of each request. A malformed header is ignored.
     ///   - onWarning: Receives each warning, such as for an unreachable cluster or a failed registration, on a thread
@@ -53,7 +55,6 @@ public final class Client: Sendable {
         endpoints: [String] = [], onlyEndpoints: Bool = false, tls: TLS = TLS(), user: String? = nil,
         password: String? = nil, callTimeout: Duration = .seconds(5), connectTimeout: Duration = .zero,
         consistency: Consistency? = nil, monotonicReads: Bool = false, followRestore: Bool = false,
-        logger: (@Sendable (Notice) -> Void)? = nil,
         traceparent: (@Sendable () -> String?)? = nil,
         onWarning: (@Sendable (String) -> Void)? = nil
     ) throws {
@@ -63,37 +64,67 @@ public final class Client: Sendable {
             monotonicReads: monotonicReads, followRestore: followRestore)
         core = ClientCore(Calls(library, traceparent: traceparent))
         namespace = Data()
-        try library.log { report($0, to: logger, onWarning) }
+        isView = false
+        try library.forwardWarnings(to: onWarning ?? printWarning)
+    }
+
+    /// Creates a client, with the parameters of the initializer, and waits until the cluster responds.
+    ///
+    /// - Throws: If the options are invalid, the credentials are rejected, or no node responds within `callTimeout`.
+    public static func connect(
+        endpoints: [String] = [], onlyEndpoints: Bool = false, tls: TLS = TLS(), user: String? = nil,
+        password: String? = nil, callTimeout: Duration = .seconds(5), connectTimeout: Duration = .zero,
+        consistency: Consistency? = nil, monotonicReads: Bool = false, followRestore: Bool = false,
+        traceparent: (@Sendable () -> String?)? = nil,
+        onWarning: (@Sendable (String) -> Void)? = nil
+    ) async throws -> Client {
+        let client = try Client(
+            endpoints: endpoints, onlyEndpoints: onlyEndpoints, tls: tls, user: user, password: password,
+            callTimeout: callTimeout, connectTimeout: connectTimeout, consistency: consistency,
+            monotonicReads: monotonicReads, followRestore: followRestore, traceparent: traceparent, onWarning: onWarning
+        )
+        do {
+            _ = try await client.members()
+        } catch {
+            await client.close(within: .zero)
+            throw error
+        }
+        return client
     }
 
     private init(_ core: ClientCore, namespace: Data) {
         self.core = core
         self.namespace = namespace
+        isView = true
     }
 
     /// Returns a client that is confined to the keys under `prefix`.
     ///
     /// The prefix is added to every key and range of a request, and stripped from every key of a response. It also
     /// applies to the names of locks and elections. Leases are not namespaced. The returned client is cheap, shares
-    /// everything else with this one, and is closed with it.
+    /// everything else with this one, and is closed with it. Closing the returned client does nothing.
     public func namespace(_ prefix: some DEngineBytes) -> Client {
         Client(core, namespace: namespace + prefix.dEngineBytes)
     }
 
     /// Closes the client. It deletes registered keys, and tells the closures of `withLock` and its like to stop: what
-    /// they hold is lost with ``LossReason/clientClosed``. Closures and requests then have up to `patience` to finish.
+    /// they hold is lost with ``LossReason/clientClosed``. Closures and requests then have up to `timeout` to finish.
     /// Other requests fail with ``DEngineError/Kind/closed`` and report their outcome.
     ///
-    /// A closure that still returns succeeds. Locks and leaderships are released, at the latest when their closure
-    /// ends. They expire after their TTL instead if a write was interrupted. The keys of a kept lease expire, too.
+    /// A closure that still returns succeeds, except in ``Election/keepLeading(_:ttl:isolation:_:)``. Locks and
+    /// leaderships are released, at the latest when their closure ends. They expire after their TTL instead if a write
+    /// was interrupted. The keys of a kept lease expire, too.
     ///
     /// A client closes automatically when the last reference to it is released and it holds no lock, leadership, lease
-    /// or registration.
-    public func close(within patience: Duration = .zero) async {
+    /// or registration. Closing a ``namespace(_:)`` does nothing.
+    ///
+    /// - Parameter timeout: `nil` means 5 seconds, and zero closes abruptly.
+    public func close(within timeout: Duration? = nil) async {
+        guard !isView else { return }
         let inside = Held.enclosing.filter { $0.client.core === core }.map(\.handle)
         await withCheckedContinuation { continuation in
             Thread.detachNewThread {
-                self.library.close(within: patience, inside: inside)
+                self.library.close(within: timeout, inside: inside)
                 continuation.resume()
             }
         }
@@ -145,4 +176,8 @@ final class ClientCore: Sendable {
     deinit {
         calls.library.closeQueue()
     }
+}
+
+@Sendable private func printWarning(_ warning: String) {
+    try? FileHandle.standardError.write(contentsOf: Data("d-engine: \(warning)\n".utf8))
 }

@@ -31,14 +31,13 @@ public struct Election: Sendable {
     /// Leads for one term: campaigns as ``campaign(_:ttl:timeout:)`` does, runs `body`, and resigns once `body` has
     /// ended. ``keepLeading(_:ttl:isolation:_:)`` campaigns again after a loss.
     ///
-    /// - Parameter cancelOnLoss: Whether to cancel `body` when the leadership is lost or the client closes. An error of
-    ///   `body` is then replaced with that of the loss.
+    /// - Parameter cancelOnLoss: Whether to cancel `body` when the leadership is lost or the client closes.
     /// - Returns: What `body` returns, even if no node can be reached to resign. The leadership then ends after `ttl`.
-    /// - Throws: What the campaign or `body` throws. After `body` has succeeded, it throws only
-    ///   ``DEngineError/Kind/leaseNotFound``, with an unknown outcome: the leadership was lost meanwhile.
-    public func lead<Result: Sendable>(
+    /// - Throws: What the campaign or `body` throws. If the leadership was lost meanwhile, it throws
+    ///   ``DEngineError/Kind/leaseNotFound`` with an unknown outcome, however `body` has ended.
+    public func withLeadership<Result: Sendable>(
         _ value: some DEngineBytes, ttl: Duration? = nil, timeout: Duration? = nil,
-        cancelOnLoss: Bool = false, isolation: isolated (any Actor)? = #isolation,
+        cancelOnLoss: Bool = true, isolation: isolated (any Actor)? = #isolation,
         _ body: (Leadership) async throws -> Result
     ) async throws -> Result {
         let leadership = try await campaign(value, ttl: ttl, timeout: timeout)

@@ -6,7 +6,7 @@ import Foundation
 public struct DEngineError: Error, Sendable {
     /// The kind of the error, for callers to act on.
     public var kind: Kind {
-        get { Kind(rawValue: code) ?? .unrecognized }
+        get { Kind(code: code) }
         set { code = newValue.rawValue }
     }
     /// The number of the error, as the error reference lists it. It tells apart the errors whose ``kind`` is
@@ -22,6 +22,8 @@ public struct DEngineError: Error, Sendable {
     /// Whether the request was denied because the user's roles, or the client's certificate, lack a permission. The
     /// ``kind`` is then ``Kind/failedPrecondition``. Missing or invalid credentials are ``Kind/unauthenticated``.
     public var isPermissionDenied = false
+    /// If a loss has failed a closure such as that of `withLock`, the error that the closure threw, if any.
+    public var cause: (any Error)?
 
     /// Creates an error, for example in an application's tests.
     public init(_ kind: Kind, _ outcome: Outcome, _ message: String, revision: UInt64 = 0) {

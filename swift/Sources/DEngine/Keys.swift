@@ -47,7 +47,7 @@ extension Client {
         }
     }
 
-    /// Atomically deletes the keys in a range.
+    /// Atomically deletes the keys in a range. An empty prefix or bound is rejected: every key is ``KeyRange/all``.
     ///
     /// - Parameter returnPrevious: Whether to return the deleted keys and values.
     @discardableResult
@@ -55,7 +55,7 @@ extension Client {
         _ keys: KeyRange, returnPrevious: Bool = false, timeout: Duration? = nil
     ) async throws -> DeleteResponse {
         try await call(.deleteRange, timeout: timeout) { request in
-            request.deleteRangeRequest(range: keys.write, returnPrevious: returnPrevious)
+            request.deleteRangeRequest(range: keys.writeForDeletion, returnPrevious: returnPrevious)
         }
     }
 
@@ -76,7 +76,7 @@ extension Client {
     }
 }
 
-/// The result of a put, or of an increment within a transaction.
+/// The result of a put.
 public struct PutResponse: Sendable {
     /// The responding node, and the revision of the write.
     public internal(set) var header = Header()
@@ -84,9 +84,6 @@ public struct PutResponse: Sendable {
     public internal(set) var previous: KeyValue?
     /// The lease that the key is now attached to, including a lease created for `ttl`.
     public internal(set) var lease: UInt64?
-    /// For ``TxnOperation/increment(_:by:min:max:ttl:)``, the new value of the counter; ``previous`` and ``lease`` are
-    /// then not reported. `nil` for a put.
-    public internal(set) var counter: Int64?
 }
 
 /// The result of a get.

@@ -10,7 +10,8 @@ extension Election {
     ///   seconds.
     /// - If the task is cancelled or the client closes, it cancels the work, waits for it, and resigns.
     ///
-    /// - Returns: What `work` returns, or `nil` if the client was closed first.
+    /// - Returns: What `work` returns, or `nil` if the client was closed first. Work that returns only after it was
+    ///   cancelled has not finished, so its result does not count.
     /// - Throws: `CancellationError`, or an error that cannot pass, such as ``DEngineError/Kind/invalidArgument`` or
     ///   ``DEngineError/Kind/wrongCluster``.
     @discardableResult
@@ -21,47 +22,26 @@ extension Election {
         let claim = Claim(name: name, value: value.dEngineBytes, ttl: ttl)
         guard let candidate = try await open(.candidate, { claim.write(&$0) })?.handle else { return nil }
         defer { client.library.forget(candidate) }
-        var failure: WorkFailure?
-        while let leadership = try await nextTerm(of: candidate, after: failure) {
-            do {
-                return try await leadership.held.release(cancelOnLoss: true) {
-                    do {
-                        return try await work(leadership)
-                    } catch {
-                        throw WorkFailure(text: "\(error)")
-                    }
-                }
-            } catch {
-                try Task.checkCancellation()
-                // After a loss or a close, the block has replaced the error of the work.
-                failure = error as? WorkFailure
+        while let term = try await open(.nextTerm, { $0.handle(handle: candidate) }) {
+            let leadership = Leadership(client, term)
+            let (result, verdict) = await leadership.held.runBlock(cancelOnLoss: true, candidate: candidate) {
+                try await work(leadership)
+            }
+            try Task.checkCancellation()
+            if !verdict.campaignAgain {
+                return try result.get()
             }
         }
         return nil
     }
 
-    private func nextTerm(of candidate: UInt64, after failure: WorkFailure?) async throws -> Leadership? {
-        let opened = try await open(.nextTerm) {
-            $0.finishRun(handle: candidate, failed: failure != nil, error: Data((failure?.text ?? "").utf8))
-        }
-        return opened.map { Leadership(client, $0) }
-    }
-
-    /// Returns `nil` if the client is closing, and tries again as long as its queue is full.
+    /// Returns `nil` if the client is closing.
     private func open(_ operation: OperationField, _ request: @Sendable (inout Writer) -> Void) async throws -> Opened?
     {
-        while true {
-            do {
-                return try await client.hold(operation, timeout: nil, request)
-            } catch let error as DEngineError where error.kind == .closed {
-                return nil
-            } catch let error as DEngineError where error.kind == .queueFull {
-                try await Task.sleep(for: .seconds(1))
-            }
+        do {
+            return try await client.hold(operation, timeout: nil, request)
+        } catch let error as DEngineError where error.kind == .closed {
+            return nil
         }
     }
-}
-
-private struct WorkFailure: Error {
-    let text: String
 }

@@ -39,17 +39,17 @@ extension Client {
     /// Lists all leases, ordered by ID.
     public func leases(_ options: ReadOptions = .default, timeout: Duration? = nil) async throws -> [LeaseStatus] {
         var all: [LeaseStatus] = []
-        var options = options
-        while true {
-            let after = all.last?.id ?? 0
-            let page: LeasePage = try await call(.leaseList, timeout: timeout) { request in
-                request.leaseListRequest(limit: 0, after: after, read: options.write)
+        var cursor = ""
+        repeat {
+            let page: LeasePage = try await call(.leasePage, timeout: timeout) { request in
+                request.leasePage(
+                    request: { $0.leaseListRequest(limit: 0, after: 0, read: options.write) }, cursor: Data(cursor.utf8)
+                )
             }
             all += page.leases
-            guard page.more else { return all }
-            // The next node may be behind the one that served this page.
-            options.minRevision = max(options.minRevision, page.header.revision)
-        }
+            cursor = page.cursor
+        } while !cursor.isEmpty
+        return all
     }
 
     /// Grants a lease and renews it until ``KeptLease/revoke(timeout:)``, ``Client/close(within:)`` or the end of the
@@ -65,12 +65,11 @@ extension Client {
     /// Grants a lease, keeps it alive while `body` runs, and revokes it afterwards, which deletes its keys. If no node
     /// can be reached, it expires after its TTL.
     ///
-    /// - Parameter cancelOnLoss: Whether to cancel `body` when the lease is lost or the client closes. An error of
-    ///   `body` is then replaced with that of the loss.
-    /// - Throws: What `body` throws, or an error if the lease cannot be granted. After `body` has succeeded, it throws
-    ///   only ``DEngineError/Kind/leaseNotFound``, with an unknown outcome: the lease was lost meanwhile.
+    /// - Parameter cancelOnLoss: Whether to cancel `body` when the lease is lost or the client closes.
+    /// - Throws: What `body` throws, or an error if the lease cannot be granted. If the lease was lost meanwhile, it
+    ///   throws ``DEngineError/Kind/leaseNotFound`` with an unknown outcome, however `body` has ended.
     public func withLease<Result: Sendable>(
-        _ ttl: Duration, timeout: Duration? = nil, cancelOnLoss: Bool = false,
+        _ ttl: Duration, timeout: Duration? = nil, cancelOnLoss: Bool = true,
         isolation: isolated (any Actor)? = #isolation,
         _ body: (KeptLease) async throws -> Result
     ) async throws -> Result {
@@ -156,14 +155,12 @@ private struct LeaseStatusResponse: Message {
 }
 
 private struct LeasePage: Message {
-    let header: Header
     let leases: [LeaseStatus]
-    let more: Bool
+    let cursor: String
 
     init(reading bytes: UnsafeRawBufferPointer) throws(DEngineError) {
-        let read = try LeaseListResponseMessage(bytes)
-        header = try Header(reading: read.header)
+        let read = try PageMessage(bytes)
         leases = try LeaseStatus.all(reading: read.leases)
-        more = read.more
+        cursor = read.cursor
     }
 }

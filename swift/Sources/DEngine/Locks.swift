@@ -16,19 +16,29 @@ extension Client {
     ///   - ttl: The TTL after which another client can acquire the lock if this process dies. `nil` means 10 seconds.
     ///     While the process lives the lock is renewed, however busy the process is.
     ///   - timeout: How long to wait for the lock. `nil` means no timeout.
-    ///   - cancelOnLoss: Whether to cancel `body` when the lock is lost or the client closes. An error of `body` is
-    ///     then replaced with that of the loss.
+    ///   - cancelOnLoss: Whether to cancel `body` when the lock is lost or the client closes.
     /// - Returns: What `body` returns, even if no node can be reached to release the lock. The lock is then freed after
     ///   `ttl`.
-    /// - Throws: What `body` throws, or an error if the lock cannot be acquired. After `body` has succeeded, it throws
-    ///   only ``DEngineError/Kind/leaseNotFound``, with an unknown outcome: the lock was lost meanwhile, and another
-    ///   client may have held it.
+    /// - Throws: What `body` throws, or an error if the lock cannot be acquired. If the lock was lost meanwhile, so that
+    ///   another client may have held it, it throws ``DEngineError/Kind/leaseNotFound`` with an unknown outcome, however
+    ///   `body` has ended. An error of `body` is then the ``DEngineError/cause``.
     public func withLock<Result: Sendable>(
         _ name: some DEngineBytes, permits: Int = 1, label: String = "", ttl: Duration? = nil, timeout: Duration? = nil,
-        cancelOnLoss: Bool = false, isolation: isolated (any Actor)? = #isolation,
+        cancelOnLoss: Bool = true, isolation: isolated (any Actor)? = #isolation,
         _ body: (Lock) async throws -> Result
     ) async throws -> Result {
         let lock = try await lock(name, permits: permits, label: label, ttl: ttl, timeout: timeout)
+        return try await lock.held.release(cancelOnLoss: cancelOnLoss, after: { try await body(lock) })
+    }
+
+    /// Like ``withLock(_:permits:label:ttl:timeout:cancelOnLoss:isolation:_:)``, but does not wait. If the lock is held,
+    /// it throws ``DEngineError/Kind/locked``, and `body` does not run.
+    public func withLockNow<Result: Sendable>(
+        _ name: some DEngineBytes, permits: Int = 1, label: String = "", ttl: Duration? = nil, timeout: Duration? = nil,
+        cancelOnLoss: Bool = true, isolation: isolated (any Actor)? = #isolation,
+        _ body: (Lock) async throws -> Result
+    ) async throws -> Result {
+        let lock = try await lockNow(name, permits: permits, label: label, ttl: ttl, timeout: timeout)
         return try await lock.held.release(cancelOnLoss: cancelOnLoss, after: { try await body(lock) })
     }
 
@@ -58,15 +68,6 @@ extension Client {
     ) async throws -> Lock {
         let claim = Claim(name: name.dEngineBytes, ttl: ttl, now: true, permits: permits, label: label)
         return Lock(self, try await hold(.lock, timeout: timeout, claim.write))
-    }
-
-    /// Like ``lockNow(_:permits:label:ttl:timeout:)``, but returns `nil` if another client holds the lock.
-    public func tryLock(
-        _ name: some DEngineBytes, permits: Int = 1, label: String = "", ttl: Duration? = nil, timeout: Duration? = nil
-    ) async throws -> Lock? {
-        let claim = Claim(name: name.dEngineBytes, ttl: ttl, atOnce: true, permits: permits, label: label)
-        let opened = try await hold(.lock, timeout: timeout, claim.write)
-        return opened.handle == 0 ? nil : Lock(self, opened)
     }
 }
 
@@ -135,14 +136,13 @@ struct Claim {
     var name: Data
     var value = Data()
     var ttl: Duration?
-    var atOnce = false
     var now = false
     var permits = 1
     var label = ""
 
     func write(_ message: inout Writer) {
         message.claim(
-            name: name, value: value, ttlMs: ttl?.milliseconds ?? 0, atOnce: atOnce, now: now,
-            permits: UInt64(clamping: permits), label: Data(label.utf8))
+            name: name, value: value, ttlMs: ttl?.milliseconds ?? 0, now: now, permits: UInt64(clamping: permits),
+            label: Data(label.utf8))
     }
 }

@@ -63,28 +63,20 @@ public struct JobRun: Sendable {
     /// The record of this run as it started.
     public let record: RunRecord
 
-    /// Runs `body`, and finishes the run with its result. If `body` throws in a cancelled task, the run is abandoned.
+    /// Runs `body`, and finishes the run with its result. If `body` throws after a cancellation or a close, the run is
+    /// abandoned.
     ///
-    /// - Parameter cancelOnLoss: Whether to cancel `body` when the run is lost or the client closes. An error of
-    ///   `body` is then replaced with that of the loss.
-    /// - Throws: What `body` throws, or the error of ``finish(error:timeout:)``.
+    /// - Parameter cancelOnLoss: Whether to cancel `body` when the run is lost or the client closes.
+    /// - Throws: What `body` throws, or an error if its success cannot be recorded. If the run was lost meanwhile, it
+    ///   throws ``DEngineError/Kind/leaseNotFound``, however `body` has ended.
     public func execute<Result: Sendable>(
-        cancelOnLoss: Bool = false, isolation: isolated (any Actor)? = #isolation, _ body: () async throws -> Result
+        cancelOnLoss: Bool = true, isolation: isolated (any Actor)? = #isolation, _ body: () async throws -> Result
     ) async throws -> Result {
         guard lock.isHeld else {
             try await lock.release()
             throw DEngineError(.leaseNotFound, .notApplied, "this run has ended: claim the next scheduled time")
         }
-        let result: Result
-        do {
-            result = try await lock.held.work(cancelOnLoss: cancelOnLoss, body)
-        } catch {
-            // Work that was told to stop has not failed, so another replica may take it over.
-            try? await Task.isCancelled || !lock.isHeld ? lock.release() : finish(error: "\(error)")
-            throw lock.held.blockError(after: error, cancelOnLoss: cancelOnLoss)
-        }
-        try await finish()
-        return result
+        return try await lock.held.release(cancelOnLoss: cancelOnLoss, after: body)
     }
 
     /// Records that the run has succeeded, or failed with `error`, and releases it, even if the task is cancelled. Only

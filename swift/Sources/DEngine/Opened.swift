@@ -2,7 +2,7 @@ import Foundation
 
 /// An open resource.
 struct Opened {
-    /// Its handle; 0: somebody else holds the lock.
+    /// Its handle; 0: another client has won the scheduled time of a job.
     var handle: UInt64 = 0
     var token = FencingToken()
     var lease: UInt64 = 0
@@ -10,15 +10,13 @@ struct Opened {
     var keyValues: [KeyValue] = []
     /// The key of the holder of a lock or a leadership, which the token's revision has created.
     var key = Data()
-    /// Of a read of a cache: the error that has ended the cache.
+    /// Of a read of a cache: why it has failed.
     var failure: DEngineError?
     /// Of a claim of a scheduled time: the job's last run, and why the caller has not won.
     var lastRun: (RunRecord, SkipReason?)?
 
     /// Of a watch, which has no token: the revision after which it starts.
     var revision: UInt64 { token.revision }
-
-    init() {}
 }
 
 extension Opened: Message {

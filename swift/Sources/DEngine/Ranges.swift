@@ -1,7 +1,7 @@
 import Foundation
 
 extension Client {
-    /// Returns the keys in a range as of one revision. They are read page by page during the iteration.
+    /// Returns all keys in a range as of one revision. They are read page by page during the iteration.
     ///
     /// ```swift
     /// for try await keyValue in client.range(.prefix("services/")) {
@@ -13,15 +13,36 @@ extension Client {
     ///   - limit: The maximum number of keys. 0 means no limit.
     ///   - descending: Whether to return the keys in descending order.
     ///   - keysOnly: Whether to omit the values.
+    ///   - throughCompaction: Whether to continue at the current revision if that of the first page is compacted,
+    ///     instead of throwing ``DEngineError/Kind/compacted``. The keys are then not all of one revision.
     ///   - timeout: The timeout for each page.
     public func range(
         _ keys: KeyRange, _ options: ReadOptions = .default, limit: Int = 0, descending: Bool = false,
-        keysOnly: Bool = false,
-        timeout: Duration? = nil
+        keysOnly: Bool = false, throughCompaction: Bool = false, timeout: Duration? = nil
     ) -> KeyValues {
         let request = RangeRequest(
-            keys: keys, options: options, limit: max(limit, 0), descending: descending, keysOnly: keysOnly)
-        return KeyValues(client: self, request: request, timeout: timeout)
+            keys: keys, options: options, limit: limit, descending: descending, keysOnly: keysOnly)
+        return KeyValues(client: self, request: request, throughCompaction: throughCompaction, timeout: timeout)
+    }
+
+    /// Reads one page of a range, such as for a paged web API. All pages are as of the revision of the first.
+    ///
+    /// - Parameters:
+    ///   - cursor: The ``RangePage/cursor`` of the previous page, or `nil` for the first. Pass the same range and order.
+    ///   - limit: The maximum number of keys in this page. 0 means as many as fit.
+    ///   - descending: Whether to return the keys in descending order.
+    ///   - keysOnly: Whether to omit the values.
+    /// - Throws: ``DEngineError/Kind/invalidArgument`` for a cursor that does not belong to the range, or
+    ///   ``DEngineError/Kind/compacted`` if the revision of the first page was compacted.
+    public func rangePage(
+        _ keys: KeyRange, _ options: ReadOptions = .default, cursor: String? = nil, limit: Int = 0,
+        descending: Bool = false, keysOnly: Bool = false, timeout: Duration? = nil
+    ) async throws -> RangePage {
+        let range = RangeRequest(keys: keys, options: options, limit: limit, descending: descending, keysOnly: keysOnly)
+        return try await call(.rangePage, timeout: timeout) { request in
+            request.rangePage(
+                request: range.write, cursor: Data((cursor ?? "").utf8), limitPerPage: true, throughCompaction: false)
+        }
     }
 
     /// Counts the keys in a range.
@@ -29,22 +50,23 @@ extension Client {
         _ keys: KeyRange, _ options: ReadOptions = .default, timeout: Duration? = nil
     ) async throws -> UInt64 {
         let request = RangeRequest(keys: keys, options: options, countOnly: true)
-        let page: RangePage = try await call(.range, timeout: timeout, request.write)
-        return page.count
+        let counted: Counted = try await call(.range, timeout: timeout, request.write)
+        return counted.count
     }
 }
 
-/// The keys in a range; see ``Client/range(_:_:limit:descending:keysOnly:timeout:)``.
+/// The keys in a range; see ``Client/range(_:_:limit:descending:keysOnly:throughCompaction:timeout:)``.
 public struct KeyValues: AsyncSequence, Sendable {
     /// A key with its value.
     public typealias Element = KeyValue
     let client: Client
     let request: RangeRequest
+    let throughCompaction: Bool
     let timeout: Duration?
 
     /// Starts again, at the current revision.
     public func makeAsyncIterator() -> Iterator {
-        Iterator(client: client, timeout: timeout, request: request)
+        Iterator(range: self)
     }
 
     /// Reads all keys into memory. A large range may need a lot of memory.
@@ -59,10 +81,9 @@ public struct KeyValues: AsyncSequence, Sendable {
 
     /// Reads page by page.
     public struct Iterator: AsyncIteratorProtocol {
-        let client: Client
-        let timeout: Duration?
-        /// The request for the next page; `nil` after the last one.
-        var request: RangeRequest?
+        let range: KeyValues
+        /// Where the next page begins; `nil` after the last one.
+        var cursor: String? = ""
         var page: ArraySlice<KeyValue> = []
 
         /// The next key. After an error there are no more.
@@ -75,64 +96,65 @@ public struct KeyValues: AsyncSequence, Sendable {
         }
 
         mutating func nextPage() async throws -> [KeyValue]? {
-            guard let request else { return nil }
-            self.request = nil
-            let page: RangePage = try await client.call(.range, timeout: timeout, request.write)
-            self.request = request.following(page)
+            guard let cursor else { return nil }
+            self.cursor = nil
+            let page: RangePage = try await range.client.call(.rangePage, timeout: range.timeout) { [range] request in
+                request.rangePage(
+                    request: range.request.write, cursor: Data(cursor.utf8), limitPerPage: false,
+                    throughCompaction: range.throughCompaction)
+            }
+            self.cursor = page.cursor
             return page.keyValues
         }
     }
 }
 
+/// One page of a range; see ``Client/rangePage(_:_:cursor:limit:descending:keysOnly:timeout:)``.
+public struct RangePage: Sendable {
+    /// The responding node, and the revision that all pages reflect.
+    public let header: Header
+    /// The keys of this page with their values.
+    public let keyValues: [KeyValue]
+    /// Where the next page begins, as opaque text that is safe in a URL. It is `nil` if this page is the last.
+    public let cursor: String?
+}
+
 struct RangeRequest: Sendable {
     var keys: KeyRange
     var options = ReadOptions.default
-    /// 0: no limit. Never negative.
+    /// 0: no limit.
     var limit = 0
     var descending = false
     var keysOnly = false
     var countOnly = false
 
-    /// The request for the next page, at the same revision; `nil` if there is none.
-    func following(_ page: RangePage) -> RangeRequest? {
-        var next = self
-        next.limit -= page.keyValues.count
-        guard page.more, limit == 0 || next.limit > 0 else { return nil }
-        next.limit = max(next.limit, 0)
-        next.options.revision = page.header.revision
-        // The next node may be behind the one that served this page.
-        next.options.minRevision = max(options.minRevision, page.header.revision)
-        if descending {
-            next.keys.end = page.next
-        } else {
-            next.keys.start = page.next
-        }
-        return next
-    }
-
     func write(_ message: inout Writer) {
+        guard let limit = UInt64(exactly: limit) else {
+            message.invalidArgument = "the limit \(limit) of a range is negative: pass 0 for no limit"
+            return
+        }
         // A range within a transaction must not have read options, not even empty.
         let read = options == .default ? nil : options.write
         let order: RangeOrderValue = descending ? .descending : .ascending
         message.rangeRequest(
-            range: keys.write, read: read, limit: UInt64(limit), order: order.rawValue, keysOnly: keysOnly,
-            countOnly: countOnly)
+            range: keys.write, read: read, limit: limit, order: order.rawValue, keysOnly: keysOnly, countOnly: countOnly
+        )
     }
 }
 
-struct RangePage: Message {
-    let header: Header
-    let keyValues: [KeyValue]
-    let count: UInt64
-    let more: Bool
-    let next: Data
-
+extension RangePage: Message {
     init(reading bytes: UnsafeRawBufferPointer) throws(DEngineError) {
-        let read = try RangeResponseMessage(bytes)
+        let read = try PageMessage(bytes)
         header = try Header(reading: read.header)
         keyValues = try KeyValue.all(reading: read.kvs)
-        count = read.count ?? 0
-        more = read.more
-        next = read.next
+        cursor = read.cursor.isEmpty ? nil : read.cursor
+    }
+}
+
+private struct Counted: Message {
+    let count: UInt64
+
+    init(reading bytes: UnsafeRawBufferPointer) throws(DEngineError) {
+        count = try RangeResponseMessage(bytes).count ?? 0
     }
 }

@@ -106,6 +106,19 @@ public final class Registration: Sendable {
         }
     }
 
+    private func nextState(after known: State?) async throws -> StateChange {
+        while true {
+            do {
+                return try await client.call(.nextState) { request in
+                    request.nextState(handle: handle, known: UInt64(known?.rawValue ?? 0))
+                }
+            } catch let error as DEngineError where error.kind == .queueFull {
+                // A full queue accepts the wait of only one loop over the states, and `States` cannot throw.
+                try await Task.sleep(for: .seconds(1))
+            }
+        }
+    }
+
     /// The states of a registration; see ``Registration/states``.
     public struct States: AsyncSequence, AsyncIteratorProtocol, Sendable {
         /// A state of the registration.
@@ -119,10 +132,7 @@ public final class Registration: Sendable {
         /// Waits for the next state.
         public mutating func next() async -> State? {
             guard known != .closed else { return nil }
-            let (handle, number) = (registration.handle, known?.rawValue ?? 0)
-            let change: StateChange? = try? await registration.client.core.calls.wait(for: .nextState) { request in
-                request.nextState(handle: handle, known: UInt64(number))
-            }
+            let change = try? await registration.nextState(after: known)
             // Only a cancellation or the end of the client fails the wait.
             known = change?.state ?? .closed
             return change == nil && Task.isCancelled ? nil : known

@@ -126,11 +126,13 @@ public struct TxnOperation: Sendable {
         TxnOperation(.get) { $0.getRequest(key: key.dEngineBytes, read: nil) }
     }
 
-    /// Reads the keys in a range, as many as fit: all ranges of a transaction share one page.
+    /// Reads the keys in a range. All ranges of a transaction share one page: see ``RangeResponse/keyValues``.
+    ///
+    /// A transaction that goes on to delete an overlapping range is rejected. Delete with `returnPrevious` instead.
     public static func range(
         _ keys: KeyRange, limit: Int = 0, descending: Bool = false, keysOnly: Bool = false
     ) -> TxnOperation {
-        let range = RangeRequest(keys: keys, limit: max(limit, 0), descending: descending, keysOnly: keysOnly)
+        let range = RangeRequest(keys: keys, limit: limit, descending: descending, keysOnly: keysOnly)
         return TxnOperation(.range) { range.write(&$0) }
     }
 
@@ -141,15 +143,15 @@ public struct TxnOperation: Sendable {
         }
     }
 
-    /// Deletes the keys in a range.
+    /// Deletes the keys in a range. An empty prefix or bound is rejected: every key is ``KeyRange/all``.
     public static func delete(_ keys: KeyRange, returnPrevious: Bool = false) -> TxnOperation {
         TxnOperation(.deleteRange) { request in
-            request.deleteRangeRequest(range: keys.write, returnPrevious: returnPrevious)
+            request.deleteRangeRequest(range: keys.writeForDeletion, returnPrevious: returnPrevious)
         }
     }
 
-    /// Adds to a counter, as ``Client/increment(_:by:min:max:ttl:timeout:)`` does. The result is ``TxnResult/put(_:)``,
-    /// whose ``PutResponse/counter`` is the new value. If the increment fails, the whole transaction fails.
+    /// Adds to a counter, as ``Client/increment(_:by:min:max:ttl:timeout:)`` does. If the increment fails, the whole
+    /// transaction fails.
     public static func increment(
         _ key: some DEngineBytes, by delta: Int64 = 1, min: Int64? = nil, max: Int64? = nil, ttl: Duration? = nil
     ) -> TxnOperation {
@@ -180,18 +182,47 @@ public struct TxnResponse: Sendable {
     public internal(set) var results: [TxnResult] = []
 }
 
-/// The result of an operation of a transaction.
+/// The result of an operation of a transaction. Later versions may add cases, so give a `switch` a `default`.
 public enum TxnResult: Sendable {
-    /// The result of a put or an increment.
+    /// The result of a put.
     case put(PutResponse)
     /// The result of a get.
     case get(GetResponse)
-    /// The result of a range read. `more` is true if the range has further keys that did not fit.
-    case range([KeyValue], more: Bool)
+    /// The result of a range read.
+    case range(RangeResponse)
     /// The result of a deletion.
     case delete(DeleteResponse)
+    /// The result of an increment.
+    case increment(IncrementResponse)
     /// The result of a nested transaction.
     case txn(TxnResponse)
+}
+
+/// The result of a range read within a transaction.
+public struct RangeResponse: Sendable {
+    private let found: [KeyValue]
+    /// Whether the range has further keys.
+    public let more: Bool
+
+    /// All keys of the range, up to its limit.
+    ///
+    /// - Throws: ``DEngineError/Kind/invalidArgument`` if they did not fit into the response.
+    public var keyValues: [KeyValue] {
+        get throws {
+            guard more && found.isEmpty else { return found }
+            throw DEngineError(
+                .invalidArgument, .notApplied,
+                "the range does not fit into the response of the transaction, whose other results are valid: "
+                    + "set a smaller limit, or read the range outside the transaction, at its revision")
+        }
+    }
+}
+
+extension RangeResponse: Message {
+    init(reading bytes: UnsafeRawBufferPointer) throws(DEngineError) {
+        let read = try RangeResponseMessage(bytes)
+        self.init(found: try KeyValue.all(reading: read.kvs), more: read.more)
+    }
 }
 
 private struct TxnRequest: Sendable {
@@ -223,12 +254,9 @@ extension TxnResult: Message {
         switch TxnResultField(rawValue: result.id) {
         case .put: self = .put(try PutResponse(reading: result.bytes))
         case .get: self = .get(try GetResponse(reading: result.bytes))
-        case .range:
-            let page = try RangePage(reading: result.bytes)
-            self = .range(page.keyValues, more: page.more)
+        case .range: self = .range(try RangeResponse(reading: result.bytes))
         case .delete, .deleteRange: self = .delete(try DeleteResponse(reading: result.bytes))
-        // Applications switch over the released cases without a default, so there can be no further case.
-        case .increment: self = .put(PutResponse(counter: try IncrementResponse(reading: result.bytes).value))
+        case .increment: self = .increment(try IncrementResponse(reading: result.bytes))
         case .txn: self = .txn(try TxnResponse(reading: result.bytes))
         case nil: throw .malformed
         }

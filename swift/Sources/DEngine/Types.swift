@@ -62,13 +62,19 @@ public struct KeyValue: Sendable, Hashable {
 }
 
 /// A range of keys, in byte order.
+///
+/// An empty prefix, start or end means no bound in a read. In a deletion, it throws
+/// ``DEngineError/Kind/invalidArgument``, because it usually comes from a variable that is not set. To delete without a
+/// bound, use ``all`` or ``from(_:)``.
 public struct KeyRange: Sendable, Hashable {
     /// The bounds: `start` is inclusive, `end` exclusive; empty: no bound.
     var start = Data()
     var end = Data()
+    /// Whether the application has asked for a range without an end.
+    var isUnbounded = false
 
     /// Every key.
-    public static let all = KeyRange()
+    public static let all = KeyRange(isUnbounded: true)
 
     /// The interval of one key.
     public static func key(_ key: some DEngineBytes) -> KeyRange {
@@ -87,21 +93,27 @@ public struct KeyRange: Sendable, Hashable {
         if let last = end.popLast() {
             end.append(last + 1)
         }
-        return KeyRange(start: start, end: end)
+        return KeyRange(start: start, end: end, isUnbounded: end.isEmpty && !start.isEmpty)
     }
 
     /// The keys from `start` (inclusive), with no upper bound.
     public static func from(_ start: some DEngineBytes) -> KeyRange {
-        KeyRange(start: start.dEngineBytes)
+        KeyRange(start: start.dEngineBytes, isUnbounded: !start.dEngineBytes.isEmpty)
     }
 
-    /// The keys from `start` (inclusive) to `end` (exclusive). An empty bound means no bound.
+    /// The keys from `start` (inclusive) to `end` (exclusive).
     public static func between(_ start: some DEngineBytes, _ end: some DEngineBytes) -> KeyRange {
         KeyRange(start: start.dEngineBytes, end: end.dEngineBytes)
     }
 
     func write(_ message: inout Writer) {
         message.keyRange(start: start, end: end)
+    }
+
+    /// The library rejects a deletion with an empty bound, and has another spelling for a range that has none.
+    func writeForDeletion(_ message: inout Writer) {
+        guard isUnbounded else { return write(&message) }
+        message.keyRange(start: start.isEmpty ? Data([0]) : start, end: Data("\0open".utf8))
     }
 }
 

@@ -9,6 +9,8 @@ struct Writer {
     static let bytesMax = 1 << 28
 
     private(set) var bytes: [UInt8] = []
+    /// Why the message must not be sent: it has an argument that the protocol cannot express.
+    var invalidArgument: String?
 
     private mutating func varint(_ value: UInt64) {
         var rest = value

@@ -76,23 +76,33 @@ final class Driver: Sendable {
         state.withLock { $0.opened[handle] }
     }
 
+    private func open(_ with: Arguments) async throws -> Client {
+        let (endpoints, onlyEndpoints) = (with.endpoints ?? [], with.onlyEndpoints ?? false)
+        let tls = Client.TLS(caFile: with.tls?.caFile, certificateFile: with.tls?.certFile, keyFile: with.tls?.keyFile)
+        let callTimeout: Duration = with.callTimeoutMs.flatMap { $0 == 0 ? nil : .milliseconds($0) } ?? .seconds(5)
+        guard with.connect == true else {
+            return try Client(
+                endpoints: endpoints, onlyEndpoints: onlyEndpoints, tls: tls, user: with.user, password: with.password,
+                callTimeout: callTimeout, followRestore: with.followRestore ?? false,
+                traceparent: { Driver.traceparent })
+        }
+        return try await Client.connect(
+            endpoints: endpoints, onlyEndpoints: onlyEndpoints, tls: tls, user: with.user, password: with.password,
+            callTimeout: callTimeout, followRestore: with.followRestore ?? false, traceparent: { Driver.traceparent })
+    }
+
     private func execute(_ line: Line) async throws -> [String: Any] {
         let with = line.with
         switch line.do {
         case "hello":
-            return ["schema": 1, "can": ["cancel", "lead", "lease_id"]]
+            return ["schema": 1, "can": ["cancel", "lead", "lease_id", "namespace", "stop"]]
         case "open":
-            let callTimeout = with.callTimeoutMs ?? 0
-            let tls = Client.TLS(
-                caFile: with.tls?.caFile, certificateFile: with.tls?.certFile, keyFile: with.tls?.keyFile)
-            let client = try Client(
-                endpoints: with.endpoints ?? [], onlyEndpoints: with.onlyEndpoints ?? false, tls: tls,
-                user: with.user, password: with.password,
-                callTimeout: callTimeout == 0 ? .seconds(5) : .milliseconds(callTimeout),
-                followRestore: with.followRestore ?? false, traceparent: { Driver.traceparent })
+            let client = try await open(with)
             state.withLock { $0.clients[line.client] = client }
         case "close":
-            let (client, timeout) = (try client(line.client), Duration.milliseconds(with.withinMs ?? 0))
+            let created = try client(line.client)
+            let client = with.namespace.map(created.namespace) ?? created
+            let timeout = with.withinMs.map(Duration.milliseconds)
             if let block = find(with.inside ?? 0) as? Block {
                 await block.inside { await client.close(within: timeout) }
             } else {

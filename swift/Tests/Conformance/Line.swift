@@ -33,14 +33,14 @@ struct Text: Decodable, DEngineBytes {
 /// The arguments of all commands.
 struct Arguments: Decodable {
     var endpoints: [String]?
-    var onlyEndpoints, followRestore: Bool?
+    var onlyEndpoints, followRestore, connect, all: Bool?
     var callTimeoutMs: Int64?
     var tls: Files?
     var withinMs: Int64?
     var id: UInt64?
     var ms: Int64?
 
-    var key, value, name, start, end, expected: Text?
+    var key, value, name, start, end, prefix, namespace, expected: Text?
     var keys: [Text]?
     var lease: UInt64?
     var ttlMs: Int64?
@@ -63,7 +63,7 @@ struct Arguments: Decodable {
     var handle, inside: UInt64?
     var delta, min, max: Int64?
     var permits: Int?
-    var label, traceparent, user, password, text, other, error, until: String?
+    var label, traceparent, user, password, text, other, error, until, cursor: String?
 
     struct Files: Decodable {
         var caFile, certFile, keyFile: String?
@@ -76,7 +76,9 @@ struct Arguments: Decodable {
         var version, createRevision, modRevision, lease: UInt64?
     }
 
-    var range: KeyRange { .between(start?.data ?? Data(), end?.data ?? Data()) }
+    var range: KeyRange {
+        all == true ? .all : prefix.map(KeyRange.prefix) ?? .between(start?.data ?? Data(), end?.data ?? Data())
+    }
     var ttl: Duration? { ttlMs.flatMap { $0 == 0 ? nil : .milliseconds($0) } }
     var leaseOrNone: UInt64? { lease == 0 ? nil : lease }
     var read: ReadOptions {

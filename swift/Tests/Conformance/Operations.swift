@@ -26,6 +26,10 @@ extension Driver {
                 with.range, with.read, limit: with.limit ?? 0, descending: with.descending ?? false,
                 keysOnly: with.keysOnly ?? false, timeout: timeout)
             return ["kvs": try await found.all().map(answer)]
+        case "range_page":
+            let page = try await client.rangePage(
+                with.range, with.read, cursor: with.cursor, limit: with.limit ?? 0, timeout: timeout)
+            return ["kvs": page.keyValues.map(answer), "cursor": page.cursor ?? ""]
         case "count":
             return ["count": try await client.count(with.range, with.read, timeout: timeout)]
         case "delete":
@@ -42,8 +46,8 @@ extension Driver {
                 key, by: with.delta ?? 0, min: with.min, max: with.max, ttl: with.ttl, timeout: timeout)
             return ["revision": sum.header.revision, "value": sum.value]
         case "txn":
-            return answer(
-                try await client.txn(
+            return try answer(
+                await client.txn(
                     when: with.conditions, then: Arguments.operations(with.then),
                     otherwise: Arguments.operations(with.otherwise), timeout: timeout))
         case "lease_grant":
@@ -81,13 +85,19 @@ extension Driver {
             return ["handle": keep(block), "lease": lease.id, "ttl_ms": milliseconds(lease.ttl)]
         case "lock" where with.block == true:
             let (lock, block): (Lock, Block) = try await Block.enter { body in
-                try await client.withLock(
-                    name, permits: with.permits ?? 1, label: with.label ?? "", ttl: with.ttl, timeout: timeout, body)
+                let (permits, label) = (with.permits ?? 1, with.label ?? "")
+                if with.now == true {
+                    try await client.withLockNow(
+                        name, permits: permits, label: label, ttl: with.ttl, timeout: timeout, body)
+                } else {
+                    try await client.withLock(
+                        name, permits: permits, label: label, ttl: with.ttl, timeout: timeout, body)
+                }
             }
             return held(keep(block), lock.token, lock.lease)
         case "campaign" where with.block == true:
             let (leads, block): (Leadership, Block) = try await Block.enter { body in
-                try await client.election(name).lead(value, ttl: with.ttl, timeout: timeout, body)
+                try await client.election(name).withLeadership(value, ttl: with.ttl, timeout: timeout, body)
             }
             return held(keep(block), leads.token, leads.lease)
         case "keep_lease":
@@ -145,6 +155,7 @@ extension Driver {
             } catch is Unknown {}
         case ("finish", _): try await run?.finish(error: with.failed == true ? with.error : nil)
         case ("release", _) where block != nil: try await block?.leave()
+        case ("stopped", _) where block != nil: try await block?.stopped()
         case ("state", let lease as KeptLease): return answer(lease.state, lease.isAlive)
         case ("state", let lock as Lock): return answer(lock.state, lock.isHeld)
         case ("state", let leads as Leadership): return answer(leads.state, leads.isLeader)
@@ -171,7 +182,7 @@ extension Driver {
                 terms += 1
                 try await client.put(key, "\(terms)", lease: $0.lease)
                 switch work.prefix(terms).last {
-                case "wait": try await Task.sleep(for: .seconds(3600))
+                case "wait": try? await Task.sleep(for: .seconds(3600))
                 case "fail": throw Unknown(what: "planned failure")
                 default: break
                 }
@@ -202,12 +213,11 @@ extension Driver {
         case ("cache", _) where with.lazy == true: return ["handle": keep(try await client.lazyCache(with.range))]
         case ("cache", _): return ["handle": keep(try await client.cache(with.range, timeout: timeout))]
         case ("cached", let cache as Cache):
-            return ["kvs": try cache.tryRange(.prefix("")).map(answer), "loaded": true]
-        case ("cached", let cache as LazyCache):
             if with.wait == true {
                 try await cache.waitLoaded(timeout: timeout)
             }
-            return ["kvs": try cache.tryRange(.prefix("")).map(answer), "loaded": cache.isLoaded]
+            let found = try with.key.map { key in try cache.get(key).map { [$0] } ?? [] } ?? cache.range()
+            return ["kvs": found.map(answer), "loaded": cache.isLoaded]
         case ("watch_cache", let cache as Cache): return ["handle": keep(try await cache.watch().watch)]
         default: throw Unknown(what: "operation \(line.do)")
         }
@@ -274,15 +284,15 @@ private func answer(_ lease: Lease) -> [String: Any] {
     ["lease": lease.id, "ttl_ms": milliseconds(lease.ttl)]
 }
 
-private func answer(_ txn: TxnResponse) -> [String: Any] {
-    let results = txn.results.map { result -> [String: Any] in
+private func answer(_ txn: TxnResponse) throws -> [String: Any] {
+    let results = try txn.results.map { result -> [String: Any] in
         switch result {
-        case .put(let put) where put.counter != nil: ["increment": ["value": put.counter ?? 0]]
+        case .increment(let sum): ["increment": ["value": sum.value]]
         case .put(let put): ["put": answer(put).filter { $0.key != "revision" }]
         case .get(let get): ["get": ["kv": answer(get.keyValue)]]
-        case .range(let keyValues, _): ["range": ["kvs": keyValues.map(answer)]]
+        case .range(let range): ["range": ["kvs": try range.keyValues.map(answer)]]
         case .delete(let deletion): ["delete": answer(deletion).filter { $0.key != "revision" }]
-        case .txn(let txn): ["txn": answer(txn).filter { $0.key != "revision" }]
+        case .txn(let txn): ["txn": try answer(txn).filter { $0.key != "revision" }]
         }
     }
     return ["revision": txn.header.revision, "succeeded": txn.succeeded, "results": results]

@@ -65,7 +65,7 @@ struct ClientTests {
     @Test func aForgottenClientEnds() async throws {
         weak var calls: Calls?
         do {
-            let client = try Client(callTimeout: .seconds(60), logger: { _ in })
+            let client = try Client(callTimeout: .seconds(60), onWarning: { _ in })
             _ = try await client.get("a")
             calls = client.core.calls
         }
@@ -83,7 +83,7 @@ struct ClientTests {
             _ = try await client.register(name, "up")
         }
         try await eventually { calls == nil }
-        #expect(try await other.tryLock(name) == nil)
+        #expect(try await failure { try await other.lockNow(name) }.kind == .locked)
         try await other.put(name, "successor")
         for await warning in warnings where warning.contains(name) { break }
     }
@@ -108,18 +108,6 @@ struct ClientTests {
         client.library.forget(lock.held.handle)
         #expect(!lock.isHeld)
         try await client.lock(name).release()
-    }
-
-    @Test func aLoggerIsToldOfTheLeader() async throws {
-        let (notices, log) = AsyncStream.makeStream(of: Notice.self)
-        let client = try Client(callTimeout: .seconds(60), logger: { log.yield($0) })
-        _ = try await client.get("a")
-        for await notice in notices {
-            guard case .leader(let leader) = notice else { continue }
-            #expect(try await client.members().members.map(\.id) == [leader.id])
-            #expect(notice.description.hasPrefix("new leader: node "))
-            return
-        }
     }
 
     @Test(arguments: [Consistency.linearizable, .lease, .eventual])
@@ -175,6 +163,5 @@ struct WireTests {
         #expect(KeyRange.prefix("a/") == .between("a/", "a0"))
         #expect(KeyRange.prefix(Data([1, 255])) == .between(Data([1, 255]), Data([2])))
         #expect(KeyRange.prefix(Data([255])) == .from(Data([255])))
-        #expect(KeyRange.prefix("") == .all)
     }
 }

@@ -44,11 +44,11 @@ struct KeysTests {
         let written = try await client.txn(when: [.missing("a")], then: [.put("a", ""), .put("b", "")])
         #expect(written.succeeded)
         let read = try await client.txn(when: [.exists("a")], then: [.range(.all, limit: 1)], .linearizable)
-        guard case .range(let first, more: true) = read.results[0] else {
+        guard case .range(let first) = read.results[0], first.more else {
             Issue.record("\(read)")
             return
         }
-        #expect(first.map(\.key.text) == ["a"])
+        #expect(try first.keyValues.map(\.key.text) == ["a"])
     }
 
     @Test func aThousandTasksShareAClient() async throws {

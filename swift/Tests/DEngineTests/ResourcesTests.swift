@@ -120,22 +120,20 @@ struct ResourcesTests {
         let client = try makeClient()
         try await client.put("a/1", "one")
         let cache = try await client.cache(.prefix("a/"))
-        #expect(cache["a/1"]?.value.text == "one")
+        #expect(try cache.get("a/1")?.value.text == "one")
         #expect(cache.state == .fresh)
         let written = try await client.put("a/2", "two").header.revision
         try await cache.wait(for: written)
         #expect(cache.revision >= written)
-        #expect(cache.range(.all).map(\.key.text) == ["a/1", "a/2"])
-        #expect(cache["a/3"] == nil)
-        #expect(try cache.tryGet("a/2") == cache["a/2"])
-        #expect(try cache.tryRange(.all) == cache.range(.all))
+        #expect(try cache.range().map(\.key.text) == ["a/1", "a/2"])
+        #expect(try cache.get("a/3") == nil)
     }
 
     @Test func aLockIsForOneAtATime() async throws {
         let client = try makeClient()
         let first = try await client.withLock("l") { lock in
-            let other = try await client.tryLock("l")
-            #expect(lock.isHeld && other == nil)
+            let other = try await failure { try await client.lockNow("l") }
+            #expect(lock.isHeld && other.kind == .locked)
             return lock.token
         }
         let next = try await client.lockNow("l")
@@ -187,30 +185,30 @@ struct ResourcesTests {
         try await Client().lock(name, timeout: .seconds(60)).release(timeout: .seconds(60))
     }
 
-    @Test func aLossCancelsABlockOnRequestButNotItsCaller() async throws {
+    @Test func aLossCancelsABlockButNotItsCaller() async throws {
         let client = try makeClient()
         let lost = try await failure {
-            try await client.election("e").lead("one", cancelOnLoss: true) { leadership in
+            try await client.election("e").withLeadership("one") { leadership in
                 try await client.revokeLease(leadership.lease)
                 try await Task.sleep(for: .seconds(3600))
             }
         }
         #expect(lost.kind == .leaseNotFound && lost.outcome == .unknown && !Task.isCancelled)
         // A release is no loss.
-        let value = try await client.withLock("l", cancelOnLoss: true) { lock in
+        let value = try await client.withLock("l") { lock in
             try await lock.release()
             return try await client.get("missing").value
         }
         #expect(value == nil)
     }
 
-    @Test func closingCancelsARunOnRequestAndAbandonsIt() async throws {
+    @Test func closingCancelsARunAndAbandonsIt() async throws {
         let (client, name, now) = (try Client(callTimeout: .seconds(60)), "\(UUID())", Date())
         guard case .won(let run) = try await client.once(name, scheduled: now, ttl: .seconds(3600)) else {
             throw Succeeded(answer: "skipped")
         }
         let lost = try await failure {
-            try await run.execute(cancelOnLoss: true) {
+            try await run.execute {
                 Task.detached { await client.close(within: .seconds(3600)) }
                 try await Task.sleep(for: .seconds(3600))
             }
@@ -246,7 +244,7 @@ struct ResourcesTests {
         for await _ in begun { break }
         work.cancel()
         await #expect(throws: CancellationError.self) { try await work.value }
-        #expect(try await client.tryLock("l") != nil)
+        #expect(try await client.lockNow("l").isHeld)
     }
 
     @Test func anElectionHasOneLeader() async throws {
