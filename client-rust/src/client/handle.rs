@@ -174,9 +174,10 @@ impl Client {
     ///
     /// ```
     /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/support/example.rs"));
-    /// # fn main() { run(async |client| {
-    /// use d_engine_client::ErrorKind;
+    /// # fn main() { run(async |_| {
+    /// use d_engine_client::{Client, ErrorKind};
     ///
+    /// let client = Client::builder().environment().connect().await?;
     /// client.put("greeting", "hello").await?;
     /// assert!(client.close().await, "no request was in flight");
     /// assert_eq!(client.get("greeting").await.unwrap_err().kind(), ErrorKind::Closed);

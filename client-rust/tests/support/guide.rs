@@ -9,11 +9,14 @@ fn check<E: std::fmt::Debug>(example: impl AsyncFnOnce(&d_engine_client::Client)
     let endpoints = std::env::var("D_ENGINE_ENDPOINTS").expect("a server: `scripts/test rustdoc` starts one");
     tokio::runtime::Runtime::new().expect("a runtime").block_on(async {
         let builder = d_engine_client::Client::builder().endpoints(endpoints.split(',')).call_timeout(guide::TIMEOUT);
-        let client = builder.connect().await.expect("a server").namespace(namespace.clone());
+        let built = builder.connect().await.expect("a server");
+        let client = built.namespace(namespace.clone());
         match inherited {
             Some(_) => example(&client).await.expect("the example succeeds"),
             None => guide::scenario(name, &client, &namespace).await.expect("the scenario succeeds"),
         }
+        // An example that closes its client has closed only the namespace.
+        built.close().await;
     });
 }
 
@@ -74,6 +77,10 @@ mod guide {
                 assert!(Command::new("sh").args(["-c", &kill]).status().expect("a shell").success());
                 example.output();
                 assert!(client.election("scheduler").leader().await?.is_none(), "the leader has not resigned");
+            }
+            "send_report" => {
+                start().output();
+                assert_eq!(client.jobs("report").await?["report"].status, d_engine_client::RunStatus::Succeeded);
             }
             "finish_job" => assert_eq!(start().output(), ["written"]),
             _ => panic!("client-rust/tests/support/guide.rs has no scenario for {name}"),

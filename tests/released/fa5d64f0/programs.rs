@@ -157,6 +157,8 @@ pub fn main() { run(async |client| {
 use d_engine_client::ErrorKind;
 use std::time::Duration;
 
+// Upgrade step: Rust: `close` is graceful, and must be awaited.
+let client = d_engine_client::Client::builder().environment().connect().await?;
 client.put("greeting", "hello").await?;
 assert!(client.close_within(Duration::from_secs(10)).await, "no call was in flight");
 assert_eq!(client.get("greeting").await.unwrap_err().kind(), ErrorKind::Closed);
