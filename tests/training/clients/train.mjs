@@ -17,7 +17,7 @@ async function call(prefix) {
     await client.get(key, { consistency: "eventual" });
     await client.increment(`counters/${prefix}`, 1, { ttlMs: 1000 });
     await updates.next();
-    cache.get(key);
+    cache.get(`tenants/0/${round % 50}`);
     if (round % 11 === 0) {
       for await (const _ of client.range({ prefix }));
       await client.withLock(`locks/${prefix}`, ({ stillHeld }) =>
