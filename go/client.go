@@ -14,8 +14,8 @@ type Client struct {
 	queue       *queue
 	callTimeout time.Duration
 	// The prefix that all keys leave out, and the client that this one was derived from. It is kept here, as its
-	// garbage collection would close both.
-	namespace string
+	// garbage collection would close both. Both are nil in the client that was created.
+	namespace *string
 	parent    *Client
 }
 
@@ -64,7 +64,10 @@ func Connect(ctx context.Context, config Config) (*Client, error) {
 // not namespaced. The returned client is cheap, shares everything else with this one, and is closed with it. Its own Close
 // and Shutdown do nothing.
 func (c *Client) Namespace(prefix string) *Client {
-	return &Client{queue: c.queue, callTimeout: c.callTimeout, namespace: c.namespace + prefix, parent: c}
+	if c.namespace != nil {
+		prefix = *c.namespace + prefix
+	}
+	return &Client{queue: c.queue, callTimeout: c.callTimeout, namespace: &prefix, parent: c}
 }
 
 // Stats holds the counters of a client since it was created.

@@ -52,8 +52,8 @@ type operation struct {
 	// The field of the request, and of its reply.
 	tag     int
 	request appender
-	// The prefix that its keys leave out.
-	namespace string
+	// The prefix that its keys leave out, if it is made in a namespace.
+	namespace *string
 	// Its timeout; 0: until its context ends.
 	budget time.Duration
 }
@@ -129,7 +129,9 @@ func (q *queue) call(ctx context.Context, asked operation, answer message) error
 		encoded = endMessage(span.append(trace), begun)
 	}
 	encoded = appendMessage(encoded, asked.tag, asked.request)
-	encoded = appendBytes(encoded, operationNamespace, asked.namespace)
+	if asked.namespace != nil {
+		encoded = appendField(encoded, operationNamespace, *asked.namespace)
+	}
 	if size := len(encoded) - begun; size > messageBytesMax {
 		// The buffer is unchanged: bytes beyond its length do not count.
 		q.mu.Unlock()

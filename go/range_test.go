@@ -55,6 +55,11 @@ func TestPagesFollowTheirCursorAtOneRevision(t *testing.T) {
 	}
 }
 
+func TestANamespaceWithAnEmptyPrefixDoesNotClearTheStore(t *testing.T) {
+	txn := open(t, dengine.Config{}).Namespace("").Txn(t.Context())
+	failWith(t, dengine.ErrInvalidArgument, errOf(txn.Else(dengine.OpDeleteRange(dengine.AllKeys())).Commit()))
+}
+
 func TestARangeInATransactionIsCompleteOrFails(t *testing.T) {
 	client, all := withLargeValues(t), dengine.AllKeys()
 	failWith(t, dengine.ErrInvalidArgument, errOf(client.Txn(t.Context()).Then(dengine.OpRange(all), dengine.OpDeleteRange(all)).Commit()))

@@ -66,6 +66,11 @@ describe("with one node", () => {
     assert.deepEqual([await client.count({ all: true }), await other.count({ all: true })], [0, 1]);
   });
 
+  test("a namespace with an empty prefix does not clear the store", async () => {
+    await using client = cluster.closable();
+    await assert.rejects(client.namespace("").txn({ otherwise: [Operation.deleteRange({ all: true })] }), invalid);
+  });
+
   test("a lock or an election needs a name", async () => {
     const client = cluster.client();
     await assert.rejects(client.withLock("", assert.fail as never), invalid);

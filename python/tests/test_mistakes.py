@@ -170,6 +170,11 @@ def test_deleting_everything_stays_in_its_namespace(client: d_engine.Client) -> 
     assert [kv.key for kv in client.range()] == [b"d"]
 
 
+def test_namespace_with_an_empty_prefix_does_not_clear_the_store(whole: d_engine.Client) -> None:
+    with pytest.raises(d_engine.InvalidArgument, match="prefix is empty"):
+        whole.namespace("").txn(otherwise=[op.delete_range(all=True)])
+
+
 def test_empty_name_is_no_lock(client: d_engine.Client) -> None:
     for acquire in (lambda: client.lock(""), lambda: client.election("").lead("me", print)):
         with pytest.raises(d_engine.InvalidArgument, match="empty"):

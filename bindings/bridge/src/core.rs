@@ -35,8 +35,8 @@ pub struct Submission {
     pub request: Request,
     /// Its timeout; `None`: the default.
     pub timeout: Option<Duration>,
-    /// The prefix of its namespace, which its keys leave out; empty: none.
-    pub namespace: Bytes,
+    /// The prefix of its namespace, which its keys leave out.
+    pub namespace: Option<Bytes>,
     /// The caller's span, if the host traces the request.
     pub trace: Option<TraceContext>,
 }
@@ -269,7 +269,7 @@ impl Core for ClientCore {
     async fn call(&self, submission: Submission, cancel: CancellationToken) -> Reply {
         let Submission { request, timeout, namespace, trace } = submission;
         let mut client = self.client.cancelled_by(cancel.clone());
-        if !namespace.is_empty() {
+        if let Some(namespace) = namespace {
             client = client.namespace(namespace);
         }
         if let Some(parent) = trace {

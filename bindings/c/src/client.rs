@@ -6,7 +6,7 @@ use std::ptr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ::d_engine_client::{Bytes, CancellationToken};
+use ::d_engine_client::CancellationToken;
 use d_engine_bridge::messages::Reply;
 use d_engine_bridge::{ClientCore, Core as _, ForkGuard, Options, Request, Submission};
 use d_engine_proto::v1::answer;
@@ -180,7 +180,7 @@ pub(crate) fn ask(
     request: Request,
     timeout: Option<Duration>,
 ) -> Result<Reply, Box<d_engine_answer>> {
-    let submission = Submission { request, timeout, namespace: Bytes::new(), trace: trace::current() };
+    let submission = Submission { request, timeout, namespace: None, trace: trace::current() };
     match core.io_thread().run(core.call(submission, CancellationToken::new()))? {
         Reply::Protocol(answer::Reply::Error(error)) => Err(error.into()),
         reply => Ok(reply),

@@ -24,7 +24,7 @@ const SIGNALS: Duration = Duration::from_millis(50);
 pub(crate) struct Client {
     connector: Arc<Connector>,
     /// The prefix that keys leave out.
-    namespace: Bytes,
+    namespace: Option<Bytes>,
 }
 
 /// The consistency, sessions, monotonic reads, calls and bytes in flight, and whether to follow a restore.
@@ -75,7 +75,7 @@ impl Client {
         let connector = Arc::new(Connector::new(options));
         // Reports invalid options now.
         connector.core(py)?;
-        Ok(Self { connector, namespace: Bytes::new() })
+        Ok(Self { connector, namespace: None })
     }
 
     /// Makes a call and waits for its answer. If a signal handler interrupts the call and it still succeeds, `late`
@@ -110,23 +110,23 @@ impl Client {
     fn lock_id(&self, py: Python<'_>, request: &Request) -> PyResult<Option<(usize, Vec<u8>)>> {
         let core = self.connector.core(py)?;
         let exclusive = request.claim().filter(|_| !request.is_semaphore());
-        Ok(exclusive.map(|claim| (Arc::as_ptr(core).addr(), [&self.namespace[..], &claim.name[..]].concat())))
+        Ok(exclusive.map(|claim| (Arc::as_ptr(core).addr(), [self.prefix(), &claim.name[..]].concat())))
     }
 
     /// A queue for the calls of an event loop.
     fn queue(&self, py: Python<'_>) -> PyResult<Queue> {
-        Queue::open(self.connector.core(py)?, &self.namespace)
+        Queue::open(self.connector.core(py)?, self.namespace.clone())
     }
 
     /// A client that sees only the keys with this prefix, without the prefix.
     fn namespace(&self, prefix: Data) -> Self {
-        let namespace = [&self.namespace[..], &prefix.0[..]].concat().into();
+        let namespace = Some([self.prefix(), &prefix.0[..]].concat().into());
         Self { connector: Arc::clone(&self.connector), namespace }
     }
 
     /// The prefix of its namespace.
     fn prefix(&self) -> &[u8] {
-        &self.namespace
+        self.namespace.as_deref().unwrap_or_default()
     }
 
     /// The timeout of requests without one of their own, in seconds.

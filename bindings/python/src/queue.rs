@@ -29,13 +29,13 @@ struct Inner {
     unsent: Mutex<Vec<Operation>>,
     core: Arc<ClientCore>,
     /// The prefix that keys leave out.
-    namespace: Bytes,
+    namespace: Option<Bytes>,
 }
 
 impl Queue {
-    pub(crate) fn open(core: &Arc<ClientCore>, namespace: &Bytes) -> PyResult<Self> {
+    pub(crate) fn open(core: &Arc<ClientCore>, namespace: Option<Bytes>) -> PyResult<Self> {
         let queue = BridgeQueue::open(Arc::clone(core)).map_err(error)?;
-        let (core, namespace) = (Arc::clone(core), namespace.clone());
+        let core = Arc::clone(core);
         Ok(Self {
             inner: ForkGuard::new(Inner { queue, unsent: Mutex::default(), core, namespace }),
             last: AtomicU64::new(0),

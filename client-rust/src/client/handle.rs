@@ -86,7 +86,8 @@ impl Client {
     /// request, and stripped from every key of a response. Namespaces nest. Everything else is shared with this client.
     ///
     /// Leases, sessions, compaction and cluster requests are not namespaced: revoking a lease deletes its keys wherever
-    /// they are.
+    /// they are. With an empty prefix, the view sees the whole store, but rejects a deletion without an end, such as that
+    /// of all keys.
     ///
     /// ```
     /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/support/example.rs"));

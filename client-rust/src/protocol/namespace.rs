@@ -5,56 +5,62 @@
 //! longer than its prefix, as a key has at least one byte. Adding a prefix keeps the order of keys, so a range stays a
 //! range.
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use d_engine_proto::v1::{self, txn_operation, txn_result};
 
 use crate::types::KeyRange;
 
-/// The prefix of all keys of a client. Empty: the client sees the whole store.
+/// The prefix of all keys of a client. Without one, or with an empty one, the client sees the whole store.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Namespace(Bytes);
+pub(crate) struct Namespace(Option<Bytes>);
 
-/// An empty key was given. Without a namespace the server rejects it; in a namespace it would become the prefix itself.
+/// Why a request cannot be confined to a namespace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct EmptyKey;
+pub(crate) enum Unconfined {
+    /// Without a namespace the server rejects an empty key; in a namespace it would become the prefix itself.
+    EmptyKey,
+    /// The deletion ends with a namespace whose prefix is empty, as it is if it came from an unset variable.
+    EmptyPrefix,
+}
 
-impl std::fmt::Display for EmptyKey {
+impl std::fmt::Display for Unconfined {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("the key is empty: a key has at least one byte")
+        f.write_str(match self {
+            Self::EmptyKey => "the key is empty: a key has at least one byte",
+            Self::EmptyPrefix => {
+                "the namespace's prefix is empty, so the deletion would reach the last key of the store: if that is \
+                 intended, use the client without a namespace"
+            }
+        })
     }
 }
 
 impl Namespace {
     /// The namespace `prefix` within this one.
     pub(crate) fn nested(&self, prefix: &Bytes) -> Self {
-        Self(self.join(prefix))
+        Self(Some(self.join(prefix)))
+    }
+
+    fn prefix(&self) -> &[u8] {
+        self.0.as_deref().unwrap_or_default()
     }
 
     pub(crate) fn join(&self, rest: &Bytes) -> Bytes {
-        if self.0.is_empty() {
-            return rest.clone();
-        }
-        if rest.is_empty() {
-            return self.0.clone();
-        }
-        let mut joined = BytesMut::with_capacity(self.0.len() + rest.len());
-        joined.extend_from_slice(&self.0);
-        joined.extend_from_slice(rest);
-        joined.freeze()
+        if self.is_whole_store() { rest.clone() } else { [self.prefix(), rest].concat().into() }
     }
 
     fn is_whole_store(&self) -> bool {
-        self.0.is_empty()
+        self.prefix().is_empty()
     }
 
     /// Adds the prefix to a key.
-    pub(crate) fn prefix_key(&self, key: &mut Bytes) -> Result<(), EmptyKey> {
+    pub(crate) fn prefix_key(&self, key: &mut Bytes) -> Result<(), Unconfined> {
         if self.is_whole_store() {
             // The server rejects an empty key itself.
             return Ok(());
         }
         if key.is_empty() {
-            return Err(EmptyKey);
+            return Err(Unconfined::EmptyKey);
         }
         *key = self.join(key);
         Ok(())
@@ -65,7 +71,7 @@ impl Namespace {
         if self.is_whole_store() {
             return;
         }
-        range.end = if range.end.is_empty() { KeyRange::prefix(&self.0).end } else { self.join(&range.end) };
+        range.end = if range.end.is_empty() { KeyRange::prefix(self.prefix()).end } else { self.join(&range.end) };
         // The prefix itself is not a key of the namespace. The first possible key is the prefix followed by a zero
         // byte.
         let start = if range.start.is_empty() { Bytes::from_static(&[0]) } else { range.start.clone() };
@@ -74,8 +80,8 @@ impl Namespace {
 
     /// The key without the prefix; `None` if it is outside the namespace.
     pub(crate) fn strip(&self, key: &Bytes) -> Option<Bytes> {
-        let inside = self.is_whole_store() || (key.len() > self.0.len() && key.starts_with(&self.0));
-        inside.then(|| key.slice(self.0.len()..))
+        let inside = self.is_whole_store() || (key.len() > self.prefix().len() && key.starts_with(self.prefix()));
+        inside.then(|| key.slice(self.prefix().len()..))
     }
 
     /// Strips the prefix from a key of an answer. A key from outside stays as it is: only a faulty server would send
@@ -99,7 +105,7 @@ impl Namespace {
 /// A request to whose keys the prefix of a namespace is added.
 pub(crate) trait AddPrefix {
     /// Adds the prefix to all keys and ranges.
-    fn add_prefix(&mut self, _: &Namespace) -> Result<(), EmptyKey> {
+    fn add_prefix(&mut self, _: &Namespace) -> Result<(), Unconfined> {
         Ok(())
     }
 }
@@ -128,7 +134,7 @@ without_keys!(StripPrefix:
 macro_rules! with_one_key {
     ($($message:ident),*) => {$(
         impl AddPrefix for v1::$message {
-            fn add_prefix(&mut self, namespace: &Namespace) -> Result<(), EmptyKey> {
+            fn add_prefix(&mut self, namespace: &Namespace) -> Result<(), Unconfined> {
                 namespace.prefix_key(&mut self.key)
             }
         }
@@ -138,7 +144,7 @@ macro_rules! with_one_key {
 with_one_key!(PutRequest, GetRequest, DeleteRequest, CompareAndSwapRequest, IncrementRequest, Compare);
 
 impl AddPrefix for v1::GetManyRequest {
-    fn add_prefix(&mut self, namespace: &Namespace) -> Result<(), EmptyKey> {
+    fn add_prefix(&mut self, namespace: &Namespace) -> Result<(), Unconfined> {
         self.keys.iter_mut().try_for_each(|key| namespace.prefix_key(key))
     }
 }
@@ -146,7 +152,7 @@ impl AddPrefix for v1::GetManyRequest {
 macro_rules! with_an_interval {
     ($($message:ident),*) => {$(
         impl AddPrefix for v1::$message {
-            fn add_prefix(&mut self, namespace: &Namespace) -> Result<(), EmptyKey> {
+            fn add_prefix(&mut self, namespace: &Namespace) -> Result<(), Unconfined> {
                 namespace.prefix_range(self.range.get_or_insert_default());
                 Ok(())
             }
@@ -154,10 +160,21 @@ macro_rules! with_an_interval {
     )*};
 }
 
-with_an_interval!(RangeRequest, DeleteRangeRequest, WatchCreate);
+with_an_interval!(RangeRequest, WatchCreate);
+
+impl AddPrefix for v1::DeleteRangeRequest {
+    fn add_prefix(&mut self, namespace: &Namespace) -> Result<(), Unconfined> {
+        let range = self.range.get_or_insert_default();
+        if range.end.is_empty() && namespace.0.as_ref().is_some_and(Bytes::is_empty) {
+            return Err(Unconfined::EmptyPrefix);
+        }
+        namespace.prefix_range(range);
+        Ok(())
+    }
+}
 
 impl AddPrefix for v1::TxnRequest {
-    fn add_prefix(&mut self, namespace: &Namespace) -> Result<(), EmptyKey> {
+    fn add_prefix(&mut self, namespace: &Namespace) -> Result<(), Unconfined> {
         use txn_operation::Operation;
         self.compare.iter_mut().try_for_each(|compare| compare.add_prefix(namespace))?;
         let operations = self.then.iter_mut().chain(&mut self.otherwise);
@@ -273,7 +290,7 @@ mod tests {
         nested.strip_key(&mut key);
         assert_eq!(key, "k");
         assert_eq!(nested.strip(&Bytes::from_static(b"a/b/")), None, "the prefix is no key of the namespace");
-        assert_eq!(nested.prefix_key(&mut Bytes::new()), Err(EmptyKey));
+        assert_eq!(nested.prefix_key(&mut Bytes::new()), Err(Unconfined::EmptyKey));
         let mut whole = v1::KeyRange::default();
         Namespace::default().prefix_range(&mut whole);
         assert_eq!(whole, v1::KeyRange::default());

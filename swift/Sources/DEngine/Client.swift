@@ -20,10 +20,8 @@ import Foundation
 public final class Client: Sendable {
     let core: ClientCore
     var library: Library { core.calls.library }
-    /// The prefix that all keys leave out.
-    private let namespace: Data
-    /// Whether ``namespace(_:)`` has made it, so that it does not own what it shares.
-    private let isView: Bool
+    /// The prefix of a view, which does not own what it shares. The client that was created has none.
+    private let namespace: Data?
 
     /// Creates a client without waiting for a connection, so that it can start before the cluster. To fail early, use
     /// `connect`.
@@ -63,8 +61,7 @@ public final class Client: Sendable {
             callTimeout: callTimeout, connectTimeout: connectTimeout, consistency: consistency,
             monotonicReads: monotonicReads, followRestore: followRestore)
         core = ClientCore(Calls(library, traceparent: traceparent))
-        namespace = Data()
-        isView = false
+        namespace = nil
         try library.forwardWarnings(to: onWarning ?? printWarning)
     }
 
@@ -95,7 +92,6 @@ public final class Client: Sendable {
     private init(_ core: ClientCore, namespace: Data) {
         self.core = core
         self.namespace = namespace
-        isView = true
     }
 
     /// Returns a client that is confined to the keys under `prefix`.
@@ -104,7 +100,7 @@ public final class Client: Sendable {
     /// applies to the names of locks and elections. Leases are not namespaced. The returned client is cheap, shares
     /// everything else with this one, and is closed with it. Closing the returned client does nothing.
     public func namespace(_ prefix: some DEngineBytes) -> Client {
-        Client(core, namespace: namespace + prefix.dEngineBytes)
+        Client(core, namespace: (namespace ?? Data()) + prefix.dEngineBytes)
     }
 
     /// Closes the client. It deletes registered keys, and tells the closures of `withLock` and its like to stop: what
@@ -120,7 +116,7 @@ public final class Client: Sendable {
     ///
     /// - Parameter timeout: `nil` means 5 seconds, and zero closes abruptly.
     public func close(within timeout: Duration? = nil) async {
-        guard !isView else { return }
+        guard namespace == nil else { return }
         let inside = Held.enclosing.filter { $0.client.core === core }.map(\.handle)
         await withCheckedContinuation { continuation in
             Thread.detachNewThread {

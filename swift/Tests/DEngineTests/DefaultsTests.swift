@@ -16,6 +16,11 @@ struct DefaultsTests {
         #expect(try await client.count(keys) == 1)
     }
 
+    @Test func aNamespaceWithAnEmptyPrefixDoesNotClearTheStore() async throws {
+        let unset = try Client(callTimeout: .seconds(60)).namespace("")
+        #expect(try await failure { try await unset.txn(then: [], otherwise: [.delete(.all)]) }.kind == .invalidArgument)
+    }
+
     @Test(arguments: [KeyRange.all, .from("m"), .prefix(Data([0xff]))])
     func aDeletionWithoutAnEndStaysInItsNamespace(keys: KeyRange) async throws {
         let client = try makeClient()

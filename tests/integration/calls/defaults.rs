@@ -43,6 +43,18 @@ async fn win(client: &Client, job: &str) -> Box<JobRun> {
 }
 
 #[tokio::test]
+async fn a_namespace_with_an_empty_prefix_does_not_clear_the_store() {
+    let cluster = Cluster::start(1).await;
+    let unset = cluster.client(TIMEOUT).namespace("");
+    unset.put("tenants/7/key", "").await.unwrap();
+    for range in [KeyRange::all(), KeyRange::from("a")] {
+        assert_rejected(unset.delete_range(range.clone()).await, "prefix is empty");
+        assert_rejected(unset.txn(Txn::new().then(Op::delete_range(range))).await, "prefix is empty");
+    }
+    assert_eq!(unset.namespace("tenants/7/").delete_range(KeyRange::all()).await.unwrap().deleted, 1);
+}
+
+#[tokio::test]
 async fn an_empty_prefix_start_or_end_deletes_nothing() {
     let cluster = Cluster::start(1).await;
     let root = cluster.client(TIMEOUT);

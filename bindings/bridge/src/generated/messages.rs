@@ -27,9 +27,9 @@ pub struct Operation {
     /// The same as a W3C `traceparent` header, for hosts that have it as text. It applies if `trace` is not set.
     #[prost(string, tag = "98")]
     pub traceparent: ::prost::alloc::string::String,
-    /// The namespace prefix, which the keys of the request and the response omit. Empty means no namespace.
-    #[prost(bytes = "bytes", tag = "99")]
-    pub namespace: ::prost::bytes::Bytes,
+    /// The namespace prefix, which the keys of the request and the response omit. It may be empty.
+    #[prost(bytes = "bytes", optional, tag = "99")]
+    pub namespace: ::core::option::Option<::prost::bytes::Bytes>,
     /// A request that only a client serves, most of them for resources behind handles.
     #[prost(
         oneof = "operation::ClientRequest",

@@ -32,7 +32,7 @@ pub(crate) async fn ask_until(
     timeout: Option<Duration>,
     cancel: CancellationToken,
 ) -> Reply {
-    let submission = Submission { request: Request::Client(operation), timeout, namespace: Bytes::new(), trace: None };
+    let submission = Submission { request: Request::Client(operation), timeout, namespace: None, trace: None };
     core.call(submission, cancel).await
 }
 

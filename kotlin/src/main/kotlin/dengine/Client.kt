@@ -86,11 +86,11 @@ import kotlin.time.Duration
 @Proxyable
 public class Client private constructor(
     internal val queue: Queue,
-    private val namespace: ByteArray,
-    private val isView: Boolean,
+    /** The prefix of a view, or null in the client that was created. */
+    private val namespace: ByteArray?,
 ) : AutoCloseable {
     /** Creates a client without waiting for a connection; the first request waits. To fail early, use [connect]. */
-    public constructor(options: ClientOptions) : this(Queue(options), ByteArray(0), isView = false)
+    public constructor(options: ClientOptions) : this(Queue(options), namespace = null)
 
     /** Creates a client for the nodes at [endpoints], each `host:port` or a comma-separated list. Default: `D_ENGINE_ENDPOINTS`. */
     public constructor(vararg endpoints: String, configure: ClientOptions.() -> Unit = {}) :
@@ -518,11 +518,13 @@ public class Client private constructor(
      * from every key of a response. It also applies to the names of locks and elections. Leases are not namespaced. The returned
      * client is a cheap view that shares everything else with this client. Closing a view does nothing.
      */
-    public fun namespace(prefix: String): Client = Client(queue, namespace + prefix.encodeToByteArray(), isView = true)
+    public fun namespace(prefix: String): Client = Client(queue, withPrefix(prefix))
+
+    private fun withPrefix(name: String): ByteArray = (namespace ?: ByteArray(0)) + name.encodeToByteArray()
 
     /** Like [shutdown] with its default timeout, but it blocks the thread. An interrupt does not affect it. */
     override fun close() {
-        if (isView) return
+        if (namespace != null) return
         val closing = beginClosing(timeout = null, ownBlocks())
         var isInterrupted = false
         while (true) {
@@ -549,7 +551,7 @@ public class Client private constructor(
      * On a [namespace], it does nothing, and returns false.
      */
     public suspend fun shutdown(timeout: Duration? = null): Boolean {
-        if (isView) return false
+        if (namespace != null) return false
         val blocks = ownBlocks(currentCoroutineContext())
         val closing = beginClosing(timeout, blocks)
         try {
@@ -579,7 +581,7 @@ public class Client private constructor(
     ): T = queue.call(operation, namespace, timeout, request, read, late)
 
     /** The current thread as a holder of the lock [name]. */
-    internal fun holder(name: String): Holder = Holder(Thread.currentThread(), queue, Bytes(namespace + name.encodeToByteArray()))
+    internal fun holder(name: String): Holder = Holder(Thread.currentThread(), queue, Bytes(withPrefix(name)))
 
     /** Opens a resource. */
     internal suspend fun <T> open(
