@@ -5,7 +5,7 @@ pub mod src_client_api_28 {
 use d_engine::prelude::*;
 
 /// Counts how often it was called; the same code in both modes.
-// Upgrade step: Rust: `ClientApi` is gone.
+// Upgrade step: `ClientApi` is gone.
 async fn count(client: &Client) -> Result<u64, Error> {
     loop {
         let before = client.get("calls").await?.into_value();
@@ -36,7 +36,7 @@ use d_engine::prelude::*;
 use std::time::Duration;
 
 /// Retries through elections, and returns an error that does not pass.
-// Upgrade step: Rust: `ClientApi` is gone.
+// Upgrade step: `ClientApi` is gone.
 async fn save(client: &Client) -> Result<(), Error> {
     loop {
         match client.put("limit", "10").await {
@@ -157,7 +157,7 @@ pub fn main() { run(async |client| {
 use d_engine_client::ErrorKind;
 use std::time::Duration;
 
-// Upgrade step: Rust: `close` is graceful, and must be awaited.
+// Upgrade step: `close` is graceful.
 let client = d_engine_client::Client::builder().environment().connect().await?;
 client.put("greeting", "hello").await?;
 assert!(client.close_within(Duration::from_secs(10)).await, "no call was in flight");
@@ -421,7 +421,7 @@ pub fn main() { run(async |client| {
 let uploads = client.semaphore("locks/uploads", 2);
 let first = uploads.clone().acquire().await?;
 let _second = uploads.clone().acquire().await?;
-// Upgrade step: Rust: `try_acquire` is gone.
+// Upgrade step: `lockNow` replaces `tryLock`.
 assert_eq!(uploads.clone().acquire_now().await.unwrap_err().kind(), d_engine_client::ErrorKind::Locked);
 first.release().await?;
 let _third = uploads.acquire_now().await?;
@@ -700,7 +700,7 @@ use super::run;
 pub fn main() { run(async |client| {
 use std::time::Duration;
 
-// Upgrade step: Rust: `put_with_ttl`, `through_outages` and `proclaim_by` are gone from the gRPC client.
+// Upgrade step: Redundant client methods are gone.
 client.put("cache/front-page", "<html>").ttl(Duration::from_millis(200)).await?;
 let mut watch = client.watch("cache/front-page").await?;
 while client.get("cache/front-page").await?.into_value().is_some() {
@@ -756,7 +756,7 @@ use d_engine_client::KeyRange;
 client.put("limits", "10").await?;
 client.put("limits/cpu", "2").await?;
 let limits = client.cache(KeyRange::key("limits")).await?;
-// Upgrade step: Rust: every read of a cache can fail.
+// Upgrade step: Every read of a cache can fail.
 assert_eq!(limits.len()?, 1);
 Ok(()) }) }
 }
@@ -770,7 +770,7 @@ use d_engine_client::KeyRange;
 let services = client.cache(KeyRange::prefix("services/")).await?;
 let written = client.put("services/a", "10.0.0.1:80").await?.header.revision;
 services.wait_for(written).await?;
-// Upgrade step: Rust: every read of a cache can fail.
+// Upgrade step: Every read of a cache can fail.
 assert!(services.get("services/a")?.is_some());
 Ok(()) }) }
 }
@@ -793,7 +793,7 @@ pub mod client_rust_src_watch_lazy_cache_12 {
 use super::run;
 pub fn main() { run(async |client| {
 let settings = client.cache_prefix("settings/").lazy();
-// Upgrade step: Rust: every read of a cache can fail.
+// Upgrade step: Every read of a cache can fail.
 match settings.get("settings/theme") {
     Ok(theme) => println!("the theme is {theme:?}"),
     Err(error) => println!("not ready: {error}"),
