@@ -93,7 +93,7 @@ describe("with one node", () => {
     assert.equal(await client.election("relay").leader(), undefined);
   });
 
-  testProgram("Run a job once", 1, async (file) => {
+  testProgram("Lead", 2, async (file) => {
     await prints(["sending the invoices"])(file);
     await prints(["skipped: taken"])(file);
   });

@@ -70,15 +70,15 @@ impl Watch {
         self
     }
 
-    /// Delivers only puts. Overrides [`deletes_only`](Self::deletes_only).
+    /// Delivers only puts. It cannot be combined with [`deletes_only`](Self::deletes_only).
     pub fn puts_only(mut self) -> Self {
-        (self.create.no_puts, self.create.no_deletes) = (false, true);
+        self.create.no_deletes = true;
         self
     }
 
-    /// Delivers only deletions. Overrides [`puts_only`](Self::puts_only).
+    /// Delivers only deletions.
     pub fn deletes_only(mut self) -> Self {
-        (self.create.no_puts, self.create.no_deletes) = (true, false);
+        self.create.no_puts = true;
         self
     }
 
@@ -120,6 +120,10 @@ impl IntoFuture for Watch {
             let mut create = self.create;
             if create.range.is_none() {
                 return Err(Error::invalid(OPERATION, "the key is empty: a key has at least one byte"));
+            }
+            if create.no_puts && create.no_deletes {
+                let message = "a watch cannot omit both puts and deletions: remove one of the options";
+                return Err(Error::invalid(OPERATION, message));
             }
             create
                 .add_prefix(&self.client.scope().namespace)

@@ -119,7 +119,7 @@ async fn filters_and_previous_values_hold_across_breaks() {
     let filters: [Filter; 3] = [
         (d_engine_client::Watch::previous, |create| create.previous = true),
         (d_engine_client::Watch::puts_only, |create| create.no_deletes = true),
-        (|watch| watch.puts_only().deletes_only(), |create| create.no_puts = true),
+        (d_engine_client::Watch::deletes_only, |create| create.no_puts = true),
     ];
     for (build, filter) in filters {
         nodes[0].set(|script| {

@@ -272,7 +272,7 @@ async fn incomplete_requests_and_lease_reads_at_a_past_revision_are_rejected() {
         assert_eq!((code(one), code(all)), (expected, expected), "revision {revision}");
     }
     let renewed = engine.renew_lease(v1::LeaseRenewRequest::default(), soon()).await;
-    assert_eq!(code(renewed), Some(ErrorCode::InvalidArgument));
+    assert_eq!(code(renewed), Some(ErrorCode::LeaseNotFound));
     let read = engine.lease_time_to_live(v1::LeaseTimeToLiveRequest::default(), soon()).await;
     assert_eq!(code(read), Some(ErrorCode::LeaseNotFound));
     assert_eq!(code(engine.compact(v1::CompactRequest::default(), soon()).await), Some(ErrorCode::InvalidArgument));

@@ -55,6 +55,12 @@ async fn a_namespace_with_an_empty_prefix_does_not_clear_the_store() {
 }
 
 #[tokio::test]
+async fn a_watch_without_puts_and_deletions_is_rejected() {
+    let cluster = Cluster::start(1).await;
+    assert_rejected(cluster.client(TIMEOUT).watch("key").puts_only().deletes_only().await, "omit both");
+}
+
+#[tokio::test]
 async fn an_empty_prefix_start_or_end_deletes_nothing() {
     let cluster = Cluster::start(1).await;
     let root = cluster.client(TIMEOUT);

@@ -381,11 +381,6 @@ impl Handles {
         create: OpenWatch,
         timeout: Option<Duration>,
     ) -> Result<ClientReply, ResourceError> {
-        if create.no_puts && create.no_deletes {
-            return Err(ResourceError::Invalid(
-                "a watch cannot omit both puts and deletions: remove one of the options",
-            ));
-        }
         let mut watch = client.watch_range(interval(create.range.unwrap_or_default()));
         if create.from_revision != 0 {
             watch = watch.from(Revision(create.from_revision));

@@ -246,9 +246,10 @@ mod tests {
     #[test]
     fn a_ready_member_with_an_alarm_is_not_called_healthy() {
         use d_engine_proto::v1;
-        let (role, alarm) = (v1::NodeRole::Leader.into(), "storage quota exceeded".to_owned());
-        let status = v1::StatusResponse { role, alarm, ready: true, ..Default::default() };
-        let node = Node { id: None, address: String::new(), status: Ok(status.into()), load: None };
+        let status = v1::StatusResponse { role: v1::NodeRole::Leader.into(), ready: true, ..Default::default() };
+        let alarms = vec![v1::Alarm { message: "storage quota exceeded".to_owned(), ..Default::default() }];
+        let load = Some(Box::new(v1::NodeLoad { alarms, ..Default::default() }));
+        let node = Node { id: None, address: String::new(), status: Ok(status.into()), load };
         let nodes = vec![MemberState { node, member: None, lag: 0, unreachable_since: None }];
         let snapshot = ClusterSnapshot { nodes, ..ClusterSnapshot::default() };
         for shown in [summary(&snapshot), table(&snapshot)].map(Markup::into_string) {
