@@ -15,6 +15,7 @@ function statements(file: string): string[] {
 
 /** The statements that declare `name` in a file, and the file that has them: it follows imports and re-exports. */
 function declarations(file: string, name: string): { file: string; found: string[] } {
+  if (name.startsWith("pb.")) return declarations(join(__dirname, "dist/generated/messages"), name.slice(3));
   const declares = new RegExp(`^(export )?(declare )?(abstract )?(class|interface|type|const|function) ${name}\\b`);
   const takes = new RegExp(`^(?:import|export) (?:type )?{[^}]*\\b${name}\\b[^}]*} from "(\\..*)\\.js"`);
   const source = statements(file).find((statement) => takes.test(statement));
@@ -40,7 +41,7 @@ function uses(from: string, name: string): string[] {
     const [head = "", ...members] = statement.split(/\n {4}(?=[^ }])/);
     if (/^[\w ]*function /.test(head)) return calls(statement.slice(statement.indexOf(name) + name.length));
     const strings = /^[\w ]*type /.test(head) ? (head.match(/"[^"]*"/g) ?? []) : [];
-    const bases = / extends ([\w, ]+?)(<\w+>)?( implements .*)? {$/.exec(head)?.[1]?.split(", ") ?? [];
+    const bases = / extends ([\w., ]+?)(<\w+>)?( implements .*)? {$/.exec(head)?.[1]?.split(", ") ?? [];
     const own = members.flatMap((member) => {
       const [, place = "", key, rest = ""] =
         /^(static )?(?:readonly |get )?(?!private |protected )(\w+|\[[\w.]+\])([^ ].*)/s.exec(member) ?? [];

@@ -89,7 +89,7 @@ class KeysTest {
             val nested = Operation.txn(then = listOf(Operation.deleteRange(Keys.from("c")), Operation.deleteRange(unset)))
             assertEquals(ErrorKind.INVALID_ARGUMENT, assertThrows<DEngineException> { client.txn(then = listOf(nested)) }.kind)
         }
-        assertEquals(ErrorKind.INVALID_ARGUMENT, assertThrows<DEngineException> { client.namespace("").deleteRange(Keys.all()) }.kind)
+        assertEquals(ErrorKind.INVALID_ARGUMENT, assertThrows<DEngineException> { shared.namespace("").deleteRange(Keys.all()) }.kind)
         assertEquals(listOf(1L, 2L, 1L), listOf(Keys.prefix(last), Keys.from("b"), Keys.all()).map { client.deleteRange(it).deleted })
     }
 
