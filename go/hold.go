@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"sync"
+	"sync/atomic"
 	"time"
 )
 
@@ -49,6 +50,8 @@ type held struct {
 	// The key of the holder of a lock or a leadership, which the token's revision has created.
 	key  string
 	lost chan struct{}
+	// Whether work is running under it, in Do or Lead.
+	hasBlock atomic.Bool
 
 	ending sync.Once
 	mu     sync.Mutex

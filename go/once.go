@@ -106,7 +106,8 @@ func (c *Client) Once(ctx context.Context, name string, scheduled time.Time, opt
 // Finish records that the run has succeeded or, unless failure is nil, has failed, and releases it. It does so even if
 // the context has ended. Only the first call records. It fails with ErrLeaseNotFound if the run had been lost. After any
 // error, the run is no longer held.
-// With takeover, the default timeout is an hour. After a timeout, the client keeps trying to record the result.
+//
+// It waits as long as any request does. After a timeout, the client keeps trying to record the result until it is closed.
 func (r *JobRun) Finish(ctx context.Context, failure error) error {
 	// The context may be that of the run, which ends as soon as the library has the request.
 	if ctx.Err() != nil {

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"time"
 )
 
 // Do runs work under the lock, and then releases it, also after a panic. The context of the work ends when the lock is
@@ -13,7 +14,7 @@ import (
 //
 // Do returns the error of the work. If the lock was lost, the error matches ErrLeaseNotFound, too. So does that of work
 // which a closing client has interrupted, while work that finishes under its lock succeeds. Work does not begin after a
-// loss.
+// loss. While the work runs, another call of Do fails with ErrFailedPrecondition: acquire the lock for each piece of work.
 func (l *Lock) Do(ctx context.Context, work func(context.Context) error) error {
 	return l.held.do(ctx, work)
 }
@@ -30,6 +31,9 @@ func (l *KeptLease) Do(ctx context.Context, work func(context.Context) error) er
 
 // Do runs the job as [Lock.Do] does, and records its result. It also fails if a success cannot be recorded. A panic
 // abandons the run. So does work that returns the cancellation of ctx, or an error after the client has begun to close.
+//
+// With [WithTakeover], Do waits up to an hour for the cluster to record the result, but only for [Config.CallTimeout] once
+// ctx has ended. The client then keeps trying until it is closed.
 func (r *JobRun) Do(ctx context.Context, work func(context.Context) error) error {
 	return r.held.do(ctx, work)
 }
@@ -56,14 +60,14 @@ func (h *held) do(ctx context.Context, work func(context.Context) error) error {
 // Runs work, and tells the library how it has ended. The library releases, and decides what the block reports. The
 // candidate is 0 unless the block is one of its terms.
 func (h *held) runBlock(ctx context.Context, candidate handle, work func(context.Context) (workEnd, error)) (decided verdict, failure error) {
+	// Two blocks would not exclude each other, and the first to end would release the lock under the other.
+	if h.hasBlock.Swap(true) {
+		return verdict{}, notSent(ErrFailedPrecondition,
+			"work is already running under this lock, leadership, lease or run, and releases it at its end: acquire one for each call of Do")
+	}
+	defer h.hasBlock.Store(false)
 	request := endBlockRequest{block: h.handle, end: workEndCancelled, candidate: candidate}
-	defer func() {
-		if h.client.wait(context.Background(), operationEndBlock, request, &decided) != nil {
-			// The work has outlived its client.
-			decided = h.native.endBlock(request)
-		}
-		h.ask()
-	}()
+	defer func() { decided = h.endBlock(ctx, request) }()
 	if failure = h.native.beginWork(); failure != nil {
 		return
 	}
@@ -73,6 +77,25 @@ func (h *held) runBlock(ctx context.Context, candidate handle, work func(context
 		request.failure = failure.Error()
 	}
 	return
+}
+
+// Waits for the verdict. Once ctx has ended, the release gets the call timeout, and then continues in the background.
+func (h *held) endBlock(ctx context.Context, request endBlockRequest) (decided verdict) {
+	defer h.ask()
+	waiting, stop := context.WithCancel(context.Background())
+	defer stop()
+	defer context.AfterFunc(ctx, func() {
+		select {
+		case <-time.After(h.client.callTimeout):
+			stop()
+		case <-waiting.Done():
+		}
+	})()
+	if h.client.wait(waiting, operationEndBlock, request, &decided) != nil {
+		// The work has outlived its client.
+		return h.native.endBlock(request)
+	}
+	return decided
 }
 
 // How the work of a block has ended.
