@@ -4,7 +4,7 @@ import type { Buffer } from "node:buffer";
 import { type DEngineError, failed, invalid } from "./error.js";
 import * as pb from "./generated/messages.js";
 import { bounds, type Keys } from "./keys.js";
-import { checked } from "./names.js";
+import { checked, unlessIndex } from "./names.js";
 import type { CacheState } from "./native.js";
 import type { CallOptions } from "./options.js";
 import { decode, decodeError, done } from "./queue.js";
@@ -35,7 +35,9 @@ export class Cache implements AsyncDisposable {
   }
 
   /** The key with its value, if it exists. */
-  get(key: Bytes): pb.KeyValue | undefined {
+  get(key: Bytes): pb.KeyValue | undefined;
+  get(key: Bytes, options?: object): pb.KeyValue | undefined {
+    if (options !== undefined) checked(unlessIndex(options), "this method");
     return keysOf(this.#resource.native.cacheGet(this.#resource.handle, toBuffer(key, "key")))[0];
   }
 

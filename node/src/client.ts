@@ -5,7 +5,7 @@ import { Cache, type CacheOptions } from "./cache.js";
 import { Election } from "./election.js";
 import { invalid, removed } from "./error.js";
 import * as pb from "./generated/messages.js";
-import { claim, KeptLease, Lock, type LockOptions, type Work } from "./held.js";
+import { checkWork, claim, KeptLease, Lock, type LockOptions, type Work } from "./held.js";
 import { bounds, followedBounds, type Keys } from "./keys.js";
 import { checked } from "./names.js";
 import type { Stats } from "./native.js";
@@ -284,6 +284,7 @@ export class Client implements AsyncDisposable {
 
   /** Keeps a new lease alive while `work` runs, and then revokes it. It fails as `withLock` does. */
   async withLease<T>(ttlMs: number, work: Work<KeptLease, T>, options: LeaseOptions = {}): Promise<T> {
+    checkWork(work);
     return await (await this.keepLease(ttlMs, options)).runBlock(work);
   }
 
@@ -322,6 +323,7 @@ export class Client implements AsyncDisposable {
    * Closing the client also aborts the signal. Work that then returns succeeds, because the lock was held to its end.
    */
   async withLock<T>(name: Bytes, work: Work<Lock, T>, options: LockOptions = {}): Promise<T> {
+    checkWork(work);
     return await (await this.lock(name, options)).runBlock(work);
   }
 
@@ -369,13 +371,15 @@ export class Client implements AsyncDisposable {
    * A view that adds `prefix` to every key and to the names of locks and elections, and strips it from responses. It
    * shares everything else with this client, and ends with it. Closing the view does nothing.
    */
-  namespace(prefix: Bytes): Client {
+  namespace(prefix: Bytes): Client;
+  namespace(prefix: Bytes, options: object = {}): Client {
+    checked(options, "this method");
     const { queue, namespace = EMPTY } = this.#scope;
     return new Client(new Scope(queue, Buffer.concat([namespace, toBuffer(prefix, "prefix")])));
   }
 
   /**
-   * Closes the client, and returns whether everything finished in time. On a `namespace`, it does nothing.
+   * Closes the client, and returns whether everything finished in time. On a `namespace`, it does nothing, and returns false.
    *
    * 1. Registered keys are deleted.
    * 2. Everything that the client holds is lost, and its `signal` aborts. No successor starts yet.
@@ -386,7 +390,7 @@ export class Client implements AsyncDisposable {
    */
   async close(options: Pick<CallOptions, "timeoutMs"> = {}): Promise<boolean> {
     const { timeoutMs } = checked(options, "close");
-    if (this.#scope.namespace !== undefined) return true;
+    if (this.#scope.namespace !== undefined) return false;
     return await this.#scope.queue.close(timeoutMs === undefined ? undefined : Math.max(timeoutMs, 0));
   }
 

@@ -1,9 +1,9 @@
 /** Leader election. */
 
 import type { Buffer } from "node:buffer";
-import { type DEngineError, invalid, removed } from "./error.js";
+import { type DEngineError, removed } from "./error.js";
 import * as pb from "./generated/messages.js";
-import { type CampaignOptions, claim, FencingToken, Lock, type Work } from "./held.js";
+import { type CampaignOptions, checkWork, claim, FencingToken, Lock, type Work } from "./held.js";
 import { stoppable } from "./iteration.js";
 import { checked } from "./names.js";
 import type { CallOptions } from "./options.js";
@@ -63,8 +63,7 @@ export class Election {
     work: Work<Leadership, T>,
     options: KeepLeadingOptions = {},
   ): Promise<T | undefined> {
-    // It would count as a failure of the work, and be retried forever.
-    if (typeof work !== "function") throw invalid("work", "a function", work);
+    checkWork(work);
     const { signal, ttlMs } = checked(options, "keepLeading");
     let candidate: Resource | undefined;
     try {
@@ -87,6 +86,7 @@ export class Election {
    * the leadership was lost. `keepLeading` campaigns again instead.
    */
   async withLeadership<T>(value: Bytes, work: Work<Leadership, T>, options: CampaignOptions = {}): Promise<T> {
+    checkWork(work);
     return await (await this.campaign(value, options)).runBlock(work);
   }
 

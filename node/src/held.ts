@@ -1,5 +1,6 @@
 /** What a process holds until it releases it: a kept lease, a lock, a leadership or the run of a job. */
 
+import { isGeneratorFunction } from "node:util/types";
 import { inBlock } from "./blocks.js";
 import { cancelled, DEngineError, describe, failed, invalid } from "./error.js";
 import * as pb from "./generated/messages.js";
@@ -87,6 +88,12 @@ export class FencingToken {
 
 /** Work that runs while something is held. It should stop when the `signal` of its argument aborts. */
 export type Work<H, T> = (held: H) => T | PromiseLike<T>;
+
+/** Rejects work that cannot run in a block. The body of a generator would run only after the release. */
+export function checkWork(work: unknown): void {
+  if (typeof work !== "function" || isGeneratorFunction(work))
+    throw invalid("work", "a function, and no generator", work);
+}
 
 /** How the work of a block has ended. */
 type Ending<T> =
@@ -247,6 +254,8 @@ export class Leased {
 
 /** A kept lease, a lock or a leadership, which `release` or `await using` ends. */
 export class Held extends Leased implements AsyncDisposable {
+  #isDisposed = false;
+
   /**
    * Releases a lock, resigns a leadership or revokes a lease, and returns once other clients can take over. It fails with
    * `LeaseNotFound` if this was lost, but not if a closing client has only told its work to stop. The default timeout is 5
@@ -260,16 +269,31 @@ export class Held extends Leased implements AsyncDisposable {
   /**
    * Releases this at the end of an `await using` block. It fails with `LeaseNotFound` if this was lost. It does not fail
    * if no node is reachable: the lease then expires. Closing the client waits for that block.
+   *
+   * This is one acquisition, for one block. A block cannot begin after a release. If blocks share this, the first
+   * one to end releases it, and the others fail with `Closed`.
    */
   get [Symbol.asyncDispose](): () => Promise<void> {
     // `await using` reads this property when its scope begins, and gives no other sign of that.
+    if (this.state === "released") throw alreadyUsed("notApplied");
+    // After a loss, the signal has aborted, and the end of the scope fails.
     this.beginWork();
     return async () => {
+      // A second read of the property is no error, because libraries test for the method before they call it.
+      if (this.#isDisposed) throw alreadyUsed("unknown");
+      this.#isDisposed = true;
       // It does not tell how its scope has ended either, and keeps an error of the scope by itself.
       const { error } = await this.endBlock({ end: "returned", result: undefined });
       if (error !== undefined) throw failed(error);
     };
   }
+}
+
+function alreadyUsed(outcome: pb.Outcome): DEngineError {
+  const message =
+    "the lock, leadership or lease is one acquisition, and was already released: " +
+    "call `lock`, `campaign` or `keepLease` for each `await using`, or use `withLock`";
+  return new DEngineError("Closed", outcome, message);
 }
 
 /** The error for the work under a lock that was lost or released. The client cannot know the outcome of that work. */

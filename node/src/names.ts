@@ -42,6 +42,15 @@ const NAMES = {
   "a deletion in a transaction": ["returnPrevious"],
   "an increment in a transaction": INCREMENT,
   "a range in a transaction": RANGE,
+  // What `Condition` and `Operation` return. An application may write these objects itself, or add to them.
+  "a condition": ["key", "relation", "value", "version", "createRevision", "modRevision", "lease"],
+  "an operation": ["put", "get", "range", "delete", "deleteRange", "increment", "txn"],
+  "the operation put": ["key", "value", ...PUT],
+  "the operation get": ["key"],
+  "the operation range": ["range", "limit", "order", "keysOnly", "countOnly"],
+  "the operation delete": ["key", "returnPrevious"],
+  "the operation deleteRange": ["range", "returnPrevious"],
+  "the operation increment": ["key", "delta", ...INCREMENT],
   OnceCoordinator: ["logger", "getTasks", ...ONCE],
   "a test cluster": ["nodes", "serverArguments"],
 } satisfies Record<string, readonly string[]>;
@@ -58,7 +67,11 @@ export function checked<T extends object>(options: T, subject: keyof typeof NAME
     const message = `${subject} has no option ${JSON.stringify(name)}; it has ${known.join(", ") || "none"}`;
     throw new DEngineError("InvalidArgument", "notApplied", message);
   }
-  const { timeoutMs, signal } = options as CallOptions;
+  const { timeoutMs, signal, descending, lazy } = options as CallOptions & { descending?: unknown; lazy?: unknown };
+  // The writer checks the other flags.
+  if (descending !== undefined && typeof descending !== "boolean")
+    throw invalid("descending", "true or false", descending);
+  if (lazy !== undefined && typeof lazy !== "boolean") throw invalid("lazy", "true or false", lazy);
   if (timeoutMs !== undefined) duration(timeoutMs, "timeoutMs");
   // Not `instanceof`, since test runners and polyfills have classes of their own.
   if (signal !== undefined && (typeof signal?.aborted !== "boolean" || typeof signal.addEventListener !== "function")) {

@@ -1,8 +1,8 @@
 /** Scheduled jobs that run once, although several replicas start them. */
 
-import { describe, invalid, removed } from "./error.js";
+import { DEngineError, describe, invalid, removed } from "./error.js";
 import * as pb from "./generated/messages.js";
-import { FencingToken, Leased, type Work } from "./held.js";
+import { checkWork, FencingToken, Leased, type Work } from "./held.js";
 import { checked } from "./names.js";
 import { type CallOptions, whole } from "./options.js";
 import type { Resource, Scope } from "./scope.js";
@@ -70,6 +70,7 @@ export class JobRun extends Leased {
   /** Holds while this is held. With it, a transaction in the same namespace rejects the writes of a lost run. */
   readonly stillHeld: Condition;
   readonly #handle: number;
+  #isExecuted = false;
   #isFinished = false;
 
   /** @internal */
@@ -83,11 +84,19 @@ export class JobRun extends Leased {
 
   /**
    * Runs `work`, and finishes the run with its result. If the run is lost meanwhile, its `signal` aborts, and this fails
-   * with `LeaseNotFound` once the work has ended. It also fails if a success could not be recorded.
+   * with `LeaseNotFound` once the work has ended. It also fails if a success could not be recorded. A run can be
+   * executed only once.
    */
   execute<T>(work: Work<JobRun, T>): Promise<T>;
   async execute<T>(work: Work<JobRun, T>, options: object = {}): Promise<T> {
     checked(options, "this method");
+    checkWork(work);
+    // The first work to end would release the run under the other.
+    if (this.#isExecuted) {
+      const message = "the run was already executed: call `once` for each run, and retry inside the work";
+      throw new DEngineError("Closed", "notApplied", message);
+    }
+    this.#isExecuted = true;
     const result = await this.runBlock(work);
     this.#isFinished = true;
     return result;
@@ -95,17 +104,18 @@ export class JobRun extends Leased {
 
   /**
    * Records that the run has succeeded, and releases it. Only the first call records. It fails with `LeaseNotFound` if the
-   * run was lost. After any error but `InvalidArgument`, the run is no longer held.
+   * run was lost. After an error of the request, the run is no longer held.
    * With takeover, the default timeout is an hour. After a timeout, the client keeps trying to record the result.
    */
   finish(options?: CallOptions): Promise<void>;
   /**
    * The same for a run that has failed with `error`, unless that is `undefined` or `null`. A plain object counts as the
-   * error only if `options` follow.
+   * error only if `options` follow. Alone, one with other properties than the options abandons the run, and throws.
    */
   finish(error: unknown, options?: CallOptions): Promise<void>;
   async finish(first?: unknown, second?: CallOptions): Promise<void> {
-    const [error, options = {}] = second === undefined && isPlainObject(first) ? [undefined, first] : [first, second];
+    const isOptions = second === undefined && isPlainObject(first);
+    const [error, options = {}] = isOptions ? [undefined, this.#loneOptions(first)] : [first, second];
     checked(options, "finish");
     if (this.#isFinished) return;
     const failed = error !== undefined && error !== null;
@@ -130,6 +140,17 @@ export class JobRun extends Leased {
   /** @internal */
   get [Symbol.asyncDispose](): never {
     throw this.#misused("`await using` for the run of a job");
+  }
+
+  /** The only argument of `finish` may also be what the work has thrown, and then the caller will not try again. */
+  #loneOptions(options: object): CallOptions {
+    try {
+      return checked(options, "finish");
+    } catch (error) {
+      if (!this.#isExecuted) this.endInBackground();
+      const message = `${(error as Error).message}; to record an object as the failure, call \`finish(object, {})\``;
+      throw new DEngineError("InvalidArgument", "notApplied", message);
+    }
   }
 
   /** The caller will not end this run in another way, and it would block all later runs for as long as the process lives. */

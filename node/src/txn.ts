@@ -132,7 +132,10 @@ export const Operation = {
     increment: requestFor.increment(key, delta, checked(options, "an increment in a transaction")),
   }),
   /** A nested transaction, up to eight levels deep. */
-  txn: (txn: Txn): { txn: pb.TxnRequest } => ({ txn }),
+  txn: ((txn: Txn, options: object = {}) => {
+    checked(unlessIndex(options), "this method");
+    return { txn };
+  }) as (txn: Txn) => { txn: pb.TxnRequest },
 };
 
 /** Rejects the mistakes that would encode as a valid transaction with another meaning. The writer finds the others. */
@@ -142,10 +145,16 @@ export function checkTxn(outermost: Txn): void {
   for (const txn of all) {
     // With a misspelled `compare`, the writes would be unconditional.
     checked(txn, "a transaction");
+    for (const condition of [txn.compare].flat()) if (condition) checked(condition, "a condition");
     for (const operation of [txn.then, txn.otherwise].flat()) {
-      if (operation?.txn !== undefined) all.add(operation.txn);
+      if (!operation) continue;
+      for (const kind of Object.keys(checked(operation, "an operation")) as (keyof Operation)[]) {
+        const request = operation[kind];
+        if (request && kind !== "txn") checked(request, `the operation ${kind}`);
+      }
+      if (operation.txn !== undefined) all.add(operation.txn);
       // To the servers, a missing range means every key.
-      const ranged = operation?.deleteRange ?? operation?.range;
+      const ranged = operation.deleteRange ?? operation.range;
       if (ranged !== undefined && ranged?.range === undefined) {
         throw invalid("the range of an operation", "set by Operation.range or Operation.deleteRange", undefined);
       }

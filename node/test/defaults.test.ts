@@ -85,7 +85,7 @@ describe("with one node", () => {
     for (const prefix of ["", "view/"]) {
       const view = client.namespace(prefix);
       await using lock = await view.lock("kept", { ttlMs });
-      await view.close();
+      assert.equal(await view.close(), false);
       await view[Symbol.asyncDispose]();
       assert.ok((await view.txn({ compare: [lock.stillHeld] })).succeeded);
     }
@@ -157,12 +157,73 @@ describe("with one node", () => {
       [(run) => run.finish({ status: 500 }, { timeoutMs }), "failed", "{ status: 500 }"],
       [(run) => assert.rejects(run.execute(() => Promise.reject({ timeoutMs: 1 }))), "failed", "{ timeoutMs: 1 }"],
       [(run) => assert.rejects(run.execute(() => Promise.reject())), "failed", "undefined"],
-      [(run) => assert.rejects(run.finish({ timeout: 1 }), invalid).then(() => run.finish()), "succeeded", ""],
+      [
+        (run) => assert.rejects(run.finish(null, untyped({ timeout: 1 })), invalid).then(() => run.finish()),
+        "succeeded",
+        "",
+      ],
     ];
     for (const [index, [end, ...expected]] of cases.entries()) {
       await end(await won(client, `job${index}`));
       const { record } = await client.once(`job${index}`, scheduled);
       assert.deepEqual([record.status, record.error], expected, `${end}`);
+    }
+  });
+
+  test("finish with a thrown plain object names the remedy, and does not block its job", async () => {
+    const client = cluster.client();
+    const run = await won(client, "report");
+    await assert.rejects(run.finish({ status: 500 }), { ...invalid, message: /`finish\(object, \{\}\)`/ });
+    assert.equal((await won(client, "report")).record.attempt, 2);
+  });
+
+  test("a run is executed only once", async () => {
+    const run = await won(cluster.client(), "report");
+    await run.execute(async () => {
+      await assert.rejects(run.execute(assert.fail as never), { code: "Closed", message: /`once` for each run/ });
+      assert.ok(run.isHeld);
+    });
+  });
+
+  test("await using does not begin with a released lock", async () => {
+    const released = await cluster.client().lock("job", { ttlMs });
+    await released.release();
+    const scope = async (): Promise<void> => {
+      await using _ = released;
+      assert.fail("the block has run");
+    };
+    await assert.rejects(scope, { code: "Closed", outcome: "notApplied", message: /`withLock`/ });
+  });
+
+  test("a scope fails if another one has released their shared lock", async () => {
+    const shared = await cluster.client().lock("job", { ttlMs });
+    const scope = async (work: () => unknown): Promise<void> => {
+      await using _ = shared;
+      await work();
+    };
+    await assert.rejects(
+      scope(() => scope(() => {})),
+      { code: "Closed", outcome: "unknown" },
+    );
+  });
+
+  test("a library may test for the dispose method before it calls it", async () => {
+    const lock = await cluster.client().lock("job", { ttlMs });
+    if (typeof lock[Symbol.asyncDispose] === "function") await lock[Symbol.asyncDispose]();
+    assert.equal(lock.state, "released");
+  });
+
+  test("a generator is rejected as work, because it would run after the release", async () => {
+    const client = cluster.client();
+    async function* work(): AsyncGenerator<never> {}
+    for (const block of [
+      () => client.withLock("lock", work),
+      () => client.withLease(ttlMs, work),
+      () => client.election("election").withLeadership("", work),
+      () => client.election("election").keepLeading("", work),
+      async () => (await won(client, "job")).execute(work),
+    ]) {
+      await assert.rejects(block, invalid, `${block}`);
     }
   });
 
@@ -222,6 +283,12 @@ describe("with one node", () => {
       async () => Reflect.apply(client.election, client, ["job", { ttlMs }]),
       async () => Reflect.apply(cache.range, cache, [{ all: true }, { limit: 1 }]),
       async () => Reflect.apply(Operation.get, undefined, ["key", { revision: 1n }]),
+      async () => Reflect.apply(cache.get, cache, ["a", { revision: 1n }]),
+      async () => Reflect.apply(client.namespace, client, ["a", { readOnly: true }]),
+      async () => Reflect.apply(Operation.txn, undefined, [{}, { revision: 1n }]),
+      () => client.txn({ then: [untyped({ put: { key: "key", value: "", ttl: 1000 } })] }),
+      () => client.txn({ then: [untyped({ ...Operation.delete("a"), dryRun: true })] }),
+      () => client.txn({ compare: [untyped({ key: "a", op: "greater", version: 0n })] }),
       async () => Operation.put("key", "", untyped({ ttl: 1000 })),
       async () => Operation.range({ all: true }, untyped({ revision: 1n })),
       async () => new OnceCoordinator(client, untyped({ noOverlap: true })),
@@ -229,6 +296,8 @@ describe("with one node", () => {
       await assert.rejects(request, { ...invalid, message: /has no option/ }, `${request}`);
     }
     assert.throws(() => Operation.put("key", "", untyped(1000)), invalid);
+    await assert.rejects(client.rangePage({ all: true }, untyped({ descending: "false" })), invalid);
+    await assert.rejects(client.cache("a", untyped({ lazy: "false" })), invalid);
     await assert.rejects(client.lock("job", { label: "one", value: "other" }), invalid);
     assert.equal(keysOf((await client.rangePage({ all: true })).kvs), "a");
     await client.txn({ then: [...["a"].map(Operation.get), ...["a"].map<Operation>(untyped(Operation.delete))] });
