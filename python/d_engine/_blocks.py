@@ -2,8 +2,8 @@
 
 import inspect
 from abc import ABC, abstractmethod
-from collections.abc import Callable
-from contextlib import AbstractContextManager
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from functools import wraps
 from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar
 
@@ -11,6 +11,9 @@ from d_engine._entered import callers, is_held_by
 
 P = ParamSpec("P")
 T = TypeVar("T")
+
+_ONLY_PLAIN = "this decorates only plain functions: use d_engine.aio for async, `with` in a generator"
+_RUN_LATER = (Iterator, AsyncIterator, AbstractContextManager, AbstractAsyncContextManager)
 
 
 def is_plain_function(function: object) -> bool:
@@ -29,6 +32,15 @@ def check_deadlock(lock_id: tuple[int, bytes]) -> None:
         )
 
 
+def _reject_unstarted(result: object, hides_generator: bool) -> None:
+    """Rejects a result whose work would run only after the release."""
+    if inspect.iscoroutine(result):
+        result.close()
+        raise TypeError(_ONLY_PLAIN)
+    if hides_generator and isinstance(result, _RUN_LATER):
+        raise TypeError(_ONLY_PLAIN)
+
+
 class Decorator:
     """Makes each call of a function run in a `with` block of what `acquire` returns."""
 
@@ -37,12 +49,17 @@ class Decorator:
 
     def __call__(self, function: Callable[P, T]) -> Callable[P, T]:
         if not is_plain_function(function):
-            raise TypeError("this decorates only plain functions: use d_engine.aio for async, `with` in a generator")
+            raise TypeError(_ONLY_PLAIN)
+        # Another decorator may hide a generator. Only the result shows whether that decorator runs it to its end.
+        inner = inspect.unwrap(function)
+        hides_generator = inspect.isgeneratorfunction(inner) or inspect.isasyncgenfunction(inner)
 
         @wraps(function)
         def holding(*args: P.args, **kwargs: P.kwargs) -> T:
             with self._acquire():
-                return function(*args, **kwargs)
+                result = function(*args, **kwargs)
+            _reject_unstarted(result, hides_generator)
+            return result
 
         return holding
 

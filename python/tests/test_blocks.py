@@ -5,6 +5,7 @@ import threading
 from collections.abc import AsyncIterator, Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, contextmanager, nullcontext, suppress
+from functools import wraps
 from typing import Any
 
 import pytest
@@ -47,6 +48,22 @@ def test_locked_admits_as_many_threads_as_permits(client: d_engine.Client) -> No
     with ThreadPoolExecutor(6) as threads:
         list(threads.map(work, range(6)))
     assert (is_full, client.count()) == ([True, True], 0)
+
+
+def test_locked_rejects_wrapped_work_that_would_run_after_the_release(client: d_engine.Client) -> None:
+    def generator() -> Iterator[int]:
+        yield 1
+
+    async def coroutine() -> int:
+        return 1
+
+    def locked(function: Callable[[], Any], finish: Callable[[Any], Any] = lambda result: result) -> Any:
+        return client.locked("job", ttl=TTL)(wraps(function)(lambda: finish(function())))()
+
+    for function in (generator, coroutine, contextmanager(generator)):
+        with pytest.raises(TypeError, match="only plain functions"):
+            locked(function)
+    assert (locked(generator, list), locked(coroutine, asyncio.run), client.count()) == ([1], 1, 0)
 
 
 @pytest.mark.parametrize("call", ACQUIRE)
@@ -245,7 +262,7 @@ def test_block_that_goes_on_after_closing_its_client_is_cancelled_when_its_lock_
 def test_closing_a_namespace_leaves_the_client_open(whole: d_engine.Client, prefix: str) -> None:
     with whole.lock(prefix, ttl=TTL) as guard:
         with whole.namespace(prefix) as view:
-            assert view.close()
+            assert view.close() is False
         whole.namespace("").close()
         assert guard.is_held
         view.put("still", "open")
@@ -253,7 +270,7 @@ def test_closing_a_namespace_leaves_the_client_open(whole: d_engine.Client, pref
     async def test(client: aio.Client) -> None:
         async with client.lock("job", ttl=TTL) as guard:
             async with client.namespace("inner/") as view:
-                assert await view.close()
+                assert await view.close() is False
             assert await client.txn(when=[guard.still_held])
 
     run(prefix, test)

@@ -151,7 +151,7 @@ class Client:
         return self._native.stats()
 
     def close(self, *, timeout: Duration | None = None) -> bool:
-        """Closes the client, and with it all of its namespaces. On a namespace, it does nothing.
+        """Closes the client, and with it all of its namespaces. On a namespace, it does nothing and returns false.
 
         1. Registered keys are deleted.
         2. Everything that the client holds reports a loss, which tells its `with` block to stop, and cancels it in
@@ -165,7 +165,7 @@ class Client:
         Closing the client in a forked child does not affect the parent.
         """
         if self._is_namespace:
-            return True
+            return False
         ended = self._calls.close(timeout, enclosing_blocks())
         _log.join_closed()
         return ended
