@@ -75,8 +75,9 @@ type RangeResult struct {
 // into the response, which has room for about a megabyte. The transaction and its other results are valid even then.
 func (r *RangeResult) KVs() ([]*KeyValue, error) {
 	if r.More && len(r.kvs) == 0 {
-		return nil, notSent(ErrInvalidArgument, "the range does not fit into the response of the transaction, whose other "+
-			"results are valid: set a smaller limit, or read the range outside the transaction, at its revision")
+		message := "the range does not fit into the response of the transaction, whose other results are valid: " +
+			"set a smaller limit, or read the range outside the transaction, at its revision"
+		return nil, &Error{Code: ErrInvalidArgument, Outcome: Applied, Message: message}
 	}
 	return r.kvs, nil
 }

@@ -96,7 +96,7 @@ pub use requests::{
 };
 pub use requests::{Increment, IncrementResponse};
 #[doc(hidden)]
-pub use requests::{Paging, RANGE_CUT_SHORT};
+pub use requests::Paging;
 pub use types::{
     Consistency, Error, ErrorKind, Header, HoldState, IntoBytes, KeyRange, KeyValue, Leader, LeaseState, LossReason,
     Member, MemberRole, Members, NodeRole, NodeStatus, Outcome, WatchEvent, WatchEvents, WatchUpdate,

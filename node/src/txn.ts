@@ -179,5 +179,5 @@ function cutShort(): never {
   const message =
     "the range does not fit into the response of the transaction, whose other results are valid: " +
     "set a smaller limit, or read the range outside the transaction, at its revision";
-  throw new DEngineError("InvalidArgument", "notApplied", message);
+  throw new DEngineError("InvalidArgument", "applied", message);
 }

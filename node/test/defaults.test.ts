@@ -101,7 +101,7 @@ describe("with one node", () => {
     const nested = Operation.txn({ then: [Operation.range(all)] });
     const { results } = await client.txn({ then: [Operation.range(all, { limit: 1 }), nested] });
     assert.equal(keysOf(results[0]?.range?.kvs), "a");
-    assert.throws(() => results[1]?.txn?.results[0]?.range?.kvs, invalid);
+    assert.throws(() => results[1]?.txn?.results[0]?.range?.kvs, { ...invalid, outcome: "applied" });
   });
 
   test("a cursor leads through the pages of one revision", async () => {

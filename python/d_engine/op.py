@@ -101,10 +101,15 @@ def delete(key: Data, *, return_previous: bool = False) -> "_native.Request[Dele
 
 
 def delete_range(
-    *, prefix: Data | None = None, between: Between | None = None, all: bool = False, return_previous: bool = False
+    *,
+    prefix: Data | None = None,
+    between: Between | None = None,
+    from_key: Data | None = None,
+    all: bool = False,
+    return_previous: bool = False,
 ) -> "_native.Request[DeleteRangeResponse]":
     """Deletes a range of keys, or with `all=True` every key, as `Client.delete_range` does."""
-    return _native.delete_range(prefix, between, all, return_previous)
+    return _native.delete_range(prefix, between, from_key, all, return_previous)
 
 
 def increment(

@@ -151,14 +151,15 @@ def test_numbers_and_pointers_are_not_stored_as_memory(client: d_engine.Client) 
 
 def test_empty_prefix_or_bound_deletes_nothing(client: d_engine.Client) -> None:
     client.put("z", "kept")
-    mistakes: list[Any] = [{"prefix": ""}, {"between": ("a", "")}, {"between": ("", "zz")}, {"between": ("", None)}]
+    mistakes: list[Any] = [{"prefix": ""}, {"between": ("a", "")}, {"between": ("", "zz")}, {"between": ("a", None)}]
+    mistakes.append({"from_key": ""})
     for delete_range in (client.delete_range, op.delete_range):
         for keys in mistakes:
             with pytest.raises(d_engine.InvalidArgument, match="all=True"):
                 delete_range(**keys)
         with pytest.raises(TypeError, match="in one way"):
             delete_range(prefix="a", all=True)
-    assert client.delete_range(between=("a", None)).deleted == 1
+    assert client.delete_range(from_key="a").deleted == 1
 
 
 def test_deleting_everything_stays_in_its_namespace(client: d_engine.Client) -> None:

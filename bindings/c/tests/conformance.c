@@ -516,7 +516,8 @@ static void tell(size_t client) {
         if (asked[id].block) begin_block(clients[client].client, answer);
         if (is_cut_short(answer)) {
             json_decref(answer);
-            say_code(id, D_ENGINE_INVALID_ARGUMENT);
+            say(id, "error", json_pack("{s:i, s:i, s:i, s:s}", "code", D_ENGINE_INVALID_ARGUMENT, "outcome",
+                                       D_ENGINE_APPLIED, "revision", 0, "message", "a range was cut short"));
         } else {
             say(id, failed ? "error" : "answer", answer);
         }

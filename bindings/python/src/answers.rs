@@ -6,7 +6,7 @@ use d_engine_bridge::messages::{
     self, ClientReply, Found, LastRun, Leader, Opened, Page, Reply, Update, Values, Verdict,
 };
 use d_engine_bridge::{BridgeError, ClientCore, codes};
-use d_engine_client::{Error, ErrorKind, KeyValue, Leader as KnownLeader, RANGE_CUT_SHORT, RegistrationState, Stats};
+use d_engine_client::{Error, ErrorKind, KeyValue, Leader as KnownLeader, RangeCutShort, RegistrationState, Stats};
 use d_engine_proto::v1::{self, answer, txn_result, watch_event::Kind};
 use prost::DecodeError;
 use pyo3::exceptions::PyException;
@@ -196,7 +196,7 @@ fn values<'py>(py: Python<'py>, found: &Values) -> PyResult<Object<'py>> {
 
 fn range<'py>(py: Python<'py>, range: &v1::RangeResponse) -> PyResult<Object<'py>> {
     let kvs = if range.more && range.kvs.is_empty() {
-        invalid_argument(RANGE_CUT_SHORT).into_value(py).into_bound(py).into_any()
+        client_error(&RangeCutShort.into()).into_value(py).into_bound(py).into_any()
     } else {
         key_values(py, &range.kvs)?.into_any()
     };

@@ -236,24 +236,35 @@ fn delete(key: Data, return_previous: bool) -> Request {
 }
 
 #[pyfunction]
-fn delete_range(prefix: Option<Data>, between: Option<Between>, all: bool, return_previous: bool) -> PyResult<Request> {
+fn delete_range(
+    prefix: Option<Data>,
+    between: Option<Between>,
+    from_key: Option<Data>,
+    all: bool,
+    return_previous: bool,
+) -> PyResult<Request> {
     let open_end = || Bytes::from_static(KeyRange::OPEN_END);
-    let range = match (prefix, between, all) {
-        (None, None, true) => v1::KeyRange { start: Bytes::from_static(b"\0"), end: open_end() },
-        (Some(Data(prefix)), None, false) => {
+    let range = match (prefix, between, from_key, all) {
+        (None, None, None, true) => v1::KeyRange { start: Bytes::from_static(b"\0"), end: open_end() },
+        (None, None, Some(Data(start)), false) => v1::KeyRange { start, end: open_end() },
+        (Some(Data(prefix)), None, None, false) => {
             let v1::KeyRange { start, end } = KeyRange::prefix(prefix).into();
             v1::KeyRange { start, end: if end.is_empty() { open_end() } else { end } }
         }
-        (None, Some(Between(Data(start), end)), false) => {
-            v1::KeyRange { start, end: end.map_or_else(open_end, |Data(end)| end) }
+        // `None` is also what `os.getenv` returns for an unset variable.
+        (None, Some(Between(Data(start), end)), None, false) => {
+            v1::KeyRange { start, end: end.map(|Data(end)| end).unwrap_or_default() }
         }
-        _ => return Err(PyTypeError::new_err("choose the keys to delete in one way: prefix=, between= or all=True")),
+        _ => {
+            let message = "choose the keys to delete in one way: prefix=, between=, from_key= or all=True";
+            return Err(PyTypeError::new_err(message));
+        }
     };
     // The client would reject it too, but cannot name Python's arguments.
     if range.start.is_empty() || range.end.is_empty() {
         return Err(answers::invalid_argument(
-            "the prefix, start or end of a deletion is empty, perhaps from an unset variable: to delete every key, \
-             pass all=True; to delete up to the last key, pass None as the end",
+            "the prefix, start or end of a deletion is empty or None, perhaps from an unset variable: to delete every \
+             key, pass all=True; to delete up to the last key, pass from_key=",
         ));
     }
     let range = Some(range);

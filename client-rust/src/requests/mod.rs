@@ -26,7 +26,7 @@ pub use range::{Pages, Range, RangePage, RangeResponse};
 pub use raw::Request;
 pub use read::{Get, GetMany, GetManyResponse, GetResponse};
 pub(crate) use read::{ReadOptions, read_methods, rest_of_limit};
-pub use txn::{Compare, Op, RANGE_CUT_SHORT, RangeCutShort, Relation, Txn, TxnCall, TxnResponse, TxnResult};
+pub use txn::{Compare, Op, RangeCutShort, Relation, Txn, TxnCall, TxnResponse, TxnResult};
 pub use write::{
     CompareAndSwap, CompareAndSwapResponse, Delete, DeleteRange, DeleteRangeResponse, DeleteResponse, Put, PutResponse,
 };

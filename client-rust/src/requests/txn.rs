@@ -329,14 +329,12 @@ pub enum TxnResult {
     Increment(IncrementResponse),
 }
 
-/// The text of [`RangeCutShort`]. Intended for language bindings.
-pub const RANGE_CUT_SHORT: &str = "the range does not fit into the response of the transaction, whose other results are \
-                                   valid: set a smaller limit, or read the range outside the transaction, at its revision";
+const RANGE_CUT_SHORT: &str = "the range does not fit into the response of the transaction, whose other results are \
+                               valid: set a smaller limit, or read the range outside the transaction, at its revision";
 
 /// The result of a range that did not fit into the response of its transaction. The transaction itself has succeeded.
 /// Read the keys with [`Client::range`], at the transaction's [`revision`](crate::Range::revision).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct RangeCutShort;
 
 impl fmt::Display for RangeCutShort {
@@ -349,7 +347,7 @@ impl std::error::Error for RangeCutShort {}
 
 impl From<RangeCutShort> for Error {
     fn from(_: RangeCutShort) -> Self {
-        Self::invalid("range", RANGE_CUT_SHORT)
+        Self::new("transaction", ErrorKind::InvalidArgument, Outcome::Applied, RANGE_CUT_SHORT)
     }
 }
 

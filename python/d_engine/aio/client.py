@@ -304,15 +304,17 @@ class Client:
         *,
         prefix: Data | None = None,
         between: Between | None = None,
+        from_key: Data | None = None,
         all: bool = False,
         return_previous: bool = False,
         timeout: Duration | None = None,
     ) -> DeleteRangeResponse:
         """Deletes a range of keys atomically, or with `all=True` every key of the store or the namespace.
 
-        An empty prefix, start or end, such as that of an unset variable, raises `InvalidArgument`.
+        `from_key` deletes from that key to the last one. An empty prefix, start or end, such as that of an unset
+        variable, raises `InvalidArgument`, and so does an end of `None`.
         """
-        return await self._calls.call(_native.delete_range(prefix, between, all, return_previous), timeout)
+        return await self._calls.call(_native.delete_range(prefix, between, from_key, all, return_previous), timeout)
 
     async def compare_and_swap(
         self,

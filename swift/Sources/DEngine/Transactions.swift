@@ -211,7 +211,7 @@ public struct RangeResponse: Sendable {
         get throws {
             guard more && found.isEmpty else { return found }
             throw DEngineError(
-                .invalidArgument, .notApplied,
+                .invalidArgument, .applied,
                 "the range does not fit into the response of the transaction, whose other results are valid: "
                     + "set a smaller limit, or read the range outside the transaction, at its revision")
         }

@@ -63,8 +63,8 @@ scenarios:
   - {put: {key: $it, value: {fill: v, bytes: 400000}}, for: [a, b, c, d]}
   - {range: {consistency: linearizable}, gives: {kvs: [{key: a}, {key: b}, {key: c}, {key: d}]}}
   - {range: {consistency: linearizable, descending: true, limit: 3}, gives: {kvs: [{key: d}, {key: c}, {key: b}]}}
-  - {txn: {then: [{range: {}}]}, gives: {error: {code: InvalidArgument}}}
-  - {txn: {then: [{range: {limit: 4}}]}, gives: {error: {code: InvalidArgument}}}
+  - {txn: {then: [{range: {}}]}, gives: &cut {error: {code: InvalidArgument, outcome: Applied}}}
+  - {txn: {then: [{range: {limit: 4}}]}, gives: *cut}
   - {txn: {then: [{range: {limit: 1}}]}, gives: {results: [{range: {kvs: [{key: a}]}}]}}
   - delete_range: {}
 

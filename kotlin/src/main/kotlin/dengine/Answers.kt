@@ -104,7 +104,7 @@ public data class RangeResponse internal constructor(
             if (!more || found.isNotEmpty()) return found
             val text = "the range does not fit into the response of the transaction, whose other results are valid: " +
                 "set a smaller limit, or read the range outside the transaction, at its revision"
-            throw DEngineException(ErrorKind.INVALID_ARGUMENT, Outcome.NOT_APPLIED, text)
+            throw DEngineException(ErrorKind.INVALID_ARGUMENT, Outcome.APPLIED, text)
         }
 }
 
