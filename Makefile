@@ -140,7 +140,7 @@ bench-programs: ## Only builds the server and the benchmarks
 
 # WHAT is a subcommand of `d-engine-bench`, with its options.
 bench-engine: setup-install ## Measures the Rust client, failovers and the embedded engine; WHAT=embedded: only that
-	@$(XTASK) bench figures $(WHAT)
+	@$(XTASK) bench engine $(WHAT)
 
 # With ARGS, such as "--churn-seconds 3600", these two run only the comparison on loopback.
 bench: setup-bench ## Measures all published results, and writes them to bench/report.json, the README and the docs

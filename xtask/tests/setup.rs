@@ -51,7 +51,7 @@ fn each_target_asks_only_for_what_it_uses() {
     for (target, packages) in [
         ("install-lead", "g++ make"),
         ("build", "clang g++ make"),
-        ("figures", "clang g++ make"),
+        ("bench-engine", "clang g++ make"),
         ("install", "clang g++ make maven"),
         ("demo", "clang g++ make maven"),
         ("check", "clang g++ make maven openssl procps python3-pip"),

@@ -25,7 +25,7 @@ pub enum Task {
     /// Builds the server and the benchmarks
     Build,
     /// Measures the Rust client, failovers and the embedded engine; or runs `d-engine-bench` with the arguments
-    Figures(Forwarded),
+    Engine(Forwarded),
     /// Measures all that the documentation shows, and runs `publish`; with arguments, only `peers` into bench/report.json
     Compare(Forwarded),
     /// Runs a short `peers` and `production`, only with etcd; with arguments, only `peers`
@@ -71,7 +71,7 @@ impl Task {
         let release = x.release();
         match self {
             Self::Build => build(x),
-            Self::Figures(Forwarded { args }) => {
+            Self::Engine(Forwarded { args }) => {
                 build(x)?;
                 cmd!(x, "{release}/d-engine-bench").args(&args).run()?;
                 if args.is_empty() {
