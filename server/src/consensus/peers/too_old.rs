@@ -13,14 +13,17 @@ use tonic::Status;
 
 use super::repeated_warning::RateLimitedWarning;
 
-/// Why a node is rejected, and the remedy. It follows the node's name.
-pub(crate) const TOO_OLD: &str = "it runs a release older than 0.8.0, and is rejected: upgrade it; to upgrade a cluster \
-    of such a release, go through 0.8.0, or stop all members first and then start the new binary";
+/// Why a node is rejected, and the remedy. It follows the node's name. A node that was upgraded too early says this of
+/// every other member, and stopping one of those to upgrade it could cost the cluster its quorum.
+pub(crate) const TOO_OLD: &str = "it runs a release older than 0.8.0, and is rejected: if it is the only such node, \
+    upgrade it; otherwise first install 0.8.0 on every member, including those that have the new binary, or stop all \
+    members and then start the new binary";
 
 /// Whether a response comes from a release older than 0.8.0. The peer service of every later release sets both fields
 /// in each response, whatever the node's state, and lists the node itself as `connected`.
 ///
-/// A node of 0.6.0 or 0.7.0 that has a leader priority also sets both, and nothing else in its response differs.
+/// A node of 0.6.0 or 0.7.0 that has a leader priority also sets both, and nothing else in its response differs. It is
+/// accepted: see `docs/operating/upgrading.md`.
 pub(crate) fn is_too_old(hello: &v1::HelloResponse) -> bool {
     hello.candidacy.is_none() || hello.connected.is_empty()
 }
