@@ -358,9 +358,8 @@ pub(crate) const SLOW_CALL: Duration = Duration::from_millis(300);
 /// Shortest interval between two slow-request lines for one method: while a disk is slow, every write is slow.
 pub(crate) const SLOW_CALL_LOG_PAUSE: Duration = Duration::from_secs(10);
 
-/// Shortest interval between two log lines about another cluster that lists this node as a member. That cluster's
-/// leader sends several requests per second.
-pub(crate) const OTHER_CLUSTER_LOG_PAUSE: Duration = Duration::from_secs(60);
+/// Shortest interval between two log lines of a warning that every retry, or every request from a peer, would repeat.
+pub(crate) const REPEATED_WARNING_LOG_PAUSE: Duration = Duration::from_secs(60);
 
 /// Operations in flight on one pipeline. At this limit, the server stops reading the stream.
 pub(crate) const PIPELINE_OPERATIONS_MAX: usize = 16_384;

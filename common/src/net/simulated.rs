@@ -19,13 +19,11 @@ const CONNECT_TIMEOUT_MAX: Duration = Duration::from_secs(60);
 
 /// Connects to hosts of the simulation.
 #[derive(Clone, Debug)]
-pub struct HttpConnector {
-    connect_timeout: Duration,
-}
+pub struct HttpConnector;
 
 impl HttpConnector {
     pub(super) fn new() -> Self {
-        Self { connect_timeout: CONNECT_TIMEOUT_MAX }
+        Self
     }
 
     #[expect(clippy::unused_self, reason = "as hyper's")]
@@ -33,11 +31,6 @@ impl HttpConnector {
 
     #[expect(clippy::unused_self, reason = "as hyper's")]
     pub(super) fn set_nodelay(&mut self, _is_set: bool) {}
-
-    /// Limits the time for a connection.
-    pub fn set_connect_timeout(&mut self, timeout: Option<Duration>) {
-        self.connect_timeout = timeout.unwrap_or(CONNECT_TIMEOUT_MAX);
-    }
 }
 
 impl Service<Uri> for HttpConnector {
@@ -51,7 +44,7 @@ impl Service<Uri> for HttpConnector {
 
     fn call(&mut self, uri: Uri) -> Self::Future {
         let address = format!("{}:{}", uri.host().unwrap_or_default(), uri.port_u16().unwrap_or(80));
-        let connecting = tokio::time::timeout(self.connect_timeout, TcpStream::connect(address));
+        let connecting = tokio::time::timeout(CONNECT_TIMEOUT_MAX, TcpStream::connect(address));
         Box::pin(async { Ok(TokioIo::new(connecting.await??)) })
     }
 }

@@ -12,7 +12,7 @@ struct Column {
     value: fn(&ErrorRow) -> String,
 }
 
-/// What every enum of errors can tell; `function` is `fn` or `const fn`, as it was released.
+/// What every enum of errors can tell; `function` is `fn` or `const fn`.
 fn columns(function: &str) -> Vec<Column> {
     vec![
         Column {

@@ -45,8 +45,7 @@ impl EngineTask {
             let _ = stop_requested.wait_for(|stop| *stop).await;
             self.client.close(LocalClientError::Stopped);
         };
-        // Watches the node's first fatal error. Despite its name, the error type `StartError` also covers the failures
-        // of a running node.
+        // Watches the node's first fatal error.
         let mut failure_receiver = node.request_engine().consensus().failure();
         // A node that has failed must not serve anything while it shuts down.
         let close_on_failure = async {

@@ -41,7 +41,6 @@ impl RootCause {
     /// error, which keeps only the text of a storage error, or the panic of a task that the root cause has ended.
     pub(super) fn replace_secondary_error(&self, failure: NodeError) -> NodeError {
         let Some(cause) = self.0.get() else { return failure };
-        // Despite its name, `StartError` is also the error with which running consensus fails.
         let is_openraft_error = matches!(failure, NodeError::Consensus(StartError::Raft(_)));
         let is_task_panic =
             matches!(failure, NodeError::Consensus(StartError::Panicked { .. }) | NodeError::Panicked { .. });

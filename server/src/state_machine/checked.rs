@@ -51,8 +51,7 @@ impl StateMachine for ContractChecked {
         }
         let responses = self.machine.apply(entry)?;
         let found = self.applied();
-        // A state machine that never records the store time is accepted, because existing applications that do not use
-        // the store time work that way.
+        // The trait lets a state machine that never uses the store time leave it at zero.
         let ignores_store_time = [time_before, found.store_time] == [StoreTime::default(); 2];
         if ignores_store_time {
             expected.store_time = found.store_time;

@@ -310,7 +310,7 @@ fn learn(schema: &Schema, conversation: &Conversation) -> HashMap<String, VecDeq
             }
             // One for each question, or several for the last one.
             Event::Answer(bytes) => {
-                // From 0.7.0 on, a follower omits the response to an append that would only repeat the previous match.
+                // A follower omits the response to an append that would only repeat the previous match.
                 if let Some(matched) = matched_kind(path, &schema.answer(path, bytes)) {
                     let mut open = call.questions.iter().skip(call.answers);
                     call.answers += open.position(|(kind, ..)| *kind == matched).unwrap_or_default();

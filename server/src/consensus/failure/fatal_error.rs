@@ -1,5 +1,4 @@
 //! Holds the fatal error that stops a node. A node that has failed stays failed, and only its first error is kept.
-//! That error is a `StartError`, which despite its name also says why a running node had to stop.
 //!
 //! A task or thread that the whole node relies on runs under a guard. If the task panicked unguarded, the node would
 //! keep responding without it. So the guard makes the panic the node's fatal error. A single client's request has no

@@ -3,20 +3,19 @@
 use parking_lot::Mutex;
 
 use crate::clock::Moment;
-use crate::limits::OTHER_CLUSTER_LOG_PAUSE;
+use crate::limits::REPEATED_WARNING_LOG_PAUSE;
 
 /// The rate limit of one warning. Holds the earliest time at which the warning may be logged again.
 #[derive(Default)]
 pub(crate) struct RateLimitedWarning(Mutex<Moment>);
 
 impl RateLimitedWarning {
-    /// Whether to log the warning now. If so, it is due again after [`OTHER_CLUSTER_LOG_PAUSE`], which despite its name
-    /// applies to all such warnings.
+    /// Whether to log the warning now. If so, it is due again after [`REPEATED_WARNING_LOG_PAUSE`].
     pub(crate) fn should_log(&self) -> bool {
         let (now, mut next) = (Moment::now(), self.0.lock());
         let is_due = now >= *next;
         if is_due {
-            *next = now + OTHER_CLUSTER_LOG_PAUSE;
+            *next = now + REPEATED_WARNING_LOG_PAUSE;
         }
         is_due
     }

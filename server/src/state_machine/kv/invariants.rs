@@ -23,9 +23,9 @@ pub(super) enum InvariantViolation {
     /// lease that does not exist.
     #[error("a lease is missing to which a key or a deadline belongs")]
     LeaseMissing,
-    /// An expiry deadline refers to a session that does not exist, or there are too many sessions.
-    #[error("a session is missing to which a deadline belongs, or there are too many")]
-    SessionMissing,
+    /// The sessions as a whole disagree with their deadlines or their byte total, or there are too many.
+    #[error("the session table is inconsistent, or has too many sessions")]
+    SessionTable,
 }
 
 impl Store {

@@ -215,9 +215,8 @@ impl Sessions {
         }
         let too_many = self.by_id.len() as u64 > limits::SESSIONS_MAX;
         let byte_total_matches = response_bytes == self.response_bytes;
-        // Despite its name, `SessionMissing` reports every violation that concerns the table as a whole.
         if too_many || self.deadlines.len() != self.by_id.len() || !byte_total_matches || !self.dirty.is_empty() {
-            return Err(InvariantViolation::SessionMissing);
+            return Err(InvariantViolation::SessionTable);
         }
         Ok(())
     }

@@ -16,8 +16,8 @@
 //! token. A member that stays caught up learns of a revocation within the usual replication lag, as it does for
 //! ordinary tokens. Writes are checked again when they are applied, and linearizable reads after their own barrier.
 //!
-//! The token does not have to be replaced once the quorum is back. That keeps released clients working: they
-//! authenticate only once for each request, and would report a second rejection to the application.
+//! The token does not have to be replaced once the quorum is back. Clients authenticate only once for each request,
+//! and would report a second rejection to the application.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
