@@ -40,7 +40,7 @@ impl Operation {
 }
 
 /// One row of the report.
-pub(crate) struct Figures {
+pub(crate) struct Measurement {
     pub(crate) operation: Operation,
     pub(crate) transport: Transport,
     pub(crate) callers: usize,
@@ -89,12 +89,12 @@ impl Caller for Asking {
 }
 
 /// Runs the load for `duration` and reports.
-pub(crate) async fn measure(clients: &Clients, operation: Operation, callers: usize, duration: Duration) -> Figures {
+pub(crate) async fn measure(clients: &Clients, operation: Operation, callers: usize, duration: Duration) -> Measurement {
     let client = if operation == Operation::PutWithoutSession { &clients.sessionless } else { &clients.usual };
     let servers = processes::servers();
     let caller = || Asking { client: client.clone(), value: clients.value.clone(), operation };
     let load = callers::load(&servers, callers, Duration::ZERO, duration, caller).await;
-    Figures {
+    Measurement {
         operation,
         transport: clients.transport,
         callers,

@@ -22,7 +22,7 @@ use d_engine_bench::tables;
 use d_engine_tests::cluster::transports::Transport;
 use d_engine_tests::cluster::{Cluster, Shape};
 
-use load::{Clients, Figures, Operation};
+use load::{Clients, Measurement, Operation};
 
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
@@ -148,7 +148,7 @@ async fn measure_load(arguments: &Arguments) {
     );
 }
 
-fn load_table(rows: &[Figures]) -> Table {
+fn load_table(rows: &[Measurement]) -> Table {
     let mut table = tables::table([
         "operation",
         "callers",

@@ -48,7 +48,7 @@ impl Policy {
 }
 
 /// One row.
-pub(super) struct Figures {
+pub(super) struct Measurement {
     policy: Policy,
     callers: usize,
     per_second: f64,
@@ -72,7 +72,7 @@ pub(super) async fn measure(
     policy: Policy,
     callers: usize,
     duration: Duration,
-) -> Figures {
+) -> Measurement {
     let keys: Arc<[Bytes]> = (0..KEYS).map(key).collect();
     let cpu = || processes::cpu_time(std::process::id());
     let cpu_before = cpu();
@@ -89,7 +89,7 @@ pub(super) async fn measure(
     }
     let (took, spent) = (began.elapsed(), cpu().saturating_sub(cpu_before));
     all.nanoseconds.sort_unstable();
-    Figures {
+    Measurement {
         policy,
         callers,
         per_second: all.reads as f64 / took.as_secs_f64(),
@@ -125,7 +125,7 @@ async fn read_until(end: Instant, client: Arc<EmbeddedClient>, policy: Policy, k
     work
 }
 
-pub(super) fn table_of(rows: &[(u32, Figures)]) -> Table {
+pub(super) fn table_of(rows: &[(u32, Measurement)]) -> Table {
     let header = ["operation", "processes", "callers", "per second", "p50 ns", "p99 ns", "own CPU ns/op", "failed"];
     let mut table = table(header);
     for (processes, row) in rows {

@@ -25,13 +25,13 @@ use super::KEYS;
 use super::group::Group;
 
 /// Medians.
-pub(super) struct Figures {
+pub(super) struct Measurement {
     ask_one_us: u64,
     ask_all_us: u64,
     get_us: u64,
 }
 
-impl fmt::Display for Figures {
+impl fmt::Display for Measurement {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { ask_one_us, ask_all_us, get_us } = self;
         let times = |others: &u64| *get_us as f64 / *others as f64;
@@ -46,7 +46,7 @@ impl fmt::Display for Figures {
 }
 
 /// Measures with one caller, on the leader.
-pub(super) async fn measure(group: &Group, duration: Duration) -> Figures {
+pub(super) async fn measure(group: &Group, duration: Duration) -> Measurement {
     let (client, own) = (group.leader().client(), group.leader().node_id());
     let members = client.engine().expect("the key-value store").members().members;
     let others = members.into_iter().filter(|member| member.id != own).map(|member| member.peer_address).collect();
@@ -54,7 +54,7 @@ pub(super) async fn measure(group: &Group, duration: Duration) -> Figures {
     tokio::spawn(take_turns(client, others, duration)).await.expect("it does not panic")
 }
 
-async fn take_turns(client: Arc<EmbeddedClient>, others: Vec<String>, duration: Duration) -> Figures {
+async fn take_turns(client: Arc<EmbeddedClient>, others: Vec<String>, duration: Duration) -> Measurement {
     let mut others: Vec<Other> = join_all(others.into_iter().map(Other::connect)).await;
     let (mut ask_one, mut ask_all, mut gets) = (latencies(), latencies(), latencies());
     let end = Instant::now() + duration;
@@ -74,7 +74,7 @@ async fn take_turns(client: Arc<EmbeddedClient>, others: Vec<String>, duration: 
         gets.saturating_record(micros(began.elapsed()));
     }
     let [ask_one_us, ask_all_us, get_us] = [ask_one, ask_all, gets].map(|times| times.value_at_quantile(0.5));
-    Figures { ask_one_us, ask_all_us, get_us }
+    Measurement { ask_one_us, ask_all_us, get_us }
 }
 
 /// An open stream to another process.

@@ -253,8 +253,8 @@ async fn connection(
             loses_answers: AtomicBool::new(false),
         };
         let (mut from_client, mut from_server) = (BufReader::new(from_client), BufReader::new(from_server));
-        let requests = Lane { way: Way::Request, mode: mode.clone(), cuts_at_accept, ends: &ends, lost: lost.clone() };
-        let answers = Lane { way: Way::Answer, mode, cuts_at_accept, ends: &ends, lost };
+        let requests = Relay { way: Way::Request, mode: mode.clone(), cuts_at_accept, ends: &ends, lost: lost.clone() };
+        let answers = Relay { way: Way::Answer, mode, cuts_at_accept, ends: &ends, lost };
         let ended = tokio::select! {
             ended = requests.carry(&mut from_client) => ended,
             ended = answers.carry(&mut from_server) => ended,
@@ -301,7 +301,7 @@ struct Ends {
 }
 
 /// One direction of a connection.
-struct Lane<'a> {
+struct Relay<'a> {
     way: Way,
     mode: watch::Sender<Mode>,
     /// How many cuts there were before this connection.
@@ -310,7 +310,7 @@ struct Lane<'a> {
     lost: Arc<AtomicUsize>,
 }
 
-impl Lane<'_> {
+impl Relay<'_> {
     async fn carry(&self, from: &mut BufReader<OwnedReadHalf>) -> io::Result<End> {
         if self.way == Way::Request {
             let mut preface = [0; PREFACE.len()];

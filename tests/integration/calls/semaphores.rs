@@ -171,7 +171,7 @@ async fn a_client_that_disagrees_about_the_permits_gets_an_error_and_leaves() {
     assert_eq!(error.kind(), ErrorKind::FailedPrecondition, "{error}");
 }
 
-/// A client of 0.3.0 waits for all earlier claimants, and then believes that it holds the name alone.
+/// A plain lock waits for all earlier claimants, and then believes that it holds the name alone.
 #[tokio::test]
 async fn no_claimant_overtakes_a_lock_that_knows_nothing_of_semaphores() {
     let cluster = Cluster::start(1).await;
