@@ -97,7 +97,8 @@ public data class RangeResponse internal constructor(
     /**
      * All keys of the range, up to its limit.
      *
-     * @throws DEngineException with [ErrorKind.INVALID_ARGUMENT] if they did not fit into the response
+     * @throws DEngineException with [ErrorKind.INVALID_ARGUMENT] if they did not fit into the response. Its outcome is
+     *   [Outcome.APPLIED], because the transaction has taken effect.
      */
     val kvs: List<KeyValue>
         get() {

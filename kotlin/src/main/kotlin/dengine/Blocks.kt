@@ -54,6 +54,7 @@ internal suspend fun <T> Held.runBlock(
     outlastsClosing: Boolean = false,
     work: suspend () -> T,
 ): BlockEnd<T> {
+    reserveForBlock()
     var done: Result<T>? = null
     var how = WorkEnd.CANCELLED
     val scope = runCatching {
@@ -69,6 +70,11 @@ internal suspend fun <T> Held.runBlock(
                 else -> WorkEnd.FAILED
             }
         }
+    }
+    // Only a child coroutine of the work can fail the scope once the work has begun.
+    scope.exceptionOrNull()?.takeIf { done != null && it !is CancellationException }?.let { failure ->
+        done = Result.failure(failure)
+        how = WorkEnd.FAILED
     }
     val result: Result<T> = done ?: Result.failure(checkNotNull(scope.exceptionOrNull()))
     val isCallerCancelled = !currentCoroutineContext().isActive

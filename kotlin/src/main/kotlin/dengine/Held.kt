@@ -15,6 +15,7 @@ import kotlinx.coroutines.NonCancellable
 import kotlinx.coroutines.async
 import kotlinx.coroutines.withContext
 import java.lang.ref.Reference
+import java.util.concurrent.atomic.AtomicBoolean
 import kotlin.time.Duration
 import dengine.internal.generated.WorkEndValue as WorkEnd
 
@@ -36,6 +37,8 @@ public abstract class Held internal constructor(internal val resource: Resource)
             }
         }
     }
+
+    private val hasBlock = AtomicBoolean()
 
     internal val threadHolds: ThreadHolds get() = resource.client.queue.threadHolds
 
@@ -104,6 +107,11 @@ public abstract class Held internal constructor(internal val resource: Resource)
 
     /** Records that the current thread works under it. */
     internal fun assignToThread(holder: Holder? = null): Unit = threadHolds.add(this, holder)
+
+    /** The end of one block would release this while another block still works under it. */
+    internal fun reserveForBlock(): Unit = check(!hasBlock.getAndSet(true)) {
+        "this lock, leadership or run already had a block, whose end releases it: acquire it again for each block"
+    }
 
     internal fun beginWork(): DEngineException? = query(Library::beginWork)
 

@@ -67,7 +67,7 @@ public class Lock internal constructor(
 ) : Held(resource) {
     /**
      * Runs [work], and releases the lock afterwards. If the lock is lost meanwhile, the work is cancelled, and this fails with
-     * [ErrorKind.LEASE_NOT_FOUND].
+     * [ErrorKind.LEASE_NOT_FOUND]. A lock has one block: a second one throws [IllegalStateException].
      */
     public suspend fun <T> use(work: suspend (Lock) -> T): T = during(work)
 
@@ -169,7 +169,7 @@ public class Leadership internal constructor(
 ) : Held(resource) {
     /**
      * Runs [work], and resigns afterwards. If the leadership is lost meanwhile, the work is cancelled, and this fails with
-     * [ErrorKind.LEASE_NOT_FOUND].
+     * [ErrorKind.LEASE_NOT_FOUND]. A leadership has one block: a second one throws [IllegalStateException].
      */
     public suspend fun <T> use(work: suspend (Leadership) -> T): T = during(work)
 

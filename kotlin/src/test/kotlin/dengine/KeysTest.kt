@@ -72,7 +72,8 @@ class KeysTest {
         repeat(15) { client.put("jobs/$it", ByteArray(100_000)) }
         val jobs = Keys.prefix("jobs/")
         val (some, all) = client.txn(then = listOf(Operation.range(jobs, limit = 2), Operation.range(jobs))).results
-        assertEquals(ErrorKind.INVALID_ARGUMENT, assertThrows<DEngineException> { (all as RangeResponse).kvs }.kind)
+        val cut = assertThrows<DEngineException> { (all as RangeResponse).kvs }
+        assertEquals(ErrorKind.INVALID_ARGUMENT to Outcome.APPLIED, cut.kind to cut.outcome)
         assertEquals(2, (some as RangeResponse).kvs.size)
         assertThrows<DEngineException> { client.txn(then = listOf(Operation.range(jobs), Operation.deleteRange(jobs))) }
         assertEquals(15, client.count(jobs))

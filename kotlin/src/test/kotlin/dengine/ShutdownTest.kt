@@ -3,15 +3,19 @@ package dengine
 import dengine.javaapi.HeldRun
 import dengine.testing.DEngineCluster
 import dengine.testing.DEngineExtension
+import java.io.IOException
+import java.time.Instant
 import java.util.concurrent.TimeUnit
 import kotlin.time.Duration.Companion.hours
 import kotlin.time.Duration.Companion.minutes
 import kotlin.time.Duration.Companion.seconds
 import kotlinx.coroutines.CancellationException
 import kotlinx.coroutines.CompletableDeferred
+import kotlinx.coroutines.CoroutineScope
 import kotlinx.coroutines.Dispatchers
 import kotlinx.coroutines.async
 import kotlinx.coroutines.awaitCancellation
+import kotlinx.coroutines.currentCoroutineContext
 import kotlinx.coroutines.launch
 import kotlinx.coroutines.runBlocking
 import org.junit.jupiter.api.Assertions.assertEquals
@@ -98,6 +102,33 @@ class ShutdownTest {
             assertThrows<DEngineException> { client.election("used").campaign().use { lose(it.lease) } },
         )
         assertEquals(setOf(ErrorKind.LEASE_NOT_FOUND), errors.map { it.kind }.toSet())
+    }
+
+    @Test
+    fun `a second block cannot release the lock of the first`(client: Client) = runBlocking<Unit> {
+        client.lock("shared").use { lock ->
+            assertThrows<IllegalStateException> { lock.use {} }
+            assertTrue(lock.isHeld)
+        }
+    }
+
+    @Test
+    fun `a released lock runs no block`(client: Client) = runBlocking<Unit> {
+        for (release in listOf<suspend (Lock) -> Unit>({ it.release() }, { it.close() })) {
+            val lock = client.lock("released").also { release(it) }
+            assertThrows<DEngineException> { lock.use { throw AssertionError("the block ran without its lock") } }
+        }
+    }
+
+    @Test
+    fun `a failed child coroutine fails the block and its run`(client: Client) = runBlocking<Unit> {
+        val scheduled = Instant.now()
+        assertThrows<IOException> {
+            (client.once("with a child", scheduled) as JobRun).execute {
+                CoroutineScope(currentCoroutineContext()).launch { throw IOException("planned failure") }
+            }
+        }
+        assertEquals(RunStatus.FAILED, client.once("with a child", scheduled).record.status)
     }
 
     @Test

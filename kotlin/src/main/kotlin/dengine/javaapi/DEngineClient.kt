@@ -260,9 +260,10 @@ public class DEngineClient internal constructor(
     }
 
     /**
-     * Runs [work] on this thread under a lock, which it acquires as [lock] does. If the lock is lost or the client closes
-     * meanwhile, the thread is interrupted, and this fails with `LEASE_NOT_FOUND` once the work has ended. That interrupt is
-     * cleared.
+     * Runs [work] on this thread under a lock, which it acquires as [lock] does. If the lock is lost meanwhile, the thread is
+     * interrupted, and this fails with `LEASE_NOT_FOUND` once the work has ended. A closing client also interrupts the thread, but
+     * work that still returns succeeds, so work that stops early must throw. The client clears its interrupt afterwards, unless
+     * it has also stopped an enclosing block.
      *
      * ```java
      * client.withLock("nightly", lock -> writeReport(lock.getToken()));

@@ -22,10 +22,11 @@ internal class WorkThread(val leadership: Leadership, private val work: LeaderWo
     /** Completes when the work is told to stop. */
     val stopped: CompletableFuture<Void?> = CompletableFuture()
     private val ended = CompletableDeferred<Result<Unit>>()
+    private val interrupter = Interrupter(this)
 
     override fun run() {
         leadership.assignToThread()
-        ended.complete(runCatching { work.run(HeldLeadership(leadership, this)) })
+        ended.complete(runCatching { interrupter.covering { work.run(HeldLeadership(leadership, this)) } })
     }
 
     /** Starts the work, and waits for its end, also after a cancellation. */
@@ -45,10 +46,10 @@ internal class WorkThread(val leadership: Leadership, private val work: LeaderWo
     fun acknowledgeStop() {
         if (currentThread() !== this) return
         tellToStop(interrupts = false)
-        interrupted()
+        interrupter.acknowledge()
     }
 
     private fun tellToStop(interrupts: Boolean): Unit = synchronized(stopped) {
-        if (stopped.complete(null) && interrupts) interrupt()
+        if (stopped.complete(null) && interrupts) interrupter.stop()
     }
 }

@@ -48,7 +48,7 @@ public class HeldRun internal constructor(private val run: JobRun) : Hold(run) {
         run.checkNotEnded()
         run.assignToThread()
         // A Runnable usually returns after an interrupt. While the run is still held, that would be recorded as a success.
-        waitUninterruptibly { run.runBlock(outlastsClosing = true) { interruptibly(work::run) }.report() }
+        waitUninterruptibly { run.runBlock(outlastsClosing = true) { interruptibly(work) }.report() }
     }
 
     /**

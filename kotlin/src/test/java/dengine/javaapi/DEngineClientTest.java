@@ -29,11 +29,14 @@ import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CompletionException;
 import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.TimeUnit;
+import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.concurrent.locks.LockSupport;
 import java.util.stream.Stream;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.Timeout;
 import org.junit.jupiter.api.extension.ExtendWith;
+import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.ValueSource;
 
 /** What only the client for Java has. The conformance suite covers its blocking requests. */
 @ExtendWith(DEngineExtension.class)
@@ -112,6 +115,23 @@ class DEngineClientTest {
         assertFalse(Thread.interrupted());
     }
 
+    @ParameterizedTest
+    @ValueSource(booleans = {true, false})
+    void innerBlockKeepsTheInterruptOfTheOuterBlock(boolean innerIsLostFirst, DEngineClient client, DEngineClient other) {
+        var isOuterInterrupted = new AtomicBoolean();
+        assertThrows(DEngineException.class, () -> client.withLock("outer", LONG, outer -> {
+            assertThrows(DEngineException.class, () -> client.withLock("inner", LONG, inner -> {
+                for (var lock : innerIsLostFirst ? List.of(inner, outer) : List.of(outer, inner)) {
+                    other.async().revokeLease(lock.getLease());
+                    assertThrows(InterruptedException.class, new CountDownLatch(1)::await);
+                }
+            }));
+            isOuterInterrupted.set(Thread.currentThread().isInterrupted());
+        }));
+        assertTrue(isOuterInterrupted.get());
+        assertFalse(Thread.interrupted());
+    }
+
     @Test
     void withLockPassesOnAnExceptionAndReleases(DEngineClient client) {
         assertThrows(IOException.class, () -> client.withLock("throwing", LONG, lock -> {
@@ -122,6 +142,18 @@ class DEngineClientTest {
             new CountDownLatch(1).await();
         }));
         client.lockNow("throwing").close();
+    }
+
+    @Test
+    void stoppedWorkKeepsAnEarlierInterruptOfTheApplication() {
+        var interrupter = new Interrupter(Thread.currentThread());
+        interrupter.covering(() -> {
+            Thread.currentThread().interrupt();
+            interrupter.stop();
+        });
+        assertTrue(Thread.interrupted());
+        interrupter.stop();
+        assertFalse(Thread.interrupted());
     }
 
     @Test

@@ -6,9 +6,11 @@ import static org.junit.jupiter.api.Assertions.assertInstanceOf;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
+import dengine.DEngineException;
 import dengine.spring.DEngineLeader;
 import dengine.testing.DEngineExtension;
 import java.time.Duration;
+import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.ExecutionException;
 import java.util.concurrent.FutureTask;
@@ -54,6 +56,22 @@ class LeadTest {
         thread.interrupt();
         assertInstanceOf(InterruptedException.class, assertThrows(ExecutionException.class, leader::get).getCause());
         assertTrue(client.leader("deaf").isEmpty());
+    }
+
+    @Test
+    void lostLockKeepsTheInterruptOfTheLeader(DEngineClient client) throws Exception {
+        var isInterrupted = new CompletableFuture<Boolean>();
+        client.lead("locking", "me", LONG, leadership -> {
+            if (isInterrupted.isDone()) return;
+            assertThrows(DEngineException.class, () -> client.withLock("of-the-leader", lock -> {
+                for (long lease : new long[] {leadership.getLease(), lock.getLease()}) {
+                    client.async().revokeLease(lease);
+                    assertThrows(InterruptedException.class, new CountDownLatch(1)::await);
+                }
+            }));
+            isInterrupted.complete(Thread.currentThread().isInterrupted());
+        });
+        assertTrue(isInterrupted.get());
     }
 
     @Test
