@@ -78,3 +78,13 @@ scenarios:
   - fault: {at: after-commit/Txn, does: "refuse Unavailable Unknown"}
   - *first
   - finish: {handle: $first.handle}
+
+- name: a block succeeds if its run is lost only after its success was recorded
+  bare: true
+  steps:
+  - {once: &recorded {name: recorded, scheduled_ms: 1600000000123, ttl_ms: 600000}, as: run}
+  - fault: {at: after-commit/Txn, does: "delay 1000"}
+  - {finish: {handle: $run.handle, block: true}, begin: finish}
+  - {once: *recorded, eventually: true, gives: {run: {status: succeeded}}}
+  - delete_range: {prefix: once/recorded@}
+  - await: finish

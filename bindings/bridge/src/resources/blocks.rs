@@ -34,7 +34,7 @@ impl Handles {
         let is_run = matches!(self.find(handle), Ok((Resource::Run(_), _)));
         // A release that has failed is retried anyway. Closing the client would wait for a second one.
         let released =
-            if self.is_releasing(handle) { Ok(()) } else { self.release(handle, result, None, cancel).await };
+            if self.is_releasing(handle) { None } else { Some(self.release(handle, result, None, cancel).await) };
         // The release may be the first to learn of a loss.
         let actual = self.actual_state(handle);
         let was_lost = actual.loss().is_some();
@@ -50,9 +50,11 @@ impl Handles {
         // The outcome is that of the work, which the client cannot know.
         let unfinished = |state: HoldState| Some(codes::block_error(state, "ended", Outcome::Unknown));
         let error = match end {
+            // Only a holder can record a success, so a loss after that changes nothing.
+            WorkEnd::Returned if is_run && matches!(released, Some(Ok(()))) => None,
             _ if was_lost => unfinished(actual),
             WorkEnd::Failed | WorkEnd::Cancelled if was_stopped => unfinished(reported),
-            WorkEnd::Returned if is_run => released.err().map(ResourceError::into_message),
+            WorkEnd::Returned if is_run => released.and_then(Result::err).map(ResourceError::into_message),
             // A lease that cannot be released expires.
             _ => None,
         };
