@@ -370,7 +370,12 @@ func (d *driver) use(ctx context.Context, client *dengine.Client, operation stri
 			failure = errors.New(with.Error)
 		}
 		run := d.find(with.Handle).(*dengine.JobRun)
-		return answer{}, run.Finish(run.Context(ctx), failure)
+		if !with.Block {
+			return answer{}, run.Finish(run.Context(ctx), failure)
+		} else if err := run.Do(ctx, func(context.Context) error { return failure }); err != failure {
+			return nil, err
+		}
+		return answer{}, nil
 	case "proclaim":
 		return answer{}, d.find(with.Handle).(*dengine.Leadership).Proclaim(ctx, []byte(with.Value))
 	case "leader":

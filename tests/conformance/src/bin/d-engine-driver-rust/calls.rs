@@ -189,7 +189,8 @@ pub(crate) async fn call(
         Call::Once(claim) => once(driver, &client, timeout, claim).await?,
         Call::Finish(finish) => {
             if let Resource::Run(run) = driver.resource(finish.handle) {
-                run.finish(if finish.failed { Err(finish.error) } else { Ok(()) }).await?;
+                let result = if finish.failed { Err(finish.error) } else { Ok(()) };
+                if finish.block { execute(&run, result).await? } else { run.finish(result).await? }
             }
             json!({})
         }
@@ -349,7 +350,9 @@ async fn put(client: &Client, timeout: Option<Duration>, put: Put) -> Result<Val
 }
 
 async fn lock(driver: &Driver, client: &Client, timeout: Option<Duration>, claim: Claim) -> Result<Value, Error> {
-    let mut lock = client.semaphore(claim.name.0, claim.permits.unwrap_or(1)).label(claim.label);
+    let name = &claim.name.0;
+    let mut lock = claim.permits.map_or_else(|| client.lock(name), |permits| client.semaphore(name, permits));
+    lock = lock.label(claim.label);
     if claim.ttl_ms != 0 {
         lock = lock.ttl(Duration::from_millis(claim.ttl_ms));
     }
@@ -405,6 +408,15 @@ async fn once(driver: &Driver, client: &Client, timeout: Option<Duration>, claim
         "status": last.status.name(),
         "error": last.error,
     } }))
+}
+
+/// Runs a job that ends with `result`. Only an error of the client is returned.
+async fn execute(run: &JobRun, result: Result<(), String>) -> Result<(), Error> {
+    let work = async { result.map_err(Box::<dyn std::error::Error + Send + Sync>::from) };
+    match run.execute(work).await.map_err(|failure| failure.downcast::<Error>()) {
+        Err(Ok(error)) => Err(*error),
+        Ok(()) | Err(Err(_)) => Ok(()),
+    }
 }
 
 async fn registration_state(registration: &Registration, until: Option<&str>) -> Value {

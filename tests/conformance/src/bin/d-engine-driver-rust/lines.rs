@@ -460,8 +460,7 @@ pub(crate) struct ClaimRun {
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct FinishRun {
-    #[serde(rename = "block")]
-    _block: bool,
+    pub(crate) block: bool,
     pub(crate) handle: u64,
     pub(crate) failed: bool,
     pub(crate) error: String,
