@@ -132,6 +132,9 @@ impl d_engine_keys {
         if !self.prefix {
             return Ok(v1::KeyRange { start, end });
         }
+        if start.is_empty() {
+            return Ok(v1::KeyRange::default());
+        }
         // No key follows those with a prefix of only 0xff bytes.
         let v1::KeyRange { start, end } = KeyRange::prefix(start).into();
         Ok(v1::KeyRange { start, end: if end.is_empty() { Bytes::from_static(KeyRange::OPEN_END) } else { end } })

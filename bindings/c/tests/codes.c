@@ -54,6 +54,10 @@ static void deletions(const d_engine_client *client) {
     d_engine_keys accidents[] = {{.prefix = false}, d_engine_prefix(none), d_engine_between(a, none), d_engine_between(none, z),
                                  d_engine_keys_from(none)};
     for (int i = 0; i < 5; i++) assert(deleted(client, accidents[i]) == -D_ENGINE_INVALID_ARGUMENT);
+    d_engine_answer *answer = NULL;
+    d_engine_delete_range(client, d_engine_prefix(none), NULL, &answer);
+    assert(strstr(d_engine_answer_message(answer), "the prefix"));
+    d_engine_answer_free(answer);
     assert(deleted(client, d_engine_prefix(last)) == 1);
     assert(deleted(client, d_engine_keys_from(z)) == 1);
     assert(deleted(client, d_engine_all_keys()) == 1);
