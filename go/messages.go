@@ -1341,4 +1341,5 @@ const (
 	workEndReturned  = 1
 	workEndFailed    = 2
 	workEndCancelled = 3
+	workEndStopped   = 4
 )

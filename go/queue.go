@@ -29,6 +29,8 @@ type queue struct {
 	logged chan struct{}
 	// Calls for reuse. Clients do not share them: a channel that was made inside testing/synctest is fatal outside.
 	pool sync.Pool
+	// The goroutine of each running block, by its handle.
+	workers sync.Map
 
 	mu      sync.Mutex
 	calls   map[uint64]*call

@@ -13,7 +13,7 @@ const shutdownTimeoutDefault = 30 * time.Second
 // take longer report their own errors, so Close always returns nil. It is idempotent, and does nothing on a namespace.
 func (c *Client) Close() error {
 	if c.parent == nil {
-		c.queue.close(context.Background(), closeRequest{})
+		c.queue.close(context.Background(), closeRequest{inside: c.queue.callersWork(context.Background())})
 	}
 	return nil
 }
@@ -28,13 +28,13 @@ func (c *Client) Close() error {
 // ended, requests in flight fail with ErrClosed, work gets a second, and deregistrations and releases get five. A read of
 // several pages fails with ErrClosed at its next page.
 //
-// Work that shuts down its own client should pass its own context, or one derived from it, so that it is not waited for.
-// Only the deadline of that context applies. On a namespace, Shutdown does nothing.
+// Work that shuts down its own client is not waited for. From another goroutine, it must pass its own context, or one
+// derived from it. Only the deadline of that context applies. On a namespace, Shutdown does nothing.
 func (c *Client) Shutdown(ctx context.Context) error {
 	if c.parent != nil {
 		return nil
 	}
-	inside := c.queue.workOf(ctx)
+	inside := c.queue.callersWork(ctx)
 	if len(inside) > 0 {
 		var cancel context.CancelFunc
 		ctx, cancel = onlyDeadline(ctx)

@@ -24,13 +24,22 @@ func TestClosingANamespaceLeavesItsClientOpen(t *testing.T) {
 func TestCloseWaitsForWorkAndReleasesItsLock(t *testing.T) {
 	client := open(t, dengine.Config{})
 	closed := make(chan error, 1)
-	succeeds(t, acquire(t, client).Do(t.Context(), func(ctx context.Context) error {
+	err := acquire(t, client).Do(t.Context(), func(ctx context.Context) error {
 		go func() { closed <- client.Close() }()
 		<-ctx.Done()
-		return errOf(client.Put(t.Context(), "closing/cursor", nil))
-	}))
+		put(t, client, "closing/cursor", "")
+		return nil
+	})
+	if !errors.Is(err, dengine.ErrLeaseNotFound) {
+		t.Errorf("the work was cancelled, and Do returned %v", err)
+	}
 	succeeds(t, <-closed)
 	succeeds(t, errOf(open(t, dengine.Config{}).LockNow(t.Context(), "holds/"+t.Name())))
+}
+
+func TestWorkThatClosesItsClientSucceeds(t *testing.T) {
+	client := open(t, dengine.Config{})
+	succeeds(t, acquire(t, client).Do(t.Context(), func(context.Context) error { return client.Close() }))
 }
 
 // The read waits for a revision that is written only once the client is closing.

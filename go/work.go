@@ -5,16 +5,19 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"runtime"
 	"slices"
+	"strings"
 	"time"
 )
 
 // Do runs work under the lock, and then releases it, also after a panic. The context of the work ends when the lock is
 // lost or the client begins to close. Closing the client waits for the work, and the lock is never released while it runs.
 //
-// Do returns the error of the work. If the lock was lost, the error matches ErrLeaseNotFound, too. So does that of work
-// which a closing client has interrupted, while work that finishes under its lock succeeds. Work does not begin after a
-// loss. While the work runs, another call of Do fails with ErrFailedPrecondition: acquire the lock for each piece of work.
+// Do returns the error of the work. If the lock was lost, the error matches ErrLeaseNotFound, too. Do also fails with
+// that error if a closing client has cancelled the work, even if the work returns nil, unless the work itself has closed
+// the client. Work does not begin after a loss. While the work runs, another call of Do fails with ErrFailedPrecondition:
+// acquire the lock for each piece of work.
 func (l *Lock) Do(ctx context.Context, work func(context.Context) error) error {
 	return l.held.do(ctx, work)
 }
@@ -30,7 +33,7 @@ func (l *KeptLease) Do(ctx context.Context, work func(context.Context) error) er
 }
 
 // Do runs the job as [Lock.Do] does, and records its result. It also fails if a success cannot be recorded. A panic
-// abandons the run. So does work that returns the cancellation of ctx, or an error after the client has begun to close.
+// abandons the run. So does work that returns the cancellation of ctx, and work that a closing client has cancelled.
 //
 // With [WithTakeover], Do waits up to an hour for the cluster to record the result, but only for [Config.CallTimeout] once
 // ctx has ended. The client then keeps trying until it is closed.
@@ -45,6 +48,9 @@ func (r *JobRun) Begin() error { return r.held.native.beginWork() }
 func (h *held) do(ctx context.Context, work func(context.Context) error) error {
 	verdict, failure := h.runBlock(ctx, 0, func(inside context.Context) (workEnd, error) {
 		failure := work(inside)
+		if failure == nil && h.state() != Held {
+			return workEndStopped, nil
+		}
 		if ctx.Err() != nil && errors.Is(failure, context.Canceled) {
 			return workEndCancelled, failure
 		}
@@ -72,6 +78,8 @@ func (h *held) runBlock(ctx context.Context, candidate handle, work func(context
 		return
 	}
 	q := h.client.queue
+	q.workers.Store(h.handle, goroutine())
+	defer q.workers.Delete(h.handle)
 	inside := context.WithValue(ctx, workKey{q}, append(slices.Clip(q.workOf(ctx)), h.handle))
 	if request.end, failure = work(h.context(inside)); failure != nil {
 		request.failure = failure.Error()
@@ -140,4 +148,22 @@ type workKey struct{ of *queue }
 func (q *queue) workOf(ctx context.Context) []handle {
 	holds, _ := ctx.Value(workKey{q}).([]handle)
 	return holds
+}
+
+// The holds of this client whose work is the caller: by its context, or by its goroutine, as Close has no context.
+func (q *queue) callersWork(ctx context.Context) []handle {
+	holds, caller := slices.Clip(q.workOf(ctx)), goroutine()
+	for hold, worker := range q.workers.Range {
+		if worker == caller && !slices.Contains(holds, hold.(handle)) {
+			holds = append(holds, hold.(handle))
+		}
+	}
+	return holds
+}
+
+// Names the calling goroutine. Its stack trace begins as in "goroutine 7 [running]:".
+func goroutine() string {
+	var trace [64]byte
+	name, _, _ := strings.Cut(string(trace[:runtime.Stack(trace[:], false)]), " [")
+	return name
 }

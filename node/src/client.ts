@@ -320,7 +320,7 @@ export class Client implements AsyncDisposable {
    * Waits for a lock, runs `work` and releases the lock. If the lock is lost meanwhile, its `signal` aborts, and this
    * fails with `LeaseNotFound` once the work has ended. The timeout and the signal in `options` apply to the wait.
    *
-   * Closing the client also aborts the signal. Work that then returns succeeds, because the lock was held to its end.
+   * Closing the client also aborts the signal. This then fails in the same way, unless the work itself has closed it.
    */
   async withLock<T>(name: Bytes, work: Work<Lock, T>, options: LockOptions = {}): Promise<T> {
     checkWork(work);

@@ -97,7 +97,8 @@ export function checkWork(work: unknown): void {
 
 /** How the work of a block has ended. */
 type Ending<T> =
-  { readonly end: "returned"; readonly result: T } | { readonly end: "failed" | "cancelled"; readonly error: unknown };
+  | { readonly end: "returned" | "stopped"; readonly result: T }
+  | { readonly end: "failed" | "cancelled"; readonly error: unknown };
 
 /**
  * A kept lease, a lock, a leadership or the run of a job. Other threads renew its lease, however busy the event loop is.
@@ -230,7 +231,8 @@ export class Leased {
     const notHeld = this.beginWork();
     if (notHeld !== undefined) return { end: "cancelled", error: notHeld };
     try {
-      return { end: "returned", result: await inBlock(this.#resource, () => work(this)) };
+      const result = await inBlock(this.#resource, () => work(this));
+      return { end: this.#ended.signal.aborted ? "stopped" : "returned", result };
     } catch (error) {
       return { end: "failed", error };
     }

@@ -84,8 +84,8 @@ export class JobRun extends Leased {
 
   /**
    * Runs `work`, and finishes the run with its result. If the run is lost meanwhile, its `signal` aborts, and this fails
-   * with `LeaseNotFound` once the work has ended. It also fails if a success could not be recorded. A run can be
-   * executed only once.
+   * with `LeaseNotFound` once the work has ended. A closing client does the same, and abandons the run. It also fails if
+   * a success could not be recorded. A run can be executed only once.
    */
   execute<T>(work: Work<JobRun, T>): Promise<T>;
   async execute<T>(work: Work<JobRun, T>, options: object = {}): Promise<T> {

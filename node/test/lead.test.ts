@@ -9,7 +9,7 @@ import { Program, sharedCluster } from "./support.js";
 /** Longer than any test, so only a release frees a name. */
 const ttlMs = 600_000;
 
-async function stopped({ signal }: Held): Promise<void> {
+async function stopped({ signal }: Pick<Held, "signal">): Promise<void> {
   if (!signal.aborted) await once(signal, "abort");
 }
 
@@ -24,8 +24,7 @@ describe("with one node", () => {
         client.election("${method}").${method}("", async ({ signal }) => {
           console.log("leading");
           await require("node:events").once(signal, "abort");
-          ${method === "withLeadership" ? "" : "signal.throwIfAborted();"}
-        }, { ttlMs: ${ttlMs} });`;
+        }, { ttlMs: ${ttlMs} })${method === "withLeadership" ? ".catch((error) => console.log(error.code))" : ""};`;
       using leader = new Program(cluster.endpoints(), "--eval", script);
       assert.equal(await leader.line(), "leading");
       using successor = new Program(cluster.endpoints(), "--eval", script);
@@ -43,6 +42,15 @@ describe("with one node", () => {
     };
     const expected = { code: "LeaseNotFound", message: /^the client was closed(?!.*another client)/, cause: "halfway" };
     await assert.rejects(client.withLock("job", work, { ttlMs }), expected);
+  });
+
+  test("work that returns because its client closes fails, unless it has closed the client itself", async () => {
+    const [client, own] = [cluster.closable(), cluster.closable()];
+    const run = await client.once("cut short", new Date(1), { ttlMs });
+    assert.ok(run.won);
+    await Promise.all([assert.rejects(run.execute(stopped), { code: "LeaseNotFound" }), client.close()]);
+    assert.equal((await own.once("cut short", new Date(1))).record.status, "abandoned");
+    assert.equal(await own.withLock("own", () => own.close().then(() => "done"), { ttlMs }), "done");
   });
 
   test("a run that ends after its client was closed does not pass for recorded", async () => {

@@ -40,7 +40,7 @@ _Read: TypeAlias = tuple[str | None, int | None, int | None]
 # A key, a prefix and an interval: at most one of them is set; all keys if none is.
 _Keys: TypeAlias = tuple[Data | None, Data | None, Between | None]
 # How the work of a block has ended. "none": there was no work.
-_End: TypeAlias = Literal["none", "returned", "failed", "cancelled"]
+_End: TypeAlias = Literal["none", "returned", "stopped", "failed", "cancelled"]
 
 @final
 class Request(Generic[_T_co]):

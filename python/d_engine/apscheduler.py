@@ -156,7 +156,9 @@ class AsyncOnceExecutor(_Executor, AsyncIOExecutor):
                     async with run:
                         current_run.set(run)
                         events += await execute(_WonJob(job), job._jobstore_alias, [due.time], self._logger.name)
-                        await run.finish(events[-1].exception)
+                        # A thread sees no cancellation. A coroutine may have returned because of one.
+                        if events[-1].exception or execute is _run_in_thread:
+                            await run.finish(events[-1].exception)
             if (task := asyncio.current_task()) and task.cancelling():
                 break
         return events

@@ -227,11 +227,11 @@ def test_work_that_a_close_waits_for_succeeds(client: d_engine.Client, prefix: s
     assert client.once("job", 1).record.status == "succeeded"
 
 
-@pytest.mark.parametrize("finishes", [False, True])
-def test_block_that_a_close_cancels_fails_unless_it_finishes(prefix: str, finishes: bool) -> None:
+@pytest.mark.parametrize("returns", [False, True])
+def test_block_that_a_close_cancels_fails(prefix: str, returns: bool) -> None:
     async def work(guard: aio.LockGuard) -> None:
         async with guard:
-            with suppress(*[asyncio.CancelledError] if finishes else []):
+            with suppress(*[asyncio.CancelledError] if returns else []):
                 await asyncio.Event().wait()
 
     async def main() -> None:
@@ -239,8 +239,20 @@ def test_block_that_a_close_cancels_fails_unless_it_finishes(prefix: str, finish
             worker = asyncio.create_task(work(await client.lock(prefix, ttl=TTL)))
             await client.get(prefix)
             await client.close(timeout=PATIENCE)
-            with nullcontext() if finishes else pytest.raises(d_engine.LeaseNotFound, match="the client was closed"):
+            with pytest.raises(d_engine.LeaseNotFound, match="the client was closed"):
                 await worker
+
+    asyncio.run(main())
+
+
+@pytest.mark.parametrize("cancel_on_loss", [False, True])
+def test_loop_that_sees_a_close_before_its_cancellation_fails(prefix: str, cancel_on_loss: bool) -> None:
+    async def main() -> None:
+        client = aio.Client(call_timeout=PATIENCE)
+        with ThreadPoolExecutor() as thread, pytest.raises(d_engine.LeaseNotFound) if cancel_on_loss else nullcontext():
+            async with client.lock(prefix, ttl=TTL, cancel_on_loss=cancel_on_loss) as guard:
+                thread.submit(asyncio.run, client.close(timeout=PATIENCE))
+                wait_until(lambda: not guard.is_held)
 
     asyncio.run(main())
 

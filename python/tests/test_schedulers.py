@@ -5,6 +5,7 @@ import subprocess
 import sys
 import threading
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from queue import SimpleQueue
 from typing import Any
@@ -119,6 +120,26 @@ def test_thread_keeps_its_run_after_an_async_shutdown(prefix: str) -> None:
         assert (await own.once("job", NOON, takeover=True)).record.status == "succeeded"
 
     asyncio.run(main())
+
+
+def test_coroutine_that_returns_because_of_a_close_is_abandoned(client: d_engine.Client, prefix: str) -> None:
+    started = asyncio.Event()
+
+    async def job() -> None:
+        started.set()
+        with suppress(asyncio.CancelledError):
+            await asyncio.Event().wait()
+
+    async def main() -> None:
+        async with d_engine.aio.Client(call_timeout=PATIENCE) as own:
+            scheduler = AsyncIOScheduler(executors={"default": AsyncOnceExecutor(own.namespace(prefix), ttl=3600)})
+            scheduler.add_job(job, "date", run_date=NOON, id="job", misfire_grace_time=None)
+            scheduler.start()
+            await asyncio.wait_for(started.wait(), PATIENCE)
+        scheduler.shutdown()
+
+    asyncio.run(main())
+    assert client.once("job", NOON).record.status == "abandoned"
 
 
 def test_closing_waits_for_a_job_in_a_thread(client: d_engine.Client, prefix: str) -> None:

@@ -52,6 +52,7 @@ impl Handle {
         let end = match end {
             "none" => WorkEnd::None,
             "returned" => WorkEnd::Returned,
+            "stopped" => WorkEnd::Stopped,
             "failed" => WorkEnd::Failed,
             "cancelled" => WorkEnd::Cancelled,
             other => return Err(PyValueError::new_err(format!("a block has no end {other:?}"))),

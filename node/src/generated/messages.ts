@@ -60,12 +60,13 @@ export const WatchEventKind = {
   delete: 2,
 } as const;
 
-export type WorkEnd = "none" | "returned" | "failed" | "cancelled";
+export type WorkEnd = "none" | "returned" | "failed" | "cancelled" | "stopped";
 export const WorkEnd = {
   none: 0,
   returned: 1,
   failed: 2,
   cancelled: 3,
+  stopped: 4,
 } as const;
 
 export const AnswerField = {

@@ -89,6 +89,8 @@ class LossCanceller:
         self._earlier_cancellations = 0
         # Set once this has cancelled the task.
         self._loss: Error | None = None
+        # Whether the work was cancelled, or has seen the loss just before that.
+        self.has_stopped_work = False
 
     def start(self) -> None:
         """Begins the block, in the caller's task."""
@@ -99,6 +101,11 @@ class LossCanceller:
     def disarm(self) -> None:
         """Leaves the task alone from now on."""
         self._is_armed = False
+
+    def note_state(self, state: str) -> None:
+        """Records a state that the application has read. A loop on `is_held` may end before it is cancelled."""
+        if self._is_armed and state not in ("held", "released"):
+            self.has_stopped_work = True
 
     def end(self, error: BaseException | None) -> Error | None:
         """Ends the block, which has raised `error`. Returns the loss if that alone has cancelled the block."""
@@ -117,7 +124,7 @@ class LossCanceller:
         if state == "held" or (self._is_stopping(task) and not self._handle.is_lost()):
             task.get_loop().call_later(_POLL_SECONDS, self._check)
         elif loss := self._handle.hold_error():
-            self._loss = loss
+            self._loss, self.has_stopped_work = loss, True
             task.cancel()
 
     def _is_stopping(self, task: asyncio.Task[Any]) -> bool:

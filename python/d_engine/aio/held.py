@@ -25,10 +25,11 @@ class Held(AsyncUsage):
     If the resource was lost before or during the block, so that another client may have held it, the block raises
     `LeaseNotFound`, with its own exception as the cause. If it cannot be released because no node responds, the block
     still succeeds, and the lease expires after its TTL. Closing the client reports a loss, to tell the block to stop. A
-    block that then returns normally, while the resource is in fact still held, succeeds.
+    block that is not cancelled and returns normally, while the resource is in fact still held, succeeds.
 
     In asyncio, a loss also cancels the block, unless `cancel_on_loss` is false. As with `asyncio.timeout`, the task
-    that has entered the block gets a `CancelledError`, and the code after the block is not cancelled.
+    that has entered the block gets a `CancelledError`, and the code after the block is not cancelled. The block raises
+    `LeaseNotFound` even if it suppresses that error.
 
     A forked child cannot use its parent's resource, and never releases it: it gets `UsedAfterFork`.
     """
@@ -90,12 +91,14 @@ class Held(AsyncUsage):
     def state(self) -> Literal["held", "released", "lost"]:
         """Whether the resource is held, was released or was lost. It sends no request."""
         name = self._opened.handle.hold_state()
+        self._canceller.note_state(name)  # Only in asyncio.
         return name if name in ("held", "released") else "lost"
 
     @property
     def loss_reason(self) -> LossReason | None:
         """Why the resource was lost, or `None` if it is held or was released."""
         name = self._opened.handle.hold_state()
+        self._canceller.note_state(name)  # Only in asyncio.
         return None if name in ("held", "released") else name
 
     async def lost(self, *, timeout: Duration | None = None) -> None:
@@ -148,9 +151,11 @@ class Held(AsyncUsage):
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        handle, end = self._opened.handle, work_end(error)
+        handle = self._opened.handle
+        end: Literal["returned", "stopped", "failed", "cancelled"] = work_end(error)
         stopped_by: Error | None = None
         stopped_by = self._canceller.end(error)  # Only in asyncio.
+        end = "stopped" if end == "returned" and self._canceller.has_stopped_work else end  # Only in asyncio.
         # `lead` logs a failure itself, with its traceback.
         failure = describe_failure(error) if end == "failed" and self._candidate is None else None
         try:
@@ -163,7 +168,7 @@ class Held(AsyncUsage):
             if self._block is not None:
                 self._block.end()
         # An interrupt or a cancellation by the application takes precedence.
-        is_replaceable = end == "returned" or isinstance(error, Exception) or stopped_by is not None
+        is_replaceable = work_end(error) == "returned" or isinstance(error, Exception) or stopped_by is not None
         if is_replaceable and (loss := self._verdict.error or stopped_by):
             raise loss from error
 

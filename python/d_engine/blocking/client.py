@@ -155,7 +155,7 @@ class Client:
 
         1. Registered keys are deleted.
         2. Everything that the client holds reports a loss, which tells its `with` block to stop, and cancels it in
-           asyncio. It is in fact still held, so a block that returns normally succeeds.
+           asyncio. It is in fact still held, so a block that is not cancelled and returns normally succeeds.
         3. Those blocks, and then the requests in flight, get `timeout` to finish. The default is 5 s, after the jobs
            that an `AsyncOnceExecutor` runs in threads have ended. Blocks that the caller is in are not waited for.
         4. Locks and leaderships are released. A block that still runs releases its own when it ends. They expire

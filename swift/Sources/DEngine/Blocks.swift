@@ -34,14 +34,14 @@ extension Held {
         }
         let result: Result<Value, any Error>
         do {
-            result = .success(
-                try await withoutActuallyEscaping(body) { body in
-                    _ = isolation
-                    let lent = LentBody(body)
-                    defer { lent.body = nil }
-                    return try await run(lent, cancelOnLoss: cancelOnLoss)
-                })
-            block.work = .returned
+            let returned: Returned<Value> = try await withoutActuallyEscaping(body) { body in
+                _ = isolation
+                let lent = LentBody(body)
+                defer { lent.body = nil }
+                return try await run(lent, cancelOnLoss: cancelOnLoss)
+            }
+            result = .success(returned.value)
+            block.work = returned.wasStopped ? .stopped : .returned
         } catch {
             result = .failure(error)
             // Cancelled work may throw anything, such as a `URLError`. It has not failed, so a run can be taken over.
@@ -66,13 +66,17 @@ extension Held {
         }
     }
 
-    private func run<Value: Sendable>(_ lent: LentBody<Value>, cancelOnLoss: Bool) async throws -> Value {
+    private func run<Value: Sendable>(_ lent: LentBody<Value>, cancelOnLoss: Bool) async throws -> Returned<Value> {
         try await Held.$enclosing.withValue(Held.enclosing + [self]) {
-            guard cancelOnLoss else { return try await lent.run() }
+            guard cancelOnLoss else { return Returned(value: try await lent.run(), wasStopped: false) }
             // In a child task, because the caller's task would stay cancelled after the block.
-            return try await withThrowingTaskGroup(of: Value?.self) { group in
+            return try await withThrowingTaskGroup(of: Returned<Value>?.self) { group in
                 defer { group.cancelAll() }
-                group.addTask { .some(try await lent.run()) }
+                group.addTask {
+                    let value = try await lent.run()
+                    // The work may have seen the state before its cancellation has arrived.
+                    return Returned(value: value, wasStopped: self.isLost)
+                }
                 group.addTask {
                     await self.lost()
                     return .none
@@ -89,6 +93,12 @@ extension Held {
             }
         }
     }
+}
+
+/// What the work of a block has returned, and whether it had been told to stop.
+private struct Returned<Value: Sendable>: Sendable {
+    let value: Value
+    let wasStopped: Bool
 }
 
 /// How the work of a block has ended.

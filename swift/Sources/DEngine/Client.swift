@@ -107,9 +107,9 @@ public final class Client: Sendable {
     /// they hold is lost with ``LossReason/clientClosed``. Closures and requests then have up to `timeout` to finish.
     /// Other requests fail with ``DEngineError/Kind/closed`` and report their outcome.
     ///
-    /// A closure that still returns succeeds, except in ``Election/keepLeading(_:ttl:isolation:_:)``. Locks and
-    /// leaderships are released, at the latest when their closure ends. They expire after their TTL instead if a write
-    /// was interrupted. The keys of a kept lease expire, too.
+    /// The call of a cancelled closure throws even if the closure returns, unless that closure has closed the client.
+    /// Locks and leaderships are released, at the latest when their closure ends. They expire after their TTL instead
+    /// if a write was interrupted. The keys of a kept lease expire, too.
     ///
     /// A client closes automatically when the last reference to it is released and it holds no lock, leadership, lease
     /// or registration. Closing a ``namespace(_:)`` does nothing.

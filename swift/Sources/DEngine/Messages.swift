@@ -1150,4 +1150,5 @@ enum WorkEndValue: UInt64 {
     case returned = 1
     case failed = 2
     case cancelled = 3
+    case stopped = 4
 }

@@ -63,8 +63,8 @@ public struct JobRun: Sendable {
     /// The record of this run as it started.
     public let record: RunRecord
 
-    /// Runs `body`, and finishes the run with its result. If `body` throws after a cancellation or a close, the run is
-    /// abandoned.
+    /// Runs `body`, and finishes the run with its result. The run is abandoned if a closing client cancels `body`, or
+    /// if `body` throws after any cancellation or close.
     ///
     /// - Parameter cancelOnLoss: Whether to cancel `body` when the run is lost or the client closes.
     /// - Throws: What `body` throws, or an error if its success cannot be recorded. If the run was lost meanwhile, it

@@ -171,12 +171,27 @@ struct DefaultsTests {
         await #expect(throws: CancellationError.self) { try await leader.value }
     }
 
+    @Test func aJobThatReturnsBecauseItsClientClosesIsAbandoned() async throws {
+        let (client, name) = (try Client(callTimeout: .seconds(60)), "\(UUID())")
+        let run = try await win(client, name)
+        let stopped = try await failure {
+            try await run.execute {
+                Task.detached { await client.close(within: .seconds(600)) }
+                await untilCancelled()
+            }
+        }
+        #expect(stopped.kind == .leaseNotFound)
+        let again = try await Client(callTimeout: .seconds(60)).once(name, scheduled: run.record.scheduled)
+        guard case .skipped(_, let last) = again else { throw Succeeded(answer: "\(again)") }
+        #expect(last.status == .abandoned)
+    }
+
     @Test func aJobThatSucceedsWhileItsClientClosesIsRecorded() async throws {
         let (client, name) = (try Client(callTimeout: .seconds(60)), "\(UUID())")
         let run = try await win(client, name)
-        try await run.execute {
+        try await run.execute(cancelOnLoss: false) {
             Task.detached { await client.close(within: .seconds(600)) }
-            await untilCancelled()
+            try await eventually { !run.lock.isHeld }
         }
         let again = try await Client(callTimeout: .seconds(60)).once(name, scheduled: run.record.scheduled)
         guard case .skipped(_, let last) = again else { throw Succeeded(answer: "\(again)") }

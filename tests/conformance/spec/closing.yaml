@@ -17,7 +17,11 @@ scenarios:
   - put: {key: checkpoint, value: one}
   - &locked {lock: {name: l, now: true}, client: other, gives: {error: {code: Locked}}}
   - {count: {consistency: linearizable}, client: other, gives: {count: 4}}
-  - {release: {handle: $it}, for: *all}
+  - release: {handle: $it}
+    for: [$lock.handle, $permit.handle]
+    gives_if_stopped: &cut_short {error: {code: LeaseNotFound}}
+  # Either result: Java's block for one term is a `try`, which cancels nothing.
+  - {release: {handle: $leadership.handle}, gives_if_stopped: {}}
   - await: close
   ends: {checkpoint: one}
 
@@ -29,7 +33,7 @@ scenarios:
   - *close
   - pass: 6000
   - *locked
-  - &end {release: {handle: $lock.handle}}
+  - &end {release: {handle: $lock.handle}, gives_if_stopped: *cut_short}
   - await: close
   ends: {}
 
@@ -44,7 +48,7 @@ scenarios:
   - *end
   ends: {}
 
-- name: a block closes its own client without a deadlock, and releases its lock when it ends
+- name: a block closes its own client without a deadlock, succeeds, and releases its lock when it ends
   steps:
   - open: {}
   - *other
@@ -53,7 +57,7 @@ scenarios:
   - close_inside: $lock.handle
   - {lock: {name: idle, now: true}, client: other}
   - *locked
-  - *end
+  - release: {handle: $lock.handle}
   - not_warned: [work was running]
   - {lock: {name: l, now: true}, client: other}
 
@@ -68,16 +72,29 @@ scenarios:
   - {release: {handle: $lock.handle}, gives: {error: {code: LeaseNotFound}}}
   - await: close
 
-- name: a run that ends while closing waits for it is recorded
+- name: a run that returns while closing waits for it succeeds only if its work was not cancelled
   steps:
   - open: {}
   - *other
   - {once: {name: j, scheduled_ms: 1600000000000, ttl_ms: 600000, block: true}, as: run}
   - *close
   - lost: {handle: $run.handle}
-  - finish: {handle: $run.handle}
+  - {finish: {handle: $run.handle}, gives_if_stopped: *cut_short}
   - await: close
-  - {once: {name: j, scheduled_ms: 1600000000000}, client: other, gives: {run: {status: succeeded}}}
+  - once: {name: j, scheduled_ms: 1600000000000}
+    client: other
+    gives: {run: {status: succeeded}}
+    gives_if_stopped: {run: {status: abandoned}}
+
+- name: work that a close has cancelled fails its block although it returns
+  steps:
+  - *lock
+  - {stopped: {handle: $lock.handle}, begin: stopped}
+  - *close
+  - await: stopped
+  - {release: {handle: $lock.handle}, gives: *cut_short}
+  - await: close
+  ends: {}
 
 - name: closing at once deregisters although a write is in flight
   steps:

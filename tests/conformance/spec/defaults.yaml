@@ -112,7 +112,7 @@ scenarios:
   - {get: {key: b}, timeout_ms: 300, gives: {error: {}}}
   - *cached
 
-# A failure never looks like a success. See also once.yaml, and lead.yaml for work that a close cuts short.
+# A failure never looks like a success. See also once.yaml, and closing.yaml and lead.yaml for work that a close cuts short.
 - name: the block of a lock that is taken does not run
   steps:
   - open: {}

@@ -36,6 +36,18 @@ impl Language {
         scenario.steps.iter().filter_map(|step| step.act.needs()).all(|ability| !self.cannot.contains_key(ability))
     }
 
+    /// The scenario with the responses that are expected of this language.
+    #[must_use]
+    pub fn adapt(&self, scenario: &Scenario) -> Scenario {
+        let mut scenario = scenario.clone();
+        if !self.cannot.contains_key("stop") {
+            for step in &mut scenario.steps {
+                step.gives = step.gives_if_stopped.take().or(step.gives.take());
+            }
+        }
+        scenario
+    }
+
     /// Compares the list with what the driver reports about itself, so that neither hides a gap.
     ///
     /// # Errors

@@ -86,6 +86,8 @@ pub struct Step {
     pub keep: Option<String>,
     /// The expected answer. Without it, any answer but an error.
     pub gives: Option<Value>,
+    /// Replaces `gives` in the languages that stop the work in a block.
+    pub gives_if_stopped: Option<Value>,
     /// Whether an operation is repeated until it gives the expected answer.
     pub eventually: bool,
 }
@@ -414,6 +416,7 @@ fn step(written: &Value) -> Result<Step, String> {
         Some(time) => time.as_u64().ok_or("timeout_ms is a number")?,
     };
     let gives = fields.remove("gives");
+    let gives_if_stopped = fields.remove("gives_if_stopped");
     let eventually = fields.remove("eventually").map_or(Some(false), |given| given.as_bool());
     let eventually = eventually.ok_or("eventually is true or false")?;
     if fields.len() != 1 {
@@ -430,5 +433,5 @@ fn step(written: &Value) -> Result<Step, String> {
         serde_json::from_value(Value::Object(fields)).map_err(|error| error.to_string())?
     };
     let client = client.unwrap_or_else(|| "main".to_owned());
-    Ok(Step { act, client, timeout_ms, begin, keep, gives, eventually })
+    Ok(Step { act, client, timeout_ms, begin, keep, gives, gives_if_stopped, eventually })
 }

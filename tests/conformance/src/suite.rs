@@ -77,8 +77,10 @@ pub async fn check_candidates(candidates: &[Candidate], scenarios: &[Scenario], 
             report.failed(index, &scenarios[0].family, format!("hello: {wrong}"));
             continue;
         }
-        let (possible, impossible): (Vec<_>, Vec<_>) =
-            scenarios.iter().cloned().partition(|scenario| candidate.language.can(scenario));
+        let (possible, impossible): (Vec<_>, Vec<_>) = scenarios
+            .iter()
+            .map(|scenario| candidate.language.adapt(scenario))
+            .partition(|scenario| candidate.language.can(scenario));
         for scenario in impossible {
             report.cell(index, &scenario.family).impossible += 1;
         }

@@ -592,6 +592,9 @@ pub enum WorkEnd {
     Failed = 2,
     /// The work was cancelled or interrupted, has panicked, or never began. A run is abandoned.
     Cancelled = 3,
+    /// The work has returned after the host had cancelled it, so it may have stopped early. That counts as cancelled, unless
+    /// the work itself has closed the client or finished its run, or has released without a loss.
+    Stopped = 4,
 }
 impl WorkEnd {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -604,6 +607,7 @@ impl WorkEnd {
             Self::Returned => "WORK_END_RETURNED",
             Self::Failed => "WORK_END_FAILED",
             Self::Cancelled => "WORK_END_CANCELLED",
+            Self::Stopped => "WORK_END_STOPPED",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -613,6 +617,7 @@ impl WorkEnd {
             "WORK_END_RETURNED" => Some(Self::Returned),
             "WORK_END_FAILED" => Some(Self::Failed),
             "WORK_END_CANCELLED" => Some(Self::Cancelled),
+            "WORK_END_STOPPED" => Some(Self::Stopped),
             _ => None,
         }
     }

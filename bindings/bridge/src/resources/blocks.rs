@@ -21,15 +21,20 @@ impl Handles {
     /// Records the result of a run, releases, and returns the verdict. After `cancel`, the release continues in the
     /// background.
     pub(crate) async fn end_block(&self, block: &EndBlock, cancel: &CancellationToken) -> Verdict {
-        let (handle, end) = (block.handle, block.end());
+        let handle = block.handle;
         let error = String::from_utf8_lossy(&block.error);
         // Unlike the actual state, this includes a closing client's request to stop.
         let reported = self.hold_state(handle);
         let was_stopped = reported.loss().is_some();
+        let end = match block.end() {
+            WorkEnd::Stopped if was_stopped && !self.has_ended_itself(handle) => WorkEnd::Cancelled,
+            WorkEnd::Stopped => WorkEnd::Returned,
+            end => end,
+        };
         let result = match end {
             WorkEnd::Returned => Some(Ok(())),
             WorkEnd::Failed => Some(Err(error.to_string())),
-            WorkEnd::None | WorkEnd::Cancelled => None,
+            WorkEnd::None | WorkEnd::Cancelled | WorkEnd::Stopped => None,
         };
         let is_run = matches!(self.find(handle), Ok((Resource::Run(_), _)));
         // A release that has failed is retried anyway. Closing the client would wait for a second one.

@@ -49,12 +49,26 @@ impl Handles {
     }
 
     pub(crate) fn skip_wait(&self, blocks: &[u64]) {
-        let entries = self.entries.lock();
-        for entry in blocks.iter().filter_map(|handle| entries.get(handle)) {
-            if let Usage::Working(work) = &entry.usage {
+        for &handle in blocks {
+            // Work that closes the client in its cleanup, after it was told to stop, was cut short all the same.
+            if self.hold_state(handle) == HoldState::Held {
+                self.note_own_end(handle);
+            }
+            if let Some(Entry { usage: Usage::Working(work), .. }) = self.entries.lock().get(&handle) {
                 work.skip_wait();
             }
         }
+    }
+
+    /// Records that a block closes its own client, or has finished its run.
+    pub(super) fn note_own_end(&self, handle: u64) {
+        if let Some(entry) = self.entries.lock().get_mut(&handle) {
+            entry.has_ended_itself = true;
+        }
+    }
+
+    pub(super) fn has_ended_itself(&self, handle: u64) -> bool {
+        self.entries.lock().get(&handle).is_some_and(|entry| entry.has_ended_itself)
     }
 
     pub(crate) fn detach(self: &Arc<Self>, handle: u64) {

@@ -56,6 +56,8 @@ struct Entry {
     /// Cancelled when the handle is forgotten, which ends all waits for the resource.
     gone: CancellationToken,
     usage: Usage,
+    /// Whether its block has closed the client or finished its run, and so was not cut short by the close.
+    has_ended_itself: bool,
 }
 
 /// Time for a release, unless the host sets a timeout.
@@ -273,7 +275,7 @@ impl Handles {
             },
             ClientRequest::Finish(FinishRun { handle, failed, error }) => {
                 let result = if failed { Err(String::from_utf8_lossy(&error).into_owned()) } else { Ok(()) };
-                self.release(handle, Some(result), timeout, &cancel).await.map(done)
+                self.release(handle, Some(result), timeout, &cancel).await.map(|()| self.note_own_end(handle)).map(done)
             }
             ClientRequest::Proclaim(proclaim) => self.proclaim(&timed_client(), proclaim).await,
             ClientRequest::Forget(Handle { handle }) => {
@@ -301,7 +303,8 @@ impl Handles {
 
     fn opened(&self, resource: Resource, opened: Opened) -> ClientReply {
         let handle = self.last.fetch_add(1, Ordering::Relaxed) + 1;
-        self.entries.lock().insert(handle, Entry { resource, gone: CancellationToken::new(), usage: Usage::Open });
+        let entry = Entry { resource, gone: CancellationToken::new(), usage: Usage::Open, has_ended_itself: false };
+        self.entries.lock().insert(handle, entry);
         ClientReply::Opened(Opened { handle, ..opened })
     }
 
@@ -315,7 +318,7 @@ impl Handles {
     /// Forgets a handle, which ends its resource and all waits for it. A lock or a leadership is released in the
     /// background, by the runtime that the caller is in.
     pub(crate) fn forget(&self, handle: u64) {
-        let Some(Entry { resource, gone, usage }) = self.entries.lock().remove(&handle) else { return };
+        let Some(Entry { resource, gone, usage, .. }) = self.entries.lock().remove(&handle) else { return };
         // A release that has failed is retried anyway. Closing the client would wait for a second one.
         let is_released = matches!(usage, Usage::Released);
         if !is_released && (resource.is_claimed() || matches!(resource, Resource::Registration(_))) {

@@ -12,7 +12,7 @@ use d_engine_fake_nodes::{Behaviour, FakeNode, eventually};
 
 use crate::resources::{TTL_MS, ask, ask_until, core_of, error, lock, open};
 
-const ENDS: [WorkEnd; 4] = [WorkEnd::None, WorkEnd::Returned, WorkEnd::Failed, WorkEnd::Cancelled];
+const ENDS: [WorkEnd; 5] = [WorkEnd::None, WorkEnd::Returned, WorkEnd::Failed, WorkEnd::Cancelled, WorkEnd::Stopped];
 
 /// A block whose work is running.
 struct Block {
@@ -113,8 +113,21 @@ async fn a_loss_fails_a_block_however_its_work_ends() {
 #[tokio::test]
 async fn a_close_fails_only_the_block_that_it_cuts_short() {
     for end in ENDS {
-        let expected = matches!(end, WorkEnd::Failed | WorkEnd::Cancelled).then_some(ErrorKind::LeaseNotFound);
+        let expected = (!matches!(end, WorkEnd::None | WorkEnd::Returned)).then_some(ErrorKind::LeaseNotFound);
         assert_eq!(kind(&Block::under_lock().await.end_while_closing(end).await), expected, "{end:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_block_that_closes_its_client_succeeds_unless_another_close_has_stopped_it() {
+    for was_stopped in [false, true] {
+        let block = Block::under_lock().await;
+        if was_stopped {
+            block.core.close_within(Duration::ZERO).await;
+        }
+        block.core.close_inside(None, &[block.held.handle]).await;
+        let verdict = block.core.end_block(block.request(WorkEnd::Stopped));
+        assert_eq!(kind(&verdict), was_stopped.then_some(ErrorKind::LeaseNotFound));
     }
 }
 

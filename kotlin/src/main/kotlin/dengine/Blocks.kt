@@ -2,7 +2,6 @@ package dengine
 
 import dengine.internal.generated.VerdictMessage
 import kotlinx.coroutines.CancellationException
-import kotlinx.coroutines.DisposableHandle
 import kotlinx.coroutines.Job
 import kotlinx.coroutines.asContextElement
 import kotlinx.coroutines.currentCoroutineContext
@@ -45,15 +44,8 @@ internal class BlockEnd<T>(val result: Result<T>, val verdict: VerdictMessage, p
     }
 }
 
-/**
- * Runs [work] until it ends or this is lost, and ends the block. With [candidate], this is a term of that candidate. With
- * [outlastsClosing], a closing client cancels the work only after its timeout.
- */
-internal suspend fun <T> Held.runBlock(
-    candidate: Long = 0,
-    outlastsClosing: Boolean = false,
-    work: suspend () -> T,
-): BlockEnd<T> {
+/** Runs [work] until it ends or this is lost, and ends the block. With [candidate], this is a term of that candidate. */
+internal suspend fun <T> Held.runBlock(candidate: Long = 0, work: suspend () -> T): BlockEnd<T> {
     reserveForBlock()
     var done: Result<T>? = null
     var how = WorkEnd.CANCELLED
@@ -61,10 +53,11 @@ internal suspend fun <T> Held.runBlock(
         beginWork()?.let { throw it }
         val holds = enclosingBlocks(currentCoroutineContext()) + this
         withContext(Blocks(holds) + blocksOfThread.asContextElement(holds)) {
-            cancelAtLoss(coroutineContext.job, outlastsClosing)
+            cancelAtLoss(coroutineContext.job)
             val failure = runCatching { work() }.also { done = it }.exceptionOrNull()
             how = when {
-                failure == null -> WorkEnd.RETURNED
+                // The work may have seen the state before its cancellation has arrived.
+                failure == null -> if (state == HoldState.LOST) WorkEnd.STOPPED else WorkEnd.RETURNED
                 // A cancellation of the work's own, such as that of `withTimeout`, is a failure.
                 failure.isStop && !isActive -> WorkEnd.CANCELLED
                 else -> WorkEnd.FAILED
@@ -84,15 +77,9 @@ internal suspend fun <T> Held.runBlock(
     return BlockEnd(result, end(how, error, candidate), isCallerCancelled)
 }
 
-private fun Held.cancelAtLoss(work: Job, outlastsClosing: Boolean) {
-    fun DisposableHandle.untilWorkEnds() = work.invokeOnCompletion { dispose() }
-    ended.invokeOnCompletion {
-        if (outlastsClosing && lossReason == LossReason.CLIENT_CLOSED) {
-            resource.client.queue.closed.invokeOnCompletion { work.cancel() }.untilWorkEnds()
-        } else if (state == HoldState.LOST) {
-            work.cancel()
-        }
-    }.untilWorkEnds()
+private fun Held.cancelAtLoss(work: Job) {
+    val listener = ended.invokeOnCompletion { if (state == HoldState.LOST) work.cancel() }
+    work.invokeOnCompletion { listener.dispose() }
 }
 
 /** Whether this is how suspending or blocking work reacts when it is told to stop. */

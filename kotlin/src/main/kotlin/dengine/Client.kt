@@ -544,9 +544,9 @@ public class Client private constructor(
      * have up to [timeout] (default: 5 seconds) to finish, and the result is true if all have. Other requests fail and report
      * their outcome. A block that calls this is not waited for.
      *
-     * Locks and leaderships count as lost with [LossReason.CLIENT_CLOSED], but a block that still returns succeeds. They are
-     * released, at the latest when their block ends. They expire after their TTL instead if a write was interrupted. The keys of
-     * a kept lease expire, too.
+     * Locks and leaderships count as lost with [LossReason.CLIENT_CLOSED]. Their blocks fail even if they return, except one
+     * that calls this. They are released, at the latest when their block ends. They expire after their TTL instead if a write was
+     * interrupted. The keys of a kept lease expire, too.
      *
      * On a [namespace], it does nothing, and returns false.
      */
@@ -569,7 +569,7 @@ public class Client private constructor(
 
     private fun beginClosing(timeout: Duration?, ownBlocks: List<Held>): Deferred<Boolean> {
         val inside = (ownBlocks + queue.threadHolds.beginBlocks()).map { it.resource.handle }
-        return CoroutineScope(ownDispatcher()).async { queue.library.close(timeout, inside).also { queue.closed.complete() } }
+        return CoroutineScope(ownDispatcher()).async { queue.library.close(timeout, inside) }
     }
 
     internal suspend fun <T> ask(

@@ -36,7 +36,8 @@ public class JobRun internal constructor(resource: Resource, opened: Opened, ove
 
     /**
      * Runs [work], and finishes the run with its result. If the run is lost meanwhile, the work is cancelled, and this fails with
-     * [ErrorKind.LEASE_NOT_FOUND]. It also fails if a success could not be recorded. Cancelling the coroutine abandons the run.
+     * [ErrorKind.LEASE_NOT_FOUND]. It also fails if a success could not be recorded. Cancelling the coroutine or closing the
+     * client abandons the run.
      */
     public suspend fun <T> execute(work: suspend (JobRun) -> T): T {
         checkNotEnded()

@@ -28,6 +28,14 @@ enum Flaw {
     HidesALoss,
 }
 
+/// Work that lasts for several commands. It ends as work under `while_held` or `execute` does, unless it closes its own
+/// client, which only work under `begin_work` can outlast.
+#[derive(Debug)]
+struct Block {
+    work: WorkGuard,
+    closes_client: bool,
+}
+
 #[derive(Debug)]
 struct Driver {
     flaw: Flaw,
@@ -36,7 +44,7 @@ struct Driver {
     cancels: Mutex<HashMap<u64, CancellationToken>>,
     resources: Mutex<HashMap<u64, Resource>>,
     /// The running blocks, by handle.
-    blocks: Mutex<HashMap<u64, WorkGuard>>,
+    blocks: Mutex<HashMap<u64, Block>>,
     /// The last handle that was assigned.
     last: AtomicU64,
     /// Events seen so far.
@@ -111,8 +119,9 @@ impl Driver {
                 lock(&self.clients).insert(line.client, client);
             }
             Verb::Close { within_ms, namespace, inside } => {
-                if let Some(work) = lock(&self.blocks).get(&inside) {
-                    work.skip_wait();
+                if let Some(block) = lock(&self.blocks).get_mut(&inside) {
+                    block.work.skip_wait();
+                    block.closes_client = true;
                 }
                 let client = self.client(&line.client);
                 match (namespace, within_ms) {
@@ -132,10 +141,10 @@ impl Driver {
                 let _ = nothing.recv_timeout(Duration::from_millis(ms));
             }),
             Verb::Exit {} => {}
-            Verb::Call(call) => {
+            Verb::Call(mut call) => {
                 let client = self.client(&line.client).cancelled_by(cancel);
                 let timeout = (line.timeout_ms != 0).then(|| Duration::from_millis(line.timeout_ms));
-                let (begins_block, _ending_block) = match &call {
+                let (begins_block, ending_block) = match &call {
                     Call::Lock(claim) | Call::Campaign(claim) => (claim.block, None),
                     Call::KeepLease(grant) => (grant.block, None),
                     Call::Once(claim) => (claim.block, None),
@@ -143,7 +152,16 @@ impl Driver {
                     Call::Finish(of) => (false, lock(&self.blocks).remove(&of.handle)),
                     _ => (false, None),
                 };
+                let mut verdict = Ok(());
+                if ending_block.as_ref().is_some_and(|block| !block.closes_client) && self.flaw != Flaw::HidesALoss {
+                    match &mut call {
+                        Call::Finish(finish) => finish.block = true,
+                        Call::Release(of) => verdict = self.end_work(of.handle).await,
+                        _ => {}
+                    }
+                }
                 let answer = calls::call(self, client, timeout, call).await?;
+                verdict?;
                 if let Some(handle) = answer["handle"].as_u64().filter(|handle| begins_block && *handle != 0) {
                     self.begin_block(handle)?;
                 }
@@ -166,8 +184,17 @@ impl Driver {
             Resource::Leadership(leadership) => leadership.begin_work()?,
             _ => return Ok(()),
         };
-        lock(&self.blocks).insert(handle, work);
+        lock(&self.blocks).insert(handle, Block { work, closes_client: false });
         Ok(())
+    }
+
+    /// Returns from the work under a lock or a leadership, and fails if that does not count as finished.
+    async fn end_work(&self, handle: u64) -> Result<(), Error> {
+        match self.resource(handle) {
+            Resource::Lock(lock) if lock.while_held(async {}).await.is_none() => lock.check(),
+            Resource::Leadership(leads) if leads.while_leader(async {}).await.is_none() => leads.check(),
+            _ => Ok(()),
+        }
     }
 
     fn keep(&self, resource: Resource) -> u64 {

@@ -261,9 +261,9 @@ public class DEngineClient internal constructor(
 
     /**
      * Runs [work] on this thread under a lock, which it acquires as [lock] does. If the lock is lost meanwhile, the thread is
-     * interrupted, and this fails with `LEASE_NOT_FOUND` once the work has ended. A closing client also interrupts the thread, but
-     * work that still returns succeeds, so work that stops early must throw. The client clears its interrupt afterwards, unless
-     * it has also stopped an enclosing block.
+     * interrupted, and this fails with `LEASE_NOT_FOUND` once the work has ended. A closing client does the same, but work that
+     * itself closes the client can still succeed. The client clears its interrupt afterwards, unless it has also stopped an
+     * enclosing block.
      *
      * ```java
      * client.withLock("nightly", lock -> writeReport(lock.getToken()));
@@ -400,8 +400,8 @@ public class DEngineClient internal constructor(
 
     /**
      * Closes the client. It stops the leaders of [lead] and [joinElection], deletes registered keys, interrupts the work of
-     * [withLock], and completes [Hold.lost]. Leaders, blocks, requests and listeners together have up to [timeout] to finish, and
-     * the result is true if all have. A block or a listener that calls this is not waited for.
+     * [withLock] and [HeldRun.execute], and completes [Hold.lost]. Leaders, blocks, requests and listeners together have up to
+     * [timeout] to finish, and the result is true if all have. A block or a listener that calls this is not waited for.
      *
      * Locks, leaderships and runs are released, at the latest when their block ends. They expire after their TTL instead if a
      * write was interrupted. Whatever another busy thread has acquired without [async] counts as a block.

@@ -8,7 +8,7 @@ import dengine.OnceResult
 import dengine.RunRecord
 import dengine.SkipReason
 import dengine.Skipped
-import dengine.runBlock
+import dengine.during
 import dengine.wait
 import dengine.waitUninterruptibly
 import java.time.Duration
@@ -41,14 +41,13 @@ public class HeldRun internal constructor(private val run: JobRun) : Hold(run) {
 
     /**
      * Runs [work] on this thread, and finishes the run with its result. If the run is lost meanwhile, the thread is interrupted,
-     * and this fails with `LEASE_NOT_FOUND`. It also fails if a success could not be recorded. A closing client interrupts the
-     * work only after its timeout.
+     * and this fails with `LEASE_NOT_FOUND`. A closing client does the same, and abandons the run. It also fails if a success
+     * could not be recorded.
      */
     public fun execute(work: Runnable) {
         run.checkNotEnded()
         run.assignToThread()
-        // A Runnable usually returns after an interrupt. While the run is still held, that would be recorded as a success.
-        waitUninterruptibly { run.runBlock(outlastsClosing = true) { interruptibly(work) }.report() }
+        waitUninterruptibly { run.during { interruptibly(work) } }
     }
 
     /**

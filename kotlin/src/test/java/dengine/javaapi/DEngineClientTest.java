@@ -168,15 +168,15 @@ class DEngineClientTest {
     }
 
     @Test
-    void closingLetsARunFinishWithoutAnInterrupt(DEngineClient client, DEngineClient other) {
+    void closingInterruptsARunAndAbandonsIt(DEngineClient client, DEngineClient other) {
         var scheduled = Instant.now();
         var run = client.once("closing-job", scheduled).getRun().orElseThrow();
-        run.execute(() -> {
+        var failure = assertThrows(DEngineException.class, () -> run.execute(() -> {
             new Thread(() -> client.shutdown(Duration.ofHours(1))).start();
-            run.lost().join();
-            client.put("closing-job-result", "");
-        });
-        assertEquals(RunStatus.SUCCEEDED, other.once("closing-job", scheduled).getRecord().getStatus());
+            while (!Thread.currentThread().isInterrupted()) Thread.yield();
+        }));
+        assertEquals(ErrorKind.LEASE_NOT_FOUND, failure.getKind());
+        assertEquals(RunStatus.ABANDONED, other.once("closing-job", scheduled).getRecord().getStatus());
     }
 
     @Test

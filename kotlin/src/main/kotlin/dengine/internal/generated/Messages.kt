@@ -1330,6 +1330,7 @@ internal enum class WorkEndValue(val number: Long) {
     RETURNED(1),
     FAILED(2),
     CANCELLED(3),
+    STOPPED(4),
     ;
 
     companion object {
