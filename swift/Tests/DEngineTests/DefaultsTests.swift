@@ -18,7 +18,8 @@ struct DefaultsTests {
 
     @Test func aNamespaceWithAnEmptyPrefixDoesNotClearTheStore() async throws {
         let unset = try Client(callTimeout: .seconds(60)).namespace("")
-        #expect(try await failure { try await unset.txn(then: [], otherwise: [.delete(.all)]) }.kind == .invalidArgument)
+        let error = try await failure { try await unset.txn(then: [], otherwise: [.delete(.all)]) }
+        #expect(error.kind == .invalidArgument)
     }
 
     @Test(arguments: [KeyRange.all, .from("m"), .prefix(Data([0xff]))])
