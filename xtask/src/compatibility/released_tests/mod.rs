@@ -63,8 +63,9 @@ fn sources(x: &Checkout, exceptions: &[Exception]) -> Result<PathBuf> {
     x.remove_path(&release)?;
     extract(x, &x.create_dir(&release)?)?;
     let (today, x) = (&x.root, x.at(&release));
-    // No test may reach the released package by accident.
+    // Some tests make their subprocesses import the package from beside the tests.
     x.remove_path("python/d_engine")?;
+    x.link(today.join("python/d_engine"), "python/d_engine")?;
     // Its own API lists are those of the release before it.
     x.remove_path("tests/released")?;
     x.link(today.join("tests/released"), "tests/released")?;
@@ -105,7 +106,9 @@ fn test_cli(x: &Checkout, release: &Path) -> Result<Vec<Test>> {
 fn test_python(x: &Checkout, release: &Path) -> Result<Vec<Test>> {
     python::prepare_tests(x)?;
     let (x, tools) = (&x.at(release.join("python")).with("PYTHONPATH", x.path("python")), python::tools(x));
-    run_with_junit(x, cmd!(x, "{tools}/pytest --continue-on-collection-errors --junit-xml=junit.xml"), "junit.xml")
+    // The timeout only ends a test that hangs. SIGTERM leaves no report, so the tests that did not run cannot go unnoticed.
+    let pytest = cmd!(x, "timeout --foreground --kill-after=10 1800 {tools}/pytest");
+    run_with_junit(x, pytest.args(["--continue-on-collection-errors", "--junit-xml=junit.xml"]), "junit.xml")
 }
 
 fn test_node(x: &Checkout, release: &Path) -> Result<Vec<Test>> {
