@@ -7,7 +7,7 @@ use std::time::Duration;
 use clap::builder::{OsStringValueParser, PossibleValue, TypedValueParser};
 use clap::{Arg, Args, Parser, Subcommand, ValueEnum, value_parser};
 use d_engine_cli_common::credentials::{self, UserArg};
-use d_engine_cli_common::encoding::Encoding;
+use d_engine_cli_common::encoding::{self, DecodeError, Encoding};
 use d_engine_cli_common::supervisor::SuperviseArgs;
 use d_engine_client::{Client, ClientBuilder, Consistency, Revision, TlsOptions};
 use d_engine_common::text::parse_duration;
@@ -39,10 +39,10 @@ use crate::snapshot::SnapshotCommand;
 use crate::watch::WatchArgs;
 
 const ABOUT_BYTES: &str = "\
-Keys and values are byte strings. --encoding sets how they are written in arguments and tables. By default, text is \
-taken literally, including backslashes; the only escape is `\\xNN`, the byte with the hexadecimal value NN. Output uses \
-the same notation, so you can paste it into another command. JSON output has `key` and `value` if they are valid UTF-8, \
-and `key_base64` and `value_base64` for any bytes.";
+Keys and values are byte strings. --encoding sets how they are written in arguments and tables. Output shows an \
+invisible byte as `\\xNN`, its hexadecimal value, and you can paste such a key into another command. Without \
+--encoding, any other `\\xNN` is rejected as ambiguous, and all other text is taken literally. JSON output has `key` \
+and `value` if they are valid UTF-8, and `key_base64` and `value_base64` for any bytes.";
 
 const VERSION: &str = match d_engine_server::HAS_FAULT_POINTS {
     true => concat!(env!("CARGO_PKG_VERSION"), " with fault points, for tests only"),
@@ -211,10 +211,8 @@ pub(crate) struct ClientArgs {
     #[arg(long, short, global = true, value_name = "FORMAT", default_value = "table", ignore_case = true)]
     #[arg(value_parser = trimmed(value_parser!(OutputFormat)))]
     pub(crate) output: OutputFormat,
-    /// Encoding of keys and values in arguments and tables
-    #[arg(long, global = true, value_name = "ENCODING", default_value = "text", ignore_case = true)]
-    #[arg(value_parser = trimmed(value_parser!(Encoding)))]
-    pub(crate) encoding: Encoding,
+    #[command(flatten)]
+    pub(crate) encoding: EncodingArg,
     /// Read consistency [default: the server's setting]
     #[arg(long, global = true, value_name = "POLICY", ignore_case = true)]
     #[arg(value_parser = trimmed(value_parser!(ConsistencyArg)))]
@@ -223,6 +221,34 @@ pub(crate) struct ClientArgs {
     #[arg(long, global = true, value_name = "REVISION", default_value_t = 0, hide_default_value = true)]
     #[arg(value_parser = trimmed(value_parser!(u64)))]
     pub(crate) min_revision: u64,
+}
+
+#[derive(Clone, Copy, Debug, Args)]
+pub(crate) struct EncodingArg {
+    /// Encoding of keys and values in arguments and tables [default: text]
+    #[arg(long, global = true, value_name = "ENCODING", ignore_case = true)]
+    #[arg(value_parser = trimmed(value_parser!(Encoding)))]
+    encoding: Option<Encoding>,
+}
+
+impl EncodingArg {
+    /// The encoding of output.
+    pub(crate) fn get(self) -> Encoding {
+        self.encoding.unwrap_or_default()
+    }
+
+    pub(crate) fn encode(self, bytes: &[u8]) -> String {
+        self.get().encode(bytes)
+    }
+
+    /// Decodes a key, a prefix or a name.
+    pub(crate) fn decode(self, key: &str) -> Result<Vec<u8>, DecodeError> {
+        self.encoding.map_or_else(|| encoding::decode_key(key), |encoding| encoding.decode(key))
+    }
+
+    pub(crate) fn decode_value(self, value: &str) -> Result<Vec<u8>, DecodeError> {
+        self.encoding.map_or_else(|| encoding::decode_value(value), |encoding| encoding.decode(value))
+    }
 }
 
 /// A value, and the variable that it came from.
@@ -440,7 +466,7 @@ mod tests {
     fn words_are_read_in_any_letter_case() {
         let line = "d-engine -o JSON --encoding Hex --consistency LEASE status";
         let cli = Cli::parse_from(line.split(' '));
-        assert_eq!((cli.client.output, cli.client.encoding), (OutputFormat::Json, Encoding::Hex));
+        assert_eq!((cli.client.output, cli.client.encoding.get()), (OutputFormat::Json, Encoding::Hex));
         assert_eq!(cli.client.consistency, Some(ConsistencyArg::Lease));
     }
 
@@ -475,6 +501,11 @@ mod tests {
             "d-engine kv range k --prefix p",
             "d-engine kv export k --prefix p",
             "d-engine kv export --prefix",
+            "d-engine kv export k --all",
+            "d-engine kv import --all",
+            "d-engine kv import --prune --all --prefix p",
+            "d-engine role grant-permission r read --prefix",
+            "d-engine role grant-permission r read a --all",
             "d-engine kv ls k --prefix p",
             "d-engine jobs k --prefix p",
             "d-engine register k v --stop-signals TERM",

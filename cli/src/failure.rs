@@ -64,7 +64,7 @@ pub(crate) enum Failure {
     #[error("{0}")]
     Usage(String),
     /// An argument is not valid in the chosen encoding.
-    #[error("{0}; see --encoding")]
+    #[error("{0}{hint}", hint = if matches!(.0, DecodeError::Ambiguous { .. }) { "" } else { "; see --encoding" })]
     Encoding(#[from] DecodeError),
     /// The requested object does not exist. With its description, such as "key a".
     #[error("{0} does not exist")]

@@ -9,17 +9,22 @@ mod import;
 mod incr;
 mod list;
 mod oversized;
+mod range;
+mod ttl;
 
+use std::fs::File;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::{ArgGroup, Args, Subcommand, value_parser};
 use d_engine_cli_common::units;
-use d_engine_client::{KeyRange, KeyValue, LeaseId, RangeResponse, Revision};
+use d_engine_client::{KeyRange, KeyValue, LeaseId, Revision};
 use d_engine_common::text::{self, parse_duration};
+use d_engine_proto::limits;
 use serde_json::json;
 
+use self::range::RangeArgs;
 use crate::args::{ClientArgs, OutputFormat, path, trimmed};
 use crate::failure::Failure;
 use crate::history;
@@ -60,7 +65,7 @@ pub(crate) enum KvCommand {
     /// Print the keys with a prefix as text that `kv import` reads
     #[command(long_about = export::ABOUT)]
     Export(export::ExportArgs),
-    /// Write the keys from a file of `kv export`, `etcdctl get -w json` or `consul kv export`
+    /// Write the keys from an export, from JSON of etcd or Consul, or from a .properties file
     #[command(long_about = import::ABOUT)]
     Import(import::ImportArgs),
 }
@@ -137,34 +142,6 @@ pub(crate) struct DelArgs {
     yes: bool,
 }
 
-#[derive(Debug, Default, Args)]
-pub(crate) struct RangeArgs {
-    /// Start of the range (inclusive)
-    start: Option<String>,
-    /// Read all keys with this prefix
-    #[arg(long, value_name = "PREFIX", conflicts_with_all = ["start", "end"])]
-    prefix: Option<String>,
-    /// End of the range (exclusive)
-    #[arg(long, value_name = "KEY")]
-    end: Option<String>,
-    /// Read at most this many keys
-    #[arg(long, value_name = "KEYS", default_value_t = 0, hide_default_value = true)]
-    #[arg(value_parser = trimmed(value_parser!(u64)))]
-    limit: u64,
-    /// Read in descending key order
-    #[arg(long)]
-    descending: bool,
-    /// Print keys without their values
-    #[arg(long, conflicts_with = "count_only")]
-    keys_only: bool,
-    /// Print only the number of keys
-    #[arg(long, conflicts_with = "limit")]
-    count_only: bool,
-    /// Read at this past revision
-    #[arg(long, default_value_t = 0, hide_default_value = true, value_parser = trimmed(value_parser!(u64)))]
-    revision: u64,
-}
-
 #[derive(Debug, Args)]
 #[command(group = ArgGroup::new("condition").required(true).args(["expected", "missing"]))]
 #[command(override_usage = "d-engine kv cas [OPTIONS] <KEY> <VALUE|-|--file PATH> <--expected VALUE|--missing>")]
@@ -186,7 +163,7 @@ pub(crate) async fn run(command: KvCommand, args: &ClientArgs) -> Result<(), Fai
         KvCommand::Put(put) => self::put(put, args).await.map_err(Failure::after_write),
         KvCommand::Get(get) => self::get(get, args).await,
         KvCommand::Del(del) => self::del(del, args).await.map_err(Failure::after_write),
-        KvCommand::Range(range) => self::range(range, args).await.map(drop),
+        KvCommand::Range(range) => range::run(range, args).await.map(drop),
         KvCommand::Cas(cas) => self::cas(cas, args).await.map_err(Failure::after_write),
         KvCommand::Incr(incr) => incr::run(incr, args).await.map_err(Failure::after_write),
         KvCommand::Txn(txn) => txn::run(txn, args).await.map_err(Failure::after_write),
@@ -202,9 +179,9 @@ pub(crate) async fn run(command: KvCommand, args: &ClientArgs) -> Result<(), Fai
 impl ValueArgs {
     fn read(&self, args: &ClientArgs) -> Result<Vec<u8>, Failure> {
         match (&self.value, &self.file) {
-            (_, Some(path)) => read_input(path),
-            (Some(value), None) if value == "-" => read_input(Path::new("-")),
-            (Some(value), None) => Ok(args.encoding.decode(value)?),
+            (_, Some(path)) => read_input(path, limits::REQUEST_BYTES_MAX),
+            (Some(value), None) if value == "-" => read_input(Path::new("-"), limits::REQUEST_BYTES_MAX),
+            (Some(value), None) => Ok(args.encoding.decode_value(value)?),
             (None, None) => Err(Failure::Usage("a value is missing".to_owned())),
         }
     }
@@ -212,17 +189,37 @@ impl ValueArgs {
 
 /// The text of a file that a person may have edited; `-` is standard input.
 pub(crate) fn read_text(path: &Path) -> Result<String, Failure> {
-    text::decode(&read_input(path)?).map_err(|error| Failure::Usage(format!("cannot read {}: {error}", path.display())))
+    read_text_within(path, u64::MAX)
 }
 
-/// The content of a file; `-` is standard input.
-fn read_input(path: &Path) -> Result<Vec<u8>, Failure> {
+/// As [`read_text`], for a file that describes one request.
+pub(crate) fn read_text_within(path: &Path, bytes_max: u64) -> Result<String, Failure> {
+    text::decode(&read_input(path, bytes_max)?)
+        .map_err(|error| Failure::Usage(format!("cannot read {}: {error}", input_name(path))))
+}
+
+/// The content of a file; `-` is standard input. It may be endless, so reading stops beyond `bytes_max`, which no
+/// request could carry.
+fn read_input(path: &Path, bytes_max: u64) -> Result<Vec<u8>, Failure> {
+    let (mut bytes, limit, name) = (Vec::new(), bytes_max.saturating_add(1), input_name(path));
     if path == Path::new("-") {
-        let mut bytes = Vec::new();
-        std::io::stdin().read_to_end(&mut bytes).map_err(Failure::io("cannot read standard input"))?;
-        return Ok(bytes);
+        std::io::stdin().take(limit).read_to_end(&mut bytes).map_err(Failure::io("cannot read standard input"))?;
+    } else {
+        let read = File::open(path).and_then(|file| file.take(limit).read_to_end(&mut bytes));
+        read.map_err(|error| Failure::Usage(format!("cannot read {name}: {error}")))?;
     }
-    std::fs::read(path).map_err(|error| Failure::Usage(format!("cannot read {}: {error}", path.display())))
+    if bytes.len() as u64 > bytes_max {
+        return Err(Failure::Stopped(format!(
+            "{name} does not fit in a request of {} bytes (request_bytes_max). Outcome: not applied. Split it into \
+             several writes",
+            limits::REQUEST_BYTES_MAX
+        )));
+    }
+    Ok(bytes)
+}
+
+fn input_name(path: &Path) -> String {
+    if path == Path::new("-") { "standard input".to_owned() } else { text::path(path) }
 }
 
 async fn put(put: PutArgs, args: &ClientArgs) -> Result<(), Failure> {
@@ -256,8 +253,8 @@ async fn put(put: PutArgs, args: &ClientArgs) -> Result<(), Failure> {
 async fn get(get: GetArgs, args: &ClientArgs) -> Result<(), Failure> {
     let key = args.encoding.decode(&get.key)?;
     if get.prefix {
-        let prefix = RangeArgs { prefix: Some(get.key), revision: get.revision, ..RangeArgs::default() };
-        return if range(prefix, args).await? == 0 { Err(empty_prefix(&key, args)) } else { Ok(()) };
+        let prefix = RangeArgs::of_prefix(get.key, get.revision);
+        return if range::run(prefix, args).await? == 0 { Err(empty_prefix(&key, args)) } else { Ok(()) };
     }
     if get.history {
         return history::show(&key, args).await;
@@ -332,57 +329,9 @@ async fn del(del: DelArgs, args: &ClientArgs) -> Result<(), Failure> {
     }
 }
 
-/// Returns the number of keys that it has printed.
-async fn range(range: RangeArgs, args: &ClientArgs) -> Result<usize, Failure> {
-    let decode = |text: &Option<String>| args.encoding.decode(text.as_deref().unwrap_or_default());
-    let interval = match &range.prefix {
-        Some(prefix) => KeyRange::prefix(args.encoding.decode(prefix)?),
-        None => KeyRange::between(decode(&range.start)?, decode(&range.end)?),
-    };
-    let mut request = args
-        .client()?
-        .range(interval)
-        .limit(range.limit)
-        .revision(Revision(range.revision))
-        .min_revision(args.min_revision());
-    if range.descending {
-        request = request.descending();
-    }
-    if range.keys_only {
-        request = request.keys_only();
-    }
-    if range.count_only {
-        let answer = request.count_only().await?;
-        match args.output {
-            OutputFormat::Json => {
-                output::json(&json!({ "header": HeaderJson::from(answer.header), "count": answer.count }))
-            }
-            OutputFormat::Table => {
-                output::line(&answer.count.map_or_else(|| "unknown".to_owned(), |count| count.to_string()))
-            }
-        }?;
-        return Ok(0);
-    }
-    let RangeResponse { header, kvs, rest, .. } = request.await?;
-    let more = rest.is_some();
-    match args.output {
-        OutputFormat::Json => output::json(&json!({
-            "header": HeaderJson::from(header),
-            "count": (!more).then_some(kvs.len()),
-            "more": more,
-            "kvs": kvs.iter().map(|kv| KeyValueJson::new(kv, !range.keys_only)).collect::<Vec<_>>(),
-        })),
-        OutputFormat::Table if range.keys_only => {
-            kvs.iter().try_for_each(|kv| table::line(&args.encoding.encode(&kv.key)))
-        }
-        OutputFormat::Table => print_kvs(&kvs, args),
-    }?;
-    Ok(kvs.len())
-}
-
 async fn cas(cas: CasArgs, args: &ClientArgs) -> Result<(), Failure> {
     let key = args.encoding.decode(&cas.key)?;
-    let expected = cas.expected.as_deref().map(|expected| args.encoding.decode(expected)).transpose()?;
+    let expected = cas.expected.as_deref().map(|expected| args.encoding.decode_value(expected)).transpose()?;
     let value = cas.value.read(args)?;
     let answer = args.client()?.compare_and_swap(&key, expected, value).await?;
     match args.output {
@@ -411,18 +360,21 @@ async fn cas(cas: CasArgs, args: &ClientArgs) -> Result<(), Failure> {
     }
 }
 
+const COLUMNS: [&str; 5] = ["KEY", "VALUE", "REVISION", "CREATED", "VERSION"];
+
 /// Prints keys and values as a table.
 pub(crate) fn print_kvs<'a>(kvs: impl IntoIterator<Item = &'a KeyValue>, args: &ClientArgs) -> Result<(), Failure> {
-    let rows = kvs.into_iter().map(|kv| {
-        [
-            args.encoding.encode(&kv.key),
-            args.encoding.encode(&kv.value),
-            kv.mod_revision.to_string(),
-            kv.create_revision.to_string(),
-            kv.version.to_string(),
-        ]
-    });
-    table::print(["KEY", "VALUE", "REVISION", "CREATED", "VERSION"], rows)
+    table::print(COLUMNS, kvs.into_iter().map(|kv| row(kv, args)))
+}
+
+fn row(kv: &KeyValue, args: &ClientArgs) -> [String; 5] {
+    [
+        args.encoding.encode(&kv.key),
+        args.encoding.encode(&kv.value),
+        kv.mod_revision.to_string(),
+        kv.create_revision.to_string(),
+        kv.version.to_string(),
+    ]
 }
 
 #[cfg(test)]

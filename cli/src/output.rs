@@ -46,8 +46,17 @@ pub(crate) fn json_line(document: &impl Serialize) -> Result<(), Failure> {
     json_text(serde_json::to_string(document))
 }
 
-/// Escapes what a terminal would interpret. JSON itself escapes only the control characters of ASCII.
+/// A part of a JSON document that is printed piece by piece, indented for this depth.
+pub(crate) fn json_part(part: &impl Serialize, depth: usize) -> Result<String, Failure> {
+    Ok(escape_json(serde_json::to_string_pretty(part))?.replace('\n', &format!("\n{}", "  ".repeat(depth))))
+}
+
 fn json_text(text: serde_json::Result<String>) -> Result<(), Failure> {
+    bytes((escape_json(text)? + "\n").as_bytes())
+}
+
+/// Escapes what a terminal would interpret. JSON itself escapes only the control characters of ASCII.
+fn escape_json(text: serde_json::Result<String>) -> Result<String, Failure> {
     let text = text.map_err(|error| Failure::Output(error.into()))?;
     let mut escaped = String::with_capacity(text.len() + 1);
     for character in text.chars() {
@@ -59,8 +68,7 @@ fn json_text(text: serde_json::Result<String>) -> Result<(), Failure> {
             escaped.push(character);
         }
     }
-    escaped.push('\n');
-    bytes(escaped.as_bytes())
+    Ok(escaped)
 }
 
 /// A header as JSON.

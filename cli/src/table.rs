@@ -22,20 +22,53 @@ pub(crate) fn print<const N: usize>(
     names: [&str; N],
     rows: impl IntoIterator<Item = [String; N]>,
 ) -> Result<(), Failure> {
-    // Names, addresses and problems may come from others: escape what a terminal would interpret.
-    let rows = rows.into_iter().map(|row| row.map(|cell| visible(&cell)));
-    let rows: Vec<_> = std::iter::once(names.map(str::to_owned)).chain(rows).collect();
-    let shown = lay_out(&rows, terminal());
-    shown.lines.iter().try_for_each(|line| output::line(line))?;
-    let left_out = names[shown.columns..].join(", ");
-    let missing = match (shown.cut, shown.columns < N) {
-        (0, false) => return Ok(()),
-        (0, true) => format!("columns omitted: {left_out}"),
-        (cut, false) => format!("cells cut at …: {cut}"),
-        (cut, true) => format!("cells cut at …: {cut}; columns omitted: {left_out}"),
-    };
-    output::message(&format!("d-engine: the table is wider than the terminal ({missing}); -o json shows everything"));
+    let mut table = Table::new(names);
+    table.print(rows)?;
+    table.finish();
     Ok(())
+}
+
+/// A table that is printed in parts, so that it need not fit in memory. A later part can widen a column.
+pub(crate) struct Table<'a, const N: usize> {
+    names: [&'a str; N],
+    has_begun: bool,
+    /// The widest cell of each column so far.
+    widest: [usize; N],
+    /// Cells that were cut.
+    cut: usize,
+    /// How many columns every part has shown.
+    columns: usize,
+}
+
+impl<'a, const N: usize> Table<'a, N> {
+    pub(crate) fn new(names: [&'a str; N]) -> Self {
+        Self { names, has_begun: false, widest: [0; N], cut: 0, columns: N }
+    }
+
+    /// Prints the next rows, and the names of the columns before the first.
+    pub(crate) fn print(&mut self, rows: impl IntoIterator<Item = [String; N]>) -> Result<(), Failure> {
+        let names = (!std::mem::replace(&mut self.has_begun, true)).then(|| self.names.map(str::to_owned));
+        // Names, addresses and problems may come from others: escape what a terminal would interpret.
+        let rows = rows.into_iter().map(|row| row.map(|cell| visible(&cell)));
+        let rows: Vec<_> = names.into_iter().chain(rows).collect();
+        let shown = lay_out(&rows, terminal(), &mut self.widest);
+        (self.cut, self.columns) = (self.cut + shown.cut, self.columns.min(shown.columns));
+        shown.lines.iter().try_for_each(|line| output::line(line))
+    }
+
+    /// Says what did not fit the terminal.
+    pub(crate) fn finish(self) {
+        let left_out = self.names[self.columns..].join(", ");
+        let missing = match (self.cut, self.columns < N) {
+            (0, false) => return,
+            (0, true) => format!("columns omitted: {left_out}"),
+            (cut, false) => format!("cells cut at …: {cut}"),
+            (cut, true) => format!("cells cut at …: {cut}; columns omitted: {left_out}"),
+        };
+        output::message(&format!(
+            "d-engine: the table is wider than the terminal ({missing}); -o json shows everything"
+        ));
+    }
 }
 
 /// Prints a line that may be very long. On a terminal it is cut, too.
@@ -66,17 +99,16 @@ struct Shown {
 }
 
 /// Lays rows out in lines of this width; without one, in lines as wide as they need.
-fn lay_out<const N: usize>(rows: &[[String; N]], width: Option<usize>) -> Shown {
-    let mut widths = [0; N];
+fn lay_out<const N: usize>(rows: &[[String; N]], width: Option<usize>, widest: &mut [usize; N]) -> Shown {
     for row in rows {
-        for (width_max, cell) in widths.iter_mut().zip(row) {
+        for (width_max, cell) in widest.iter_mut().zip(row) {
             let cell = measure_text_width(cell);
             if width.is_some() || cell <= ALIGNED_MAX {
                 *width_max = cell.max(*width_max);
             }
         }
     }
-    let mut columns = N;
+    let (mut widths, mut columns) = (*widest, N);
     if let Some(width) = width {
         let taken = |cell_max: usize, columns: usize| {
             let cells: usize = widths[..columns].iter().map(|width| cell_max.min(*width)).sum();
@@ -119,7 +151,7 @@ mod tests {
     #[test]
     fn columns_are_as_wide_as_what_stands_in_them() {
         for width in [None, Some(80)] {
-            let shown = lay_out(&rows("value"), width);
+            let shown = lay_out(&rows("value"), width, &mut [0; 3]);
             assert_eq!(shown.lines, ["KEY   VALUE  REVISION", "a     value  7", "数据  v      12"]);
             assert_eq!((shown.cut, shown.columns), (0, 3));
         }
@@ -127,12 +159,12 @@ mod tests {
 
     #[test]
     fn a_row_takes_one_line_of_the_terminal() {
-        let shown = lay_out(&rows(&"v".repeat(100_000)), Some(50));
+        let shown = lay_out(&rows(&"v".repeat(100_000)), Some(50), &mut [0; 3]);
         assert_eq!(shown.lines[1], format!("a     {}…  7", "v".repeat(33)));
         assert!(shown.lines.iter().all(|line| measure_text_width(line) <= 50), "{:?}", shown.lines);
         assert_eq!((shown.cut, shown.columns), (1, 3));
 
-        let shown = lay_out(&rows(&"v".repeat(100_000)), Some(30));
+        let shown = lay_out(&rows(&"v".repeat(100_000)), Some(30), &mut [0; 3]);
         assert_eq!(shown.lines, ["KEY   VALUE", &format!("a     {}…", "v".repeat(23)), "数据  v"]);
         assert_eq!((shown.cut, shown.columns), (1, 2), "the last column has no room");
     }
@@ -140,7 +172,7 @@ mod tests {
     #[test]
     fn elsewhere_everything_is_whole_and_a_wide_cell_concerns_its_row_only() {
         let long = "v".repeat(100_000);
-        let shown = lay_out(&rows(&long), None);
+        let shown = lay_out(&rows(&long), None, &mut [0; 3]);
         assert_eq!(shown.lines, ["KEY   VALUE  REVISION", &format!("a     {long}  7"), "数据  v      12"]);
     }
 }

@@ -9,12 +9,13 @@ use d_engine_cli_common::encoding::from_base64;
 use d_engine_cli_common::units;
 use d_engine_client::{Compare, KeyRange, LeaseId, Op, RangeCutShort, Relation, Revision, Txn, TxnResponse, TxnResult};
 use d_engine_common::text::{look_alike, trim, visible};
+use d_engine_proto::limits;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use crate::args::{ClientArgs, OutputFormat, path};
 use crate::failure::Failure;
-use crate::kv::{print_kvs, read_text};
+use crate::kv::{print_kvs, read_text_within};
 use crate::output::{self, HeaderJson, KeyValueJson};
 
 const FORMAT: &str = r#"The transaction is a JSON object with three optional lists:
@@ -52,6 +53,9 @@ transaction was applied. A `range` cannot be followed by a `delete_range` of the
 
 Strings are stored as UTF-8. For other bytes, use key_base64, value_base64, prefix_base64, start_base64 or
 end_base64."#;
+
+/// Enough for the largest request, even if each of its bytes is a JSON escape in UTF-16.
+const FILE_BYTES_MAX: u64 = 16 * limits::REQUEST_BYTES_MAX;
 
 #[derive(Debug, Args)]
 #[command(after_help = FORMAT)]
@@ -151,7 +155,7 @@ struct IntervalText {
 }
 
 pub(crate) async fn run(txn: TxnArgs, args: &ClientArgs) -> Result<(), Failure> {
-    let text = read_text(&txn.file)?;
+    let text = read_text_within(&txn.file, FILE_BYTES_MAX)?;
     let txn = parse(&text).map_err(|problem| Failure::Usage(format!("{problem}; see `d-engine kv txn --help`")))?;
     let answer = args.client()?.txn(txn).min_revision(args.min_revision()).await?;
     match args.output {

@@ -1,6 +1,7 @@
 //! `d-engine watch`: every change of a key, a prefix or an interval, as it happens or from a past revision on.
 
 use clap::{ArgGroup, Args, value_parser};
+use d_engine_cli_common::request_size::check_key;
 use d_engine_client::{KeyRange, Revision};
 
 use crate::args::{ClientArgs, OutputFormat, trimmed};
@@ -50,11 +51,11 @@ pub(crate) struct WatchArgs {
 }
 
 pub(crate) async fn run(watch: WatchArgs, args: &ClientArgs) -> Result<(), Failure> {
-    let client = args.client()?;
     let range = watch.range(args)?;
+    let client = args.client()?;
     let print = |change: Change<'_>| match args.output {
         OutputFormat::Json => output::json_line(&change.json(!watch.keys_only)),
-        OutputFormat::Table => table::line(&change.text(args.encoding, !watch.keys_only)),
+        OutputFormat::Table => table::line(&change.text(args.encoding.get(), !watch.keys_only)),
     };
     let mut stream = if watch.snapshot {
         let mut request = client.watch_from_snapshot(range).min_revision(args.min_revision());
@@ -112,9 +113,14 @@ pub(crate) async fn run(watch: WatchArgs, args: &ClientArgs) -> Result<(), Failu
 impl WatchArgs {
     fn range(&self, args: &ClientArgs) -> Result<KeyRange, Failure> {
         let decode = |text: &str| args.encoding.decode(text);
+        // The server takes any range, and the watch would wait forever.
+        let possible = |key: Vec<u8>| match check_key(&key) {
+            Ok(()) => Ok(key),
+            Err(problem) => Err(Failure::Usage(format!("cannot watch a key that can never exist: {problem}"))),
+        };
         Ok(match (&self.key, &self.prefix, self.range.as_deref()) {
-            (Some(key), ..) => KeyRange::key(decode(key)?),
-            (_, Some(prefix), _) => KeyRange::prefix(decode(prefix)?),
+            (Some(key), ..) => KeyRange::key(possible(decode(key)?)?),
+            (_, Some(prefix), _) if !prefix.is_empty() => KeyRange::prefix(possible(decode(prefix)?)?),
             (.., Some([start, end])) => KeyRange::between(decode(start)?, decode(end)?),
             _ => KeyRange::all(),
         })

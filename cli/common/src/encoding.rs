@@ -1,8 +1,12 @@
 //! How bytes that need not be text are written on a command line and in output, without loss.
 //!
-//! Text is the default and stands for itself, except that `\xNN` is the byte with that number. Decoding what was
-//! encoded gives the same bytes. Hexadecimal and base64 are for tools.
+//! Text stands for itself, except that `\xNN` is the byte with that number. Decoding what was encoded gives the same
+//! bytes. Hexadecimal and base64 are for tools.
+//!
+//! `D:\tools\x64` contains such an escape by chance. So unless the user has named an encoding, a value may have no
+//! escape, and a key only those that d-engine prints.
 
+use std::collections::BTreeSet;
 use std::fmt::Write;
 
 use base64::Engine;
@@ -13,9 +17,11 @@ use d_engine_common::text::is_unseen;
 /// How keys and values are written on the command line and in tables.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub enum Encoding {
-    /// Literal text, with `\xNN` for other bytes
+    /// Text in which `\xNN` is the byte NN
     #[default]
     Text,
+    /// Text without escapes; output still shows invisible bytes as `\xNN`
+    Literal,
     /// Two hexadecimal digits per byte
     Hex,
     /// Base64 with padding
@@ -39,6 +45,17 @@ pub enum DecodeError {
         /// The decoder's error.
         reason: base64::DecodeError,
     },
+    /// It may or may not contain an escape.
+    #[error(
+        "`{escape}` in the {part} is ambiguous. Pass `--encoding literal` if it is these four characters, or \
+         `--encoding text` if it is one byte"
+    )]
+    Ambiguous {
+        /// `key` or `value`.
+        part: &'static str,
+        /// The first such escape. The rest of a value may be secret.
+        escape: String,
+    },
 }
 
 impl Encoding {
@@ -46,7 +63,7 @@ impl Encoding {
     #[must_use]
     pub fn encode(self, bytes: &[u8]) -> String {
         match self {
-            Self::Text => encode_text(bytes),
+            Self::Text | Self::Literal => encode_text(bytes, self == Self::Text),
             Self::Hex => bytes.iter().fold(String::with_capacity(bytes.len() * 2), |mut text, byte| {
                 push_hex(&mut text, *byte);
                 text
@@ -58,14 +75,47 @@ impl Encoding {
     /// Decodes the output of [`encode`](Self::encode).
     ///
     /// # Errors
-    /// If the text is not valid in this encoding. With `Text`, decoding cannot fail.
+    /// If the text is not valid in this encoding. With `Text` and `Literal`, decoding cannot fail.
     pub fn decode(self, text: &str) -> Result<Vec<u8>, DecodeError> {
         match self {
             Self::Text => Ok(decode_text(text)),
+            Self::Literal => Ok(text.into()),
             Self::Hex => decode_hex(&without_spaces(text)).ok_or_else(|| DecodeError::Hex { text: text.to_owned() }),
             Self::Base64 => from_base64(text),
         }
     }
+}
+
+/// Decodes a key for which no encoding was named.
+///
+/// # Errors
+/// If it has an escape that neither a table, an export nor the console would print.
+pub fn decode_key(text: &str) -> Result<Vec<u8>, DecodeError> {
+    let key = decode_text(text);
+    let printed = Encoding::Text.encode(&key);
+    let printed: BTreeSet<_> = escapes(&printed).map(|(offset, _)| offset).collect();
+    match escapes(text).find(|(offset, _)| !printed.contains(offset) && !b" =#|".contains(&key[*offset])) {
+        Some((_, escape)) => Err(DecodeError::Ambiguous { part: "key", escape: escape.to_owned() }),
+        None => Ok(key),
+    }
+}
+
+/// Decodes a value for which no encoding was named.
+///
+/// # Errors
+/// If it has an escape.
+pub fn decode_value(text: &str) -> Result<Vec<u8>, DecodeError> {
+    match escapes(text).next() {
+        Some((_, escape)) => Err(DecodeError::Ambiguous { part: "value", escape: escape.to_owned() }),
+        None => Ok(text.into()),
+    }
+}
+
+/// Each `\xNN` of a text, with the offset of its byte in the decoded bytes.
+pub(crate) fn escapes(text: &str) -> impl Iterator<Item = (usize, &str)> {
+    let starts =
+        text.match_indices('\\').map(|(at, _)| at).filter(|at| escaped_byte(&text.as_bytes()[*at..]).is_some());
+    starts.enumerate().map(|(earlier, at)| (at - 3 * earlier, &text[at..at + 4]))
 }
 
 /// Bytes as base64.
@@ -92,7 +142,8 @@ fn push_hex(text: &mut String, byte: u8) {
     let _ = write!(text, "{byte:02x}");
 }
 
-fn encode_text(bytes: &[u8]) -> String {
+/// With `is_reversible`, the backslash of text that looks like an escape is escaped too.
+fn encode_text(bytes: &[u8], is_reversible: bool) -> String {
     let mut text = String::with_capacity(bytes.len());
     let escape = |text: &mut String, bytes: &[u8]| {
         for byte in bytes {
@@ -103,7 +154,7 @@ fn encode_text(bytes: &[u8]) -> String {
     for chunk in bytes.utf8_chunks() {
         let valid = chunk.valid();
         for (at, character) in valid.char_indices() {
-            if is_unseen(character) || escaped_byte(&valid.as_bytes()[at..]).is_some() {
+            if is_unseen(character) || (is_reversible && escaped_byte(&valid.as_bytes()[at..]).is_some()) {
                 escape(&mut text, character.encode_utf8(&mut [0; 4]).as_bytes());
             } else {
                 text.push(character);
@@ -114,7 +165,7 @@ fn encode_text(bytes: &[u8]) -> String {
     text
 }
 
-fn decode_text(text: &str) -> Vec<u8> {
+pub(crate) fn decode_text(text: &str) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(text.len());
     let mut rest = text.as_bytes();
     while let Some((&byte, after)) = rest.split_first() {
@@ -167,6 +218,7 @@ mod tests {
                 assert_eq!(encoding.decode(&text).as_deref(), Ok(&bytes[..]), "seed {seed}: {encoding:?} {text}");
                 assert!(!text.chars().any(char::is_control), "seed {seed}: {text:?}");
             }
+            assert_eq!(decode_key(&Encoding::Text.encode(&bytes)).as_ref(), Ok(&bytes), "seed {seed}");
         }
     }
 

@@ -6,14 +6,14 @@ pub(crate) mod role;
 pub(crate) mod user;
 
 use clap::Args;
-use d_engine_cli_common::encoding::{Encoding, base64};
+use d_engine_cli_common::encoding::base64;
 use d_engine_client::{Client, Header, KeyRange};
 use d_engine_common::text::visible;
 use d_engine_proto::v1;
 use d_engine_proto::v1::access_change::Change;
 use serde_json::json;
 
-use crate::args::{ClientArgs, OutputFormat};
+use crate::args::{ClientArgs, EncodingArg, OutputFormat};
 use crate::failure::Failure;
 use crate::output::{self, HeaderJson};
 
@@ -27,27 +27,36 @@ const ROLE_COLUMNS: [&str; 3] = ["ROLE", "PERMISSION", "KEYS"];
 #[derive(Debug, Args)]
 pub(crate) struct KeysArgs {
     /// A key; the prefix with --prefix, or the start of the range with END
-    key: String,
+    #[arg(required_unless_present = "all")]
+    key: Option<String>,
     /// End of the range (exclusive)
     #[arg(conflicts_with = "prefix")]
     end: Option<String>,
     /// Select all keys with the prefix KEY
     #[arg(long)]
     prefix: bool,
+    /// Select every key
+    #[arg(long, conflicts_with_all = ["key", "end", "prefix"])]
+    all: bool,
 }
 
 impl KeysArgs {
-    fn range(&self, encoding: Encoding) -> Result<KeyRange, Failure> {
-        let start = encoding.decode(&self.key)?;
-        if self.prefix {
-            return Ok(KeyRange::prefix(start));
+    fn range(&self, encoding: EncodingArg) -> Result<KeyRange, Failure> {
+        if self.all {
+            return Ok(KeyRange::all());
         }
+        let start = encoding.decode(self.key.as_deref().unwrap_or_default())?;
         let end = self.end.as_deref().map(|end| encoding.decode(end)).transpose()?;
         // To the server, both would mean that there is no bound.
         if start.is_empty() || end.as_ref().is_some_and(Vec::is_empty) {
-            return Err(Failure::Usage(
-                "the key or the end of the range is empty. To select all keys, pass --prefix ''".to_owned(),
-            ));
+            let name = if start.is_empty() { "KEY" } else { "END" };
+            return Err(Failure::Usage(format!(
+                "{name} is empty: to select every key, pass --all instead. If it comes from a variable, check that the \
+                 variable is set"
+            )));
+        }
+        if self.prefix {
+            return Ok(KeyRange::prefix(start));
         }
         if end.as_ref().is_some_and(|end| *end <= start) {
             return Err(Failure::Usage("the range is empty: END must sort after KEY, in byte order".to_owned()));
@@ -119,7 +128,7 @@ fn rights(grant: &v1::Grant) -> &'static str {
 }
 
 /// Keys in words.
-fn keys(range: &v1::KeyRange, encoding: Encoding) -> String {
+fn keys(range: &v1::KeyRange, encoding: EncodingArg) -> String {
     let v1::KeyRange { start, end } = range;
     let shown = |key: &[u8]| encoding.encode(key);
     match () {
@@ -132,7 +141,7 @@ fn keys(range: &v1::KeyRange, encoding: Encoding) -> String {
 }
 
 /// The rows of a table that shows what a role allows.
-fn role_rows(role: &v1::RoleAccess, encoding: Encoding) -> Vec<[String; 3]> {
+fn role_rows(role: &v1::RoleAccess, encoding: EncodingArg) -> Vec<[String; 3]> {
     let row = |rights: &str, keys: String| [role.name.clone(), rights.to_owned(), keys];
     if role.name == ROOT {
         return vec![row("all", "all keys".to_owned())];
@@ -163,18 +172,22 @@ fn header(shown: &v1::ShowAccessResponse) -> HeaderJson {
 
 #[cfg(test)]
 mod tests {
+    use clap::Parser;
+
     use super::*;
+    use crate::args::Cli;
 
     #[test]
     fn keys_are_told_as_they_were_typed() {
+        let encoding = Cli::parse_from(["d-engine", "status"]).client.encoding;
         let typed = |key: &str, end: Option<&str>, prefix| {
-            let typed = KeysArgs { key: key.to_owned(), end: end.map(str::to_owned), prefix };
-            typed.range(Encoding::Text).map(|range| keys(&range.into(), Encoding::Text))
+            let typed = KeysArgs { key: Some(key.to_owned()), end: end.map(str::to_owned), prefix, all: false };
+            typed.range(encoding).map(|range| keys(&range.into(), encoding))
         };
         assert_eq!(typed("a", None, false).unwrap(), "the key a");
         assert_eq!(typed("a/", None, true).unwrap(), "keys that begin with a/");
         assert_eq!(typed("a", Some("c"), false).unwrap(), "keys from a up to c");
-        assert_eq!(typed("", None, true).unwrap(), "all keys");
+        assert!(typed("", None, true).is_err());
         for end in [None, Some("c")] {
             assert!(typed("", end, false).is_err());
         }

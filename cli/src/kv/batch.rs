@@ -30,6 +30,8 @@ pub(super) struct Change {
     pub(super) put: Option<(Bytes, Bytes)>,
     /// The lease of the put. If it is the dedicated lease of a key with a TTL, the put gets the remaining TTL instead.
     pub(super) lease: Option<LeaseId>,
+    /// The TTL of a put without a lease.
+    pub(super) ttl: Option<Duration>,
     pub(super) delete: Option<Bytes>,
     /// Keys and the revisions of their last changes; 0 for a key that must not exist.
     pub(super) guards: Vec<(Bytes, Revision)>,
@@ -62,7 +64,7 @@ impl Change {
         }
         if let Some((key, value)) = &self.put {
             let put = Op::put(key, value);
-            txn = txn.then(match (ttl, self.lease) {
+            txn = txn.then(match (ttl.or(self.ttl), self.lease) {
                 (Some(ttl), _) => put.ttl(ttl),
                 (None, Some(lease)) => put.lease(lease),
                 (None, None) => put,

@@ -1,28 +1,30 @@
 //! `d-engine kv import`: validates a file, compares it with the cluster, and then prints or writes the differences.
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use bytes::Bytes;
 use clap::{Args, value_parser};
-use d_engine_cli_common::kv_file::{self, Document, JsonFormat, format};
+use d_engine_cli_common::kv_file::{self, Document, FileFormat, JsonFormat, TextFormat, format};
 use d_engine_client::{Client, KeyRange, KeyValue};
-use d_engine_common::text;
 use serde_json::{Value, json};
 use similar::{ChangeTag, TextDiff};
 
 use super::batch::{self, Change};
-use super::{confirm, read_text};
+use super::{confirm, input_name, read_text};
 use crate::args::{ClientArgs, OutputFormat, path, trimmed};
 use crate::failure::Failure;
 use crate::output::{self, KeyJson};
 
 pub(super) const ABOUT: &str = "\
-Write the keys from a file of `kv export`, `kv range -o json`, `etcdctl get -w json` or `consul kv export`
+Write the keys from an export, from JSON of etcd or Consul, or from a .properties file
 
-The format is detected, and an ambiguous file is rejected. The whole file is validated before the first write, and only \
-keys that differ are written. A key that is overwritten keeps its lease or its remaining TTL.
+JSON can come from `kv range -o json`, `etcdctl get -w json`, `consul kv export`, or the HTTP APIs of etcd and Consul. \
+A file whose structure does not show its format is rejected, unless you pass --json-format or --text-format.
+
+The whole file is validated before the first write. A key with a TTL in the file is written with that TTL. Other keys \
+are written only if they differ, and keep their lease or their remaining TTL.
 
 An import is not atomic: it writes in transactions of up to 128 keys, and other clients can see it half done. If it \
 stops, run it again. --prune deletes last, and never deletes keys that have a lease or a TTL.";
@@ -46,6 +48,9 @@ pub(crate) struct ImportArgs {
     /// Prefix to prune, if the file names none or you have renamed its keys
     #[arg(long, value_name = "PREFIX")]
     prefix: Option<String>,
+    /// Prune the whole store, for a file that has all keys
+    #[arg(long, requires = "prune", conflicts_with = "prefix")]
+    all: bool,
     /// Remove this prefix from every key; a key without it is an error
     #[arg(long, value_name = "PREFIX")]
     strip_prefix: Option<String>,
@@ -55,6 +60,10 @@ pub(crate) struct ImportArgs {
     /// Encoding of the keys and values in JSON, instead of the detected one; the output of `jq .kvs` needs it
     #[arg(long, value_name = "FORMAT", ignore_case = true, value_parser = trimmed(value_parser!(JsonFormat)))]
     json_format: Option<JsonFormat>,
+    /// Syntax of a file that is neither an export nor JSON; needed if a line is ambiguous
+    #[arg(long, value_name = "FORMAT", ignore_case = true, value_parser = trimmed(value_parser!(TextFormat)))]
+    #[arg(conflicts_with = "json_format")]
+    text_format: Option<TextFormat>,
     /// Also import keys that have a lease in etcd's JSON, as permanent keys
     #[arg(long)]
     include_leased: bool,
@@ -67,6 +76,8 @@ pub(crate) struct ImportArgs {
 struct Difference {
     before: Option<KeyValue>,
     after: Option<Bytes>,
+    /// The TTL in the file.
+    ttl: Option<Duration>,
 }
 
 impl Difference {
@@ -80,10 +91,10 @@ impl Difference {
 }
 
 pub(super) async fn run(import: ImportArgs, args: &ClientArgs) -> Result<(), Failure> {
-    let name = if import.file == Path::new("-") { "standard input".to_owned() } else { text::path(&import.file) };
+    let name = input_name(&import.file);
     let invalid = |problem: String| Failure::Usage(format!("cannot import {name}: {problem}. Nothing was written"));
-    let mut document =
-        kv_file::parse(&read_text(&import.file)?, import.json_format, import.include_leased).map_err(invalid)?;
+    let stated = import.json_format.map(FileFormat::Json).or(import.text_format.map(FileFormat::Text));
+    let mut document = kv_file::parse(&read_text(&import.file)?, stated, import.include_leased).map_err(invalid)?;
     if import.prefix.is_some() && !import.prune {
         let problem = "--prefix names what --prune deletes. To import the keys under a prefix, pass --add-prefix";
         return Err(Failure::Usage(problem.to_owned()));
@@ -94,7 +105,7 @@ pub(super) async fn run(import: ImportArgs, args: &ClientArgs) -> Result<(), Fai
     if stripped.is_some() || added.is_some() {
         document.replace_prefix(&stripped.unwrap_or_default(), &added.unwrap_or_default()).map_err(invalid)?;
     }
-    let pruned = import.prune.then(|| pruned_range(&document, prefix)).transpose().map_err(invalid)?;
+    let pruned = import.prune.then(|| pruned_range(&document, prefix, import.all)).transpose().map_err(invalid)?;
     for warning in &document.warnings {
         output::message(&format!("d-engine: {name}: {warning}"));
     }
@@ -142,7 +153,7 @@ fn decode_prefix(flag: &str, prefix: Option<&str>, args: &ClientArgs) -> Result<
 }
 
 /// The range that `--prune` makes equal to the file, unless the file is unfit for that.
-fn pruned_range(document: &Document, prefix: Option<Vec<u8>>) -> Result<KeyRange, String> {
+fn pruned_range(document: &Document, prefix: Option<Vec<u8>>, all: bool) -> Result<KeyRange, String> {
     if let Some(reason) = &document.incomplete {
         return Err(format!("--prune needs a complete file, but {reason}"));
     }
@@ -151,8 +162,24 @@ fn pruned_range(document: &Document, prefix: Option<Vec<u8>>) -> Result<KeyRange
     }
     let prefix = match (prefix, &document.prefixes[..]) {
         (Some(prefix), _) => prefix,
+        (None, prefixes) if all && prefixes.iter().all(Vec::is_empty) => return Ok(KeyRange::all()),
+        (None, _) if all => {
+            return Err("it is the export of a prefix, so --all would delete every other key. Omit --all".to_owned());
+        }
+        // As after `kv export $PREFIX` with an unset variable.
+        (None, [prefix]) if prefix.is_empty() => {
+            return Err(
+                "it was exported without a prefix, so --prune would delete every key of the store that is not \
+                        in the file. If you mean that, pass --all"
+                    .to_owned(),
+            );
+        }
         (None, [prefix]) => prefix.clone(),
-        (None, _) => return Err("it does not name a single prefix to prune. Pass --prefix".to_owned()),
+        (None, _) => {
+            return Err(
+                "it does not name a single prefix to prune. Pass --prefix, or --all for the whole store".to_owned()
+            );
+        }
     };
     match document.entries.iter().find(|(key, _)| !key.starts_with(&prefix)) {
         Some((key, entry)) => Err(format!(
@@ -175,15 +202,17 @@ async fn compare(
 ) -> Result<BTreeMap<Bytes, Difference>, Failure> {
     let entries = document.entries.iter();
     let mut differences: BTreeMap<_, _> = entries
-        .map(|(key, entry)| (key.clone(), Difference { before: None, after: Some(entry.value.clone()) }))
+        .map(|(key, entry)| {
+            (key.clone(), Difference { before: None, after: Some(entry.value.clone()), ttl: entry.ttl })
+        })
         .collect();
     let mut found = |kv: KeyValue| {
-        let after = differences.remove(&kv.key).and_then(|difference| difference.after);
-        if after.as_ref().map_or(kv.lease.is_none(), |value| *value != kv.value) {
+        let (after, ttl) = differences.remove(&kv.key).map_or((None, None), |found| (found.after, found.ttl));
+        if ttl.is_some() || after.as_ref().map_or(kv.lease.is_none(), |value| *value != kv.value) {
             // Copied, because a slice would keep its whole page in memory.
             let key = Bytes::copy_from_slice(&kv.key);
             let value = if with_values { Bytes::copy_from_slice(&kv.value) } else { Bytes::new() };
-            differences.insert(key.clone(), Difference { before: Some(KeyValue { key, value, ..kv }), after });
+            differences.insert(key.clone(), Difference { before: Some(KeyValue { key, value, ..kv }), after, ttl });
         }
     };
     match pruned {
@@ -199,7 +228,8 @@ async fn compare(
 }
 
 fn changes(differences: BTreeMap<Bytes, Difference>) -> Vec<Change> {
-    let change = |(key, Difference { before, after }): (Bytes, Difference)| match after {
+    let change = |(key, Difference { before, after, ttl }): (Bytes, Difference)| match after {
+        Some(value) if ttl.is_some() => Change { ttl, ..Change::put(key, value, None) },
         Some(value) => Change::put(key, value, before.and_then(|kv| kv.lease)),
         None => Change {
             delete: Some(key),
@@ -223,6 +253,7 @@ fn change_json(key: &[u8], difference: &Difference) -> Value {
 fn diff(key: &[u8], difference: &Difference) -> String {
     let before = difference.before.as_ref().map(|kv| format::entry(key, &kv.value)).unwrap_or_default();
     let after = difference.after.as_ref().map(|value| format::entry(key, value)).unwrap_or_default();
+    let after = after + &difference.ttl.map(format::ttl).unwrap_or_default();
     let diff = TextDiff::configure().timeout(DIFF_TIMEOUT).diff_lines(&before[..], &after[..]);
     let mut text = String::new();
     for group in diff.grouped_ops(CONTEXT_LINES) {

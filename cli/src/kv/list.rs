@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use clap::Args;
 use d_engine_client::{Client, Header, KeyRange, Revision};
-use serde_json::json;
+use serde::Serialize;
 
 use crate::args::{ClientArgs, OutputFormat};
 use crate::failure::Failure;
@@ -30,6 +30,13 @@ struct Level {
     names: Vec<(Bytes, bool)>,
 }
 
+#[derive(Serialize)]
+struct LevelJson {
+    header: HeaderJson,
+    directories: Vec<KeyJson>,
+    keys: Vec<KeyJson>,
+}
+
 pub(super) async fn run(ls: LsArgs, args: &ClientArgs) -> Result<(), Failure> {
     let prefix = args.encoding.decode(ls.prefix.as_deref().or(ls.prefix_option.as_deref()).unwrap_or_default())?;
     let client = args.client()?;
@@ -46,7 +53,7 @@ pub(super) async fn run(ls: LsArgs, args: &ClientArgs) -> Result<(), Failure> {
                 level.names.iter().filter(|name| name.1 == directories).map(|name| KeyJson::of(&name.0)).collect()
             };
             let header = HeaderJson::from(level.header);
-            output::json(&json!({ "header": header, "directories": names(true), "keys": names(false) }))?;
+            output::json(&LevelJson { header, directories: names(true), keys: names(false) })?;
         }
         OutputFormat::Table => level.names.iter().try_for_each(|(name, _)| table::line(&args.encoding.encode(name)))?,
     }

@@ -3,7 +3,7 @@
 
 use std::sync::LazyLock;
 
-use d_engine_cli_common::kv_file::{JsonFormat, format, parse};
+use d_engine_cli_common::kv_file::{FileFormat, JsonFormat, TextFormat, format, parse};
 use d_engine_common::text;
 use d_engine_fuzz::Seed;
 
@@ -23,10 +23,12 @@ static SEEDS: LazyLock<[Seed; 4]> = LazyLock::new(|| {
 
 libfuzzer_sys::fuzz_target!(|input: &[u8]| {
     let [seed, options, rest @ ..] = input else { return };
-    let formats = [None, Some(JsonFormat::Etcd), Some(JsonFormat::Consul), Some(JsonFormat::Plain)];
+    let json = [JsonFormat::Etcd, JsonFormat::Consul, JsonFormat::Plain].map(FileFormat::Json);
+    let text = [TextFormat::Export, TextFormat::Properties].map(FileFormat::Text);
+    let format = json.into_iter().chain(text).nth(usize::from(options % 8));
     for file in [rest, &SEEDS[usize::from(*seed) % SEEDS.len()].edited(rest)] {
         if let Ok(text) = text::decode(file)
-            && let Ok(mut document) = parse(&text, formats[usize::from(options % 4)], options & 4 != 0)
+            && let Ok(mut document) = parse(&text, format, options & 8 != 0)
         {
             let _ = document.replace_prefix(b"a", b"");
         }

@@ -2,17 +2,17 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::time::Duration;
 
 use bytes::Bytes;
 
 use super::format;
 use crate::request_size::{OPERATION_OVERHEAD_BYTES, check_put};
-use crate::units;
 
 /// The location of a key in its file, counted from 1.
 #[derive(Clone, Copy, Debug)]
 pub enum FileLocation {
-    /// The line number in an export.
+    /// The line number in a text file.
     Line(usize),
     /// The number of the entry, because JSON is often a single line.
     Entry(usize),
@@ -34,6 +34,8 @@ pub struct Entry {
     pub location: FileLocation,
     /// The key's value.
     pub value: Bytes,
+    /// The TTL to write the key with.
+    pub ttl: Option<Duration>,
 }
 
 /// Keys and values that are all within the limits of a request.
@@ -45,19 +47,26 @@ pub struct Document {
     pub prefixes: Vec<Vec<u8>>,
     /// Why keys may be missing from the file; `None` if it is known to be complete.
     pub incomplete: Option<String>,
-    /// Warnings for the user about data that the import leaves out or may have misread.
+    /// Warnings for the user about data that the import leaves out.
     pub warnings: Vec<String>,
 }
 
 impl Document {
-    pub(super) fn add(&mut self, location: FileLocation, key: Vec<u8>, value: Vec<u8>) -> Result<(), String> {
+    pub(super) fn add(
+        &mut self,
+        location: FileLocation,
+        key: Vec<u8>,
+        value: Vec<u8>,
+        ttl: Option<Duration>,
+    ) -> Result<(), String> {
         let (key, value) = (Bytes::from(key), Bytes::from(value));
         let bytes = (key.len() + value.len()) as u64 + OPERATION_OVERHEAD_BYTES;
         check_put(&key, &value, bytes).map_err(|problem| format!("{location}: {problem}"))?;
-        match self.entries.insert(key.clone(), Entry { location, value: value.clone() }) {
-            Some(first) if first.value != value => Err(format!(
-                "{location}: key {} already has a different value in {}. Remove one of them",
+        match self.entries.insert(key.clone(), Entry { location, value: value.clone(), ttl }) {
+            Some(first) if first.value != value || first.ttl.is_some() != ttl.is_some() => Err(format!(
+                "{location}: key {} already has a different {} in {}. Remove one of them",
                 format::escape_key(&key),
+                if first.value == value { "TTL" } else { "value" },
                 first.location
             )),
             _ => Ok(()),
@@ -69,12 +78,12 @@ impl Document {
     /// # Errors
     /// If a key lacks the prefix, or is invalid afterwards.
     pub fn replace_prefix(&mut self, from: &[u8], to: &[u8]) -> Result<(), String> {
-        for (key, Entry { location, value }) in std::mem::take(&mut self.entries) {
+        for (key, Entry { location, value, ttl }) in std::mem::take(&mut self.entries) {
             let Some(rest) = key.strip_prefix(from) else {
                 let (key, from) = (format::escape_key(&key), format::escape_key(from));
                 return Err(format!("{location}: key {key} does not begin with the prefix to strip, {from}"));
             };
-            self.add(location, [to, rest].concat(), value.into())?;
+            self.add(location, [to, rest].concat(), value.into(), ttl)?;
         }
         for prefix in &mut self.prefixes {
             *prefix = [to, prefix.strip_prefix(from).unwrap_or_default()].concat();
@@ -85,9 +94,4 @@ impl Document {
         }
         Ok(())
     }
-}
-
-/// The warning about keys that were left out because they have a lease.
-pub fn skipped_leased(count: u64) -> String {
-    format!("skipped {} with a lease or a TTL; --include-leased copies such keys as permanent keys", units::keys(count))
 }

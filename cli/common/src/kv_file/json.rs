@@ -1,24 +1,38 @@
-//! The JSON that `kv import` reads: that of etcdctl, of Consul, and of d-engine itself.
+//! The JSON that `kv import` reads: that of etcd and Consul, from their CLIs or their HTTP APIs, and that of d-engine.
 //!
 //! All three have the fields `key` and `value`, and differ in which of them are base64. The content cannot tell, because
 //! text such as `prod/release` or `true` is valid base64. So other fields, or the user, determine the format.
-//! The exception is a bare list in Consul's encoding.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use clap::ValueEnum;
 use d_engine_common::text::{trim, visible};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
+use serde_json::Value;
 
-use super::document::{Document, FileLocation, skipped_leased};
+use super::document::{Document, FileLocation};
 use super::format::escape_key;
 use crate::encoding::from_base64;
 use crate::units;
 
-const WRITERS: &str = "`etcdctl get -w json`, `consul kv export`, `kv range -o json` or `kv get -o json`";
+const WRITERS: &str =
+    "`etcdctl get -w json`, `consul kv export`, their HTTP APIs, `kv range -o json` or `kv get -o json`";
 /// Fields of an entry that describe the store that it comes from.
-const NOT_IMPORTED: [&str; 6] = ["create_revision", "mod_revision", "version", "lease_id", "namespace", "partition"];
+const NOT_IMPORTED: [&str; 12] = [
+    "create_revision",
+    "mod_revision",
+    "version",
+    "lease_id",
+    "namespace",
+    "partition",
+    "CreateIndex",
+    "ModifyIndex",
+    "LockIndex",
+    "Session",
+    "Namespace",
+    "Partition",
+];
 
 /// How the fields `key` and `value` are encoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -39,28 +53,53 @@ struct Response {
     kv: Option<JsonEntry>,
     #[serde(default)]
     more: bool,
-    count: Option<usize>,
+    count: Option<Integer>,
     #[serde(flatten)]
     others: BTreeMap<String, IgnoredAny>,
 }
 
 #[derive(Deserialize)]
 struct Header {
-    /// etcd has `member_id` instead.
+    /// Only d-engine writes this field.
     node_id: Option<IgnoredAny>,
+    /// Only etcd writes this field.
+    member_id: Option<IgnoredAny>,
 }
 
+/// etcd's HTTP API writes 64-bit integers as strings.
+#[derive(Clone, Copy, Deserialize)]
+#[serde(try_from = "Value")]
+struct Integer(u64);
+
+impl TryFrom<Value> for Integer {
+    type Error = &'static str;
+
+    fn try_from(value: Value) -> Result<Self, Self::Error> {
+        let number = match value {
+            Value::String(text) => text.parse().ok(),
+            Value::Number(number) => Some(number),
+            _ => None,
+        };
+        // A lease's ID may be negative, or rounded by `jq`. All that matters is that it is not 0.
+        number.map(|number| Self(number.as_u64().unwrap_or(u64::MAX))).ok_or("expected an integer")
+    }
+}
+
+/// The names with capitals are those of Consul's HTTP API.
 #[derive(Deserialize)]
 #[serde(expecting = "an object with a key and a value")]
 struct JsonEntry {
+    #[serde(alias = "Key")]
     key: Option<String>,
+    #[serde(alias = "Value")]
     value: Option<String>,
     /// Only d-engine writes this field and the next.
     key_base64: Option<String>,
     value_base64: Option<String>,
     /// Only Consul writes this field.
+    #[serde(alias = "Flags")]
     flags: Option<u64>,
-    lease: Option<serde_json::Number>,
+    lease: Option<Integer>,
     #[serde(flatten)]
     others: BTreeMap<String, IgnoredAny>,
 }
@@ -80,16 +119,10 @@ pub(super) fn parse(text: &str, stated: Option<JsonFormat>, include_leased: bool
     let response = Response::parse(text)?;
     let mut document = Document::default();
     let listed = response.kvs.as_deref().unwrap_or_default();
-    let mut fallback = response.format();
-    if stated.is_none() && bracket(text) == Some('[') && looks_like_consul(listed) {
-        fallback = Some(JsonFormat::Consul);
-        let warning = "its fields do not show the encoding, so the keys are read as text and the values as base64. \
-                       Pass `--json-format consul` to confirm that, or `--json-format plain` to keep the values as written";
-        document.warnings.push(warning.to_owned());
-    }
+    let fallback = response.format();
     let format = |entry: &JsonEntry| stated.or(entry.format()).or(fallback);
     let is_consul = |entry: &JsonEntry| format(entry) == Some(JsonFormat::Consul);
-    if response.more || response.count.is_some_and(|count| count > listed.len()) {
+    if response.more || response.count.is_some_and(|count| count.0 > listed.len() as u64) {
         let problem = "it has fewer keys than the range that was read, as after --limit";
         document.warnings.push(problem.to_owned());
         document.incomplete = Some(problem.to_owned());
@@ -98,46 +131,35 @@ pub(super) fn parse(text: &str, stated: Option<JsonFormat>, include_leased: bool
     }
 
     let entries: Vec<JsonEntry> = response.kvs.into_iter().flatten().chain(response.kv).collect();
-    let (mut leased, mut flagged, mut unknown) = (0, 0, BTreeSet::new());
-    for (location, entry) in (1..).map(FileLocation::Entry).zip(&entries) {
-        let (key, value) = entry.decode(format(entry)).map_err(|problem| format!("{location}: {problem}"))?;
-        flagged += u64::from(entry.flags.is_some_and(|flags| flags != 0));
-        unknown.extend(entry.unknown_fields());
-        if !include_leased && entry.lease.as_ref().is_some_and(|lease| lease.as_u64() != Some(0)) {
-            leased += 1;
-        } else {
-            document.add(location, key, value)?;
-        }
+    let locations = || (1..).map(FileLocation::Entry).zip(&entries);
+    if let Some((location, name)) = locations().find_map(|(location, entry)| Some((location, entry.unknown_field()?))) {
+        return Err(format!("{location}: it has the unknown field `{name}`. Correct its name, or remove it"));
     }
-    // etcdctl prints no difference between an empty value and one that it has not read.
-    if !entries.is_empty() && !entries.iter().any(JsonEntry::has_value) {
+    // etcd prints no difference between an empty value and one that it has not read. Consul's empty value is null.
+    if !entries.is_empty() && !entries.iter().any(|entry| entry.has_value() || entry.flags.is_some()) {
         let remedy = "Read the keys without that option. If all values are empty, add `\"value\": \"\"` to an entry";
         return Err(format!("it has no values, as after --keys-only. {remedy}"));
     }
-    document.warnings.extend((leased > 0).then(|| skipped_leased(leased)));
+    let (mut leased, mut flagged) = (0, 0);
+    for (location, entry) in locations() {
+        let (key, value) = entry.decode(format(entry)).map_err(|problem| format!("{location}: {problem}"))?;
+        flagged += u64::from(entry.flags.is_some_and(|flags| flags != 0));
+        if !include_leased && entry.lease.is_some_and(|lease| lease.0 != 0) {
+            leased += 1;
+        } else {
+            document.add(location, key, value, None)?;
+        }
+    }
+    if leased > 0 {
+        let leased = units::keys(leased);
+        let warning =
+            format!("skipped {leased} with a lease or a TTL; --include-leased copies such keys as permanent keys");
+        document.warnings.push(warning);
+    }
     if flagged > 0 {
         document.warnings.push(format!("the Consul flags of {} are not imported", units::keys(flagged)));
     }
-    document.warnings.extend(unknown.iter().map(|name| format!("the unknown field `{name}` is not imported")));
     Ok(document)
-}
-
-/// Whether some entries show no format, and text keys with base64 values are the only likely reading of them.
-fn looks_like_consul(entries: &[JsonEntry]) -> bool {
-    let mut unmarked = entries.iter().filter(|entry| entry.format().is_none()).peekable();
-    let mut keys = entries.iter().filter_map(|entry| entry.key.as_deref());
-    // Many words, such as `host`, are base64 by chance, but they have no padding and rarely decode to text.
-    let keys_look_encoded =
-        keys.clone().all(|key| from_base64(key).is_ok()) && keys.any(|key| key.ends_with('=') || decodes_to_text(key));
-    !keys_look_encoded
-        && !entries.iter().any(JsonEntry::is_from_range)
-        && unmarked.peek().is_some()
-        && unmarked.all(|entry| entry.value.as_deref().is_none_or(decodes_to_text))
-}
-
-fn decodes_to_text(encoded: &str) -> bool {
-    let text = from_base64(encoded).ok().and_then(|bytes| String::from_utf8(bytes).ok());
-    text.is_some_and(|text| text.chars().all(|character| !character.is_control() || character.is_ascii_whitespace()))
 }
 
 impl Response {
@@ -154,7 +176,9 @@ impl Response {
         // For an empty range, etcdctl prints only the header.
         let is_empty_range = response.format() == Some(JsonFormat::Etcd) && response.others.is_empty();
         match (&response.kvs, &response.kv, response.count) {
-            (None, None, Some(1..)) => Err("it has a count but no field `kvs`, as after --count-only".to_owned()),
+            (None, None, Some(Integer(1..))) => {
+                Err("it has a count but no field `kvs`, as after --count-only".to_owned())
+            }
             (None, None, _) if !is_empty_range => {
                 Err(format!("its JSON has no keys in a field `kvs` or `kv`. Pass the output of {WRITERS}"))
             }
@@ -163,7 +187,8 @@ impl Response {
     }
 
     fn format(&self) -> Option<JsonFormat> {
-        self.header.as_ref().map(|header| if header.node_id.is_some() { JsonFormat::Plain } else { JsonFormat::Etcd })
+        let header = self.header.as_ref()?;
+        header.node_id.map(|_| JsonFormat::Plain).or(header.member_id.map(|_| JsonFormat::Etcd))
     }
 }
 
@@ -176,28 +201,18 @@ impl JsonEntry {
         self.flags.map(|_| JsonFormat::Consul)
     }
 
-    /// Whether it has a field of etcd's or d-engine's entries, which are never in Consul's encoding.
-    fn is_from_range(&self) -> bool {
-        self.format() == Some(JsonFormat::Plain)
-            || self.lease.is_some()
-            || self.others.keys().any(|name| name == "create_revision" || name == "mod_revision")
-    }
-
     fn has_value(&self) -> bool {
         self.value.is_some() || self.value_base64.is_some()
     }
 
-    fn unknown_fields(&self) -> impl Iterator<Item = String> {
-        self.others.keys().filter(|name| !NOT_IMPORTED.contains(&name.as_str())).map(|name| visible(name))
+    fn unknown_field(&self) -> Option<String> {
+        self.others.keys().find(|name| !NOT_IMPORTED.contains(&name.as_str())).map(|name| visible(name))
     }
 
     /// The key and the value.
     fn decode(&self, format: Option<JsonFormat>) -> Result<(Vec<u8>, Vec<u8>), String> {
         if self.key.is_none() && self.key_base64.is_none() {
             return Err("it has no field `key`".to_owned());
-        }
-        if let Some(name) = self.unknown_fields().next().filter(|_| !self.has_value()) {
-            return Err(format!("it has no field `value`, but the unknown field `{name}`"));
         }
         let format = format.ok_or(
             "its fields do not show whether the key and the value are base64. Pass `--json-format etcd` if both are, \

@@ -4,20 +4,32 @@
 use std::time::Duration;
 
 use axum::response::{IntoResponse, Redirect, Response};
+use d_engine_cli_common::encoding::decode_key;
 use d_engine_client::{Client, Compare, Error, ErrorKind, KeyValue, Op, Relation, Revision, Txn};
 use maud::{Markup, html};
 
 use crate::app::App;
 use crate::clock::duration_words;
 use crate::failure::Failure;
-use crate::page::{key_bytes, link};
+use crate::page::link;
 
 /// The key or prefix that a form names, if the console may change keys.
 pub(super) fn writable_key(app: &App, text: &str) -> Result<Vec<u8>, Failure> {
     if !app.writable {
         return Err(Failure::ReadOnly);
     }
-    if text.is_empty() { Err(Failure::Request("the key is empty".to_owned())) } else { Ok(key_bytes(text)) }
+    parse_key(text)
+}
+
+fn parse_key(text: &str) -> Result<Vec<u8>, Failure> {
+    match decode_key(text) {
+        Ok(key) if key.is_empty() => Err(Failure::Request("the key is empty".to_owned())),
+        Ok(key) => Ok(key),
+        Err(_) => Err(Failure::Request(
+            r"the key is ambiguous: `\xNN` stands only for an invisible byte. Write a backslash before `x` as `\x5c`"
+                .to_owned(),
+        )),
+    }
 }
 
 /// The revision that last changed a key; 0 if it does not exist.
@@ -65,5 +77,16 @@ pub(super) fn undo_hint(app: &App) -> Markup {
                 _ => "until the history is compacted.",
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_typed_key_has_only_the_escapes_that_are_shown() {
+        assert!(parse_key(r"D:\tools\x64").is_err());
+        assert_eq!(parse_key(r"D:\tools\x5cx64\xff\x20").unwrap(), b"D:\\tools\\x64\xff ");
     }
 }

@@ -3,39 +3,25 @@
 use std::io::{BufRead, BufReader, Read};
 use std::process::Stdio;
 
-use super::numbered;
+use super::{assert_rejected, numbered};
 use crate::shell::{Server, code_and_message};
 
 /// Recorded from etcdctl 3.4: `app/a` is `1`, `app/empty` is empty, and `app/l` has a lease.
 const ETCD: &str = r#"{"header":{"cluster_id":7222109305586615858,"member_id":17767816877210000001,"revision":4,"raft_term":2},"kvs":[{"key":"YXBwL2E=","create_revision":2,"mod_revision":2,"version":1,"value":"MQ=="},{"key":"YXBwL2VtcHR5","create_revision":3,"mod_revision":3,"version":1},{"key":"YXBwL2w=","create_revision":4,"mod_revision":4,"version":1,"value":"eA==","lease":6521672620834493703}],"count":3}"#;
-
-fn assert_rejected(server: &Server, options: &[&str], file: &str, cause: &str) {
-    let before = server.content();
-    let (code, message) = code_and_message(server.import(options, file));
-    assert!(code == 2 && message.contains(cause), "{cause}: {code} {message}");
-    assert_eq!(server.content(), before);
-}
-
-/// The warnings that a successful import prints to standard error.
-fn warnings(server: &Server, options: &[&str], file: &str) -> String {
-    let (code, message) = code_and_message(server.import(options, file));
-    assert_eq!(code, 0, "{message}");
-    message
-}
 
 #[test]
 fn a_prefix_goes_through_an_editor_into_another_cluster_in_two_commands() {
     let (source, target) = (Server::with("app/host = old\nother = 1"), Server::with("app/stale = 1\nkept = 1"));
     let bytes: String = (0..=255).map(|byte| format!("\\x{byte:02x}")).collect();
     let key = format!("app/{bytes}");
-    source.text(&["kv", "put", &key, &bytes]);
+    source.text(&["kv", "put", &key, &bytes, "--encoding=text"]);
     source.text(&["kv", "put", "app/yaml", "a:\n  b: 1 \n"]);
 
     let file = source.text(&["kv", "export", "app/"]);
     let edited = format!("\u{feff}{}app/new=added\n", file.replace("= old", "= new")).replace('\n', "\r\n\r\n");
     assert_eq!(target.imported(&["--prune"], &edited), "4 created, 0 updated, 1 deleted, 0 unchanged\n");
 
-    assert_eq!(target.run(&["kv", "get", &key, "--raw"]).stdout, (0..=255).collect::<Vec<u8>>());
+    assert_eq!(target.run(&["kv", "get", &key, "--raw", "--encoding=text"]).stdout, (0..=255).collect::<Vec<u8>>());
     let values = ["app/host", "app/new", "app/yaml", "kept"].map(|key| target.value(key));
     assert_eq!(values, ["new", "added", "a:\n  b: 1 \n", "1"]);
     let pasted = edited.replace("end of", "end\u{a0}of");
@@ -124,49 +110,14 @@ fn an_edit_of_json_is_never_ignored() {
 }
 
 #[test]
-fn a_list_of_text_keys_and_base64_text_is_imported_with_a_warning() {
-    let server = Server::with("app/stale = 1");
-    let list =
-        r#"[{"key":"app/a","value":"w6kKMg=="},{"key":"app/b","value":null},{"key":"app/c","flags":0,"value":"/w=="}]"#;
-    let warning = warnings(&server, &["--prune", "--prefix=app/"], list);
-    assert!(warning.contains("the values as base64. Pass `--json-format consul`"), "{warning}");
-    assert_eq!(server.content(), "app/a =\n  | é\n  | 2\napp/b =\napp/c = \\xff\n");
-    assert_eq!(warnings(&server, &["--json-format=consul"], list), "");
-    assert_eq!(warnings(&server, &[], r#"[{"key":"a","flags":0,"value":"MQ=="}]"#), "");
-    // This key is valid base64 by chance.
-    server.imported(&[], r#"[{"key":"host","value":"ZGIx"}]"#);
-    assert_eq!(server.value("host"), "db1");
-}
-
-#[test]
-fn dotenv_syntax_is_imported_literally_with_a_warning() {
-    let server = Server::start();
-    let file = "A=\"secret\"\nB='secret' # why\nC= # unset\nexport D=1\nE = #fff\nF=a#b\nG=\\x22a\" \\x23\nH=it's\nI=\n| \"a\" # b";
-    let printed = warnings(&server, &[], file);
-    for (lines, problem) in [("lines 1, 2", "quotes"), ("lines 2, 3", "a trailing comment"), ("line 4", "`export`")] {
-        assert!(printed.contains(&format!("{lines}: unlike in a .env file, {problem}")), "{printed}");
-    }
-    assert!(!printed.contains("secret"), "{printed}");
-    assert_eq!(["A", "B", "export D"].map(|key| server.value(key)), ["\"secret\"", "'secret' # why", "1"]);
-    assert_eq!(warnings(&server, &[], &server.text(&["kv", "export"])), "");
-    let many = warnings(&server, &["--dry-run"], &numbered("k", 25, "'v'"));
-    assert!(many.contains("9, 10 and 15 more: ") && many.lines().count() == 1, "{many}");
-}
-
-#[test]
 fn an_ambiguous_list_needs_its_format_stated() {
     let server = Server::start();
     for list in [
-        // A value is not base64 of text.
-        r#"[{"key":"a","value":"MQ=="},{"key":"b","value":"true"}]"#,
-        r#"[{"key":"a","value":"AAAA"}]"#,
+        r#"[{"key":"app/basic-auth","value":"YWRhOnMzY3JldA=="}]"#,
+        r#"[{"Key":"a","Value":"MQ=="}]"#,
         r#"[{"key":"a","value":"1"}]"#,
-        // The keys may be base64 too.
-        r#"[{"key":"YXBw","value":"MQ=="},{"key":"////","value":"MQ=="}]"#,
-        r#"[{"key":"/w==","value":"MQ=="}]"#,
-        // The entries come from a range read.
-        r#"[{"key":"a","mod_revision":3,"value":"MQ=="}]"#,
         r#"[{"key":"a","lease":3,"value":"MQ=="}]"#,
+        r#"{"header":{},"kvs":[{"key":"YXBw","value":"MQ=="}]}"#,
         r#"[{"key":"a","value":"MQ=="},{"key":"b","value_base64":"MQ=="}]"#,
         r#"{"kvs":[{"key":"a","value":"MQ=="}]}"#,
     ] {
@@ -206,7 +157,7 @@ fn the_json_of_other_commands_is_imported_or_rejected() {
         (server.json(&["kv", "range", "--count-only"]).to_string(), "--count-only"),
         (server.json(&["kv", "del", "a", "--prev"]).to_string(), "has no keys"),
         (r#"{"header":{"member_id":1},"kvs":[{"key":"bmV3"}],"count":1}"#.to_owned(), "--keys-only"),
-        (ETCD.replacen("value", "Value", 1), "entry 1: it has no field `value`, but the unknown field `Value`"),
+        (ETCD.replacen("version", "ttl", 1), "entry 1: it has the unknown field `ttl`"),
         (r#"["YQ==","Yg=="]"#.to_owned(), "expected an object with a key and a value"),
     ] {
         assert_rejected(&server, &[], &file, cause);
@@ -229,14 +180,19 @@ fn keys_are_imported_and_pruned_under_another_prefix() {
 }
 
 #[test]
-fn keys_with_a_ttl_are_neither_exported_nor_pruned_nor_made_permanent() {
+fn pruning_the_whole_store_needs_all() {
     let server = Server::with("app/a = 1");
-    server.text(&["kv", "put", "app/session", "1", "--ttl", "1h"]);
-    let export = server.run(&["kv", "export", "app/"]);
-    assert!(String::from_utf8_lossy(&export.stderr).contains("skipped 1 key"));
-    assert_eq!(server.imported(&["--prune"], export.stdout), "0 created, 0 updated, 0 deleted, 1 unchanged\n");
-    server.imported(&[], "app/session = 2");
-    assert!(server.value("app/session") == "2" && server.lease_of("app/session").is_some());
+    for arguments in [&[""][..], &["--prefix", ""], &[" ", "--encoding=hex"]] {
+        let (code, message) = server.failure(&[&["kv", "export"], arguments].concat());
+        assert!(code == 2 && message.contains("--all"), "{message}");
+    }
+    // As from `kv export $PREFIX` with an unset variable.
+    let (whole, part) = (server.text(&["kv", "export"]), server.text(&["kv", "export", "app/"]));
+    assert_eq!(server.text(&["kv", "export", "--all"]), whole);
+    server.imported(&[], "other = 1");
+    assert_rejected(&server, &["--prune"], &whole, "pass --all");
+    assert_rejected(&server, &["--prune", "--all"], &part, "Omit --all");
+    assert_eq!(server.imported(&["--prune", "--all"], &whole), "0 created, 0 updated, 1 deleted, 1 unchanged\n");
 }
 
 #[test]

@@ -1,15 +1,18 @@
 //! Moving keys around at the shell: export, import, ls, cp, mv and edit, the confirmation of deletes, and bench.
 
+mod arguments;
 mod bench;
 mod counters;
 mod editing;
 mod files;
+mod formats;
 mod moving;
 mod prefixes;
+mod ttls;
 
 use std::process::Output;
 
-use crate::shell::Server;
+use crate::shell::{Server, code_and_message};
 
 impl Server {
     /// Starts a server and imports these lines.
@@ -30,10 +33,10 @@ impl Server {
         String::from_utf8(output.stdout).unwrap()
     }
 
-    /// All keys and values, as the lines of an export.
+    /// All keys and values, as the lines of an export without TTLs.
     fn content(&self) -> String {
         let export = self.text(&["kv", "export", "--include-leased"]);
-        export.split_inclusive('\n').filter(|line| !line.starts_with('#')).collect()
+        export.split_inclusive('\n').filter(|line| !line.starts_with('#') && !line.starts_with("  ttl ")).collect()
     }
 
     fn value(&self, key: &str) -> String {
@@ -43,6 +46,13 @@ impl Server {
     fn lease_of(&self, key: &str) -> Option<u64> {
         self.json(&["kv", "get", key])["kv"]["lease"].as_u64()
     }
+}
+
+fn assert_rejected(server: &Server, options: &[&str], file: &str, cause: &str) {
+    let before = server.content();
+    let (code, message) = code_and_message(server.import(options, file));
+    assert!(code == 2 && message.contains(cause), "{cause}: {code} {message}");
+    assert_eq!(server.content(), before);
 }
 
 /// The lines of this many keys, in byte order.
