@@ -2,6 +2,14 @@
 //!
 //! The command ends, with everything that it has started, when the lock is lost, when this process is asked to end, and
 //! when this process is killed or paused beyond the lock's deadline: see [`supervisor`], which runs it.
+//!
+//! The lease is longer than --ttl by a *reserve*, so that the command is dead before another client can hold the lock:
+//!
+//! ```text
+//!   last confirmed renewal was sent          SIGTERM                SIGKILL     the lease can end
+//!    |----------------- --ttl ------------------|------- reserve ------|-----------|
+//!                                                                       KILL_MARGIN
+//! ```
 
 use std::ffi::OsString;
 use std::io::IsTerminal;
@@ -12,11 +20,13 @@ use std::time::Duration;
 
 use clap::Args;
 use d_engine_cli_common::supervisor::{self, adopt_orphans, deadline, end, kill_descendants};
-use d_engine_client::FencingToken;
+use d_engine_client::{Client, FencingToken};
 use d_engine_common::text::parse_duration;
+use d_engine_proto::limits::LEASE_TTL_MS_MIN;
 use futures_util::FutureExt;
 use rustix::process::{Pid, Signal, getpid, kill_process, kill_process_group};
 use tokio::signal::unix::{SignalKind, signal};
+use tokio::time::{sleep, timeout};
 
 use crate::args::ClientArgs;
 use crate::failure::Failure;
@@ -34,6 +44,20 @@ Other failures have the exit codes that `d-engine --help` lists.";
 
 /// The remaining part of the [`release_timeout`] after a signal.
 pub(crate) const FINAL_WAIT: Duration = Duration::from_secs(1);
+/// How long before the end of the lease SIGKILL is sent at the latest. Finding and killing the processes takes time.
+const KILL_MARGIN: Duration = Duration::from_millis(500);
+/// How often a command that waits for a renewal before it starts checks for one.
+const RENEWAL_POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+/// Rejects a `--` that no command follows, as in `-- "$@"` without arguments. The process would otherwise wait for a
+/// signal, and never exit.
+pub(crate) fn reject_missing_command(command: &[OsString]) -> Result<(), Failure> {
+    if command.is_empty() && std::env::args_os().any(|argument| argument == "--") {
+        let problem = "no command follows `--`, so nothing was done: add the command, or omit `--` to run until Ctrl-C";
+        return Err(Failure::Usage(problem.to_owned()));
+    }
+    Ok(())
+}
 
 /// How long to wait for the cluster after the command has ended, unless --timeout is given. A cluster that comes back gives
 /// a lease its whole TTL again, and only a release spares the next holder that wait.
@@ -44,7 +68,7 @@ pub(crate) fn release_timeout(ttl: Duration, args: &ClientArgs) -> Duration {
 /// The command to run.
 #[derive(Debug, Args)]
 pub(crate) struct WorkArgs {
-    /// Grace period between SIGTERM and SIGKILL when the command must be terminated
+    /// Grace period between SIGTERM and SIGKILL when the command must be terminated; the lease is longer than --ttl by this much
     #[arg(long, value_name = "DURATION", value_parser = parse_duration, default_value = "5s")]
     pub(crate) grace: Duration,
     /// Command to run and its arguments, after `--`; D_ENGINE_FENCING_TOKEN holds the fencing token
@@ -64,16 +88,46 @@ pub(crate) enum End {
 }
 
 impl WorkArgs {
-    /// Runs the command, and ends it once `lost` is ready, or the time that was last `remaining` has passed.
+    /// Returns a client that renews its leases every third of `ttl`, and the TTL to request for the lease.
+    pub(crate) fn client(&self, ttl: Duration, args: &ClientArgs) -> Result<(Client, Duration), Failure> {
+        reject_missing_command(&self.command)?;
+        let ttl_min = Duration::from_millis(LEASE_TTL_MS_MIN);
+        if ttl < ttl_min {
+            return Err(Failure::Usage(format!("--ttl must be at least {ttl_min:?}")));
+        }
+        Ok((args.builder()?.renewal_ttl_max(ttl).build()?, ttl.saturating_add(self.reserve())))
+    }
+
+    /// The last part of the lease, which is kept for terminating the command.
+    fn reserve(&self) -> Duration {
+        if self.command.is_empty() { Duration::ZERO } else { self.grace.max(2 * KILL_MARGIN) }
+    }
+
+    /// Runs the command, and ends it once `lost` is ready, or only the reserve is left of the time `until_expiry`.
     /// The command finds the token and the `variables` in its environment.
     pub(crate) async fn run(
         &self,
+        ttl: Duration,
         variables: &[(&str, &str)],
         token: FencingToken,
-        remaining: impl Fn() -> Duration,
+        until_expiry: impl Fn() -> Duration,
         lost: impl Future<Output = ()>,
         signals: &mut EndSignals,
     ) -> Result<End, Failure> {
+        let remaining = || until_expiry().saturating_sub(self.reserve());
+        let mut lost = pin!(lost);
+        // A waiter's turn may come right after an outage, before its next renewal is confirmed.
+        let renewed = timeout(ttl, async {
+            while remaining() < ttl / 3 {
+                sleep(RENEWAL_POLL_INTERVAL).await;
+            }
+        });
+        tokio::select! {
+            biased;
+            _ = renewed => {}
+            () = &mut lost => return Ok(End::Lost),
+            signal = signals.next() => return Ok(End::Interrupted(128 + signal)),
+        }
         // Before there is a child, so that none of its changes is missed.
         let mut changes = signal(SignalKind::child()).map_err(Failure::io("cannot listen for signals"))?;
         adopt_orphans()?;
@@ -84,16 +138,16 @@ impl WorkArgs {
         let pause = SignalKind::from_raw(Signal::TSTP.as_raw());
         let pauses = (!shares_group).then(|| signal(pause)).transpose();
         let mut pauses = pauses.map_err(Failure::io("cannot listen for signals"))?;
-        let mut supervisor = supervisor::command("d-engine", self.grace, &self.command)
+        let overtime = self.reserve().saturating_sub(KILL_MARGIN);
+        let mut supervisor = supervisor::command("d-engine", self.grace, Some(overtime), &self.command)
             .map_err(Failure::io("cannot find the d-engine binary"))?;
-        let (mut deadline, channel) = deadline::Sender::open(std::io::stdin(), &remaining)
+        let (mut deadline, channel) = deadline::Sender::open(std::io::stdin(), remaining)
             .map_err(Failure::io("cannot pass the lock's deadline on"))?;
         supervisor.envs(variables.iter().copied()).env("D_ENGINE_FENCING_TOKEN", token.to_string()).stdin(channel);
         if !shares_group {
             supervisor.process_group(0);
         }
         let mut supervisor = supervisor.spawn().map_err(Failure::io("cannot start a process"))?;
-        let mut lost = pin!(lost);
         let (mut is_lost, mut is_interrupted) = (false, false);
         let status = loop {
             if let Some(status) = supervisor.try_wait().map_err(Failure::io("cannot wait for the command"))? {
@@ -101,7 +155,7 @@ impl WorkArgs {
             }
             tokio::select! {
                 _ = changes.recv() => {}
-                () = deadline.keep_current(&remaining), if !is_lost => {
+                () = deadline.keep_current(remaining), if !is_lost => {
                     is_lost = true;
                     end(&supervisor);
                 }

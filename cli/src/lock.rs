@@ -41,7 +41,7 @@ pub(crate) struct LockArgs {
     /// Do not acquire the lock: list its holders and waiters
     #[arg(long, conflicts_with_all = ["label", "ttl", "try_only", "wait", "command"])]
     holders: bool,
-    /// TTL of the lock's lease: the lock is lost if the lease is not renewed for this long
+    /// The lock is lost if its lease is not renewed for this long
     #[arg(long, value_name = "DURATION", value_parser = parse_duration, default_value = "10s")]
     ttl: Duration,
     /// Do not wait: exit with 3 if another client holds the lock, or no permit is free
@@ -69,7 +69,7 @@ pub(crate) struct ElectArgs {
     /// With --observe: exit after this many lines
     #[arg(long, value_name = "LINES", requires = "observe", value_parser = trimmed(value_parser!(u64).range(1..)))]
     count: Option<u64>,
-    /// TTL of the candidate's lease: leadership is lost if the lease is not renewed for this long
+    /// Leadership is lost if the candidate's lease is not renewed for this long
     #[arg(long, value_name = "DURATION", value_parser = parse_duration, default_value = "10s")]
     ttl: Duration,
     /// Wait at most this long for another leader to resign, then exit with 3 [default: no limit]
@@ -81,8 +81,8 @@ pub(crate) struct ElectArgs {
 
 pub(crate) async fn lock(lock: LockArgs, args: &ClientArgs) -> Result<ExitCode, Failure> {
     let name = args.encoding.decode(&lock.name)?;
-    let client = args.client()?;
-    let request = client.semaphore(name, lock.permits).ttl(lock.ttl).label(lock.label.as_deref().unwrap_or_default());
+    let (client, lease_ttl) = lock.work.client(lock.ttl, args)?;
+    let request = client.semaphore(name, lock.permits).ttl(lease_ttl).label(lock.label.as_deref().unwrap_or_default());
     if lock.holders {
         print_status(&request.status().await?, args)?;
         return Ok(ExitCode::SUCCESS);
@@ -132,8 +132,8 @@ async fn acquire(client: &Client, request: Lock, lock: &LockArgs) -> Result<Lock
 }
 
 pub(crate) async fn elect(elect: ElectArgs, args: &ClientArgs) -> Result<ExitCode, Failure> {
-    let client = args.client()?;
-    let election = client.election(args.encoding.decode(&elect.name)?).ttl(elect.ttl);
+    let (client, lease_ttl) = elect.work.client(elect.ttl, args)?;
+    let election = client.election(args.encoding.decode(&elect.name)?).ttl(lease_ttl);
     let Some(value) = &elect.value else {
         let mut leaders = election.observe().await?;
         let mut left = elect.count.unwrap_or(u64::MAX);
@@ -145,7 +145,7 @@ pub(crate) async fn elect(elect: ElectArgs, args: &ClientArgs) -> Result<ExitCod
         }
         return Ok(ExitCode::SUCCESS);
     };
-    let value = args.encoding.decode(value)?;
+    let value = args.encoding.decode_value(value)?;
     let mut signals = EndSignals::listen()?;
     let campaign = async {
         let Some(wait) = elect.wait else {
@@ -296,7 +296,8 @@ impl<H: Held> Holding<'_, H> {
             }
         } else {
             let remaining = || self.held.remaining();
-            let end = work.run(&[(self.variable, self.name)], token, remaining, self.held.lost(), signals).await?;
+            let end =
+                work.run(self.ttl, &[(self.variable, self.name)], token, remaining, self.held.lost(), signals).await?;
             if !matches!(end, End::Interrupted(_)) {
                 release_timeout = guarded::release_timeout(self.ttl, args);
             }

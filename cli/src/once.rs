@@ -28,8 +28,8 @@ const TERMINATED: u8 = 128 + 15;
 const EXIT_CODES: &str = "\
 Exit codes:
   the exit code of COMMAND, or 128 + n if signal n terminated it or interrupted the wait
-  0         also if the run was skipped
-  3         with --strict: the run was skipped, and its time is not running and has not succeeded
+  0         also if the run was skipped because its time is running or has succeeded elsewhere
+  3         the run was skipped for another reason, such as an earlier failure of its time
   7         the run's lease was lost; COMMAND was terminated
   126, 127  COMMAND could not be run, or was not found
 Other failures have the exit codes that `d-engine --help` lists.";
@@ -55,7 +55,7 @@ pub(crate) struct OnceArgs {
     /// Text that other clients see next to the winner's user, host and process
     #[arg(long, value_name = "TEXT")]
     label: Option<String>,
-    /// TTL of the run's lease: the run is abandoned if the lease is not renewed for this long
+    /// The run is abandoned if its lease is not renewed for this long, plus --grace
     #[arg(long, value_name = "DURATION", value_parser = parse_duration, default_value = "10s")]
     ttl: Duration,
     /// Keep trying for this long while the cluster is unavailable; with --takeover, the default is the period of
@@ -65,9 +65,9 @@ pub(crate) struct OnceArgs {
     /// Delete the keys of a one-off job this long after its run; its time can then be won again
     #[arg(long, value_name = "DURATION", value_parser = parse_duration, conflicts_with = "every")]
     retention: Option<Duration>,
-    /// Fail if the run is skipped, unless this time is running or has succeeded elsewhere
-    #[arg(long)]
-    strict: bool,
+    /// Has no effect: it is the only behaviour
+    #[arg(long = "strict", hide = true)]
+    _strict: bool,
     /// Print nothing if this time is running or has succeeded elsewhere
     #[arg(long, short)]
     quiet: bool,
@@ -100,9 +100,9 @@ pub(crate) async fn once(once: OnceArgs, args: &ClientArgs) -> Result<ExitCode, 
     // The local clock is the one by which cron has started this process.
     let scheduled = once.at.or_else(|| start_of_period(Timestamp::now(), once.every?));
     let scheduled = scheduled.ok_or_else(|| Failure::Usage("--every must be at least 1ms".to_owned()))?;
-    let client = args.client()?;
+    let (client, lease_ttl) = once.work.client(once.ttl, args)?;
     let request = client.once(&once.name, scheduled.into()).overlap(once.overlap).takeover(once.takeover);
-    let mut request = request.ttl(once.ttl).label(once.label.as_deref().unwrap_or_default());
+    let mut request = request.ttl(lease_ttl).label(once.label.as_deref().unwrap_or_default());
     if let Some(period) = once.every {
         request = request.period(period);
     }
@@ -128,7 +128,7 @@ pub(crate) async fn once(once: OnceArgs, args: &ClientArgs) -> Result<ExitCode, 
             output::message(&format!("d-engine: skipped {name}: this time was already won. Last run: {last}"));
         }
     }
-    Ok(if once.strict && warning.is_some() { ExitCode::from(3) } else { ExitCode::SUCCESS })
+    Ok(if warning.is_some() { ExitCode::from(3) } else { ExitCode::SUCCESS })
 }
 
 /// Warns of an outage while the claim is retried. Otherwise wrong endpoints would show only when the retries end.
@@ -164,18 +164,19 @@ async fn execute(
     let lost = || Failure::Lost { name: name.to_owned(), token: run.token().to_string() };
     let variables = [("D_ENGINE_JOB_NAME", name), ("D_ENGINE_SCHEDULED_TIME", scheduled.as_str())];
     let release_timeout = guarded::release_timeout(once.ttl, args);
-    let code = match once.work.run(&variables, run.token(), || run.until_expiry(), run.lost(), signals).await? {
-        End::Finished(code) => code,
-        End::Lost => {
-            // Until the lease is revoked, other machines take this run for one in progress.
-            let _ = signals.unless_ended(run.release_within(release_timeout)).await;
-            return Err(lost());
-        }
-        // A machine that shuts down abandons its run, so that another one can take over. Many commands exit with 0 on
-        // SIGTERM, however little of their work is done.
-        End::Interrupted(0) => return Ok(TERMINATED.into()),
-        End::Interrupted(code) => return Ok(code.into()),
-    };
+    let code =
+        match once.work.run(once.ttl, &variables, run.token(), || run.until_expiry(), run.lost(), signals).await? {
+            End::Finished(code) => code,
+            End::Lost => {
+                // Until the lease is revoked, other machines take this run for one in progress.
+                let _ = signals.unless_ended(run.release_within(release_timeout)).await;
+                return Err(lost());
+            }
+            // A machine that shuts down abandons its run, so that another one can take over. Many commands exit with 0 on
+            // SIGTERM, however little of their work is done.
+            End::Interrupted(0) => return Ok(TERMINATED.into()),
+            End::Interrupted(code) => return Ok(code.into()),
+        };
     let result = if code == 0 { Ok(()) } else { Err(format!("exit code {code}")) };
     let timeout = once.retry_for().unwrap_or_default().max(release_timeout);
     let problem = tokio::select! {

@@ -74,8 +74,9 @@ pub(crate) struct RegisterArgs {
 
 pub(crate) async fn run(register: RegisterArgs, args: &ClientArgs) -> Result<ExitCode, Failure> {
     let RegisterArgs { key, value, ttl, follow_restore, check, pace, stop_signals, grace, command } = register;
+    crate::guarded::reject_missing_command(&command)?;
     let client = args.builder()?.follow_restore(follow_restore).build()?;
-    let request = client.register(args.encoding.decode(&key)?, args.encoding.decode(&value)?).ttl(ttl);
+    let request = client.register(args.encoding.decode(&key)?, args.encoding.decode_value(&value)?).ttl(ttl);
     let mut instance = Instance::new(request, command.is_empty().then_some(args.output));
     let health = health::follow("d-engine", check, pace.with_default_timeout(CHECK_TIMEOUT));
     let result = if let Some((program, arguments)) = command.split_first() {

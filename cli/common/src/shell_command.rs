@@ -103,7 +103,7 @@ impl ShellCommand {
         // Before there is a child, so that none of its changes is missed.
         let changes = signal(SignalKind::child())?;
         let (deadline, channel) = deadline::Sender::open(File::open("/dev/null")?, remaining)?;
-        let mut command = supervisor::command(self.binary, self.grace, &["sh", "-c", &self.text])?;
+        let mut command = supervisor::command(self.binary, self.grace, None, &["sh", "-c", &self.text])?;
         // In a process group of its own, Ctrl-C does not interrupt a demotion.
         let supervisor = command.envs(variables.iter().copied()).stdin(channel).process_group(0).spawn()?;
         self.running = Some(Run { supervisor, changes, is_stopped: false });

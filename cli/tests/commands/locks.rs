@@ -155,12 +155,57 @@ fn a_signal_that_ends_the_holder_ends_its_command_and_all_descendants() {
 }
 
 #[test]
-fn a_command_of_a_killed_holder_has_no_more_time_than_the_lock() {
+fn a_command_is_dead_before_its_lease_ends() {
     let server = Server::start();
-    let holder = server.spawn(&["lock", "l", "--ttl", SHORT_TTL, "--grace", "1h", "--", "sh", "-c", PARENT]);
-    let child = holder.line();
-    holder.signal("KILL");
-    ends(&child);
+    let claims: [&[&str]; 3] =
+        [&["lock", "lock"], &["elect", "election", "me"], &["once", "job", "--at=2020-01-01T00:00:00Z", "--takeover"]];
+    // A stopped holder renews nothing, as after a partition. Neither does a killed one.
+    let cases = [(claims[0], "STOP"), (claims[1], "STOP"), (claims[2], "STOP"), (&["lock", "killed"], "KILL")];
+    let started = cases.map(|(claim, signal)| {
+        let holder = server.spawn(&[claim, &["--", "sh", "-c", PARENT]].concat());
+        let child = holder.line();
+        holder.signal(signal);
+        let report = "grep -qs '^State:.[^ZX]' /proc/$0/status && echo beside || echo alone";
+        (holder, server.spawn(&[claim, &["--", "sh", "-c", report, &child]].concat()), claim)
+    });
+    for (_holder, next, claim) in &started {
+        assert_eq!(next.line(), "alone", "{claim:?}");
+    }
+}
+
+#[test]
+fn the_grace_period_lengthens_the_lease_but_not_the_renewal_interval() {
+    let server = Server::start();
+    let command = ["--", "sh", "-c", "echo begun; sleep 11; echo done"];
+    let mut holder = server.spawn(&[&["lock", "l", "--ttl", SHORT_TTL, "--grace", "1h"], &command[..]].concat());
+    assert_eq!(holder.line(), "begun");
+    assert_eq!(server.json(&["lease", "list"])[0]["ttl_ms"], 3_610_000);
+    assert_eq!((holder.line().as_str(), holder.code()), ("done", 0));
+
+    let holder = server.spawn(&["lock", "l", "--ttl", "1h"]);
+    holder.line();
+    assert_eq!(server.json(&["lease", "list"])[0]["ttl_ms"], 3_600_000, "without a command, there is no grace period");
+    assert_eq!(server.failure(&["lock", "other", "--ttl", "1ms", "--", "true"]).0, 2);
+}
+
+#[test]
+fn a_finished_command_leaves_no_process_behind() {
+    let server = Server::start();
+    let command = "(setsid sh -c 'trap \"\" TERM; echo $$; exec sleep 1000' &); read _; exit 9";
+    let mut holder = server.spawn(&["lock", "l", "--ttl", "1h", "--grace", "100ms", "--", "sh", "-c", command]);
+    let daemon = holder.line();
+    holder.write("\n");
+    assert_eq!(holder.code(), 9);
+    assert!(!runs(&daemon), "{daemon} goes on without the lock");
+    assert_eq!(server.text(&["lock", "l", "--", "bash", "-c", "echo flushed > >(tac)"]), "flushed\n");
+}
+
+#[test]
+fn a_separator_without_a_command_is_rejected() {
+    let server = Server::start();
+    for claim in [&["lock", "l", "--"][..], &["elect", "e", "me", "--"], &["register", "key", "value", "--"]] {
+        assert_eq!(server.spawn(claim).code(), 2, "{claim:?}");
+    }
 }
 
 #[test]
@@ -292,12 +337,6 @@ fn a_command_ends_at_the_deadline_while_its_holder_is_stopped() {
         holder.signal("CONT");
         assert_eq!(holder.code(), 7);
     }
-}
-
-#[test]
-fn renewals_move_the_deadline_of_a_command() {
-    let server = Server::start();
-    assert_eq!(server.text(&["lock", "l", "--ttl", SHORT_TTL, "--", "sh", "-c", "sleep 11; echo done"]), "done\n");
 }
 
 /// This test is the holder, because a real one needs minutes of renewals to fill the socket.

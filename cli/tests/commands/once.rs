@@ -32,7 +32,7 @@ fn a_terminated_run_is_taken_over_and_a_failed_one_is_not() {
     first.line();
     let mut second = once("exit 9");
     first.signal("TERM");
-    assert_eq!((first.code(), second.code(), once("exit 8").code()), (143, 9, 0));
+    assert_eq!((first.code(), second.code(), once("exit 8").code()), (143, 9, 3));
     let last = &server.json(&["jobs"])[0];
     assert_eq!((&last["attempt"], &last["error"]), (&json!(2), &json!("exit code 9")));
 }
@@ -46,14 +46,15 @@ fn a_claim_warns_while_it_is_retried() {
 }
 
 #[test]
-fn a_failed_run_fails_its_strict_retry_and_the_check() {
+fn a_failed_run_fails_its_retry_and_the_check() {
     let server = Server::start();
-    let once = |at, command| ["once", "backup", "--at", at, "--quiet", "--strict", "--", command];
+    let once = |at, command| ["once", "backup", "--at", at, "--quiet", "--", command];
     let check = |limit| ["jobs", "backup", "--succeeded-within", limit];
     assert_eq!(server.spawn(&check("1h")).code(), 1);
     assert_eq!(server.spawn(&once(NOON, "false")).code(), 1);
     let (code, message) = server.failure(&once(NOON, "true"));
     assert!(code == 3 && message.contains("already failed (exit code 1)"), "{code}: {message}");
+    assert_eq!(server.failure(&["once", "backup", "--at", NOON, "--strict", "--", "true"]).0, 3);
     assert_eq!(server.spawn(&check("1h")).code(), 5);
     for command in ["true", "false"] {
         assert_eq!(server.text(&once("2020-01-02T12:00:00Z", command)), "");

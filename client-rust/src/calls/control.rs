@@ -315,7 +315,7 @@ impl ControlStream {
         for renewal in renewals {
             self.last_id += 1;
             request.renewals.push(renewal.hold.renewal(self.last_id, sent));
-            let timeout = (renewal.hold.ttl() / 6).clamp(TIMEOUT_MIN, TIMEOUT_MAX).mul_f64(self.jitter);
+            let timeout = (renewal.hold.renewal_ttl() / 6).clamp(TIMEOUT_MIN, TIMEOUT_MAX).mul_f64(self.jitter);
             self.pending.insert(self.last_id, Pending { renewal, sent, begun, timeout });
         }
         // If the stream has ended, its responses say why.

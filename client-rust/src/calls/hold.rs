@@ -62,6 +62,7 @@ pub(crate) struct Hold {
     nonce: u64,
     begun: Moment,
     validity: Mutex<Validity>,
+    renewal_ttl_max: Duration,
     states: watch::Sender<LeaseState>,
     renewed: Notify,
     /// Has a receiver for each piece of work that runs under this hold.
@@ -91,6 +92,7 @@ impl Hold {
             nonce: fastrand::u64(..),
             begun: Moment::now(),
             validity,
+            renewal_ttl_max: Duration::MAX,
             states: watch::Sender::new(LeaseState::Alive),
             renewed: Notify::new(),
             uses: watch::Sender::new(()),
@@ -100,6 +102,11 @@ impl Hold {
         };
         hold.read(|_, _| ());
         hold
+    }
+
+    /// Limits the [`renewal_ttl`](Self::renewal_ttl).
+    pub(crate) fn with_renewal_ttl_max(self, renewal_ttl_max: Duration) -> Self {
+        Self { renewal_ttl_max, ..self }
     }
 
     /// Brings the validity up to date, reads or changes it, and publishes the resulting state.
@@ -153,6 +160,11 @@ impl Hold {
 
     pub(crate) fn ttl(&self) -> Duration {
         self.validity.lock().ttl
+    }
+
+    /// The TTL from which the interval and the timeouts of renewals follow: that of the lease, unless the client has a limit.
+    pub(crate) fn renewal_ttl(&self) -> Duration {
+        self.ttl().min(self.renewal_ttl_max)
     }
 
     /// For how long the lease is certain to live without a further renewal; zero unless the state is `Held`.
@@ -229,9 +241,10 @@ impl Hold {
     /// `origin`, so that the leases of a client share a few requests.
     pub(crate) fn until_renewal(&self, origin: Moment) -> Duration {
         self.read(|validity, now| {
-            let early_ns = validity.confirmed.since(origin).as_nanos().checked_rem((validity.ttl / 12).as_nanos());
+            let ttl = validity.ttl.min(self.renewal_ttl_max);
+            let early_ns = validity.confirmed.since(origin).as_nanos().checked_rem((ttl / 12).as_nanos());
             let early = Duration::from_nanos(early_ns.and_then(|ns| ns.try_into().ok()).unwrap_or(0));
-            (validity.ttl / 3).saturating_sub(early + now.since(validity.confirmed))
+            (ttl / 3).saturating_sub(early + now.since(validity.confirmed))
         })
     }
 

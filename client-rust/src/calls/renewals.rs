@@ -82,6 +82,6 @@ impl Renewals {
 
     /// The shortest TTL of the leases whose renewals are queued.
     pub(super) fn shortest_ttl(&self) -> Option<Duration> {
-        self.queue.lock().iter().filter(|renewal| renewal.is_awaited()).map(|renewal| renewal.hold.ttl()).min()
+        self.queue.lock().iter().filter(|renewal| renewal.is_awaited()).map(|renewal| renewal.hold.renewal_ttl()).min()
     }
 }

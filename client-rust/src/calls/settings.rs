@@ -23,6 +23,8 @@ pub(crate) struct Settings {
     pub(crate) in_process: Option<Arc<InProcessNode>>,
     pub(crate) monotonic_reads: bool,
     pub(crate) follow_restore: bool,
+    /// See [`Hold::renewal_ttl`](super::Hold::renewal_ttl).
+    pub(crate) renewal_ttl_max: Duration,
     pub(crate) calls_in_flight_max: u32,
     pub(crate) bytes_in_flight_max: u32,
     pub(crate) security: Security,

@@ -100,6 +100,7 @@ impl ClientBuilder {
                 in_process: None,
                 monotonic_reads: false,
                 follow_restore: false,
+                renewal_ttl_max: Duration::MAX,
                 calls_in_flight_max: CALLS_IN_FLIGHT_MAX,
                 bytes_in_flight_max: BYTES_IN_FLIGHT_MAX,
                 security: Security::default(),
@@ -152,6 +153,14 @@ impl ClientBuilder {
     #[doc(hidden)]
     pub fn environment_user(mut self) -> Self {
         self.settings.credentials.apply_environment(env::var_os);
+        self
+    }
+
+    /// Renews a lease that is longer than `ttl` as often, and retries as soon, as a lease of `ttl`. Used by `d-engine lock`,
+    /// which keeps the rest of its lease for terminating its command.
+    #[doc(hidden)]
+    pub fn renewal_ttl_max(mut self, ttl: Duration) -> Self {
+        self.settings.renewal_ttl_max = ttl;
         self
     }
 

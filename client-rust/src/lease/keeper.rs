@@ -58,7 +58,8 @@ impl LeaseKeeper {
 
     /// Keeps a lease whose last confirmed renewal was sent at `confirmed`.
     pub(crate) fn start(client: Client, lease: LeaseId, ttl: Duration, confirmed: Moment) -> Self {
-        let hold = Arc::new(Hold::new(lease, ttl, confirmed, client.shared().claims.ended().clone()));
+        let hold = Hold::new(lease, ttl, confirmed, client.shared().claims.ended().clone());
+        let hold = Arc::new(hold.with_renewal_ttl_max(client.settings().renewal_ttl_max));
         // The lease gets a root span: a span ends only after its children, and the caller's must not last as long as
         // the lease.
         let span = tracing::debug_span!(parent: None, "d_engine_lease", %lease);
@@ -390,7 +391,7 @@ async fn renew(shared: &Arc<Shared>, hold: &Arc<Hold>) -> LossReason {
 /// Renews the lease once, with a request that needs no control stream. Returns `None` unless the lease is lost.
 async fn renew_by_call(shared: &Arc<Shared>, hold: &Hold) -> Option<LossReason> {
     // A response counts for as long as the lease is held.
-    let timeout = hold.ttl() * 2 / 3;
+    let timeout = hold.renewal_ttl() * 2 / 3;
     let policy = CallPolicy { served_by: ServedBy::Leader, idempotency: Idempotency::NoSideEffects, timeout };
     let request = v1::LeaseRenewRequest { lease: hold.lease.get() };
     match shared.internal_call(request, policy, &shared.deadline(Instant::now() + timeout)).await {

@@ -1,4 +1,4 @@
-//! Tells the [supervisor](super) of a command until when its lock is certainly held.
+//! Tells the [supervisor](super) of a command until when the command may run without a further renewal of its lock.
 //!
 //! The holder sends the deadline again after each renewal. It is a [`Moment`], whose clock all processes share, so a
 //! message that is sent or read late extends nothing.
@@ -101,13 +101,18 @@ impl Receiver {
 
     /// The time until the latest deadline that was sent.
     pub(crate) fn remaining(&mut self) -> Duration {
+        self.remaining_with(Duration::ZERO)
+    }
+
+    /// The time until `overtime` after the latest deadline that was sent.
+    pub(crate) fn remaining_with(&mut self, overtime: Duration) -> Duration {
         // Before the messages: if this process is paused in between, it must not miss a renewal.
         let now = Moment::now();
         let mut message = Message::default();
         while self.socket.recv(&mut message).is_ok_and(|bytes| bytes == message.len()) {
             self.deadline = decode(message);
         }
-        self.deadline.since(now)
+        (self.deadline + overtime).since(now)
     }
 }
 

@@ -10,6 +10,10 @@
 //!
 //! A holder that is stopped sends no signal. So this process also ends the command when the lock's [`deadline`] passes,
 //! and job control does not stop it.
+//!
+//! An *exclusive* command must never run beside that of the next holder. Its deadline lies before the end of the lease,
+//! and it is killed at most an *overtime* after that deadline, however late its grace period began. The processes that it
+//! leaves behind are ended too.
 
 pub mod deadline;
 mod descendants;
@@ -37,6 +41,9 @@ use descendants::descendants;
 const TERMINATED: u8 = 128 + 15;
 /// How often to look again at what no signal reports, such as a process that was started while others were killed.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// How long the processes that an exclusive command leaves behind may take to exit by themselves. A shell does not wait
+/// for the `gzip` of `> >(gzip >file)`, which still has to write its last block.
+const LEFTOVER_WAIT: Duration = Duration::from_secs(1);
 
 /// The arguments that [`command`] passes.
 #[derive(Debug, Args)]
@@ -47,6 +54,9 @@ pub struct SuperviseArgs {
     /// Time between SIGTERM and SIGKILL
     #[arg(long, value_parser = parse_duration)]
     grace: Duration,
+    /// Makes the command exclusive: the longest time between the deadline and SIGKILL
+    #[arg(long, value_parser = parse_duration)]
+    overtime: Option<Duration>,
     /// The command and its arguments
     #[arg(last = true, required = true)]
     command: Vec<OsString>,
@@ -79,18 +89,25 @@ impl SuperviseError {
     }
 }
 
-/// For the holder: this binary, called `name`, as the supervisor of the command `words`.
+/// For the holder: this binary, called `name`, as the supervisor of the command `words`. With an `overtime`, the
+/// command is exclusive.
 ///
 /// The binary must pass its subcommand `supervise` to [`run`]. Set the standard input from [`deadline::Sender::open`],
 /// and start it on a thread that outlives it: Linux reports the end of that thread as the end of the holder.
 ///
 /// # Errors
 /// If the path of this binary is unknown.
-pub fn command(name: &str, grace: Duration, words: &[impl AsRef<OsStr>]) -> io::Result<Command> {
+pub fn command(
+    name: &str,
+    grace: Duration,
+    overtime: Option<Duration>,
+    words: &[impl AsRef<OsStr>],
+) -> io::Result<Command> {
     let mut command = own_binary(name)?;
     command
         .args(["supervise", "--holder", &std::process::id().to_string()])
         .args(["--grace", &format_duration(grace.max(Duration::from_millis(1)))])
+        .args(overtime.map(|overtime| format!("--overtime={}", format_duration(overtime))))
         .arg("--")
         .args(words);
     Ok(command)
@@ -150,9 +167,12 @@ pub async fn run(args: SuperviseArgs) -> Result<ExitCode, SuperviseError> {
         }
     }
     // No process renews the lock once the holder is gone, so the command must end before another client can acquire the
-    // lock.
-    let grace = |remaining: Duration| if is_orphan() { args.grace.min(remaining * 3 / 4) } else { args.grace };
+    // lock. The overtime ensures that for an exclusive command.
+    let is_exclusive = args.overtime.is_some();
+    let grace =
+        |remaining: Duration| if is_orphan() && !is_exclusive { args.grace.min(remaining * 3 / 4) } else { args.grace };
     let (mut ended, mut kill_at, mut has_expired) = (None, None, false);
+    let (mut overtime, mut leftovers_end_at) = (args.overtime, None);
     let mut stop_request = StopRequest::default();
     loop {
         let is_alone = reap(|process, status| {
@@ -165,7 +185,17 @@ pub async fn run(args: SuperviseArgs) -> Result<ExitCode, SuperviseError> {
         match (ended, kill_at) {
             (Some(status), _) if is_alone => return Ok(ExitCode::from(exit_code(status))),
             // It exited by itself: what it leaves behind was meant to go on.
-            (Some(status), None) if status.exited() => return Ok(ExitCode::from(exit_code(status))),
+            (Some(status), None) if status.exited() && !is_exclusive => return Ok(ExitCode::from(exit_code(status))),
+            (Some(status), None) if status.exited() && !remaining.is_zero() => {
+                let now = Instant::now();
+                if now >= *leftovers_end_at.get_or_insert(now + LEFTOVER_WAIT) {
+                    tracing::warn!(
+                        "terminating the processes that the command left behind, which would run without the lock"
+                    );
+                    signal_descendants(Signal::TERM, running);
+                    kill_at = Some(now + grace(remaining));
+                }
+            }
             // It was killed, perhaps by something that is about to end the holder too, such as a closing terminal.
             (Some(_), None) => {
                 signal_descendants(Signal::TERM, running);
@@ -181,7 +211,15 @@ pub async fn run(args: SuperviseArgs) -> Result<ExitCode, SuperviseError> {
             _ => {}
         }
         // Deadlines are read during the grace period too: a holder that can send no more takes its lock for lost.
-        let pause = if kill_at.is_none() { remaining.min(CLOCK_CHECK_INTERVAL) } else { CLOCK_CHECK_INTERVAL };
+        let mut pause = CLOCK_CHECK_INTERVAL;
+        if kill_at.is_none() {
+            pause = pause.min(remaining).min(leftovers_end_at.map_or(pause, |at| at - Instant::now()));
+        }
+        match overtime.map(|overtime| deadline.remaining_with(overtime)) {
+            Some(Duration::ZERO) => (overtime, kill_at) = (None, Some(Instant::now())),
+            Some(until_kill) => pause = pause.min(until_kill),
+            None => {}
+        }
         tokio::select! {
             _ = changes.recv() => {}
             () = sleep(pause) => {}
