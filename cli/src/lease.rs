@@ -53,11 +53,17 @@ pub(crate) enum LeaseCommand {
     List,
 }
 
-/// Parses the number of a lease.
+/// Parses the decimal ID of a lease. A leading zero marks the hexadecimal form, in which the key of a lock ends and which
+/// `etcdctl` prints. Read as decimal, that form would name another lease.
 pub(crate) fn lease_id(text: &str) -> Result<LeaseId, String> {
-    match trim(text).parse() {
-        Ok(0) | Err(_) => Err("expected a positive decimal number, as printed by `lease grant`".to_owned()),
-        Ok(number) => Ok(LeaseId(number)),
+    const EXPECTED: &str = "expected a positive decimal number without leading zeros, as printed by `lease list`";
+    let text = trim(text);
+    match (text.parse(), u64::from_str_radix(text.strip_prefix("0x").unwrap_or(text), 16)) {
+        (Ok(number @ 1..), _) if !text.starts_with('0') => Ok(LeaseId(number)),
+        (_, Ok(number @ 1..)) => Err(format!(
+            "{EXPECTED}. If this ID is hexadecimal, as in the key of a lock or from etcdctl, pass {number}"
+        )),
+        _ => Err(EXPECTED.to_owned()),
     }
 }
 

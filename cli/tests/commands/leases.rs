@@ -30,6 +30,18 @@ fn a_lease_takes_its_keys_along_when_it_is_revoked() {
     assert_eq!(server.text(&["lease", "list"]), "LEASE  TTL  LEFT  KEYS\n");
 }
 
+#[test]
+fn a_hexadecimal_id_revokes_no_other_lease() {
+    let server = Server::start();
+    server.text(&["lease", "grant", "1h", "--id", "10"]);
+    for (hexadecimal, decimal) in [("0000000000000010", 16), ("00000000000000b4", 180), ("0x10", 16)] {
+        let (code, message) = server.failure(&["lease", "revoke", hexadecimal]);
+        assert!(code == 2 && message.contains(&format!("pass {decimal}\n")), "{code}: {message}");
+    }
+    assert_eq!(server.failure(&["kv", "put", "k", "v", "--lease", "0000000000000010"]).0, 2);
+    server.text(&["lease", "ttl", "10"]);
+}
+
 /// etcd's clients choose such ids, which many readers of JSON would round.
 #[test]
 fn json_has_the_number_of_a_lease_as_text_too() {
