@@ -1,5 +1,6 @@
 # Prometheus alerting rules; check them with: promtool check rules alerts.yaml
-# `job` is the name of the scrape job for the nodes, and the `namespace` label distinguishes clusters.
+# `job` is the name of the scrape job for the nodes, and the `namespace` label distinguishes clusters. Every alert keeps that
+# label, because Alertmanager routes by it on Kubernetes.
 groups:
   - name: d-engine
     rules:
@@ -46,14 +47,15 @@ groups:
         annotations:
           summary: "Split brain: the nodes form several clusters, each with its own data"
           description: "Clients that know all the nodes write to different clusters. Most likely a backup was restored on more than one machine. Stop all nodes except the one with the best data, and let the others join it with empty data directories: docs/operating/troubleshooting.md. If the clusters are meant to be separate, give the targets of each cluster their own namespace label: docs/operating/monitoring.md."
+      # Counts elections by the cluster's term. The counter of leader changes also grows when a leader pauses and stays.
       - alert: DEngineLeaderChanges
-        expr: max by (namespace) (increase(d_engine_leader_changes_total{job="d-engine"}[15m])) > 6
+        expr: changes((max by (namespace) (d_engine_raft_term{job="d-engine"}))[15m:15s]) > 3
         labels: { severity: warning }
         annotations:
           summary: "The leader changes frequently"
           description: "Disk or network latency is too high for the leader lease. Compare d_engine_log_write_duration_seconds with raft.read_consistency.lease_duration_ms."
       - alert: DEngineSlowDisk
-        expr: histogram_quantile(0.99, sum by (instance, le) (rate(d_engine_log_write_duration_seconds_bucket{job="d-engine"}[5m]))) > 0.05
+        expr: histogram_quantile(0.99, sum by (namespace, instance, le) (rate(d_engine_log_write_duration_seconds_bucket{job="d-engine"}[5m]))) > 0.05
         for: 5m
         labels: { severity: warning }
         annotations:
@@ -109,7 +111,7 @@ groups:
           summary: "Leadership transfers are failing"
           description: "After a failed transfer, the cluster accepts no writes until it has a leader again. Run d-engine status to check that a quorum of the voters responds."
       - alert: DEngineBackpressure
-        expr: sum by (instance) (rate(d_engine_requests_total{job="d-engine",code="ResourceExhausted"}[5m])) > 1
+        expr: sum by (namespace, instance) (rate(d_engine_requests_total{job="d-engine",code="ResourceExhausted"}[5m])) > 1
         for: 2m
         labels: { severity: warning }
         annotations:
@@ -131,7 +133,7 @@ groups:
           summary: "{{ $labels.instance }}: the store uses more than 80 % of its storage quota (store.max_bytes)"
           description: "Once the quota is exceeded, new keys are rejected. Delete unused keys, or raise the quota: docs/operating/troubleshooting.md."
       - alert: DEngineInternalErrors
-        expr: sum by (instance) (increase(d_engine_requests_total{job="d-engine",code="Internal"}[5m])) > 0
+        expr: sum by (namespace, instance) (increase(d_engine_requests_total{job="d-engine",code="Internal"}[5m])) > 0
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.instance }} returns internal errors"

@@ -131,10 +131,44 @@ fn a_healthy_cluster_does_not_hide_the_trouble_of_another() {
         ("DEngineStatesNotCompared", "troubled"),
         ("DEngineStoreNearlyFull", "troubled"),
     ];
-    let firing = alerts.map(|(alert, cluster)| {
-        json!({ "labels": format!("{{alertname=\"{alert}\",namespace=\"{cluster}\"}}"), "value": 1 })
+    assert_firing(&series, SELDOM, DAYS, &alerts);
+}
+
+#[test]
+fn only_elections_count_as_leader_changes() {
+    let series = [
+        ("raft_term", "paused", 1, "7+0x32"),
+        ("leader_changes_total", "paused", 1, "0+2x32"),
+        ("raft_term", "restarting", 1, "7+0x32"),
+        ("raft_term", "restarting", 2, "7 0 7 0 7 0 7+0x26"),
+        ("raft_term", "split-vote", 1, "7+0x15 12+0x16"),
+        ("raft_term", "unstable", 1, "7+0x5 8+0x5 9+0x5 10+0x5 11+0x8"),
+    ];
+    let series = series.map(|(metric, cluster, node, values)| {
+        let name = format!("d_engine_{metric}{{job=\"d-engine\",namespace=\"{cluster}\",instance=\"{node}\"}}");
+        json!({ "series": name, "values": values })
     });
-    let interval = format!("{}s", SELDOM.as_secs());
+    // Nothing is scraped, so the rules know of no leader.
+    assert_firing(&series, OFTEN, A_WHILE, &[("DEngineLeaderChanges", "unstable"), ("DEngineNoLeader", "")]);
+}
+
+/// On Kubernetes, an alert without that label reaches no receiver of the namespace.
+#[test]
+fn every_aggregation_keeps_the_namespace() {
+    let rules = std::fs::read_to_string(rules()).unwrap();
+    for expression in rules.lines().filter_map(|line| line.trim().strip_prefix("expr: ")) {
+        assert_eq!(expression.matches(" by (").count(), expression.matches(" by (namespace").count(), "{expression}");
+    }
+}
+
+/// Checks which alerts fire for which clusters `after` the first sample of made-up series.
+fn assert_firing(series: &[serde_json::Value], interval: Duration, after: Duration, alerts: &[(&str, &str)]) {
+    let firing = alerts.iter().map(|(alert, cluster)| {
+        let namespace = if cluster.is_empty() { String::new() } else { format!(",namespace=\"{cluster}\"") };
+        json!({ "labels": format!("{{alertname=\"{alert}\"{namespace}}}"), "value": 1 })
+    });
+    let firing: Vec<_> = firing.collect();
+    let interval = format!("{}s", interval.as_secs());
     let test = json!({
         "rule_files": [rules()],
         "evaluation_interval": interval,
@@ -143,7 +177,7 @@ fn a_healthy_cluster_does_not_hide_the_trouble_of_another() {
             "input_series": series,
             "promql_expr_test": [{
                 "expr": "group by (alertname, namespace) (ALERTS{alertstate=\"firing\"})",
-                "eval_time": format!("{}s", DAYS.as_secs()),
+                "eval_time": format!("{}s", after.as_secs()),
                 "exp_samples": firing,
             }],
         }],
@@ -291,15 +325,11 @@ async fn trouble_that_a_cluster_survives_is_seen_too() {
 
     let mut recording = Recording::every(OFTEN);
     recording.scrape(&cluster).await;
-    let changes = cluster.node(leader).metric("d_engine_leader_changes_total").await.unwrap();
-    wait::until("the leader to have changed often", wait::TIMEOUT, || async {
+    for _ in 0..4 {
         // A leader that was just elected may refuse.
-        let _ = client.transfer_leadership().await;
-        let changed = cluster.node(leader).metric("d_engine_leader_changes_total").await?;
-        (changed > changes + 6.0).then_some(())
-    })
-    .await;
-    recording.scrape(&cluster).await;
+        wait::until("another leader", wait::TIMEOUT, || async { client.transfer_leadership().await.ok() }).await;
+        recording.scrape(&cluster).await;
+    }
     recording.fires(&rules(), SOON, &[], &["DEngineLeaderChanges"]);
 
     let follower = cluster.leader(&[]).await % 3 + 1;
