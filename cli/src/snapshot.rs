@@ -1,5 +1,6 @@
 //! `d-engine snapshot`: backups. Saving talks to a node; the rest works on files, without any server.
 
+mod current;
 mod etcd;
 mod members;
 mod survivor;
@@ -13,9 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::{Args, Subcommand, ValueEnum, value_parser};
-use d_engine_cli_common::members::{Node, query_node};
 use d_engine_cli_common::units::{self, format_age, format_size};
-use d_engine_client::{Client, NodeRole, Snapshot};
 use d_engine_common::text::{self, parse_duration};
 use d_engine_proto::v1::ArchiveManifest;
 use d_engine_server::backup::{
@@ -31,30 +30,27 @@ use jiff::Timestamp;
 use serde_json::json;
 use tempfile::NamedTempFile;
 use tokio::task::{JoinHandle, spawn_blocking};
-use tokio::time::Instant;
 
 use crate::args::{ClientArgs, OutputFormat, path, trimmed, word};
 use crate::block_on;
 use crate::failure::Failure;
 use crate::output::{self, quoted};
 use crate::signals::EndSignals;
-use crate::status;
 use crate::table;
 use crate::umask::deny_other_users;
+use current::{Begun, begin};
 use etcd::{EtcdArgs, Input, ReadArgs, Source};
 use members::{MemberArgs, Members};
 
 /// The argument that stands for standard output, or standard input.
 const STANDARD: &str = "-";
 
-/// How often a save looks again for an endpoint that is ready.
-const READY_POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// How long it does so: an election takes a second or two.
-const READY_TIMEOUT: Duration = Duration::from_secs(10);
-
 #[derive(Debug, Subcommand)]
 pub(crate) enum SnapshotCommand {
     /// Save a backup from the first endpoint that is ready, and verify it
+    ///
+    /// The backup has every write that was acknowledged before the command began. With `--consistency eventual`, the
+    /// member does not first catch up with the leader, so the most recent writes may be missing.
     Save {
         /// File to create; `-` writes to standard output; in a directory, the file is named after the time in UTC
         #[arg(value_name = "FILE|DIRECTORY", value_parser = path())]
@@ -128,7 +124,7 @@ pub(crate) struct RestoreArgs {
     /// Client address of the new node [default: the peer address]
     #[arg(long, value_name = "HOST:PORT", value_parser = word())]
     advertise_address: Option<String>,
-    /// Drop all users and roles and disable authentication, to recover from a lost root password
+    /// Drop all users and roles and disable authentication, to test a backup or to recover from a lost root password
     #[arg(long)]
     without_users: bool,
     /// Storage engine of the Raft log
@@ -251,6 +247,18 @@ struct Saved {
 }
 
 impl Saved {
+    /// Rejects a backup that is older than the read barrier. An HTTP/2 proxy may send each request to another member.
+    fn require(self, revision_min: u64) -> Result<Self, Failure> {
+        let ArchiveManifest { revision, node_id, .. } = self.manifest;
+        if revision >= revision_min {
+            return Ok(self);
+        }
+        Err(Failure::Stopped(format!(
+            "the backup is stale: node {node_id} sent revision {revision}, but the cluster had reached revision \
+             {revision_min}. Run the command again, with a member's own address as --endpoints instead of a proxy's"
+        )))
+    }
+
     fn line(&self, destination: &dyn Display) -> String {
         let Self { manifest, bytes, custom } = self;
         let content = match custom {
@@ -310,7 +318,7 @@ async fn stream(
     read: impl FnOnce(Archive) -> Result<Saved, BackupError> + Send + 'static,
 ) -> Result<Saved, Failure> {
     let client = args.client()?;
-    let mut snapshot = begin(&client, args).await?;
+    let Begun { mut snapshot, revision_min } = begin(&client, args).await?;
     let (received, check) = std::io::pipe().map_err(Failure::io("cannot create a pipe"))?;
     let verifying = spawn_blocking(move || Archive::receive(received, Path::new("the backup")).and_then(read));
     let (check, bar) = (Arc::new(check), progress(snapshot.total_bytes()));
@@ -329,7 +337,7 @@ async fn stream(
     }
     bar.finish_and_clear();
     drop(check);
-    joined(verifying).await?.map_err(backup_failure)
+    joined(verifying).await?.map_err(backup_failure)?.require(revision_min)
 }
 
 async fn joined<T>(thread: JoinHandle<T>) -> Result<T, Failure> {
@@ -389,7 +397,7 @@ async fn receive(file: &Path, format: Format, args: &ClientArgs) -> Result<Saved
         convert(args, directory, &name, partial.as_file().try_clone().map_err(failed())?).await?
     } else {
         let client = args.client()?;
-        let mut snapshot = begin(&client, args).await?;
+        let Begun { mut snapshot, revision_min } = begin(&client, args).await?;
         check_space(directory, snapshot.total_bytes()).map_err(failed())?;
         let bar = progress(snapshot.total_bytes());
         while let Some(piece) = snapshot.next().await? {
@@ -399,81 +407,13 @@ async fn receive(file: &Path, format: Format, args: &ClientArgs) -> Result<Saved
         bar.finish_and_clear();
         let path = partial.path().to_owned();
         // On another thread: it may take long, and a signal must end this process meanwhile.
-        joined(spawn_blocking(move || Archive::open(&path).and_then(verify))).await?.map_err(backup_failure)?
+        let verified = joined(spawn_blocking(move || Archive::open(&path).and_then(verify))).await?;
+        verified.map_err(backup_failure)?.require(revision_min)?
     };
     partial.as_file().sync_all().map_err(failed())?;
     give_name(partial, file)?;
     File::open(directory).and_then(|directory| directory.sync_all()).map_err(failed())?;
     Ok(saved)
-}
-
-/// Begins a backup of the first endpoint that is ready. The state of another member may be old, and nothing in the
-/// backup would tell. If none is ready, there may just be an election.
-async fn begin(client: &Client, args: &ClientArgs) -> Result<Snapshot, Failure> {
-    let until = Instant::now() + READY_TIMEOUT;
-    loop {
-        let (mut problems, mut failure, mut is_unready) = (Vec::new(), None, false);
-        for endpoint in args.endpoints() {
-            let node = query_node(client, None, endpoint.to_owned()).await;
-            // One that does not tell its state says more when it is asked for the backup.
-            if let Ok(status) = &node.status
-                && !status.ready
-            {
-                problems.push(format!("{endpoint}: {}", status.problem));
-                is_unready = true;
-                continue;
-            }
-            if let Some(alarm) = node.corruption() {
-                output::message(&text::visible(&format!("d-engine: warning: {endpoint}: {alarm}")));
-                if let Some(snapshot) = begin_at_intact_member(client, args, |_| true).await? {
-                    return Ok(snapshot);
-                }
-            } else if would_pause_the_cluster(&node)
-                && let Ok(Some(snapshot)) =
-                    begin_at_intact_member(client, args, |it| !would_pause_the_cluster(it)).await
-            {
-                return Ok(snapshot);
-            }
-            match client.snapshot(endpoint).await {
-                // A node that is down or busy is passed over. One that fails without an alarm is not: no operator would
-                // notice.
-                Err(error) if error.is_retryable() => {
-                    problems.push(format!("{endpoint}: {}", error.message()));
-                    failure = Some(error);
-                }
-                begun => return Ok(begun?),
-            }
-        }
-        match failure {
-            Some(error) if !is_unready => return Err(error.into()),
-            _ if Instant::now() >= until => return Err(Failure::NotReady(problems.join("; "))),
-            _ => tokio::time::sleep(READY_POLL_INTERVAL).await,
-        }
-    }
-}
-
-/// While the leader saves an application's state machine, the commands of all members may wait.
-fn would_pause_the_cluster(node: &Node) -> bool {
-    node.load.as_ref().is_some_and(|load| load.backup_may_pause_writes)
-        && node.status.as_ref().is_ok_and(|status| status.role == NodeRole::Leader)
-}
-
-/// Begins a backup of any suitable member that is ready and knows of no corruption.
-async fn begin_at_intact_member(
-    client: &Client,
-    args: &ClientArgs,
-    is_suitable: fn(&Node) -> bool,
-) -> Result<Option<Snapshot>, Failure> {
-    for node in status::member_statuses(args).await? {
-        if node.corruption().is_none()
-            && is_suitable(&node)
-            && node.status.is_ok_and(|status| status.ready)
-            && let Ok(snapshot) = client.snapshot(&node.address).await
-        {
-            return Ok(Some(snapshot));
-        }
-    }
-    Ok(None)
 }
 
 /// Rejects a backup that would fill its volume: a node that shares the volume would stop.
@@ -650,6 +590,11 @@ fn make_node(args: RestoreArgs, format: OutputFormat) -> Result<(), Failure> {
                 units::keys(keys),
             ))?;
             output::line(&hint)?;
+            if !args.without_users {
+                output::line(
+                    "any users are kept: to read a test copy without credentials, restore with --without-users",
+                )?;
+            }
             // With etcd, every machine restores the backup.
             output::line("do not restore other nodes, as each would form its own cluster: add empty nodes instead")
         }

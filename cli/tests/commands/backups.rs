@@ -20,6 +20,9 @@ use crate::access::ROOT;
 use crate::process::start_with_flags;
 use crate::shell::{LONG_TIMEOUT, PROGRAM, Server, code_and_message, ended, output_of, run, until};
 
+/// For a [`Fake`], which passes no read barrier.
+const EVENTUAL: &str = "--consistency=eventual";
+
 /// A node that never sends a complete backup.
 enum Fake {
     /// It begins, and never continues.
@@ -69,7 +72,7 @@ fn an_interrupted_save_removes_only_its_own_unfinished_file() {
     let (address, _runtime) = Fake::Stuck.start();
     let root = TempDir::new().unwrap();
     let file = root.path().join("backup");
-    let save = ["snapshot", "save", file.to_str().unwrap()];
+    let save = ["snapshot", "save", file.to_str().unwrap(), EVENTUAL];
     let names = || -> Vec<_> { root.path().read_dir().unwrap().map(|entry| entry.unwrap().file_name()).collect() };
     let mut first = Command::new(PROGRAM).args(save).env("D_ENGINE_ENDPOINTS", &address).spawn().unwrap();
     let begun = until("the unfinished file", || Some(names()).filter(|names| !names.is_empty()));
@@ -88,16 +91,16 @@ fn a_node_that_is_down_is_passed_over_and_one_with_damaged_data_is_not() {
     let server = Server::start();
     let root = TempDir::new().unwrap();
     let file = root.path().join("backup");
-    let save = |first: &str| {
+    let save = |first: &str, consistency: &str| {
         let endpoints = format!("{first},{}", server.address);
-        code_and_message(run(&endpoints, &["snapshot", "save", file.to_str().unwrap()], b""))
+        code_and_message(run(&endpoints, &["snapshot", "save", file.to_str().unwrap(), consistency], b""))
     };
     let (damaged, _runtime) = Fake::Damaged.start();
-    let (code, message) = save(&damaged);
+    let (code, message) = save(&damaged, EVENTUAL);
     assert_eq!(code, 5, "{message}");
     assert!(message.contains(&damaged), "{message}");
     let dead_address = unused_address();
-    let (code, message) = save(&dead_address);
+    let (code, message) = save(&dead_address, "--consistency=linearizable");
     assert_eq!(code, 0, "{message}");
 }
 
@@ -106,7 +109,7 @@ fn a_node_that_is_down_is_passed_over_and_one_with_damaged_data_is_not() {
 fn a_user_waits_for_a_node_that_is_catching_up_until_the_timeout() {
     let save = |rejections: i32, timeout: &str| {
         let (address, _runtime) = Fake::CatchingUp(rejections.into()).start();
-        code_and_message(run(&address, &["snapshot", "save", "-", ROOT, timeout], b"")).1
+        code_and_message(run(&address, &["snapshot", "save", "-", EVENTUAL, ROOT, timeout], b"")).1
     };
     let message = save(3, LONG_TIMEOUT);
     assert!(message.contains("(Internal)"), "{message}");
@@ -230,6 +233,8 @@ fn a_backup_can_be_restored_without_its_users() {
     assert!(code == 5 && refusal.contains("Unauthenticated"), "{code}: {refusal}");
     server.text(&["--user", "root", "--password-file", &password, "snapshot", "save", &file]);
 
+    let told = server.text(&["snapshot", "restore", &file, "--data-dir", &format!("{data}-locked"), "--node-id", "1"]);
+    assert!(told.contains("--without-users"), "{told}");
     server.text(&["snapshot", "restore", &file, "--data-dir", &data, "--node-id", "1", "--without-users"]);
     let member = ["--initial-cluster", "1=127.0.0.1:0"];
     let (_process, restored, _) =

@@ -164,6 +164,24 @@ impl Client {
         Ok(Snapshot { pieces, first: Some(first.data), total_bytes: first.total_bytes, address })
     }
 
+    /// Waits until the node at `address` has applied every write that was committed before this call, and returns its
+    /// revision. It uses the connection of [`snapshot`](Self::snapshot), so a TCP load balancer leads both to one node.
+    /// Used by `d-engine snapshot save`.
+    #[doc(hidden)]
+    pub async fn pass_read_barrier(&self, address: &str) -> Result<u64, Error> {
+        let (address, timeout) = (self.shared().address_of(SNAPSHOT, address)?, self.call_timeout());
+        self.send_to_node(SNAPSHOT, &address, timeout, async |grpc: Grpc<AuthChannel>| {
+            // Unlike a read of a key, this request is linearizable whatever read policy the node enforces.
+            let path = PathAndQuery::from_static("/d_engine.v1.Access/Show");
+            let codec = ProstCodec::<v1::ShowAccessRequest, v1::ShowAccessResponse>::default();
+            let mut request = tonic::Request::new(v1::ShowAccessRequest::default());
+            request.set_timeout(timeout);
+            let response = grpc.max_decoding_message_size(usize::MAX).unary(request, path, codec).await?;
+            Ok(response.into_inner().header.unwrap_or_default().revision)
+        })
+        .await
+    }
+
     /// Makes the node at `address` measure its clients' traffic for `duration`. Used by `d-engine top`.
     #[doc(hidden)]
     pub async fn ask_top(&self, address: &str, duration: Duration) -> Result<v1::TopResponse, Error> {

@@ -256,6 +256,27 @@ fn a_backup_comes_from_a_member_that_is_ready() {
     });
 }
 
+#[test]
+fn a_backup_has_every_acknowledged_write() {
+    network::inside(|| async {
+        let network = Some(PrivateNetwork::lay(3));
+        let cluster = Cluster::start_with(Shape { network, ..Shape::stable() }).await;
+        let leader = cluster.leader(&[]).await;
+        let behind = leader % 3 + 1;
+        let [first, second] = [behind, leader].map(|id| cluster.node(id).address.to_string());
+        let client = Client::builder().endpoints([&second]).only_endpoints(true).call_timeout(wait::TIMEOUT);
+        let (client, directory) = (client.build().unwrap(), tempfile::tempdir().unwrap());
+        client.put("first", "value").await.unwrap();
+        cluster.node(behind).until_caught_up().await;
+        // The member stays ready for some seconds.
+        cluster.network().unwrap().isolate(End::Node(behind), false);
+        let written = client.put("last", "value").await.unwrap().header.revision;
+        let file = directory.path().join("backup");
+        let saved = json(&["--endpoints", &format!("{first},{second}"), "snapshot", "save", text(&file)]);
+        assert_eq!(saved["revision"], written.get(), "{saved}");
+    });
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restart_removes_what_a_killed_node_left_of_a_backup_and_nothing_else() {
     let mut cluster = Cluster::start(1).await;

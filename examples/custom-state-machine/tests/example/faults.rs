@@ -199,3 +199,28 @@ async fn recorded_backup_is_restored() {
         .await;
     assert_eq!(cluster.balances(2).await, [("alice".to_owned(), 100)].into());
 }
+
+#[tokio::test]
+async fn a_backup_from_a_follower_needs_the_leader_unless_it_is_eventual() {
+    let cluster = Cluster::new();
+    let follower = cluster.leader().await % 3 + 1;
+    cluster.balances(follower).await;
+    let address = |id: u16| cluster.0.address(9080 + id).to_string();
+    let save = async |endpoints: String, options: &[&str]| {
+        let mut command = bound_to_this_thread(&d_engine());
+        command.current_dir(cluster.0.directory()).args(["--endpoints", &endpoints, "snapshot", "save"]).args(options);
+        let mut process = Process::start(command, &cluster.0.directory().join(format!("{}.log", options[0])));
+        (process.exit(TIMEOUT).await.success(), process.output())
+    };
+    let all = [follower, follower % 3 + 1, (follower + 1) % 3 + 1].map(address).join(",");
+    for (is_saved, output) in [
+        save(address(follower), &["discovered"]).await,
+        save(all, &["listed", "--only-endpoints"]).await,
+        save(address(follower), &["eventual", "--only-endpoints", "--consistency=eventual"]).await,
+    ] {
+        assert!(is_saved, "{output}");
+    }
+    let follower = cluster.leader().await % 3 + 1;
+    let (is_saved, output) = save(address(follower), &["alone", "--only-endpoints"]).await;
+    assert!(!is_saved && output.contains("the leader, which knows the latest commands"), "{output}");
+}
