@@ -89,7 +89,12 @@ impl Caller for Asking {
 }
 
 /// Runs the load for `duration` and reports.
-pub(crate) async fn measure(clients: &Clients, operation: Operation, callers: usize, duration: Duration) -> Measurement {
+pub(crate) async fn measure(
+    clients: &Clients,
+    operation: Operation,
+    callers: usize,
+    duration: Duration,
+) -> Measurement {
     let client = if operation == Operation::PutWithoutSession { &clients.sessionless } else { &clients.usual };
     let servers = processes::servers();
     let caller = || Asking { client: client.clone(), value: clients.value.clone(), operation };

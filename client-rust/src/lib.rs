@@ -88,6 +88,8 @@ pub use recipes::{
     LockClaimant, LockGuard, LockStatus, MissReason, Once, OnceResult, Register, Registration, RegistrationState,
     RunRecord, RunStatus, SkipReason,
 };
+#[doc(hidden)]
+pub use requests::Paging;
 pub use requests::{
     ChangeMember, ChangeMemberResponse, CheckFinding, CheckResponse, Compact, CompactResponse, Compare, CompareAndSwap,
     CompareAndSwapResponse, Delete, DeleteRange, DeleteRangeResponse, DeleteResponse, Get, GetMany, GetManyResponse,
@@ -95,8 +97,6 @@ pub use requests::{
     Request, Snapshot, TransferLeadership, TransferLeadershipResponse, Txn, TxnCall, TxnResponse, TxnResult,
 };
 pub use requests::{Increment, IncrementResponse};
-#[doc(hidden)]
-pub use requests::Paging;
 pub use types::{
     Consistency, Error, ErrorKind, Header, HoldState, IntoBytes, KeyRange, KeyValue, Leader, LeaseState, LossReason,
     Member, MemberRole, Members, NodeRole, NodeStatus, Outcome, WatchEvent, WatchEvents, WatchUpdate,
