@@ -408,6 +408,10 @@ pub(crate) const RETAINED_LOG_ENTRIES_DEFAULT: u64 = 5_000;
 /// fewer of them are retained.
 pub(crate) const RETAINED_LOG_BYTES_MAX: u64 = 64 << 20;
 
+/// How long the log's writer is idle before it seals the log. A seal costs an fsync, for which a write that arrives
+/// meanwhile must wait.
+pub(crate) const LOG_SEAL_IDLE_TIME: Duration = Duration::from_secs(2);
+
 /// How often a node checks whether a snapshot is due.
 pub(crate) const SNAPSHOT_CHECK_PERIOD: Duration = Duration::from_millis(250);
 

@@ -150,6 +150,10 @@ impl StorageEngine for RevocableProxy<dyn StorageEngine> {
     fn sync(&self) -> Result<(), StorageError> {
         self.with_component("StorageEngine::sync", |engine| engine.sync())
     }
+
+    fn seal(&self) -> Result<(), StorageError> {
+        self.with_component("StorageEngine::seal", |engine| engine.seal())
+    }
 }
 
 impl StateMachine for RevocableProxy<dyn StateMachine> {

@@ -181,6 +181,16 @@ pub trait StorageEngine: Send + Sync + 'static {
     /// # Errors
     /// [`StorageError::Io`], also when an earlier write failed.
     fn sync(&self) -> Result<(), StorageError>;
+
+    /// Records that the last write is complete, so that its later corruption is not mistaken for a write that a crash
+    /// has torn. Changes neither the entries nor the metadata. The writing thread calls this every few seconds while it
+    /// is idle, so a write that is not durable yet may be left for a later call. By default it does nothing.
+    ///
+    /// # Errors
+    /// As [`write`](Self::write).
+    fn seal(&self) -> Result<(), StorageError> {
+        Ok(())
+    }
 }
 
 /// Why stored data cannot be used. Every message names the location and the remedy.

@@ -19,7 +19,8 @@
 //! So RocksDB recovers in the mode that tolerates a truncated tail and nothing else. The mode "point in time" would
 //! silently drop acknowledged writes after a corrupt record, and "absolute consistency" would fail to start after a
 //! power failure. One case cannot be decided: a corrupt *length* in the very last record looks like a torn write, and
-//! that write is lost silently, even if it was acknowledged.
+//! that write is lost silently, even if it was acknowledged. So an idle log is *sealed* with a record that only repeats
+//! the state.
 //!
 //! Opening always rewrites the state, so that the write-ahead log has a copy against which the SST files can be
 //! checked: if an SST file and its entry in RocksDB's manifest are both lost, the state still names the missing log
@@ -82,6 +83,8 @@ pub struct RocksDBStorageEngine {
 struct Writer {
     /// The content of the state record after the last successful write.
     log: LogState,
+    /// Whether the last record only repeats the state.
+    is_sealed: bool,
     /// The error of the first failed write. From then on, the disk may hold more than `log` says.
     failure: Option<String>,
     /// Reused for encoding.
@@ -126,7 +129,7 @@ impl RocksDBStorageEngine {
             .map_err(|error| open_error(directory.path(), &error))?;
 
         let log = if is_new { LogState::default() } else { load_state(&db, directory.path())? };
-        let writer = Writer { log: log.clone(), failure: None, buffer: Vec::new() };
+        let writer = Writer { log: log.clone(), is_sealed: true, failure: None, buffer: Vec::new() };
         // A new state must be durable before `mark_initialized`. An existing state is only rewritten, unchanged.
         let durability = if is_new { Durability::Fsync } else { Durability::OperatingSystem };
         let mut batch = WriteBatch::default();
@@ -208,6 +211,11 @@ impl StorageEngine for RocksDBStorageEngine {
         }
         written
     }
+
+    fn seal(&self) -> Result<(), StorageError> {
+        let is_sealed = self.writer.lock().is_sealed;
+        if is_sealed { Ok(()) } else { self.write(&[], Durability::Fsync) }
+    }
 }
 
 impl Writer {
@@ -244,6 +252,7 @@ impl Writer {
         put_state(&mut batch, &log, &mut self.buffer);
         db.write_opt(batch, &write_options(durability)).map_err(|error| storage_error("write log in", path, &error))?;
         self.log = log;
+        self.is_sealed = operations.is_empty();
         Ok(())
     }
 }

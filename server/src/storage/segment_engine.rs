@@ -35,9 +35,12 @@
 //! | a frame that is wrong in any other way | corruption | `Corrupt` |
 //! | anything wrong before the end that the next segment's header declares | corruption | `Corrupt` |
 //!
-//! Everything after a dropped write is dropped with it. A synced write is never dropped, except in two cases that look
-//! like a crash: corruption that zeroes a sector of the very last write, and a newest segment that is missing
-//! altogether.
+//! A value may have a sector of zeros itself, so only a later frame proves that its write was complete. An idle log is
+//! therefore *sealed* with a frame that changes nothing: a truncation after the last entry, which every release reads.
+//!
+//! Everything after a dropped write is dropped with it. A synced write is never dropped, except in cases that look like
+//! a crash: corruption of a last write that is not sealed yet, corruption that zeroes the end of the log with its seal,
+//! and a newest segment that is missing altogether.
 
 mod disk;
 mod frame;
@@ -132,6 +135,8 @@ struct Writer {
     /// Every frame with a smaller sequence number is synced. Each new frame records this number, so that recovery does
     /// not mistake a synced frame that became corrupt for a torn write.
     synced_below: u64,
+    /// Whether the last frame is a seal, or there is no frame that needs one.
+    is_sealed: bool,
     /// The error of the first failed write. From then on, the disk may hold more than this state says.
     failure: Option<String>,
     /// Reused for encoding.
@@ -213,6 +218,7 @@ impl SegmentStorageEngine {
             small_write_bytes: FIRST_FRAME_OFFSET,
             next_sequence,
             synced_below: next_sequence,
+            is_sealed: end == FIRST_FRAME_OFFSET,
             failure: None,
             buffer: Vec::new(),
             next: None,
@@ -257,6 +263,7 @@ impl SegmentStorageEngine {
         }
         writer.write_buffer(self.sizes)?;
         writer.next_sequence = sequence;
+        writer.is_sealed &= operations.is_empty();
         self.advance_preallocation(writer);
         {
             let mut contents = self.contents.write();
@@ -444,6 +451,22 @@ impl StorageEngine for SegmentStorageEngine {
             Err(error) => drop(writer.failure.get_or_insert_with(|| error.to_string())),
         }
         synced
+    }
+
+    fn seal(&self) -> Result<(), StorageError> {
+        let mut writer = self.writer.lock();
+        writer.check_no_failure(self.path())?;
+        // The seal can vouch only for frames that are synced.
+        if writer.is_sealed || writer.synced_below < writer.next_sequence {
+            return Ok(());
+        }
+        let last = self.contents.read().log.state.last.map(|last| last.index);
+        let written = self.append(&mut writer, &[StorageOperation::TruncateAfter(last)], Durability::Fsync);
+        match &written {
+            Ok(()) => writer.is_sealed = true,
+            Err(error) => writer.failure = Some(error.to_string()),
+        }
+        written
     }
 }
 

@@ -249,3 +249,22 @@ fn check(original: &Original, directory: &Path, oldest: usize, context: &str) ->
     }
     true
 }
+
+#[test]
+fn a_corrupt_length_of_a_sealed_write_is_reported() {
+    let root = small_log();
+    let engine = RocksDBStorageEngine::open(root.path()).unwrap();
+    let log = files(root.path(), |name| name.ends_with(".log")).pop().unwrap();
+    let length = || usize::try_from(fs::metadata(&log).unwrap().len()).unwrap();
+    let high_length = length() + 5;
+    engine.write(&[append(1, 4, b"some entry")], Durability::Fsync).unwrap();
+    engine.seal().unwrap();
+    let end = length();
+    engine.seal().unwrap();
+    assert_eq!(length(), end, "sealed twice");
+    drop(engine);
+    let mut bytes = fs::read(&log).unwrap();
+    bytes[high_length] ^= 0x40;
+    fs::write(&log, bytes).unwrap();
+    assert!(matches!(RocksDBStorageEngine::open(root.path()), Err(StorageError::Corrupt { .. })));
+}

@@ -110,6 +110,50 @@ fn a_changed_bit_in_the_last_write_is_refused_with_file_and_offset() {
 }
 
 #[test]
+fn a_changed_bit_in_a_sealed_value_with_zeros_is_corruption() {
+    for (durability, reopens) in
+        [(Durability::Fsync, false), (Durability::OperatingSystem, false), (Durability::Fsync, true)]
+    {
+        let root = scratch();
+        let open = || SegmentStorageEngine::open_sized(root.path(), SMALL);
+        let mut engine = open().unwrap();
+        engine.write(&[append(1, 1, &[0; 2048])], durability).unwrap();
+        let end = engine.writer.lock().end;
+        if reopens {
+            drop(engine);
+            engine = open().unwrap();
+        } else if durability == Durability::OperatingSystem {
+            engine.seal().unwrap();
+            assert_eq!(engine.writer.lock().end, end, "an unsynced write was sealed");
+            engine.sync().unwrap();
+        }
+        engine.seal().unwrap();
+        drop(engine);
+        let path = segments(root.path()).pop().unwrap();
+        let mut bytes = fs::read(&path).unwrap();
+        bytes[usize::try_from(end).unwrap() - 2] ^= 1;
+        fs::write(&path, &bytes).unwrap();
+        assert!(matches!(open(), Err(StorageError::Corrupt { .. })), "{durability:?}, {reopens}");
+    }
+}
+
+#[test]
+fn a_seal_is_written_once_and_changes_no_content() {
+    let seed = seed();
+    let (root, mut rng, mut model) = (scratch(), Rng::with_seed(seed), Model::default());
+    for round in 0..60 {
+        let engine = SegmentStorageEngine::open_sized(root.path(), SMALL).unwrap();
+        engine.write(&model.random_write(&mut rng), Durability::Fsync).unwrap();
+        engine.seal().unwrap();
+        let sequence = engine.writer.lock().next_sequence;
+        engine.seal().unwrap();
+        assert_eq!(engine.writer.lock().next_sequence, sequence);
+        drop(engine);
+        assert!(matches_model(root.path(), &model, &format!("seed {seed}, round {round}")));
+    }
+}
+
+#[test]
 fn no_missing_file_makes_the_log_look_shorter() {
     let (root, model) = appended();
     let files = segments(root.path());
