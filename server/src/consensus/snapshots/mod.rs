@@ -178,6 +178,8 @@ pub(crate) struct SnapshotStore {
     id_corrupt_at_leader: Mutex<Option<u64>>,
     /// Whether a build has found corruption since the last snapshot.
     is_state_corrupt: AtomicBool,
+    /// Why the last build failed, unless there has been a snapshot since.
+    build_failure: Mutex<Option<String>>,
     /// Gives each transfer to this node a unique number.
     next_transfer_number: AtomicU64,
     /// Payload bytes applied since the start.
@@ -231,6 +233,7 @@ impl SnapshotStore {
             incoming: Mutex::new(None),
             id_corrupt_at_leader: Mutex::default(),
             is_state_corrupt: AtomicBool::new(false),
+            build_failure: Mutex::default(),
             next_transfer_number: AtomicU64::new(0),
             applied_bytes: AtomicU64::new(0),
         })
@@ -269,11 +272,17 @@ impl SnapshotStore {
         self.is_state_corrupt.load(Ordering::Relaxed)
     }
 
+    /// Why the last build failed, unless there has been a snapshot since. Does not block.
+    pub(crate) fn build_failure(&self) -> Option<String> {
+        self.build_failure.lock().clone()
+    }
+
     /// Builds a snapshot of the applied state, and makes it the current snapshot. Returns the current snapshot instead
     /// if that is intact, equally new, and holds no space that the state has freed. The next build removes the files of
     /// a failed build.
     pub(crate) fn build(&self, state_machine: &dyn StateMachine) -> Result<Option<Arc<Snapshot>>, StorageError> {
         self.try_build(state_machine).inspect_err(|error| {
+            *self.build_failure.lock() = Some(error.to_string());
             if matches!(error, StorageError::Corrupt { .. }) {
                 self.is_state_corrupt.store(true, Ordering::Relaxed);
             }
@@ -333,6 +342,7 @@ impl SnapshotStore {
         let replaced = if current.as_ref().is_some_and(is_newer) { Some(snapshot) } else { current.replace(snapshot) };
         self.replaced.lock().extend(replaced);
         self.is_state_corrupt.store(false, Ordering::Relaxed);
+        *self.build_failure.lock() = None;
     }
 
     /// Marks a complete snapshot that is not the current snapshot for removal. Does not block.

@@ -70,6 +70,7 @@ pub(super) const CUSTOM_CONDITIONS: &[Condition<CustomAdmin>] = &[
         is_warning: true,
         message: |admin| admin.certificates.describe_missing_hosts(),
     },
+    alarm("snapshot_failed", snapshot_failed),
 ];
 
 fn storage_quota(engine: &Engine) -> Option<String> {
@@ -89,6 +90,12 @@ fn corruption(engine: &Engine) -> Option<String> {
             consensus.node_id()
         )
     })
+}
+
+/// The key-value store needs no such alarm: `disk_space` and `corruption` name the causes of its failed snapshots.
+fn snapshot_failed(admin: &CustomAdmin) -> Option<String> {
+    let (node_id, cause) = (admin.consensus.node_id(), admin.consensus.snapshot_failure()?);
+    Some(format!("node {node_id} cannot save a snapshot, so its log grows until a snapshot succeeds: {cause}"))
 }
 
 fn session_limit(engine: &Engine) -> Option<String> {
@@ -168,6 +175,8 @@ mod tests {
         let page = std::fs::read_to_string("../docs/operating/monitoring.md").unwrap();
         let section = page.split("\n## ").find(|section| section.starts_with("Alarms")).unwrap();
         let listed: Vec<_> = section.lines().filter_map(|line| line.strip_prefix("| `")?.split('`').next()).collect();
-        assert_eq!(listed, CONDITIONS.iter().map(|condition| condition.name).collect::<Vec<_>>());
+        let names: Vec<_> = CONDITIONS.iter().map(|condition| condition.name).collect();
+        let custom = CUSTOM_CONDITIONS.iter().map(|condition| condition.name).filter(|name| !names.contains(name));
+        assert_eq!(listed, names.iter().copied().chain(custom).collect::<Vec<_>>());
     }
 }

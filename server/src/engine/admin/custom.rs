@@ -29,7 +29,7 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 /// The admin API of a node with a custom state machine. Its methods do the same as those of
 /// [`Engine`](crate::engine::Engine) with the same names.
 pub(crate) struct CustomAdmin {
-    consensus: Consensus,
+    pub(super) consensus: Consensus,
     state_machine: Arc<dyn StateMachine>,
     config: EngineConfig,
     backups: Backups,

@@ -59,6 +59,34 @@ fn mistakes_of_a_machine_are_named() {
     }
 }
 
+/// A state that commands nest ever deeper.
+#[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
+struct Chain {
+    limit: Option<Box<Option<u8>>>,
+    next: Option<Box<Chain>>,
+}
+
+impl Machine for Chain {
+    const NAME: &'static str = "chain";
+    /// The number of links, and their limit.
+    type Command = (usize, Option<u8>);
+    type Response = ();
+
+    fn apply(&mut self, (links, limit): Self::Command, _: &Context) {
+        for _ in 0..links {
+            *self = Self { limit: Some(Box::new(limit)), next: Some(Box::new(std::mem::take(self))) };
+        }
+    }
+}
+
+#[test]
+fn state_that_would_not_be_restored_unchanged_is_named() {
+    for (command, cause) in [((1, None), "`limit` has a `Some` of an empty"), ((1023, Some(1)), "`next` is nested")] {
+        let violation = check_machine(Chain::default, [(1, Some(1)), command]).unwrap_err().to_string();
+        assert!(violation.starts_with("commands[1]: save failed") && violation.contains(cause), "{violation}");
+    }
+}
+
 /// As [`List`]. It keeps only its position, and its latest snapshot is [`SAVED`].
 struct Positions {
     mistake: &'static str,

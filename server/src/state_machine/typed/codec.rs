@@ -13,14 +13,15 @@ use rmp_serde::{Deserializer, Serializer};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::strict;
+use super::{exact, strict};
 
 /// Encodes a value, as the default [`Machine::save`](super::Machine::save) does.
 ///
 /// # Errors
-/// If the value's `Serialize` or the output fails.
+/// If the value's `Serialize` or the output fails, or if [`read`] would not return the same value: it contains a `Some`
+/// of an empty value, such as `Some(None)` or `Some(())`, or is nested more than 1023 levels deep.
 pub fn write(value: &impl Serialize, output: impl Write) -> io::Result<()> {
-    write_with(value, output, BytesMode::Normal)
+    write_with(&exact::Checked(value), output, BytesMode::Normal)
 }
 
 /// Decodes a value, as the default [`Machine::restore`](super::Machine::restore) does.
@@ -37,9 +38,11 @@ fn write_with(value: &impl Serialize, output: impl Write, bytes_mode: BytesMode)
     value.serialize(&mut serializer).map_err(io::Error::other)
 }
 
+/// Encodes a command or a response, without the checks of [`write()`]. Sessions cache responses, so members of every
+/// release must encode the same ones.
 pub(crate) fn encode(value: &impl Serialize) -> io::Result<Vec<u8>> {
     let mut encoded = Vec::new();
-    write(value, &mut encoded).map(|()| encoded)
+    write_with(value, &mut encoded, BytesMode::Normal).map(|()| encoded)
 }
 
 /// Encodes a command, and verifies that it can be decoded again, because an undecodable command in the log would stop

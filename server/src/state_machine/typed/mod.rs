@@ -1,11 +1,13 @@
 //! State machines that live in memory and take typed commands. The application implements [`Machine`], and
 //! [`MachineAdapter`] makes a [`StateMachine`](super::StateMachine) of it.
 //!
-//! `codec` is the default encoding (MessagePack) of the application's values, and `strict` makes decoding reject
-//! unknown fields. `format` has the protobuf envelopes around those values in the log and in snapshots.
+//! `codec` is the default encoding (MessagePack) of the application's values. `strict` makes decoding reject
+//! unknown fields, and `exact` makes saving reject a state that would not be restored unchanged. `format` has the
+//! protobuf envelopes around those values in the log and in snapshots.
 
 mod adapter;
 pub mod codec;
+mod exact;
 pub(crate) mod format;
 mod strict;
 #[cfg(test)]
@@ -81,7 +83,8 @@ pub trait Machine: Serialize + DeserializeOwned + Send + Sync + 'static {
     /// linearizable reads that follow them.
     ///
     /// # Errors
-    /// If the state cannot be encoded. The node keeps its log, and tries again later.
+    /// If the state cannot be encoded, or would not be restored unchanged. The node keeps its log, raises the alarm
+    /// `snapshot_failed`, and tries again later.
     fn save(&self, snapshot: &mut dyn Write) -> io::Result<()> {
         codec::write(self, snapshot)
     }
