@@ -26,7 +26,7 @@ use super::error::{add_details_to_tonic_error, detailed_status, to_status};
 use super::small_buffers::SmallBuffers;
 use crate::engine::{Engine, EngineError};
 use crate::limits::{CLIENT_MESSAGE_BYTES_MAX, WATCHES_PER_STREAM_MAX};
-use crate::watch::{Delivery, HistoryReadLimit, Update, Watch, WatchError};
+use crate::watch::{Delivery, HistoryReadLimit, Update, Watch, WatchError, check_key_limit};
 
 /// The IDs of all watches of a stream (up to 10 bytes each) and the largest event together fit in the 4 MiB that
 /// generated gRPC clients accept. An event may hold a key twice, with its new value and with its previous value.
@@ -210,6 +210,7 @@ impl WatchStream {
             let limit = "watches_per_stream_max";
             return Err(WatchError::TooMany { max: WATCHES_PER_STREAM_MAX, limit }.into());
         }
+        check_key_limit(create)?;
         // Starts a watch that shares the limit on history reads with the other watches of this stream.
         let watch = self.engine.watch_in(create, &self.history_read_limit)?;
         // `applied` is the revision that the node had applied when the watch began, and `from` is the first revision

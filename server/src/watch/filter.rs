@@ -1,11 +1,26 @@
 //! The filter of a watch: its keys and options, and the changes that match them.
 
 use bytes::Bytes;
-use d_engine_proto::{Revision, v1};
+use d_engine_proto::{Revision, limits, v1};
 
 use super::WatchError;
 use crate::state_machine::kv::{self, KeyInterval, KvError, Store};
 use crate::storage::versions::Change;
+
+/// Rejects a watch whose key, prefix or bound is longer than any key. Only for the native API: etcd accepts such a
+/// watch.
+pub(crate) fn check_key_limit(create: &v1::WatchCreate) -> Result<(), WatchError> {
+    let Some(v1::KeyRange { start, end }) = &create.range else { return Ok(()) };
+    // The range of one key ends at that key followed by a zero byte.
+    for (field, bound, extra_bytes) in [("the watched key, prefix or range start", start, 0), ("the range end", end, 1)]
+    {
+        let bytes = bound.len() as u64;
+        if bytes > limits::KEY_BYTES_MAX + extra_bytes {
+            return Err(KvError::KeyTooLong { field, bytes }.into());
+        }
+    }
+    Ok(())
+}
 
 /// The keys and options of a watch, without its start revision. Watches with equal filters share their batches of
 /// events.

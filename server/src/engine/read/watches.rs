@@ -9,7 +9,7 @@ use futures_util::future::OptionFuture;
 use crate::engine::read::rule::has_applied_nothing;
 use crate::engine::{Engine, EngineError};
 use crate::limits::WATCH_WITHOUT_LEADER_MAX;
-use crate::watch::{HistoryReadLimit, Watch, WatchError};
+use crate::watch::{HistoryReadLimit, Watch, WatchError, check_key_limit};
 
 /// The name of a watch in the audit log.
 const METHOD: &str = "Watch/Watch";
@@ -21,11 +21,13 @@ impl Engine {
     /// [`EngineError::Refused`], [`EngineError::Watch`], or [`EngineError::Unavailable`] before the cluster is formed,
     /// and on a member without data, which does not know the current revision.
     pub(crate) fn watch(&self, create: &v1::WatchCreate) -> Result<Watch, EngineError> {
+        check_key_limit(create)?;
         let history_read_limit = HistoryReadLimit::default();
         self.watch_in(create, &history_read_limit)
     }
 
-    /// As [`watch`](Self::watch), for a consumer of many watches. These share `history_read_limit`.
+    /// As [`watch`](Self::watch), for a consumer of many watches. These share `history_read_limit`. The etcd API
+    /// uses it too, so it accepts keys of any length.
     ///
     /// # Errors
     /// As [`watch`](Self::watch).

@@ -256,6 +256,8 @@ async fn an_invalid_watch_ends_alone_and_leaves_the_stream_open() {
     for (create, expected) in [
         (v1::WatchCreate::default(), "range is missing"),
         (watch("b", "a"), "the range end"),
+        (watch("k".repeat(65_537), "l"), "key, prefix or range start has 65537 bytes"),
+        (watch("a", "k".repeat(65_538)), "the range end has 65538 bytes"),
         (v1::WatchCreate { no_puts: true, no_deletes: true, ..watch("a", "b") }, "no_puts"),
     ] {
         watches.create(1, create).await;
@@ -265,8 +267,9 @@ async fn an_invalid_watch_ends_alone_and_leaves_the_stream_open() {
     }
     watches.send(1, None).await;
     assert_eq!(code(&watches.ended(1).await), Some(ErrorCode::InvalidArgument));
-    // A duplicate ID is ambiguous, so both watches end.
-    watches.create(1, watch("a", "b")).await;
+    // A duplicate ID is ambiguous, so both watches end. The first one watches the longest key.
+    let longest = "k".repeat(65_536);
+    watches.create(1, watch(longest.clone(), longest + "\0")).await;
     watches.created(1).await;
     watches.create(1, watch("a", "b")).await;
     assert!(watches.ended(1).await.message.contains("already exists"));
