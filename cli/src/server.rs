@@ -95,7 +95,8 @@ pub(crate) struct ServerArgs {
     /// Members of a new cluster, including this node; use the same list on every node
     #[arg(long, value_name = "ID=HOST:PORT,...", num_args = 1..)]
     initial_cluster: Vec<String>,
-    /// With `existing`, nodes without data never bootstrap a new cluster, for example when a volume is not mounted
+    /// With `existing`, nodes without data never bootstrap a new cluster, for example when a volume is not mounted; a
+    /// single node needs it to accept other members
     #[arg(long, value_name = "new|existing")]
     initial_cluster_state: Option<String>,
     /// Leadership moves to the healthy voter with the highest priority [default: 0]
@@ -104,7 +105,7 @@ pub(crate) struct ServerArgs {
     /// Replace this member automatically when its data is lost or corrupt; set it on every member
     #[arg(long)]
     self_replacement: bool,
-    /// Data directory
+    /// Data directory; required unless the configuration sets it, or with --dev
     #[arg(long, value_name = "PATH")]
     data_dir: Option<String>,
     /// Address to serve metrics and health checks on, over HTTP; port 0 picks a free port
@@ -155,7 +156,7 @@ impl ServerArgs {
         }
         let config = config.validate()?;
         // `--dev` has warned of them, as of every other variable that it ignores.
-        if dev_directory.is_some() { Ok(config) } else { config.check_etcd_variables() }
+        if dev_directory.is_some() { Ok(config) } else { config.check_etcd_variables()?.require_data_directory() }
     }
 }
 
@@ -390,7 +391,10 @@ mod tests {
     use crate::args::{Cli, Command};
 
     fn configuration(line: &str) -> Result<RaftNodeConfig, ConfigError> {
-        let Command::Server(args) = Cli::parse_from(line.split(' ')).command else { panic!("{line}") };
+        let Command::Server(mut args) = Cli::parse_from(line.split(' ')).command else { panic!("{line}") };
+        if !args.dev {
+            args.data_dir.get_or_insert_with(|| "data".to_owned());
+        }
         args.configuration(args.dev.then_some(std::path::Path::new("/tmp/dev")))
     }
 

@@ -23,7 +23,6 @@ use d_engine_server::backup::{
 use d_engine_server::clock::unix_time;
 use d_engine_server::config::LogEngine;
 use d_engine_server::migration::{backup_manifest, convert_to_etcd, etcd_member_directory};
-use d_engine_server::state_machine::kv::revision_at;
 use d_engine_server::storage::has_log;
 use indicatif::{ProgressBar, ProgressStyle};
 use jiff::Timestamp;
@@ -86,7 +85,8 @@ Restore a backup, a surviving member's data or etcd's data as a new cluster
 The command creates the data directory of one node, which is the only voter of a cluster with a new cluster ID and a \
 higher restore epoch. Start that node, then add empty nodes with `d-engine member add`.
 
-Revisions continue above any that the old cluster issued. Older history is compacted, sessions end, and leases restart \
+Revisions, and with them fencing tokens, jump to a number that follows the clock, above any that the old cluster issued. \
+If the clock is behind the data's revision, the command fails without --bump-revision. Older history is compacted, sessions end, and leases restart \
 with their full TTL. Members of the old cluster cannot join, and its clients fail until they are restarted.
 
 All writes made after the backup are lost.
@@ -98,11 +98,12 @@ committed. Of several survivors, use the one whose last log entry has the highes
 would serve the same clients (split brain).
 
 The command also reads the snapshot files of etcd 3.4 to 3.7, and a stopped etcd member's directory as \
---from-data-dir. It keeps etcd's revisions, history, leases, users and passwords, and revisions continue where etcd's \
-ended. For a cluster of several members, run it on each member with the same data and the same --initial-cluster.
+--from-data-dir. It keeps etcd's leases, users and passwords, and needs one of two options. Pass --bump-revision if etcd \
+may have taken later writes. Pass --continue-revisions for a planned migration, which keeps the history. For a cluster \
+of several members, run the command on each member with the same data and options.
 
-A backup that d-engine has written in etcd's format is restored like any backup. With several members or \
---bump-revision, its revisions continue as those of etcd's files do.";
+A backup that d-engine has written in etcd's format is restored like any backup. For several members, it needs one of \
+the same two options.";
 
 #[derive(Debug, Args)]
 #[command(group = clap::ArgGroup::new("source").required(true).args(["file", "from_data_dir"]))]
@@ -519,6 +520,7 @@ fn make_node(args: RestoreArgs, format: OutputFormat) -> Result<(), Failure> {
             Engine::RocksDb => LogEngine::RocksDb,
             Engine::Segments => LogEngine::Segments,
         },
+        revision_jump: args.etcd.revision_jump(),
     };
     let hint = match args.members.etcd_flags(&members) {
         Some(mut flags) => {
@@ -563,13 +565,6 @@ fn make_node(args: RestoreArgs, format: OutputFormat) -> Result<(), Failure> {
     if args.without_users {
         forget_users(&node.data_directory).map_err(backup_failure)?;
     }
-    if revision > revision_at(unix_time()) {
-        output::message(
-            "d-engine: warning: the restored revision is ahead of this machine's clock, so a cluster that was restored \
-             earlier may have issued greater revisions: if the clock is wrong, set it and restore again; otherwise \
-             restart all clients, including etcd's",
-        );
-    }
     match format {
         OutputFormat::Json => output::json(&json!({
             "data_dir": node.data_directory.to_string_lossy(),
@@ -609,7 +604,7 @@ fn start_command(node: &NewNode, members: &Members) -> String {
     if node.client_address != node.peer_address {
         words.extend(["--advertise-address", &node.client_address]);
     }
-    words.extend(["--data-dir", &data]);
+    words.extend(["--initial-cluster-state", "existing", "--data-dir", &data]);
     let words: Vec<_> = words.into_iter().map(quoted).collect();
     format!("d-engine server {}", words.join(" "))
 }

@@ -5,9 +5,14 @@ include ../common.mk
 PROGRAM ?= $(BINARIES)/d-engine-example-single-node-expansion
 NODES := 1 2 3
 
-.DEFAULT_GOAL := start-node1
-.PHONY: clean
+.DEFAULT_GOAL := new-cluster
+.PHONY: new-cluster clean
 .PHONY: $(NODES:%=start-node%) $(NODES:%=kill-node%)
+
+# Allows node 1 one bootstrap, as `d-engine member new-cluster --data-dir data/n1` does, and starts it.
+new-cluster:
+	@mkdir -p data/n1 && touch data/n1/NEW_CLUSTER
+	@$(MAKE) --no-print-directory start-node1
 
 # In the background; returns once the node is a voter.
 $(NODES:%=start-node%): start-node%: build

@@ -22,20 +22,18 @@ TTL = 2
 # The timeout is TTL: a worker that is suspended in the middle of a step keeps others waiting no longer than that.
 PREPARE = """
     SET idle_in_transaction_session_timeout = '2s';
-    CREATE TABLE IF NOT EXISTS progress (
-        job text PRIMARY KEY, step integer NOT NULL, epoch bigint NOT NULL, revision bigint NOT NULL
-    );
+    CREATE TABLE IF NOT EXISTS progress (job text PRIMARY KEY, step integer NOT NULL, token bigint NOT NULL);
     CREATE TABLE IF NOT EXISTS results (job text NOT NULL, worker integer NOT NULL)
 """
 BEGIN = """
-    INSERT INTO progress VALUES (%(job)s, 0, %(epoch)s, %(revision)s)
-    ON CONFLICT (job) DO UPDATE SET epoch = excluded.epoch, revision = excluded.revision
-    WHERE (progress.epoch, progress.revision) < (excluded.epoch, excluded.revision)
+    INSERT INTO progress VALUES (%(job)s, 0, %(token)s)
+    ON CONFLICT (job) DO UPDATE SET token = excluded.token
+    WHERE progress.token < excluded.token
     RETURNING step
 """
 STEP = """
     UPDATE progress SET step = step + 1
-    WHERE job = %(job)s AND (epoch, revision) = (%(epoch)s, %(revision)s)
+    WHERE job = %(job)s AND token = %(token)s
     RETURNING step
 """
 RESULT = "INSERT INTO results VALUES (%(job)s, %(worker)s)"
@@ -43,7 +41,7 @@ RESULT = "INSERT INTO results VALUES (%(job)s, %(worker)s)"
 
 def work(database: psycopg.Connection, job: str, steps: int, token: d_engine.FencingToken) -> bool:
     """Does the remaining steps of a job; returns false if PostgreSQL knows a later token."""
-    claim = {"job": job, "epoch": token.epoch, "revision": token.revision, "worker": os.getpid()}
+    claim = {"job": job, "token": token.revision, "worker": os.getpid()}
     row = database.execute(BEGIN, claim).fetchone()
     while row and row[0] < steps:
         # The step is counted and done, or neither. The update locks the row, so a worker that takes over waits for the

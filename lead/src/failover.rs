@@ -30,8 +30,9 @@ pub(crate) struct Arguments {
 }
 
 /// The key that asks the leader with this token to step down. Under the election's prefix, agents may read it.
+/// Agents of other versions watch this key, so its form does not follow the text of a token.
 pub(crate) fn request_key(election: &str, token: FencingToken) -> String {
-    format!("{election}/failover-{token}")
+    format!("{election}/failover-{}.{}", token.epoch, token.revision)
 }
 
 pub(crate) async fn run(arguments: Arguments) -> Result<(), Failure> {
@@ -81,4 +82,14 @@ async fn successor(client: &Client, name: &str, former: FencingToken) -> Result<
         }
     }
     Err("the cluster was restored or replaced during the failover: check which replica is the primary".into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_request_key_is_the_one_that_released_agents_watch() {
+        assert_eq!(request_key("db", "3.42".parse().unwrap()), "db/failover-3.42");
+    }
 }

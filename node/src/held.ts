@@ -39,23 +39,26 @@ export function claim(name: Bytes, value: Bytes, { ttlMs, permits, label = "" }:
  * certain that it still holds a lock when its request reaches another system. Send the token along, so that this system
  * can reject smaller tokens than it has seen.
  *
- * `<`, `<=`, `>` and `>=` order two tokens. To compare a token with text, `parse` the text first.
+ * `<`, `<=`, `>` and `>=` order a token and another token, its text or a `bigint`.
  */
 export class FencingToken {
   constructor(
-    /** The restore epoch of the cluster. */
+    /** The restore epoch of the cluster. Comparisons ignore it, and it is 0 in a token parsed from one integer. */
     readonly epoch: bigint,
     /** The revision at which the lock or the leadership was claimed. */
     readonly revision: bigint,
   ) {}
 
-  /** Reads the result of `toString`. It throws `InvalidArgument` for any other text. */
+  /**
+   * Reads the result of `toString`, and the form `epoch.revision` of releases up to 0.8.0. It throws `InvalidArgument`
+   * for any other text.
+   */
   static parse(text: string): FencingToken {
     // As a number, 1.10 would be 1.1.
-    const isValid = typeof text === "string" && /^\d+\.\d+$/.test(text);
-    const [epoch, revision] = isValid ? text.split(".").map(BigInt) : [];
+    const isValid = typeof text === "string" && /^(\d+\.)?\d+$/.test(text);
+    const [epoch, revision] = isValid ? ["0", ...text.split(".")].slice(-2).map(BigInt) : [];
     if (epoch === undefined || revision === undefined || (epoch | revision) >> 64n !== 0n) {
-      throw invalid("a fencing token", 'a string with an epoch and a revision, such as "1.42"', text);
+      throw invalid("a fencing token", 'a string with an integer, such as "42"', text);
     }
     return new FencingToken(epoch, revision);
   }
@@ -65,19 +68,19 @@ export class FencingToken {
     return this.compare(other) === 0;
   }
 
-  /** A `bigint` in the order of the tokens for the relational operators, and otherwise the same as `toString`. */
+  /** The revision for the relational operators, and otherwise the same as `toString`. */
   [Symbol.toPrimitive](hint: string): bigint | string {
-    return hint === "number" ? (this.epoch << 64n) | this.revision : this.toString();
+    return hint === "number" ? this.revision : this.toString();
   }
 
   /** Negative if this token is older than `other`, 0 if they are equal, and positive if it is newer. */
   compare(other: FencingToken): number {
-    return Math.sign(Number(this.epoch - other.epoch || this.revision - other.revision));
+    return Math.sign(Number(this.revision - other.revision));
   }
 
-  /** The token in the CLI's format, such as "1.42". Do not compare these strings. */
+  /** The token as one integer, its revision, which fits a signed 64-bit column. */
   toString(): string {
-    return `${this.epoch}.${this.revision}`;
+    return this.revision.toString();
   }
 
   /** The same as `toString`. */

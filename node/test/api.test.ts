@@ -43,11 +43,11 @@ test("wrong client options are rejected with their name", () => {
 });
 
 test("operators order fencing tokens by number, and strings still show their text", () => {
-  const [nine, ten, restored] = [new FencingToken(0n, 9n), new FencingToken(0n, 10n), new FencingToken(1n, 1n)];
+  const [nine, ten, restored] = [new FencingToken(2n, 9n), new FencingToken(0n, 10n), new FencingToken(1n, 11n)];
   assert.deepEqual([nine < ten, ten < restored, nine >= ten], [true, true, false]);
   // biome-ignore lint/style/useTemplate: `+` converts in another way than a template
-  assert.deepEqual([`${ten}`, "token " + ten], ["0.10", "token 0.10"]);
-  assert.ok(FencingToken.parse(JSON.parse(JSON.stringify(ten))).equals(ten));
+  assert.deepEqual([`${ten}`, "token " + ten], ["10", "token 10"]);
+  assert.ok(FencingToken.parse(JSON.parse(JSON.stringify(nine))).equals(nine));
   assert.throws(() => FencingToken.parse(untyped(0.1)), { code: "InvalidArgument" });
 });
 

@@ -377,6 +377,8 @@ class FencingToken(NamedTuple):
 
     A process cannot be certain that it still holds a lock when its request reaches another system. Send the token with
     the request, so that the resource can remember the greatest token and reject smaller ones.
+
+    Tokens compare by `revision` alone. `epoch` is the cluster's restore epoch, or 0 in a token parsed from one integer.
     """
 
     epoch: int
@@ -384,19 +386,42 @@ class FencingToken(NamedTuple):
 
     @classmethod
     def parse(cls, text: str) -> "FencingToken":
-        """Reads the result of `str(token)`. It raises `ValueError` for any other text.
+        """Reads the result of `str(token)`, and the form `epoch.revision` of releases up to 0.8.0.
 
-        >>> FencingToken.parse("1.10") > FencingToken.parse("1.9")
+        It raises `ValueError` for any other text.
+
+        >>> FencingToken.parse("10") > FencingToken.parse("1.9")
         True
         """
-        epoch, _, revision = text.partition(".")
+        epoch, revision = text.split(".", 1) if "." in text else ("0", text)
         if not all(part.isascii() and part.isdigit() and int(part) < 2**64 for part in (epoch, revision)):
-            raise ValueError(f"{text!r} is not a fencing token: expected epoch.revision, such as 1.42")
+            raise ValueError(f"{text!r} is not a fencing token: expected an integer, such as 42")
         return cls(int(epoch), int(revision))
 
     def __str__(self) -> str:
-        """The token in the CLI's format, such as 1.42. Compare tokens directly, never as strings."""
-        return f"{self.epoch}.{self.revision}"
+        """The token as one integer, its revision, which fits a signed 64-bit column."""
+        return str(self.revision)
+
+    def __hash__(self) -> int:
+        return hash(self.revision)
+
+    def __eq__(self, other: object) -> bool:
+        return self.revision == other.revision if isinstance(other, FencingToken) else NotImplemented
+
+    def __ne__(self, other: object) -> bool:
+        return self.revision != other.revision if isinstance(other, FencingToken) else NotImplemented
+
+    def __lt__(self, other: object) -> bool:
+        return self.revision < other.revision if isinstance(other, FencingToken) else NotImplemented
+
+    def __le__(self, other: object) -> bool:
+        return self.revision <= other.revision if isinstance(other, FencingToken) else NotImplemented
+
+    def __gt__(self, other: object) -> bool:
+        return self.revision > other.revision if isinstance(other, FencingToken) else NotImplemented
+
+    def __ge__(self, other: object) -> bool:
+        return self.revision >= other.revision if isinstance(other, FencingToken) else NotImplemented
 
 
 @answer

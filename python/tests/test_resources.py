@@ -259,7 +259,8 @@ def test_one_holds_a_lock_at_a_time(client: d_engine.Client) -> None:
     assert not guard.is_held
     with client.lock("nightly", timeout=PATIENCE) as later:
         assert later.token > guard.token
-        assert str(later.token) == f"{later.token.epoch}.{later.token.revision}"
+        assert str(later.token) == str(later.token.revision)
+        assert {later.token._replace(epoch=7)} == {later.token}
 
 
 def test_a_lock_that_is_taken_can_be_an_error(client: d_engine.Client) -> None:

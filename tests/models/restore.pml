@@ -2,7 +2,7 @@
  * the older after the newer. The old cluster is stopped first. Clients remember what every earlier cluster told them.
  *
  * Invariants:
- * - Each fencing token, which is an epoch and a revision, is greater than all earlier ones.
+ * - Each fencing token, which is a revision, is greater than all earlier ones.
  * - No revision, and no ID of a lease or session, is issued twice.
  * - A watch from before a restore cannot resume, and a session from before a restore cannot be used.
  *

@@ -938,12 +938,12 @@ void d_engine_registration_free(d_engine_registration *registration);
 // Returns -1 if token is older than other, 1 if it is newer, and 0 if they are equal.
 int32_t d_engine_token_compare(d_engine_token token, d_engine_token other);
 
-// Writes a token as zero-terminated text, such as "1.42", into a buffer of size bytes. Returns false, and writes
+// Writes a token as zero-terminated text, such as "42", into a buffer of size bytes. Returns false, and writes
 // nothing, if the buffer is null or too small. D_ENGINE_TOKEN_TEXT_SIZE is always enough.
 bool d_engine_token_format(d_engine_token token, char *buffer, size_t size);
 
-// Parses the text of a token. Returns false, and leaves token unchanged, if an argument is null or the text is not two
-// decimal numbers with a dot between them.
+// Parses the text of a token. Returns false, and leaves token unchanged, if an argument is null or the text is not a
+// decimal integer. The form "1.42" of releases up to 0.8.0 is accepted too; without it, the epoch is 0.
 bool d_engine_token_parse(const char *text, d_engine_token *token);
 
 // Makes the following blocking requests of the calling thread, on any client, part of a trace: the spans of the servers

@@ -34,7 +34,7 @@ pub extern "C" fn d_engine_token_compare(token: d_engine_token, other: d_engine_
     FencingToken::from(token).cmp(&other.into()) as i32
 }
 
-/// Writes a token as zero-terminated text, such as "1.42", into a buffer of size bytes. Returns false, and writes
+/// Writes a token as zero-terminated text, such as "42", into a buffer of size bytes. Returns false, and writes
 /// nothing, if the buffer is null or too small. D_ENGINE_TOKEN_TEXT_SIZE is always enough.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn d_engine_token_format(token: d_engine_token, buffer: *mut c_char, size: usize) -> bool {
@@ -47,8 +47,8 @@ pub unsafe extern "C" fn d_engine_token_format(token: d_engine_token, buffer: *m
     true
 }
 
-/// Parses the text of a token. Returns false, and leaves token unchanged, if an argument is null or the text is not two
-/// decimal numbers with a dot between them.
+/// Parses the text of a token. Returns false, and leaves token unchanged, if an argument is null or the text is not a
+/// decimal integer. The form "1.42" of releases up to 0.8.0 is accepted too; without it, the epoch is 0.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn d_engine_token_parse(text: *const c_char, token: *mut d_engine_token) -> bool {
     // SAFETY: the text is null or ends with a zero.

@@ -122,7 +122,7 @@ static void unknown_options(const d_engine_client *client) {
 static void longest_token(void) {
     d_engine_token token = {UINT64_MAX, UINT64_MAX}, parsed;
     char text[D_ENGINE_TOKEN_TEXT_SIZE];
-    assert(!d_engine_token_format(token, text, sizeof text - 1) && !d_engine_token_format(token, NULL, sizeof text));
+    assert(!d_engine_token_format(token, text, 20) && !d_engine_token_format(token, NULL, sizeof text));
     assert(d_engine_token_format(token, text, sizeof text));
     assert(!d_engine_token_parse(NULL, &parsed) && !d_engine_token_parse(text, NULL));
     assert(d_engine_token_parse(text, &parsed) && d_engine_token_compare(token, parsed) == 0);

@@ -45,8 +45,8 @@ Step = str | signal.Signals | Callable[[], object]
 DONE = "the block has returned"
 SKIP = "skip lines up to the next pattern"
 SECURE = "Install and connect 2"
-LEADING = r"sending, with the fencing token \d+\.\d+"
-LOCKED = r"writing, with the fencing token \d+\.\d+"
+LEADING = r"sending, with the fencing token \d+"
+LOCKED = r"writing, with the fencing token \d+"
 CHANGES: list[Step] = [
     lambda: kv("put", "jobs/1", "done"),
     "written jobs/1 done",

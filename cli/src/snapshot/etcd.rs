@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use clap::{Args, value_parser};
 use d_engine_cli_common::units::{self, format_size};
 use d_engine_common::text;
-use d_engine_server::backup::{Archive, BackupError, NewNode};
+use d_engine_server::backup::{Archive, BackupError, NewNode, RevisionJump};
 use d_engine_server::clock::unix_time;
 use d_engine_server::migration::{
     Checksum, EtcdData, MigrationError, Pass, RestoreOptions, SIGNATURE_BYTES, etcd_member_directory, is_etcd_snapshot,
@@ -45,9 +45,12 @@ pub(super) struct EtcdArgs {
     /// For etcd's data: a secret that is the same on all members, and new for each restore
     #[arg(long, value_name = "TOKEN")]
     initial_cluster_token: Option<String>,
-    /// For etcd's data: add this to the revision and compact the history; use it if etcd had later writes
+    /// Raise the revision by this number (d-engine's own format: by at least this) and compact the history
     #[arg(long, value_name = "NUMBER", value_parser = trimmed(value_parser!(u64)))]
     bump_revision: Option<u64>,
+    /// For etcd's data in a planned migration: no write followed it, so continue its revisions and keep its history
+    #[arg(long, conflicts_with = "bump_revision")]
+    continue_revisions: bool,
     /// Accepted as by etcdutl: --bump-revision always compacts
     #[arg(long, requires = "bump_revision")]
     mark_compacted: bool,
@@ -56,13 +59,18 @@ pub(super) struct EtcdArgs {
 }
 
 impl EtcdArgs {
+    /// The revision's jump for data in d-engine's own format.
+    pub(super) fn revision_jump(&self) -> RevisionJump {
+        self.bump_revision.filter(|bump| *bump > 0).map_or(RevisionJump::Clock, RevisionJump::AtLeast)
+    }
+
     /// Rejects what only a restore of etcd's data can do.
     pub(super) fn check_unused(&self, members: &Members) -> Result<(), Failure> {
         let problem = if members.addresses.len() > 1 {
             "--initial-cluster may list several members only for etcd's data: restore d-engine's data on one node, and \
              add empty nodes with `d-engine member add`"
-        } else if self.bump_revision.is_some() {
-            "--bump-revision is only for etcd's data: a restore of d-engine's data always raises the revision"
+        } else if self.continue_revisions {
+            "--continue-revisions is only for etcd's data: a restore of d-engine's data always raises the revision"
         } else {
             return Ok(());
         };
@@ -261,6 +269,7 @@ pub(super) fn restore(
     options.names.clone_from(&members.names);
     token.clone_into(&mut options.cluster_token);
     options.revision_bump = args.bump_revision.unwrap_or(0);
+    options.continue_revisions = args.continue_revisions;
     options.without_users = without_users;
     options.log_engine = node.log_engine;
     let restored = data.restore(&options, &mut |pass, done, total| progress.report(pass, done, total));
@@ -269,7 +278,7 @@ pub(super) fn restore(
     for warning in &restored.warnings {
         output::message(&format!("d-engine: warning: {warning}"));
     }
-    if args.read.ignore_wal && options.revision_bump == 0 {
+    if args.read.ignore_wal && args.continue_revisions {
         output::message(
             "d-engine: warning: the revisions of writes that were only in etcd's WAL will be issued again: restart all \
              clients, or restore with --bump-revision",

@@ -262,3 +262,46 @@ fn json_tells_of_a_path_that_is_no_text() {
     let made = json(&[restore, file.as_os_str(), to, data.as_os_str(), number, one]);
     assert!(made["data_dir"].as_str().unwrap().ends_with("data\u{fffd}"), "{made}");
 }
+
+#[test]
+fn a_restore_that_could_repeat_fencing_tokens_needs_the_operators_decision() {
+    const AHEAD_OF_THE_CLOCK: u64 = 1_000_000_000_000_000;
+    let (server, directory) = (Server::start(), tempfile::tempdir().unwrap());
+    let path = |name: &str| directory.path().join(name).to_str().unwrap().to_owned();
+    let restore = |into: &str, flags: &[&str]| {
+        server
+            .run(&[&["snapshot", "restore", "-o", "json", "--node-id", "1", "--data-dir", &path(into)], flags].concat())
+    };
+    let revision = |into: &str, flags: &[&str]| {
+        let restored = restore(into, flags);
+        assert!(restored.status.success(), "{restored:?}");
+        serde_json::from_slice::<serde_json::Value>(&restored.stdout).unwrap()["revision"].as_u64().unwrap()
+    };
+    let rejects = |flags: &[&str], words: &str| {
+        let rejected = restore("rejected", flags);
+        assert!(
+            !rejected.status.success() && String::from_utf8_lossy(&rejected.stderr).contains(words),
+            "{rejected:?}"
+        );
+        assert_eq!(std::fs::read_dir(path("rejected")).map_or(0, Iterator::count), 0);
+    };
+    let file = path("backup.db");
+    server.text(&["kv", "put", "key", "value"]);
+    server.text(&["snapshot", "save", &file, "--format", "etcd"]);
+
+    // Several members cannot agree on the clock.
+    let several = [&file, "--initial-cluster", "1=127.0.0.1:1,2=127.0.0.1:2", "--initial-cluster-token", "secret"];
+    rejects(&several, "--continue-revisions");
+    rejects(&[&several[..], &["--bump-revision", "0"]].concat(), "--continue-revisions");
+    let last = revision("continued", &[&several[..], &["--continue-revisions"]].concat());
+    assert_eq!(revision("bumped", &[&several[..], &["--bump-revision", "1000"]].concat()), last + 1000);
+    assert!(revision("alone", &[&file]) > 1 << 40);
+
+    let ahead = revision("ahead", &[&file, "--bump-revision", &AHEAD_OF_THE_CLOCK.to_string()]);
+    let survivor = ["--from-data-dir", &path("ahead")];
+    rejects(&survivor, "Set the clock");
+    rejects(&[&survivor[..], &["--continue-revisions"]].concat(), "only for etcd's data");
+    rejects(&[&survivor[..], &["--bump-revision", &u64::MAX.to_string()]].concat(), "smaller --bump-revision");
+    let bump = ["--bump-revision", &AHEAD_OF_THE_CLOCK.to_string()];
+    assert_eq!(revision("recovered", &[survivor, bump].concat()), ahead + AHEAD_OF_THE_CLOCK);
+}

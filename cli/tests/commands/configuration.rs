@@ -15,10 +15,13 @@ use tempfile::TempDir;
 use crate::process::start_with_flags;
 use crate::shell::{PROGRAM, code_and_message, until};
 
-/// `d-engine server` in a directory of its own.
+const DATA_DIRECTORY: &str = "D_ENGINE__CLUSTER__DB_ROOT_DIR";
+
+/// `d-engine server` in a directory of its own, with its data in `db`.
 fn server(directory: &Path) -> Command {
     let mut command = Command::new(PROGRAM);
     command.current_dir(directory).arg("server").env_remove("CONFIG_PATH").env("D_ENGINE_LOG", "info");
+    command.env(DATA_DIRECTORY, "db");
     command
 }
 
@@ -38,6 +41,23 @@ fn first_lines(directory: &Path, with: impl FnOnce(&mut Command) -> &mut Command
     server.kill().unwrap();
     server.wait().unwrap();
     said
+}
+
+#[test]
+fn server_without_a_data_directory_does_not_start_and_names_the_former_default() {
+    let root = TempDir::new().unwrap();
+    let start = |flags: &[&str]| {
+        failure(server(root.path()).env_remove(DATA_DIRECTORY).args(["--listen-address", "127.0.0.1:0"]).args(flags))
+    };
+    let (code, message) = start(&["--check-config"]);
+    assert!(code == 2 && message.contains("--data-dir PATH") && message.contains("--dev"), "{message}");
+    assert_eq!(start(&[]), (code, message));
+    assert_eq!(root.path().read_dir().unwrap().count(), 0, "nothing is created");
+
+    first_lines(root.path(), |server| server);
+    let (code, message) = start(&[]);
+    let former = root.path().canonicalize().unwrap().join("db");
+    assert!(code == 2 && message.contains(&format!("--data-dir {}", former.display())), "{message}");
 }
 
 #[test]
@@ -67,7 +87,8 @@ fn the_configuration_in_force_is_shown_and_nothing_is_started() {
 
     // The output is itself a configuration with the same meaning.
     std::fs::write(root.path().join("shown.toml"), &shown).unwrap();
-    let again = server(root.path()).args(["--config", "shown", "--check-config"]).output().unwrap();
+    let again =
+        server(root.path()).env_remove(DATA_DIRECTORY).args(["--config", "shown", "--check-config"]).output().unwrap();
     let values = |text: &str| -> Vec<String> {
         text.lines().filter_map(|line| line.split("  #").next()).map(|line| line.trim_end().to_owned()).collect()
     };
@@ -93,6 +114,9 @@ fn a_check_fails_as_the_start_would() {
     ] {
         std::fs::write(root.path().join("n1.toml"), text).unwrap();
         let mut start = server(root.path());
+        if text.contains("db_root_dir") {
+            start.env_remove(DATA_DIRECTORY);
+        }
         start.env("D_ENGINE_LOG", "off").args(["--config", "n1.toml", "--listen-address", &unused_address()]);
         let started = failure(&mut start);
         assert_eq!(started.0, code, "{}", started.1);
@@ -177,6 +201,7 @@ fn a_variable_that_has_no_effect_is_named() {
     let root = TempDir::new().unwrap();
     let mut command = server(root.path());
     command.args(["--dev", "--check-config"]).env("D_ENGINE__CLUSTER__NODE_ID", "7").env("CONFIG_PATH", "n1.toml");
+    command.env_remove(DATA_DIRECTORY);
     let shown = command.output().unwrap();
     assert!(String::from_utf8(shown.stdout).unwrap().contains("node_id = 1 "));
     let said = String::from_utf8(shown.stderr).unwrap();
@@ -197,7 +222,7 @@ fn an_unusable_setting_is_reported_with_where_it_was_set() {
     let mut by_variable = server(root.path());
     by_variable.args(free).env("D_ENGINE__MONITORING__LISTEN_ADDRESS", &address);
     let mut without_tls = server(root.path());
-    without_tls.args(config).args(free).env("D_ENGINE__TLS__ENABLED", "false");
+    without_tls.args(config).args(free).env("D_ENGINE__TLS__ENABLED", "false").env_remove(DATA_DIRECTORY);
     let gone = root.path().canonicalize().unwrap().join("gone.pem");
     let unreadable = format!("n1.toml:5: tls.cert_file = {}: cannot be read", gone.display());
     for (command, told) in [
@@ -218,7 +243,7 @@ fn an_unusable_setting_is_reported_with_where_it_was_set() {
     let theirs = TempDir::new().unwrap();
     std::fs::write(theirs.path().join("db"), "").unwrap();
     let (_, message) = failure(server(theirs.path()).args(free));
-    assert!(message.contains("cluster.db_root_dir (default): "), "{message}");
+    assert!(message.contains("D_ENGINE__CLUSTER__DB_ROOT_DIR: cluster.db_root_dir: "), "{message}");
 }
 
 /// Later, only the log has the reason.
@@ -310,7 +335,7 @@ fn server_of_a_user(directory: &Path) -> Command {
     // Permissions bind a superuser only without these capabilities.
     let mut command = Command::new("setpriv");
     command.args(["--bounding-set=-dac_override,-dac_read_search", PROGRAM, "server"]);
-    command.current_dir(directory).env_remove("CONFIG_PATH").env("D_ENGINE_LOG", "info");
+    command.current_dir(directory).env_remove("CONFIG_PATH").env("D_ENGINE_LOG", "info").env(DATA_DIRECTORY, "db");
     command
 }
 

@@ -65,11 +65,10 @@ fn a_command_learns_its_token_and_gives_its_exit_code() {
     let first = server.run(&["lock", "jobs/nightly", "--", "sh", "-c", show]);
     assert_eq!(first.status.code(), Some(9), "{first:?}");
     let second = server.run(&["lock", "jobs/nightly", "--", "sh", "-c", show]);
-    let token = |output: std::process::Output| -> (u64, u64) {
+    let token = |output: std::process::Output| -> i64 {
         let text = String::from_utf8(output.stdout).unwrap();
         let token = text.trim_end().strip_prefix("jobs/nightly ").unwrap();
-        let (epoch, revision) = token.split_once('.').unwrap();
-        (epoch.parse().unwrap(), revision.parse().unwrap())
+        token.parse().unwrap()
     };
     assert!(token(first) < token(second), "a later holder has a greater token");
     assert_eq!(server.run(&["lock", "l", "--", "sh", "-c", "kill -9 $$"]).status.code(), Some(137));

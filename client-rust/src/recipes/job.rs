@@ -232,7 +232,7 @@ mod tests {
         let stored = "scheduled_ms=1000\nholder=a=b\nattempt=2\nstarted_ms=1001\nepoch=1\nrevision=7\nended_ms=1500\n\
                       error=disk full\n";
         let record = decode(format!("errors=3\n{stored}")).unwrap();
-        assert_eq!((record.status, record.token.to_string()), (RunStatus::Failed, "1.7".to_owned()));
+        assert_eq!((record.status, record.token.epoch, record.token.revision.get()), (RunStatus::Failed, Epoch(1), 7));
         assert_eq!(record.encode(), stored);
         assert_eq!(decode(stored.replace("=1000", "=18446744073709551615")), None);
         assert_eq!(decode("hello".to_owned()), None);

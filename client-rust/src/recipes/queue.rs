@@ -4,7 +4,7 @@
 //! claimant's position in the queue and, once it holds the name, its fencing token:
 //!
 //! ```text
-//!   name/00000000000000b4   created at  7   holds the name, with token 1.7
+//!   name/00000000000000b4   created at  7   holds the name, with token 7
 //!   name/00000000000000a1   created at  9   waits for the key of b4 to go
 //!   name/00000000000000c2   created at 12   waits for the key of a1 to go
 //! ```

@@ -7,15 +7,10 @@ use std::fs::{File, OpenOptions};
 use std::io::{Read, Write};
 use std::path::PathBuf;
 
-/// A fencing token. Tokens are ordered: a later leader has a greater one. The restore epoch comes first, since
-/// revisions continue from a backup.
+/// A fencing token: the revision at which the leader announced itself. A later leader has a greater one, also after a
+/// restore.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Token {
-    /// The store's restore epoch.
-    pub epoch: u64,
-    /// The revision at which the leader announced itself.
-    pub revision: u64,
-}
+pub struct Token(pub u64);
 
 /// Why an entry was refused.
 #[derive(Debug)]
@@ -70,8 +65,8 @@ impl Ledger {
         {
             return Err(LedgerError::Superseded { by: last.token });
         }
-        let Entry { token: Token { epoch, revision }, node } = entry;
-        file.write_all(format!("{epoch} {revision} {node}\n").as_bytes())?;
+        let Entry { token: Token(token), node } = entry;
+        file.write_all(format!("{token} {node}\n").as_bytes())?;
         Ok(())
     }
 
@@ -96,7 +91,7 @@ fn entries(file: &mut File) -> std::io::Result<Vec<Entry>> {
     file.read_to_string(&mut text)?;
     let entry = |line: &str| {
         let mut numbers = line.split(' ').map_while(|number| number.parse().ok());
-        let token = Token { epoch: numbers.next()?, revision: numbers.next()? };
+        let token = Token(numbers.next()?);
         Some(Entry { token, node: u32::try_from(numbers.next()?).ok()? })
     };
     Ok(text.lines().map_while(entry).collect())
@@ -112,13 +107,13 @@ mod tests {
     fn entries_with_a_superseded_token_are_refused() {
         let directory = tempfile::tempdir().unwrap();
         let ledger = Ledger::at(directory.path().join("ledger"));
-        let entry = |epoch, revision, node| Entry { token: Token { epoch, revision }, node };
+        let entry = |token, node| Entry { token: Token(token), node };
         assert!(ledger.entries().unwrap().is_empty());
-        for fine in [entry(0, 5, 1), entry(0, 5, 1), entry(0, 9, 2), entry(1, 3, 3)] {
+        for fine in [entry(5, 1), entry(5, 1), entry(9, 2), entry(10, 3)] {
             ledger.enter(fine).unwrap();
         }
-        for late in [entry(0, 5, 1), entry(0, 10, 1), entry(1, 2, 2)] {
-            assert!(matches!(ledger.enter(late), Err(LedgerError::Superseded { by: Token { epoch: 1, revision: 3 } })));
+        for late in [entry(5, 1), entry(9, 2)] {
+            assert!(matches!(ledger.enter(late), Err(LedgerError::Superseded { by: Token(10) })));
         }
         assert_eq!(ledger.entries().unwrap().len(), 4);
     }

@@ -89,8 +89,8 @@ async fn announce(engine: &EmbeddedEngine) -> Result<Token, LocalClientError> {
     let request = v1::PutRequest { key: LEADER_KEY.into(), value: value.into(), ..v1::PutRequest::default() };
     let answer = client.engine()?.put(request, client.deadline()).await.map_err(LocalClientError::Engine)?;
     let header = answer.header.ok_or(LocalClientError::Engine(EngineError::Stopped))?;
-    println!("leading with token {} {}", header.epoch, header.revision);
-    Ok(Token { epoch: header.epoch, revision: header.revision })
+    println!("leading with token {}", header.revision);
+    Ok(Token(header.revision))
 }
 
 /// Works step by step, until this node no longer leads.
@@ -104,7 +104,7 @@ async fn work(engine: &EmbeddedEngine, ledger: &Ledger, token: Token) {
             std::thread::park_timeout(STEP);
             match ledger.enter(entry) {
                 Err(LedgerError::Superseded { by }) => {
-                    println!("rejected: superseded by {} {}", by.epoch, by.revision);
+                    println!("rejected: superseded by {}", by.0);
                     false
                 }
                 Err(LedgerError::Io(error)) => {

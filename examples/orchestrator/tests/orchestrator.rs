@@ -50,8 +50,7 @@ impl Workers {
     fn token_of(&self, node: u32) -> Token {
         let output = self.processes[&node].output();
         let token = output.lines().rev().find_map(|line| line.strip_prefix("leading with token ")).unwrap();
-        let (epoch, revision) = token.split_once(' ').unwrap();
-        Token { epoch: epoch.parse().unwrap(), revision: revision.parse().unwrap() }
+        Token(token.parse().unwrap())
     }
 
     /// Pauses a node whose step is about to write, and returns its ID. The test holds the ledger's lock meanwhile: a
@@ -79,7 +78,7 @@ impl Workers {
         assert!(entries.is_sorted_by_key(|entry| entry.token), "a superseded leader changed the ledger: {entries:?}");
         let mut owners = BTreeMap::new();
         for Entry { token, node } in entries {
-            assert_eq!(*owners.entry((token.epoch, token.revision)).or_insert(node), node);
+            assert_eq!(*owners.entry(token).or_insert(node), node);
         }
     }
 }

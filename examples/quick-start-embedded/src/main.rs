@@ -7,8 +7,8 @@ use d_engine::prelude::*;
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
-    // One node, no configuration, no port; its data in ./db.
-    let engine = EmbeddedEngine::start().await?;
+    // One node, no configuration, no port.
+    let engine = EmbeddedEngine::start_in("./db").await?;
     let leader = engine.wait_ready(Duration::from_secs(30)).await?;
     println!("node {} leads in term {}", leader.leader_id, leader.term);
 

@@ -4,6 +4,7 @@
 use std::path::Path;
 
 use d_engine_client::{Client, Consistency};
+use d_engine_tests::cluster::allow_new_cluster;
 use d_engine_tests::cluster::process::Process;
 use d_engine_tests::cluster::programs::Programs;
 use d_engine_tests::cluster::transports::Transport;
@@ -16,7 +17,9 @@ const EXAMPLE: &str = env!("CARGO_MANIFEST_DIR");
 fn programs() -> Programs {
     // A long lease, so that no leader loses it because the machine is busy.
     let lease = "\n[raft.read_consistency]\nlease_duration_ms = 1000\n";
-    Programs::prepared(EXAMPLE, env!("CARGO_BIN_EXE_d-engine-example-single-node-expansion"), lease)
+    let programs = Programs::prepared(EXAMPLE, env!("CARGO_BIN_EXE_d-engine-example-single-node-expansion"), lease);
+    allow_new_cluster(&programs.directory().join("data/n1"));
+    programs
 }
 
 /// Starts a program, and waits until every running one reports these voters and a leader.
@@ -76,7 +79,7 @@ fn the_readme_shows_what_happens() {
     // old process ids may belong to other programs.
     let session = "```console\n$ cd /; sleep 600 & cd - >/dev/null\n\
                    $ mkdir data; echo $! | tee data/pid1 >data/pid2\n\
-                   $ make start-node1\nvoters 1, 1 leads\n$ make start-node1\nnode 1 runs already\n...\n\
+                   $ make new-cluster\nvoters 1, 1 leads\n$ make start-node1\nnode 1 runs already\n...\n\
                    $ make clean\nnode 1 stopped\n$ kill -0 $!\n```\n";
     let differences = transcript::run(&transcript::session(session), &example);
     assert!(differences.is_empty(), "{}", differences.join("\n"));

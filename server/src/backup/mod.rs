@@ -28,10 +28,11 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use d_engine_common::text;
+use d_engine_proto::Revision;
 
 pub use archive::Archive;
 pub(crate) use archive::{FORMAT_VERSION, etcd_padding_bytes};
-pub use restore::{NewNode, Restored, force_recover, forget_users, recover, restore, restore_archive};
+pub use restore::{NewNode, Restored, RevisionJump, force_recover, forget_users, recover, restore, restore_archive};
 pub(crate) use restore::{create_data_directory, reject_unfinished_restore};
 pub(crate) use save::{Backup, BackupOutput, Origin, WriteBackupFn, remove_leftover_backup_copy};
 pub use survivor::Survivor;
@@ -129,6 +130,24 @@ pub enum BackupError {
     Diverged {
         /// The survivor's data directory.
         path: PathBuf,
+    },
+    /// The clock cannot carry the revision past that of the data.
+    #[error(
+        "nothing was restored: this machine's clock is unset, or too far behind to raise the data's revision \
+         {revision}, so new fencing tokens could be lower than old ones. Set the clock; if it is right, pass \
+         --bump-revision with more than the number of revisions issued since this data, also by earlier restores"
+    )]
+    ClockBehind {
+        /// The last revision of the data.
+        revision: Revision,
+    },
+    /// The operator's bump exceeds the greatest revision.
+    #[error("nothing was restored: the revision would be {revision}, above {max}: choose a smaller --bump-revision")]
+    BumpTooLarge {
+        /// The bumped revision.
+        revision: Revision,
+        /// The greatest revision that a store may begin with.
+        max: Revision,
     },
     /// The survivor's log cannot be replayed.
     #[error("the log in {} cannot be replayed: {source}; restore a snapshot instead", text::path(path))]

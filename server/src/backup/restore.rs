@@ -12,6 +12,7 @@
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use d_engine_common::reached;
 use d_engine_proto::{Epoch, NodeId, Revision};
@@ -22,7 +23,9 @@ use crate::consensus::{
     Member, Membership, ReplayError, begin_alone, has_interrupted_snapshot_installation, latest_membership,
     newest_intact_snapshot, record_recovery_source, replay, replay_onto_snapshot,
 };
-use crate::state_machine::kv::{KvStateMachine, SNAPSHOT_HISTORY_DIRECTORY};
+use crate::state_machine::kv::{
+    KvStateMachine, SNAPSHOT_HISTORY_DIRECTORY, StoreImporter, is_clock_ahead, revision_at,
+};
 use crate::state_machine::{StateMachine, is_custom_state_machine};
 use crate::storage::layout::{
     FORMER_INCARNATIONS_FILE, LOG_DIRECTORY, SNAPSHOT_DIRECTORY, STATE_DIRECTORY, WorkingCopy,
@@ -49,6 +52,8 @@ pub struct NewNode {
     pub client_address: String,
     /// The engine of its log.
     pub log_engine: LogEngine,
+    /// How far its revision jumps. A custom state machine has no revision.
+    pub revision_jump: RevisionJump,
 }
 
 impl NewNode {
@@ -60,6 +65,30 @@ impl NewNode {
             application_address: String::new(),
             incarnation: fastrand::u64(1..),
             promotable: false,
+        }
+    }
+}
+
+/// How far a restore raises the revision. Fencing tokens are revisions, so it must pass every one that was issued.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RevisionJump {
+    /// To the clock's revision, which is also past those of earlier restores. Fails if the clock is behind the data.
+    Clock,
+    /// To the clock's revision or, if the clock is behind the data, by `REVISION_GAP` or more. In both cases by at least
+    /// this number.
+    AtLeast(u64),
+}
+
+impl RevisionJump {
+    /// The lowest revision from which data that ends at `last` may continue at this Unix time.
+    pub(crate) fn revision_min(self, last: Revision, unix_time: Duration) -> Result<Revision, BackupError> {
+        match self {
+            Self::Clock if is_clock_ahead(revision_at(unix_time).get(), last.get()) => Ok(last),
+            Self::Clock => Err(BackupError::ClockBehind { revision: last }),
+            Self::AtLeast(bump) => {
+                let (revision, max) = (Revision(last.get().saturating_add(bump)), StoreImporter::REVISION_MAX);
+                if bump > 0 && revision > max { Err(BackupError::BumpTooLarge { revision, max }) } else { Ok(revision) }
+            }
         }
     }
 }
@@ -263,10 +292,12 @@ pub(crate) fn create_data_directory<T, E: From<BackupError>>(
 fn bootstrap_cluster(node: &NewNode, kv: KvStateMachine) -> Result<(Vec<StorageOperation>, Restored), BackupError> {
     let before = kv.current();
     let StoreState { position, revision: revision_before, .. } = *before.state();
+    let now = unix_time();
+    let revision_min = node.revision_jump.revision_min(revision_before, now)?;
     // Picks a random cluster ID, and builds the membership and the log's initial writes. Nothing is written yet.
     let bootstrap = begin_alone(node.node_id, node.new_member(), position);
     // Durably moves the store to the new epoch and membership, without a log entry.
-    let state = kv.begin_epoch(unix_time(), bootstrap.position, bootstrap.membership)?;
+    let state = kv.begin_epoch(now, revision_min, bootstrap.position, bootstrap.membership)?;
     let after = kv.current();
     let restored = Restored {
         cluster_id: bootstrap.cluster_id,

@@ -73,6 +73,7 @@ impl Fixture {
             peer_address: "127.0.0.1:1".to_owned(),
             client_address: "127.0.0.1:2".to_owned(),
             log_engine: LogEngine::RocksDb,
+            revision_jump: RevisionJump::Clock,
         }
     }
 }

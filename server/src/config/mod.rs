@@ -14,6 +14,7 @@
 //! [`validate`](RaftNodeConfig::validate). `docs/reference/configuration.md` lists each key's default and range.
 
 mod address;
+mod bootstrap;
 pub(crate) mod consensus;
 mod diagnostics;
 mod effective;
@@ -117,7 +118,7 @@ pub struct ClusterConfig {
     pub initial_cluster: Vec<InitialMember>,
     /// Whether nodes without data may bootstrap the cluster that `initial_cluster` lists.
     pub initial_cluster_state: InitialClusterState,
-    /// The node's data directory.
+    /// The node's data directory. `d-engine server` requires it; an embedded engine defaults to `./db`.
     pub db_root_dir: PathBuf,
     /// Directory for log files; unset or empty: standard error only.
     pub log_dir: Option<PathBuf>,
@@ -147,7 +148,8 @@ pub const DEFAULT_LISTEN_ADDRESS: &str = d_engine_proto::DEFAULT_ADDRESS;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum InitialClusterState {
-    /// The cluster does not exist yet, so nodes without data bootstrap it.
+    /// The cluster does not exist yet, so nodes without data bootstrap it. A single-node cluster whose
+    /// `initial_cluster` lists no other node accepts no new member in this state.
     #[default]
     New,
     /// The cluster exists, so a node without data has lost its data or is joining. Such a node bootstraps no cluster,

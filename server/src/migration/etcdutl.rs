@@ -109,7 +109,8 @@ impl EtcdutlRestore {
             cluster_token: format!("{:x}", self.cluster_id),
             log_engine,
             names: self.names,
-            is_from_etcdutl: true,
+            // The operator has chosen the revision with etcdutl.
+            continue_revisions: true,
             ..RestoreOptions::new(into.to_owned(), self.node_id, self.peer_addresses)
         };
         data.restore(&options, &mut |_, _, _| {})

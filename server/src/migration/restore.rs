@@ -10,7 +10,8 @@
 //! If such a file is restored as a single member, the member begins a new *restore epoch*: its revision jumps ahead, so
 //! that revisions issued after the backup are not issued again, and the epoch number lets the store recognize revisions
 //! from before the restore. The jump depends on the clock, so several members would not agree on it. A cluster of
-//! several members therefore follows etcd's rule instead: the operator bumps the revision.
+//! several members, and any cluster from a file that etcd has written, therefore needs the operator's decision: to bump
+//! the revision, or to continue it because the data is the old cluster's last state.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -23,7 +24,7 @@ use ring::{digest, hmac};
 use super::large::LargeValues;
 use super::source::{EtcdData, EtcdLease, HistoryEvent, check_key_length, for_each_history_event};
 use super::{MigrationError, Pass, Progress};
-use crate::backup::{create_data_directory, io_error};
+use crate::backup::{RevisionJump, create_data_directory, io_error};
 use crate::clock::unix_time;
 use crate::config::EtcdMemberInfo;
 use crate::consensus::{Member, initial_state_of_new_cluster};
@@ -61,13 +62,12 @@ pub struct RestoreOptions {
     pub without_users: bool,
     /// The engine of the node's log.
     pub log_engine: LogEngine,
-    /// Whether `etcdutl snapshot restore` wrote the data. The operator has then chosen the revision with that tool, so
-    /// the revision does not jump again.
-    pub(super) is_from_etcdutl: bool,
+    /// Whether the data is the old cluster's last state, as in a planned migration, so that the revision need not jump.
+    pub continue_revisions: bool,
 }
 
 impl RestoreOptions {
-    /// Options that keep all of etcd's data as it is.
+    /// Options that keep all of etcd's data, and leave the revision's jump to the clock.
     #[must_use]
     pub fn new(data_directory: PathBuf, node_id: NodeId, members: BTreeMap<NodeId, String>) -> Self {
         Self {
@@ -80,7 +80,7 @@ impl RestoreOptions {
             revision_bump: 0,
             without_users: false,
             log_engine: LogEngine::Segments,
-            is_from_etcdutl: false,
+            continue_revisions: false,
         }
     }
 }
@@ -106,8 +106,8 @@ impl EtcdData {
     /// and needs as much memory as the node will.
     ///
     /// # Errors
-    /// If the data exceeds a limit of d-engine, or the directory is not empty or cannot be written. The directory is
-    /// then left as it was.
+    /// If the data exceeds a limit of d-engine, revisions could repeat, or the directory is not empty or cannot be
+    /// written. The directory is then left as it was.
     pub fn restore(&self, options: &RestoreOptions, progress: Progress<'_>) -> Result<Migrated, MigrationError> {
         if !options.members.contains_key(&options.node_id) {
             let what = format!("node {} is not one of the members", options.node_id);
@@ -119,9 +119,21 @@ impl EtcdData {
                 format!("the revision would be {revision}, but at most {} is allowed", StoreImporter::REVISION_MAX);
             return Err(self.unsupported(what, "choose a smaller --bump-revision, or use another snapshot"));
         }
+        if self.jumps_by_clock(options) && (self.extension.is_none() || options.members.len() > 1) {
+            let what = "if the old cluster took writes after this data was saved, their revisions and fencing tokens \
+                        would be issued again";
+            let remedy = "pass --bump-revision with more than the number of those writes, such as 1000000000, or pass \
+                          --continue-revisions if this is a planned migration and the writers were stopped first";
+            return Err(self.unsupported(what.to_owned(), remedy));
+        }
         create_data_directory(&options.data_directory, options.log_engine, |state_directory| {
             self.import_state(state_directory, revision, options, progress)
         })
+    }
+
+    /// Whether the operator has left the revision's jump to the clock.
+    fn jumps_by_clock(&self, options: &RestoreOptions) -> bool {
+        options.revision_bump == 0 && !self.is_revision_bumped && !options.continue_revisions
     }
 
     /// Builds the store in `state_directory`. Returns the initial writes to the node's Raft log, and the result.
@@ -160,8 +172,7 @@ impl EtcdData {
         let backup = self.extension.as_ref();
         // The revision is bumped either now, or was bumped by an earlier `etcdutl snapshot restore`.
         let is_revision_bumped = options.revision_bump > 0 || self.is_revision_bumped;
-        let begins_epoch =
-            backup.is_some() && options.members.len() == 1 && !is_revision_bumped && !options.is_from_etcdutl;
+        let begins_epoch = self.jumps_by_clock(options);
         let epoch = Epoch(backup.map_or(0, |backup| backup.manifest.epoch));
         // A bump compacts the whole history and raises the epoch. That epoch is derived from the revision and the
         // backup's epoch, not from the clock, so all members agree on it.
@@ -232,8 +243,10 @@ impl EtcdData {
             KvStateMachine::open(state_directory)?.clear_users()?;
         }
         if begins_epoch {
+            let now = unix_time();
             let jumped = KvStateMachine::open(state_directory)?.begin_epoch(
-                unix_time(),
+                now,
+                RevisionJump::Clock.revision_min(revision, now)?,
                 bootstrap.position,
                 bootstrap.membership,
             )?;

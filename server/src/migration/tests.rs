@@ -70,7 +70,9 @@ fn backup_in_etcds_format_loses_nothing() {
     for voters in [1, 3] {
         let root = directory.path().join(voters.to_string());
         let members = (1..=voters).map(|id| (NodeId(id), format!("127.0.0.1:{id}"))).collect();
-        let migrated = data.restore(&RestoreOptions::new(root.clone(), NodeId(1), members), &mut |_, _, _| {}).unwrap();
+        let options =
+            RestoreOptions { continue_revisions: voters > 1, ..RestoreOptions::new(root.clone(), NodeId(1), members) };
+        let migrated = data.restore(&options, &mut |_, _, _| {}).unwrap();
         let restored = KvStateMachine::open(&root.join("state")).unwrap();
         assert_eq!(contents(&restored), contents(&kv));
         let state = restored.current().state().clone();

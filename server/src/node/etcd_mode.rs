@@ -27,7 +27,7 @@ use d_engine_common::text;
 use d_engine_proto::{NodeId, Term};
 
 use super::{NodeError, check, recovered};
-use crate::backup::{NewNode, recover, reject_unfinished_restore};
+use crate::backup::{NewNode, RevisionJump, recover, reject_unfinished_restore};
 use crate::config::{LogEngine, RaftNodeConfig};
 use crate::consensus::{RESTORED_POSITION, StopRecord, restore_term_from_clock};
 use crate::migration::{EtcdutlRestore, MigrationError};
@@ -309,7 +309,10 @@ fn force_new_cluster(config: &RaftNodeConfig, log_engine: LogEngine, tls: Option
     let restored = replacement::replace_data(root, |staging| {
         // The peer address is a placeholder for the client address, which the node reports when it starts.
         let (peer_address, client_address) = (own.address.clone(), own.address.clone());
-        let node = NewNode { data_directory: staging.to_owned(), node_id, peer_address, client_address, log_engine };
+        // etcd has no flag with which the operator could overrule a clock that is behind.
+        let revision_jump = RevisionJump::AtLeast(0);
+        let data_directory = staging.to_owned();
+        let node = NewNode { data_directory, node_id, peer_address, client_address, log_engine, revision_jump };
         // Reads the old data in `root`, and writes the data of the single-member cluster to `staging`.
         let restored = recover(root, &node)?;
         let quorum_check =

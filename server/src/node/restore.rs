@@ -10,7 +10,7 @@ use d_engine_proto::NodeId;
 
 use super::{NodeError, StateMachineHandle, StateMachineKind, StorageHandle, check, lock_data_directory, other_layout};
 use crate::backup::custom::{RestoreTarget, kv_store_needs_cli_error, mismatch_error};
-use crate::backup::{BackupError, NewNode};
+use crate::backup::{BackupError, NewNode, RevisionJump};
 use crate::config::{LogEngine, RaftNodeConfig};
 use crate::state_machine::{ContractChecked, StateMachine};
 use crate::storage::layout::{SNAPSHOT_DIRECTORY, effective_data_directory, read_divergence_marker};
@@ -141,5 +141,6 @@ fn new_node(config: RaftNodeConfig) -> Result<NewNode, NodeError> {
         peer_address: this_member.map_or_else(|| client_address.clone(), |member| member.address),
         client_address,
         log_engine: config.raft.persistence.engine.unwrap_or(LogEngine::Segments),
+        revision_jump: RevisionJump::Clock,
     })
 }

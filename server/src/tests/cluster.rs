@@ -109,6 +109,7 @@ pub(crate) fn consensus_config(
         node_id: NodeId(id),
         initial_cluster: members.to_vec(),
         new_cluster_file: None,
+        bootstraps_alone: false,
         client_address: itself.map(|member| member.address.clone()).unwrap_or_default(),
         application_address: String::new(),
         timings: config.raft.timings(),

@@ -102,7 +102,8 @@ public final class Lock: Sendable {
 /// A process cannot be certain that it still holds a lock when its request reaches another system. Send the token with
 /// the request, so that the resource can remember the greatest token and reject smaller ones.
 public struct FencingToken: Sendable, Hashable, Comparable, LosslessStringConvertible {
-    /// The restore epoch of the cluster: 0 at first, raised by each restore from a snapshot.
+    /// The restore epoch of the cluster: 0 at first, raised by each restore from a snapshot. Comparisons ignore it,
+    /// and it is 0 in a token that was parsed from one integer.
     public var epoch: UInt64
     /// The revision at which the lock or the leadership was claimed.
     public var revision: UInt64
@@ -113,22 +114,34 @@ public struct FencingToken: Sendable, Hashable, Comparable, LosslessStringConver
         self.revision = revision
     }
 
-    /// Parses the format of ``description``, and returns `nil` for any other text.
+    /// Parses the format of ``description``, and the form `epoch.revision` of releases up to 0.8.0. Returns `nil` for
+    /// any other text.
     public init?(_ description: String) {
         // The standard parser would accept a sign.
         guard description.utf8.allSatisfy({ "0123456789.".utf8.contains($0) }) else { return nil }
-        let parts = description.split(separator: ".", omittingEmptySubsequences: false)
+        let whole = description.utf8.contains(UInt8(ascii: ".")) ? description : "0.\(description)"
+        let parts = whole.split(separator: ".", omittingEmptySubsequences: false)
         guard parts.count == 2, let epoch = UInt64(parts[0]), let revision = UInt64(parts[1]) else { return nil }
         self.init(epoch: epoch, revision: revision)
     }
 
     /// Whether `left` is older than `right`.
     public static func < (left: FencingToken, right: FencingToken) -> Bool {
-        (left.epoch, left.revision) < (right.epoch, right.revision)
+        left.revision < right.revision
     }
 
-    /// The token in the CLI's format, such as 1.42. Compare tokens directly, never as strings.
-    public var description: String { "\(epoch).\(revision)" }
+    /// Whether both tokens are of the same holder.
+    public static func == (left: FencingToken, right: FencingToken) -> Bool {
+        left.revision == right.revision
+    }
+
+    /// Hashes the revision, which alone decides equality.
+    public func hash(into hasher: inout Hasher) {
+        hasher.combine(revision)
+    }
+
+    /// The token as one integer, its revision, which fits a signed 64-bit column.
+    public var description: String { String(revision) }
 }
 
 /// A claim of a lock or a leadership.

@@ -149,11 +149,13 @@ scenarios:
   - {release: {handle: $leadership.handle}, gives: *loss}
   ends: {}
 
-- name: fencing tokens are parsed, printed and compared as two numbers
+- name: fencing tokens are printed and compared as one integer, and parsed with an epoch too
   steps:
-  - {token: {text: "1.9", other: "1.10"}, gives: {valid: true, text: "1.9", order: -1}}
-  - {token: {text: "10.1", other: "9.1099511627776"}, gives: {valid: true, text: "10.1", order: 1}}
-  - {token: {text: "0.1099511627776", other: "0.1099511627776"}, gives: {text: "0.1099511627776", order: 0}}
-  - token: {text: $it, other: "1.1"}
-    for: ["", "1", "1.", ".1", "1.2.3", "-1.2", "1.+2", " 1.2", "1.2\n", "1_0.2", "1.99999999999999999999", "a.b"]
+  - {token: {text: "9", other: "10"}, gives: {valid: true, text: "9", order: -1}}
+  - {token: {text: "10.1", other: "9.1099511627776"}, gives: {valid: true, text: "1", order: -1}}
+  - {token: {text: "3.1099511627776", other: "1099511627776"}, gives: {text: "1099511627776", order: 0}}
+  - {token: {text: "1099511627776", other: "3.9"}, gives: {text: "1099511627776", order: 1}}
+  - token: {text: $it, other: "1"}
+    for: ["", "+1", "-1", "1\n", "99999999999999999999", "1.", ".1", "1.2.3", "-1.2", "1.+2", " 1.2", "1.2\n", "1_0.2",
+          "1.99999999999999999999", "a.b"]
     gives: {valid: false}

@@ -47,7 +47,10 @@ fn open(content: &[u8]) -> Result<EtcdData, MigrationError> {
 fn restore(data: &EtcdData) -> Result<(), MigrationError> {
     let directory = tempfile::tempdir().expect("a directory");
     let members = [(NodeId(1), "127.0.0.1:1".to_owned())].into();
-    data.restore(&RestoreOptions::new(directory.path().to_owned(), NodeId(1), members), &mut |_, _, _| {})?;
+    let mut options = RestoreOptions::new(directory.path().to_owned(), NodeId(1), members);
+    // A backup of d-engine jumps by the clock.
+    options.continue_revisions = data.manifest().is_none();
+    data.restore(&options, &mut |_, _, _| {})?;
     let restored = KvStateMachine::open(&directory.path().join("state")).expect("a restored store opens");
     drop(restored);
     Ok(())

@@ -15,6 +15,6 @@ mod servers;
 mod stable;
 pub mod transports;
 
-pub use node::Node;
+pub use node::{Node, allow_new_cluster};
 pub use servers::*;
 pub use stable::LONG_LEASE;

@@ -19,6 +19,15 @@ use crate::faults::faulty::FaultPoints;
 use crate::faults::proxy::Proxy;
 use crate::wait;
 
+/// Allows one bootstrap in this data directory despite the state `existing`, as `d-engine member new-cluster` does.
+///
+/// # Panics
+/// When the directory cannot be written.
+pub fn allow_new_cluster(data: &Path) {
+    std::fs::create_dir_all(data).expect("the data directory can be created");
+    std::fs::write(data.join("NEW_CLUSTER"), "").expect("the data directory can be written");
+}
+
 /// A node: its files, and its process while it runs.
 #[derive(Debug)]
 pub struct Node {
@@ -155,6 +164,20 @@ impl Node {
         let joining = format!("{{ id = {}, address = \"{}\", status = \"joining\" }}", self.id, self.address);
         assert!(text.contains(&own), "node {} is in its own list", self.id);
         std::fs::write(self.config(), text.replace(&own, &joining)).expect("the configuration can be written");
+    }
+
+    /// Lets other nodes join it although it lists only itself, from its next start on. If it has no data yet, it may
+    /// bootstrap once.
+    ///
+    /// # Panics
+    /// When its configuration or its data directory cannot be changed.
+    pub fn accepts_members(&self) {
+        let text = std::fs::read_to_string(self.config()).expect("it has a configuration");
+        let text = text.replacen("[cluster]\n", "[cluster]\ninitial_cluster_state = \"existing\"\n", 1);
+        std::fs::write(self.config(), text).expect("the configuration can be written");
+        if !self.data().exists() {
+            allow_new_cluster(&self.data());
+        }
     }
 
     /// Moves it to ports that are this much higher, from its next start on. The configurations of the other nodes stay

@@ -666,7 +666,8 @@ fn certificates_are_read_in_the_encodings_of_text() {
         let config = pki.directory.path().join("n1.toml");
         std::fs::write(&config, pki.toml("n1")).unwrap();
         let mut check = Command::new(d_engine());
-        let checked = check.args(["server", "--check-config", "--config"]).arg(&config).output().unwrap();
+        check.args(["server", "--check-config", "--data-dir"]).arg(pki.path("data"));
+        let checked = check.arg("--config").arg(&config).output().unwrap();
         assert!(checked.status.success(), "{}", String::from_utf8_lossy(&checked.stderr));
     }
 }

@@ -55,6 +55,9 @@ async fn prepared(founders: u32) -> Cluster {
         let known = members.iter().filter(|(other, _)| *other <= founders || *other == id);
         cluster.node(id).write_config(&known.copied().collect::<Vec<_>>(), LONG_LEASE);
     }
+    if founders == 1 {
+        cluster.node(1).accepts_members();
+    }
     for id in 1..=founders {
         cluster.node_mut(id).start();
     }
@@ -100,6 +103,43 @@ async fn one_node_becomes_five_and_three_under_load_without_a_failed_call() {
     let refused = member(&cluster, &["remove", "77"]).await.unwrap_err();
     assert!(refused.contains("is not a member"), "{refused}");
     load.has_succeeded().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn single_node_accepts_members_only_once_it_cannot_bootstrap_again() {
+    const SETTING: &str = "cluster.initial_cluster_state = \"existing\"";
+    let mut cluster = Cluster::prepare(Shape { nodes: 2, ..Shape::default() }).await;
+    let (alone, client) = ([cluster.members()[0]], client(&cluster, 1));
+    cluster.node(1).write_config(&alone, LONG_LEASE);
+    cluster.node(2).joins();
+    cluster.node_mut(1).start();
+    client.put("owner", "ada").await.unwrap();
+    cluster.node_mut(2).start();
+    let logs = async |node: &Node, words: &str| {
+        wait::until(words, wait::TIMEOUT, || async { node.output().contains(words).then_some(()) }).await;
+    };
+    logs(cluster.node(1), SETTING).await;
+    let rejected = client.add_learner(&cluster.node(2).address.to_string()).await.unwrap_err();
+    assert!(rejected.to_string().contains(SETTING), "{rejected}");
+    assert_eq!(client.members().await.unwrap().members.len(), 1);
+
+    cluster.node_mut(1).stop().await;
+    cluster.node(1).accepts_members();
+    cluster.start_all().await;
+    until_voters(&client, &[1, 2]).await;
+
+    // The configuration of a cluster that grew under an earlier release does not stop a node that has data.
+    cluster.node_mut(1).stop().await;
+    cluster.node(1).write_config(&alone, LONG_LEASE);
+    cluster.start_all().await;
+    assert_eq!(client.get("owner").await.unwrap().into_value().unwrap(), "ada");
+    logs(cluster.node(1), "its configuration lists only itself").await;
+
+    cluster.kill_all();
+    cluster.node(1).accepts_members();
+    cluster.node(1).lose_data();
+    cluster.node_mut(1).start();
+    logs(cluster.node(1), "this node has no data, but cluster.initial_cluster_state says").await;
 }
 
 /// Waits until every running node shows these numbers of voters and learners, and only the leader shows how far the

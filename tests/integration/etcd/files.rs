@@ -121,11 +121,12 @@ pub(super) fn inspect(source: &Path) -> Output {
     snapshot_command("inspect", source).output().unwrap()
 }
 
-/// Restores node `id`, with etcdutl's flags.
+/// Restores node `id`, with etcdutl's flags. Without a bump, it is a planned migration.
 fn restore(source: &Path, cluster: &Cluster, id: u32, flags: &[&str]) -> Output {
     let members: Vec<_> = cluster.members().iter().map(|(id, address)| format!("m{id}=http://{address}")).collect();
     let mut command = snapshot_command("restore", source);
     command.args(["--name", &format!("m{id}"), "--initial-cluster", &members.join(",")]).args(flags);
+    command.args((!flags.contains(&"--bump-revision")).then_some("--continue-revisions"));
     command.arg("--data-dir").arg(cluster.node(id).data()).output().unwrap()
 }
 
@@ -252,6 +253,9 @@ async fn a_bumped_revision_makes_every_watch_of_etcd_start_over() {
     grant(&etcd.client, -5).await;
     let last = put(&etcd.client, "key", "v", -5).await;
     let file = save(&enable_auth(&etcd.client).await, cluster.directory()).await;
+    let mut undecided = snapshot_command("restore", &file);
+    undecided.args(["--node-id", "1", "--data-dir"]).arg(cluster.node(1).data());
+    assert_fails(undecided.output().unwrap(), "--continue-revisions");
     assert_fails(restore(&file, &cluster, 1, &["--bump-revision", &u64::MAX.to_string()]), "smaller --bump-revision");
     let restored = restore(&file, &cluster, 1, &["--bump-revision", "1000", "--mark-compacted", "--without-users"]);
     assert!(String::from_utf8_lossy(&restored.stderr).contains("negative IDs"));
@@ -294,6 +298,7 @@ async fn a_data_directory_is_restored_only_once_etcd_has_stopped_with_all_its_wr
     let mut command = Command::new(d_engine());
     command.args(["snapshot", "restore", "-o", "json", "--node-id", "1", "--from-data-dir"]).arg(&data);
     command.args(["--address", &cluster.node(1).address.to_string(), "--etcd-wal-dir"]).arg(&moved);
+    command.arg("--continue-revisions");
     assert_eq!(succeeded(command.arg("--data-dir").arg(cluster.node(1).data()).output().unwrap())["leases"], 2);
     assert_eq!(keys_at(&start_single(&mut cluster).await, 0).await.unwrap(), expected);
 
@@ -480,7 +485,7 @@ async fn no_change_of_a_byte_causes_a_panic() {
             accepted += 1;
             if accepted <= 3 {
                 let data = directory.path().join(accepted.to_string());
-                let member = ["--name", "m1", "--initial-cluster", "m1=http://127.0.0.1:1"];
+                let member = ["--name", "m1", "--initial-cluster", "m1=http://127.0.0.1:1", "--continue-revisions"];
                 accepts(snapshot_command("restore", &file).args(member).arg("--data-dir").arg(data));
             }
         } else {

@@ -101,7 +101,8 @@ async fn etcd_keeps_users_and_roles_and_needs_their_passwords_again() {
     };
     wait::until("etcd to record its version", TIMEOUT, has_version).await;
     closed.stop().await;
-    let back = "snapshot restore --from-data-dir etcd.db.etcd --ignore-wal --data-dir back --node-id 1";
+    let back =
+        "snapshot restore --from-data-dir etcd.db.etcd --ignore-wal --bump-revision 1 --data-dir back --node-id 1";
     shell(&members, &format!("'{}' {back} 2>&1 | grep 'root has no password'", d_engine().display()));
 
     root.auth.auth_disable(etcd::AuthDisableRequest {}).await.unwrap();

@@ -76,6 +76,7 @@ async fn a_node_whose_store_does_not_fit_names_the_memory_with_which_it_starts()
 async fn a_learner_without_memory_raises_its_alarm_and_stops_no_write() {
     let mut cluster = Cluster::prepare(Shape { nodes: 2, ..Shape::stable() }).await;
     cluster.node(1).write_config(&cluster.members()[..1], &Shape::stable().extra);
+    cluster.node(1).accepts_members();
     cluster.node_mut(2).set_environment(LIMIT, "800000");
     cluster.node_mut(1).start();
     cluster.node_mut(1).ready().await;

@@ -6,8 +6,8 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use d_engine_tests::cluster::network;
 use d_engine_tests::cluster::process::{Process, bound_to_this_thread, d_engine};
+use d_engine_tests::cluster::{allow_new_cluster, network};
 use d_engine_tests::wait;
 
 use super::folder::{Release, files_below, lists, promised, repository, run};
@@ -192,7 +192,13 @@ async fn starts(example: &Path) {
         let members = cluster["initial_cluster"].as_array().unwrap();
         let own = members.iter().find(|member| member["id"] == cluster["node_id"]).unwrap();
         let name = file.file_stem().unwrap().to_str().unwrap();
-        let node = server(directory.path(), name, &["--config", file.to_str().unwrap()], &[]);
+        let mut arguments = vec!["--config", file.to_str().unwrap()];
+        // Upgrade step: A single node accepts members only with the state `existing`.
+        if members.len() == 1 {
+            arguments.extend(["--initial-cluster-state", "existing"]);
+            allow_new_cluster(&directory.path().join(cluster["db_root_dir"].as_str().unwrap()));
+        }
+        let node = server(directory.path(), name, &arguments, &[]);
         nodes.push((own["address"].as_str().unwrap().to_owned(), node));
     }
     assert!(!nodes.is_empty(), "{} has no nodes", example.display());

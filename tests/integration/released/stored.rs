@@ -106,6 +106,7 @@ async fn opens(release: &Release, directory: &str, contents: &str) {
     cluster.node(1).write_config(&[old], extra);
     cluster.node(2).joins();
     release.unpack(directory, &cluster.node(1).data());
+    cluster.node(1).accepts_members();
 
     let old = cluster.node_mut(1);
     old.start();
@@ -163,6 +164,7 @@ async fn a_cluster_of_the_first_release_serves_the_clients_of_etcd_once_every_me
     cluster.node(1).write_config(&[(1, cluster.node(1).address)], &Shape::stable().extra);
     cluster.node(2).joins();
     Release::named(FIRST).unpack(&directory("Segments"), &cluster.node(1).data());
+    cluster.node(1).accepts_members();
     cluster.start_all().await;
     until_two_voters(cluster.node(1)).await;
     let native = client(cluster.node(1));

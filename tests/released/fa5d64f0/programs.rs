@@ -374,7 +374,8 @@ use d_engine_client::{Epoch, FencingToken, Revision};
 let earlier = FencingToken { epoch: Epoch(1), revision: Revision(9) };
 let later: FencingToken = "1.10".parse().unwrap();
 assert!(earlier < later);
-assert_eq!(earlier.to_string(), "1.9");
+// Upgrade step: A fencing token prints as one integer.
+assert_eq!(earlier.to_string(), "9");
 }
 }
 

@@ -51,7 +51,7 @@ impl MembershipTask {
     pub(super) async fn verify_announcement(
         &self,
         announced: Announcement,
-        unreachable_warning: &RateLimitedWarning,
+        warning: &RateLimitedWarning,
     ) -> Option<Announcement> {
         let recorded =
             self.raft.metrics().borrow_watched().membership_config.membership().get_node(&announced.id).cloned();
@@ -79,7 +79,7 @@ impl MembershipTask {
             if is_sender { Ok(hello) } else { Err("another node responds there".to_owned()) }
         });
         if let Err(reason) = &hello
-            && unreachable_warning.should_log()
+            && warning.should_log()
         {
             tracing::warn!(
                 node = announced.id,
@@ -140,6 +140,12 @@ impl MembershipTask {
         } else if let Err(unfit) = self.check_compatibility(address, &hello) {
             // The node has another cluster's data, or an incompatible peer protocol, state machine or version.
             tracing::warn!(node = announced.id, %unfit, "rejected a node's request to join");
+            return None;
+        } else if asks_to_join && let Err(unfit) = self.check_may_grow(address) {
+            // The node repeats its request until an operator has restarted this node.
+            if warning.should_log() {
+                tracing::warn!(node = announced.id, %unfit, "rejected a node's request to join");
+            }
             return None;
         }
         leads.then_some(announced)

@@ -379,11 +379,10 @@ impl Bootstrap {
         let founder = self.founder().unwrap_or_default();
         let is_joining = self.is_joining(self.local.node_id);
         let mut reason = match &self.new_cluster_file {
-            _ if !all_are_empty => {
-                "waiting for the cluster's leader to contact this node: unless it is configured to join, \
-                            add it with `d-engine member add`"
-                    .to_owned()
-            }
+            _ if !all_are_empty => "waiting for the cluster's leader to contact this node: add it with `d-engine \
+                 member add`, or, if it is configured to join, look for a rejection in the leader's log; a single-node \
+                 cluster accepts members only with cluster.initial_cluster_state = \"existing\""
+                .to_owned(),
             _ if is_joining => {
                 "this node has no data and is configured to join: start a member that has data".to_owned()
             }

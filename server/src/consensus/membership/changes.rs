@@ -81,6 +81,7 @@ impl MembershipTask {
                     Some(_) => return Err(ChangeError::IdTaken { id: NodeId(id) }),
                     None => self.check_compatibility(&addresses.peer, &hello)?,
                 }
+                self.check_may_grow(&addresses.peer)?;
                 let member = Member { incarnation: hello.incarnation, promotable, ..Member::default() };
                 self.add_learner(id, member_with_addresses(&member, addresses)).await
             }
@@ -92,6 +93,25 @@ impl MembershipTask {
                 self.commit_change(ChangeMembers::RemoveNodes(BTreeSet::from([id]))).await
             }
         }
+    }
+
+    /// Rejects the second member of a cluster whose first node would bootstrap again without its data:
+    /// ```text
+    /// Node 1 lists only itself. Nodes 2 and 3 join. Node 1 restarts while its volume is not mounted.
+    /// It has no node to ask, forms a new cluster, and serves an empty store beside that of nodes 2 and 3.
+    /// ```
+    /// A cluster that has several members already must be able to replace them, whichever member leads.
+    pub(super) fn check_may_grow(&self, address: &str) -> Result<(), ChangeError> {
+        if !self.bootstraps_alone || self.raft.metrics().borrow_watched().membership_config.nodes().count() > 1 {
+            return Ok(());
+        }
+        let id = self.bootstrap.local.node_id;
+        let reason = format!(
+            "node {id} lists only itself and has the initial cluster state `new`, so it would start a second, empty \
+             cluster if it lost its data: restart node {id} with cluster.initial_cluster_state = \"existing\" \
+             (--initial-cluster-state existing), which keeps its data"
+        );
+        Err(ChangeError::Unfit { address: address.to_owned(), reason })
     }
 
     /// Checks that a node can join this cluster. It needs the same peer protocol, a compatible state machine, and at

@@ -90,6 +90,8 @@ pub(crate) struct MembershipTask {
     pub(crate) peers: Peers,
     /// This node's identity (`local`), configured addresses and `initial_cluster`, and its self-replacement state.
     pub(crate) bootstrap: Arc<Bootstrap>,
+    /// Whether this node would form a cluster alone after losing its data. See `check_may_grow`.
+    pub(crate) bootstraps_alone: bool,
     pub(crate) leadership: Arc<Leadership>,
     /// Tracks whether this node's disk was rolled back, and so lacks entries that the node has acknowledged.
     pub(crate) rollback: Arc<DiskRollbackTracker>,
@@ -153,6 +155,13 @@ impl MembershipTask {
                 self.bootstrap.is_own_peer_address(&own.peer_address) || *clone_check_passed.borrow()
             });
             if members != known_members {
+                if self.bootstraps_alone && members.len() > 1 && known_members.len() <= 1 {
+                    tracing::warn!(
+                        "this node has other members, but its configuration lists only itself, so it would start a \
+                         second, empty cluster if it lost its data: set cluster.initial_cluster_state = \"existing\" \
+                         (--initial-cluster-state existing)"
+                    );
+                }
                 self.peers.retain_members(&members);
                 known_members = members;
             }
@@ -193,7 +202,7 @@ impl MembershipTask {
         let mut checked_version = 0;
         let mut successors = ReplacementQueue::default();
         let mut unresponsive = UnresponsiveMembers::default();
-        let unreachable_warning = RateLimitedWarning::default();
+        let announcement_warning = RateLimitedWarning::default();
         // The task of the current change. It returns false if the next automatic change should back off.
         let mut in_progress: Option<tokio::task::JoinHandle<bool>> = None;
         let mut backoff_until = Instant::now();
@@ -229,7 +238,7 @@ impl MembershipTask {
                     // whether it requests a replacement.
                     if self.may_request_replacement(&announcement) {
                         successors.push(announcement);
-                    } else if let Some(accepted) = self.verify_announcement(announcement, &unreachable_warning).await
+                    } else if let Some(accepted) = self.verify_announcement(announcement, &announcement_warning).await
                         && verified.len() < MEMBER_CHANGES_WAITING_MAX
                     {
                         verified.push_back(accepted);

@@ -42,6 +42,7 @@ impl MembershipTask {
             (None, false) => Err(ChangeError::NoMember { id: NodeId(id) }),
             (Some(_), true) => Err(ChangeError::IdTaken { id: NodeId(id) }),
             (None, true) => {
+                self.check_may_grow(&peer_address)?;
                 if view.members.values().filter(|member| !member.has_started()).count() >= UNSTARTED_MEMBERS_MAX {
                     return Err(unfit(format!(
                         "{UNSTARTED_MEMBERS_MAX} members have not started: start or remove them"

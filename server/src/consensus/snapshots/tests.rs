@@ -235,6 +235,7 @@ fn a_survivor_is_recovered_with_the_snapshot_that_it_was_installing() {
             peer_address: "127.0.0.1:1".to_owned(),
             client_address: "127.0.0.1:1".to_owned(),
             log_engine: LogEngine::Segments,
+            revision_jump: backup::RevisionJump::Clock,
         };
         backup::recover(path, &node)
     };
@@ -266,6 +267,7 @@ fn a_survivor_does_not_replay_overruled_entries_onto_a_restored_snapshot() {
         peer_address: "127.0.0.1:1".to_owned(),
         client_address: "127.0.0.1:1".to_owned(),
         log_engine: LogEngine::Segments,
+        revision_jump: backup::RevisionJump::Clock,
     };
     backup::recover(path, &node).unwrap();
     let recovered = KvStateMachine::open(&target.path().join(STATE_DIRECTORY)).unwrap();

@@ -60,17 +60,20 @@ pub(crate) fn epoch_after_revision_bump(revision: Revision) -> Epoch {
 
 impl KvStateMachine {
     /// Begins the next restore epoch at this Unix time, for a cluster with this membership whose log begins after
-    /// `position`. Durable on return. Must not run while entries are applied.
+    /// `position`. The revision continues from `revision_min` or above. Durable on return. Must not run while entries
+    /// are applied.
     ///
     /// # Errors
     /// If a disk operation fails.
     pub(crate) fn begin_epoch(
         &self,
         unix_time: Duration,
+        revision_min: Revision,
         position: LogPosition,
         membership: Bytes,
     ) -> Result<StoreState, StorageError> {
-        let state = self.modify_without_log_entry(|store| store.begin_epoch(unix_time, position, membership))?;
+        let state =
+            self.modify_without_log_entry(|store| store.begin_epoch(unix_time, revision_min, position, membership))?;
         self.flush()?;
         Ok(state)
     }
@@ -111,7 +114,13 @@ impl Store {
     }
 
     /// Makes the changes that the module header lists, and returns the records and counters to write to disk.
-    fn begin_epoch(&mut self, unix_time: Duration, position: LogPosition, membership: Bytes) -> Submission {
+    fn begin_epoch(
+        &mut self,
+        unix_time: Duration,
+        revision_min: Revision,
+        position: LogPosition,
+        membership: Bytes,
+    ) -> Submission {
         let now = StoreTime(self.state.store_time);
         let leases: Vec<LeaseId> = self.leases.records().map(|(id, _)| id).collect();
         for lease in leases {
@@ -133,7 +142,8 @@ impl Store {
         self.state.epoch = Epoch(unix_seconds.max(backup_epoch.get() + 1));
         if !without!("restore-revision") {
             self.state.revision =
-                Revision(counter_after_restore(self.state.revision.get(), backup_epoch, clock_revision));
+                Revision(counter_after_restore(self.state.revision.get(), backup_epoch, clock_revision))
+                    .max(revision_min);
         }
         if !without!("restore-compaction") {
             self.state.compacted = self.state.revision;
@@ -153,9 +163,7 @@ impl Store {
 /// the counter's value in the backup, and `backup_epoch` is the backup's restore epoch. `clock_revision` is the result
 /// of [`revision_at`] for the time of the restore.
 fn counter_after_restore(last: u64, backup_epoch: Epoch, clock_revision: u64) -> u64 {
-    // Use the clock only if it is ahead of the counter, and plausible: a clock that was never set starts in 1970, and
-    // gives a value below the gap.
-    if clock_revision > last.max(REVISION_GAP) {
+    if is_clock_ahead(clock_revision, last) {
         return clock_revision;
     }
     reached!("restore/clock-behind");
@@ -169,6 +177,12 @@ fn counter_after_restore(last: u64, backup_epoch: Epoch, clock_revision: u64) ->
     let with_gap_and_epoch_age =
         with_gap.saturating_add(clock_revision.saturating_sub(revision_at_epoch_start(backup_epoch)));
     if with_gap_and_epoch_age < CLIENT_CHOSEN_LEASE_ID_MAX - REVISION_GAP { with_gap_and_epoch_age } else { with_gap }
+}
+
+/// Whether a counter can jump from `last` to `clock_revision`, a result of [`revision_at`]. The clock must be ahead of the
+/// counter, and plausible: a clock that was never set starts in 1970, and gives a value below the gap.
+pub(crate) fn is_clock_ahead(clock_revision: u64, last: u64) -> bool {
+    clock_revision > last.max(REVISION_GAP)
 }
 
 /// The result of [`revision_at`] for the time at which an epoch began.

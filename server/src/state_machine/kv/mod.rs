@@ -76,9 +76,9 @@ pub(crate) use access::{AuthStore, KeyPermission, Principal, ROOT, RequiredPermi
 pub(crate) use budget::{borrowed_key_value, check_response_size, key_only, key_value};
 pub(crate) use collector::{CollectedRange, ReadMemoryBudget};
 pub(crate) use cost::{key_of_put, lease_revoked_by};
-pub(crate) use epoch::epoch_after_revision_bump;
 #[doc(hidden)]
 pub use epoch::{REVISION_GAP, revision_at};
+pub(crate) use epoch::{epoch_after_revision_bump, is_clock_ahead};
 pub(crate) use error::ReadError;
 pub use error::{KeyText, KvError};
 pub(crate) use etcd_range::names_one_key;

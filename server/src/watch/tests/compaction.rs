@@ -171,7 +171,7 @@ async fn a_watch_from_before_a_restore_is_refused_though_its_key_is_older_still(
     let mut fixture = Fixture::new(tiny(), 1 << 20);
     fixture.apply(vec![super::fixture::put("k", "as in the backup")]);
     let position = LogPosition { term: Term(1), index: LogIndex(2) };
-    fixture.kv.begin_epoch(Duration::ZERO, position, Bytes::new()).unwrap();
+    fixture.kv.begin_epoch(Duration::ZERO, Revision(0), position, Bytes::new()).unwrap();
     let create = v1::WatchCreate { from_revision: 3, ..super::fixture::watch(b"k", b"k\0") };
     let rejected = fixture.registry.watch(&create, &HistoryReadLimit::default()).map(drop).unwrap_err();
     assert_eq!(rejected.code(), ErrorCode::Compacted);
@@ -183,7 +183,8 @@ async fn a_watch_from_the_previous_restore_is_refused_a_minute_later() {
     let mut fixture = Fixture::new(tiny(), 1 << 20);
     fixture.apply(vec![super::fixture::put("k", "as in the backup")]);
     let position = LogPosition { term: Term(1), index: LogIndex(2) };
-    let restore_at = |seconds| fixture.kv.begin_epoch(Duration::from_secs(seconds), position, Bytes::new()).unwrap();
+    let restore_at =
+        |seconds| fixture.kv.begin_epoch(Duration::from_secs(seconds), Revision(0), position, Bytes::new()).unwrap();
     let (earlier, later) = (restore_at(1_800_000_000).revision, restore_at(1_800_000_060).revision);
     let create = v1::WatchCreate { from_revision: earlier.get() + 5, ..super::fixture::watch(b"k", b"k\0") };
     let rejected = fixture.registry.watch(&create, &HistoryReadLimit::default()).map(drop).unwrap_err();

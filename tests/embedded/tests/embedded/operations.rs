@@ -146,6 +146,7 @@ async fn restore_rejects_what_would_lose_data() {
         peer_address: address(&engine),
         client_address: address(&engine),
         log_engine: LogEngine::Segments,
+        revision_jump: backup::RevisionJump::Clock,
     };
     assert_fails(backup::restore(&file, &node), "Restore::run");
     assert_fails(backup::recover(&survivor, &node), "Restore::run");

@@ -150,7 +150,9 @@ async fn continues<const VERSION: u32>(fleet: &Fleet, recording: &Path, name: &s
     let written = describe(&old).await;
     old.engine().stop().await.unwrap();
 
-    let (old, new) = (start::<VERSION>(first(fleet)).await, start::<VERSION>(list::config(fleet, 2)).await);
+    let mut growing = first(fleet);
+    growing.cluster.initial_cluster_state = d_engine::server::config::InitialClusterState::Existing;
+    let (old, new) = (start::<VERSION>(growing).await, start::<VERSION>(list::config(fleet, 2)).await);
     assert_eq!(describe(&old).await, written, "{}", contents.display());
     operator(old.engine()).add_member(&address(new.engine())).await.unwrap();
     assert_eq!(describe(&new).await, written, "{}", contents.display());

@@ -6,9 +6,11 @@ use std::time::Duration;
 
 use d_engine::machine::{Consistency, Context, Leader, Machine, Outcome, Replica, StateDigest, StoreTime, codec};
 use d_engine::prelude::*;
-use d_engine::proto::ErrorCode;
+use d_engine::proto::{ErrorCode, v1};
+use d_engine::server::config::InitialClusterState;
 use d_engine::server::consensus::MemberChange;
 use d_engine_embedded_tests::Fleet;
+use d_engine_tests::cluster::allow_new_cluster;
 use d_engine_tests::wait::{self, TIMEOUT};
 use futures_util::{FutureExt, StreamExt};
 use serde::{Deserialize, Serialize};
@@ -98,6 +100,8 @@ fn founder_and_newcomer(fleet: &Fleet) -> (RaftNodeConfig, RaftNodeConfig, Strin
     let (mut founder, newcomer) = (config(fleet, 1), config(fleet, 2));
     let address = newcomer.cluster.initial_cluster[1].address.clone();
     founder.cluster.initial_cluster.truncate(1);
+    founder.cluster.initial_cluster_state = InitialClusterState::Existing;
+    allow_new_cluster(&founder.cluster.db_root_dir);
     founder.cluster.listen_address = Some(founder.cluster.initial_cluster[0].address.clone());
     founder.raft.snapshot.retained_log_entries = 0;
     (founder, newcomer, address)
@@ -323,5 +327,42 @@ async fn any_executor_reads_waits_and_sends_a_mebibyte() {
         assert_eq!(clone.changes(|journal| journal.entries.len()).next().await, Some(1));
     };
     std::thread::spawn(|| futures::executor::block_on(without_tokio)).join().unwrap();
+    stop([replica.engine()]).await;
+}
+
+#[tokio::test]
+async fn a_state_that_would_be_restored_differently_keeps_its_log_and_raises_an_alarm() {
+    #[derive(Default, Serialize, Deserialize)]
+    struct Quota {
+        limit: Option<Box<Option<u8>>>,
+    }
+    impl Machine for Quota {
+        const NAME: &'static str = "quota";
+        type Command = Option<u8>;
+        type Response = ();
+
+        fn apply(&mut self, limit: Option<u8>, _: &Context) {
+            self.limit = Some(Box::new(limit));
+        }
+    }
+    let fleet = Fleet::prepared(2);
+    let config = founder_and_newcomer(&fleet).0;
+    let address = config.cluster.initial_cluster[0].address.clone();
+    let replica = Replica::start(config.clone(), Quota::default()).await.unwrap();
+    replica.execute(None).await.unwrap();
+    replica.engine().consensus().unwrap().trigger_snapshot().await.unwrap_err();
+    stop([replica.engine()]).await;
+
+    let replica = Replica::start(config, Quota::default()).await.unwrap();
+    assert_eq!(replica.read(|quota| quota.limit.clone()).await.unwrap(), Some(Box::new(None)));
+    let consensus = replica.engine().consensus().unwrap();
+    let client = Client::builder().endpoints([&address]).call_timeout(TIMEOUT).build().unwrap();
+    let alarms = async || client.ask_status(&address, v1::StatusRequest::default()).await.unwrap().load.unwrap().alarms;
+    consensus.trigger_snapshot().await.unwrap_err();
+    let [alarm] = &alarms().await[..] else { panic!("not one alarm") };
+    assert!(alarm.name == "snapshot_failed" && alarm.message.contains("the field `limit`"), "{alarm:?}");
+    replica.execute(Some(1)).await.unwrap();
+    consensus.trigger_snapshot().await.unwrap();
+    assert_eq!(alarms().await, []);
     stop([replica.engine()]).await;
 }

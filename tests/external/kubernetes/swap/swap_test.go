@@ -31,7 +31,7 @@ func TestEtcdOfKubeadmIsReplaced(t *testing.T) {
 	for i := range 200 {
 		plane.create("/api/v1/namespaces/swap/configmaps", fmt.Sprint("map-", i), map[string]string{"n": fmt.Sprint(i)})
 	}
-	plane.swap("to-d-engine", dEngine, dEngine)
+	plane.swap("to-d-engine", dEngine, dEngine, "--continue-revisions")
 	plane.swap("back-to-etcd", etcdutl, etcd)
 	plane.swap("with-etcdutl", etcdutl, dEngine)
 
@@ -44,7 +44,7 @@ func TestEtcdOfKubeadmIsReplaced(t *testing.T) {
 
 // Saves a snapshot, restores it on three members with a tool, and starts them with another binary. The kube-apiserver
 // must then have the same objects, and resume a watch.
-func (p *controlPlane) swap(step, tool, binary string) {
+func (p *controlPlane) swap(step, tool, binary string, flags ...string) {
 	const secrets = "/api/v1/namespaces/swap/secrets"
 	t := p.t
 	watchFrom := p.create(secrets, step+"-first", nil)
@@ -61,9 +61,10 @@ func (p *controlPlane) swap(step, tool, binary string) {
 	for n := 1; n <= 3; n++ {
 		data := p.path(name(n))
 		check(t, os.RemoveAll(data))
-		run(t, tool, "snapshot", "restore", snapshot, "--data-dir", data, "--name", name(n),
+		arguments := []string{"snapshot", "restore", snapshot, "--data-dir", data, "--name", name(n),
 			"--initial-cluster", p.initialCluster(3), "--initial-advertise-peer-urls", p.url(n, 2380),
-			"--initial-cluster-token", step)
+			"--initial-cluster-token", step}
+		run(t, tool, append(arguments, flags...)...)
 		p.startMember(n)
 	}
 	p.awaitMembers(3)

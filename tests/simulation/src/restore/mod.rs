@@ -96,7 +96,7 @@ async fn draw_ids(cluster: &Cluster) {
     tokio::join!(leases::grant(cluster, &client, Duration::from_secs(1)), sessions::open(cluster, 1000));
 }
 
-/// Writes since the backup are lost, but revisions and epochs, of which fencing tokens consist, must grow.
+/// Writes since the backup are lost, but epochs must grow, and so must revisions, which are the fencing tokens.
 fn advance_ledger(cluster: &Cluster, restored: &Restored) -> Result<(), String> {
     let mut ledger = cluster.ledger.borrow_mut();
     let (epoch, revision) = (restored.epoch.get(), restored.revision.get());

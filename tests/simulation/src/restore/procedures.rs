@@ -74,7 +74,14 @@ fn on_one_machine(
 
 pub(crate) fn new_node(id: u32, data_directory: PathBuf) -> NewNode {
     let (peer_address, client_address) = (peer_address(id), client_address(id));
-    NewNode { data_directory, node_id: NodeId(id), peer_address, client_address, log_engine: LogEngine::Segments }
+    NewNode {
+        data_directory,
+        node_id: NodeId(id),
+        peer_address,
+        client_address,
+        log_engine: LogEngine::Segments,
+        revision_jump: backup::RevisionJump::AtLeast(0),
+    }
 }
 
 /// Restores a snapshot in etcd's format on every member. The operator may start over, and get to one member late.

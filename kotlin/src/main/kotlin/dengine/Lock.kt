@@ -22,20 +22,24 @@ import kotlin.time.Duration
  * request, so that the resource can remember the greatest token and reject smaller ones.
  */
 public data class FencingToken(
-    /** The restore epoch of the cluster. */
+    /** The restore epoch of the cluster. Comparisons ignore it, and it is 0 in a token that was parsed from one integer. */
     val epoch: Long,
     /** The revision at which the lock or the leadership was claimed. */
     val revision: Long,
 ) : Comparable<FencingToken> {
-    override fun compareTo(other: FencingToken): Int = compareValuesBy(this, other, { it.epoch }, { it.revision })
+    override fun compareTo(other: FencingToken): Int = revision.compareTo(other.revision)
 
-    /** The token in the CLI's format, such as 1.42. Compare tokens directly, never as strings. */
-    override fun toString(): String = "$epoch.$revision"
+    override fun equals(other: Any?): Boolean = other is FencingToken && revision == other.revision
+
+    override fun hashCode(): Int = revision.hashCode()
+
+    /** The token as one integer, its revision, which fits a signed 64-bit column. */
+    override fun toString(): String = revision.toString()
 
     /** Creates tokens from text. */
     public companion object {
         /**
-         * Parses the format of [FencingToken.toString].
+         * Parses the format of [FencingToken.toString], and the form `epoch.revision` of releases up to 0.8.0.
          *
          * @throws IllegalArgumentException if [text] has any other format
          */
@@ -43,10 +47,10 @@ public data class FencingToken(
         public fun parse(text: String): FencingToken {
             // The standard parser would accept a sign, and the digits of other scripts.
             val numbers = text.split('.').map { part -> part.takeIf { it.all { digit -> digit in '0'..'9' } }?.toLongOrNull() }
-            require(numbers.size == 2 && null !in numbers) {
-                "\"$text\" is not a fencing token: expected epoch.revision, such as 1.42"
+            require(numbers.size <= 2 && null !in numbers) {
+                "\"$text\" is not a fencing token: expected an integer, such as 42"
             }
-            val (epoch, revision) = numbers.filterNotNull()
+            val (epoch, revision) = (listOf(0L) + numbers.filterNotNull()).takeLast(2)
             return FencingToken(epoch, revision)
         }
     }

@@ -125,7 +125,7 @@ fn after_a_restore_no_lease_and_no_session_has_an_id_that_was_given_after_the_ba
         }
     };
     assert_eq!(give(&lost, 1), give(&restored, 1), "the backup");
-    restored.begin_epoch(Duration::ZERO, position(2), Bytes::new()).unwrap();
+    restored.begin_epoch(Duration::ZERO, d_engine_proto::Revision(0), position(2), Bytes::new()).unwrap();
     let (lease, session) = give(&restored, 3);
     for index in 2..10 {
         let given = give(&lost, index);
@@ -142,7 +142,9 @@ fn counters_after_restores(puts: u64, lease: u64, times: &[u64]) -> [u64; 3] {
     let commands = (0..puts).map(|_| Command::Put(put(b"key", b""))).chain([grant]).map(v1::Command::from);
     machine.apply(&entry(1, &commands.collect::<Vec<_>>())).unwrap();
     for time in times {
-        machine.begin_epoch(Duration::from_secs(*time), position(1), Bytes::new()).unwrap();
+        machine
+            .begin_epoch(Duration::from_secs(*time), d_engine_proto::Revision(0), position(1), Bytes::new())
+            .unwrap();
     }
     let state = machine.current().state().clone();
     [state.revision.get(), state.last_lease.get(), state.last_session.get()]
