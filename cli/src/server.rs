@@ -105,6 +105,10 @@ pub(crate) struct ServerArgs {
     /// Replace this member automatically when its data is lost or corrupt; set it on every member
     #[arg(long)]
     self_replacement: bool,
+    /// Serve clients and members on other hosts without TLS and credentials; `d-engine init` creates a secure cluster
+    /// instead
+    #[arg(long)]
+    insecure: bool,
     /// Data directory; required unless the configuration sets it, or with --dev
     #[arg(long, value_name = "PATH")]
     data_dir: Option<String>,
@@ -142,6 +146,7 @@ impl ServerArgs {
             ("--initial-cluster-state", "cluster.initial_cluster_state", &self.initial_cluster_state),
             ("--leader-priority", "cluster.leader_priority", &self.leader_priority),
             ("--self-replacement", "cluster.self_replacement", &self.self_replacement.then(|| "true".to_owned())),
+            ("--insecure", "access.insecure", &self.insecure.then(|| "true".to_owned())),
             ("--data-dir", "cluster.db_root_dir", &self.data_dir),
             ("--monitoring-address", "monitoring.listen_address", &self.monitoring_address),
             ("--otlp-endpoint", "monitoring.otlp_endpoint", &self.otlp_endpoint),

@@ -121,6 +121,7 @@ impl DevCluster<'_> {
             command.arg("--data-dir").arg(self.directory.join(format!("node-{id}")));
             command.args(monitoring_address.map(|address| format!("--monitoring-address={address}")));
             command.args(self.config.monitoring.otlp_endpoint.as_ref().map(|url| format!("--otlp-endpoint={url}")));
+            command.args(self.config.access.insecure.then_some("--insecure"));
             command.args((self.log_format == LogFormat::Json).then_some("--log-format=json"));
             // Outside the terminal's process group, Ctrl-C reaches only the launcher. And if the launcher is killed, the
             // system continues a node that was paused with SIGSTOP.

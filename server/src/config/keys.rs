@@ -107,6 +107,8 @@ keys! {
     "tls.tls12_cipher_suites" => tls.tls12_cipher_suites;
     "tls.crl_file" => tls.crl_file;
     "tls.self_signed" => tls.self_signed;
+    "access.insecure" => access.insecure;
+    "access.trust_same_host" => access.trust_same_host;
     "access.audit_file" => access.audit_file;
     "access.audit" => access.audit_scope;
     "access.token_ttl_ms" => access.token_ttl;

@@ -22,6 +22,7 @@ mod embedded;
 mod error;
 mod etcd;
 mod etcd_variables;
+mod exposure;
 mod keys;
 mod path;
 mod ports;
@@ -478,10 +479,14 @@ pub struct MonitoringConfig {
     pub otlp_sample_ratio: f64,
 }
 
-/// Settings for the audit log, authentication tokens and JWT authentication.
+/// Settings for who is served, the audit log, authentication tokens and JWT authentication.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct AccessConfig {
+    /// Whether clients and members on other hosts are served without TLS and without credentials.
+    pub insecure: bool,
+    /// Whether clients and members on the node's own host are served without TLS and without credentials.
+    pub trust_same_host: bool,
     /// The path of the audit log; unset: no audit log.
     pub audit_file: Option<PathBuf>,
     /// `audit`: which requests the audit log records.
@@ -504,6 +509,8 @@ pub struct AccessConfig {
 impl Default for AccessConfig {
     fn default() -> Self {
         Self {
+            insecure: false,
+            trust_same_host: true,
             audit_file: None,
             audit_scope: AuditScope::default(),
             token_ttl: Duration::ZERO,
@@ -692,7 +699,10 @@ impl RaftNodeConfig {
     fn with_environment(mut self) -> Result<Self, ConfigError> {
         for (name, value) in std::mem::take(&mut self.environment) {
             let key = name[ENVIRONMENT_PREFIX.len()..].replace("__", ".").to_lowercase();
-            self = self.with_setting(&name, &key, &value)?;
+            self = match name.as_str() {
+                exposure::INSECURE_VARIABLE => self.with_insecure_variable(&value)?,
+                _ => self.with_setting(&name, &key, &value)?,
+            };
             self.environment.push((name, value));
         }
         Ok(self)
@@ -777,5 +787,6 @@ impl RaftNodeConfig {
 
 /// Whether an environment variable of this name sets a key.
 fn is_key_variable(name: &str) -> bool {
-    name.get(..ENVIRONMENT_PREFIX.len()).is_some_and(|prefix| prefix.eq_ignore_ascii_case(ENVIRONMENT_PREFIX))
+    name == exposure::INSECURE_VARIABLE
+        || name.get(..ENVIRONMENT_PREFIX.len()).is_some_and(|prefix| prefix.eq_ignore_ascii_case(ENVIRONMENT_PREFIX))
 }

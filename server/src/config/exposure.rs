@@ -1,0 +1,22 @@
+//! The settings that decide whom a node serves without TLS and credentials.
+
+use d_engine_common::{text, variables};
+
+use super::{ConfigError, Place, RaftNodeConfig};
+
+/// Sets `access.insecure`. 0.8.0 rejects that key but ignores this variable, so it can be set before an upgrade.
+pub(super) const INSECURE_VARIABLE: &str = "D_ENGINE_INSECURE";
+
+impl RaftNodeConfig {
+    /// Applies the value of [`INSECURE_VARIABLE`]. An empty variable counts as unset.
+    pub(super) fn with_insecure_variable(self, value: &str) -> Result<Self, ConfigError> {
+        if text::trim(value).is_empty() {
+            return Ok(self);
+        }
+        let is_set = variables::parse_switch(value).map_err(|message| ConfigError::Malformed {
+            place: Place::Setting(INSECURE_VARIABLE.to_owned()),
+            message,
+        })?;
+        self.with_setting(INSECURE_VARIABLE, "access.insecure", &is_set.to_string())
+    }
+}
