@@ -20,4 +20,4 @@ patches:
         value: ""
       - op: replace
         path: /spec/template/spec/containers/0/env/1/value
-        value: default
+        value: ""

@@ -43,6 +43,11 @@ spec:
               value: "{{ .Values.endpoints }}"
             - name: D_ENGINE_LEAD_SCOPE
               value: "{{ .Values.scope }}"
+          # For a d-engine cluster: the client's variables, such as D_ENGINE_TLS_CA, and the files that they name.
+          envFrom:
+            - secretRef: { name: d-engine-lead-env, optional: true }
+          volumeMounts:
+            - { name: credentials, mountPath: /var/run/secrets/d-engine, readOnly: true }
           ports:
             - name: http
               containerPort: 8080
@@ -58,3 +63,6 @@ spec:
             readOnlyRootFilesystem: true
             capabilities:
               drop: ["ALL"]
+      volumes:
+        - name: credentials
+          secret: { secretName: d-engine-lead-files, optional: true }

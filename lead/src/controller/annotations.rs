@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use k8s_openapi::api::core::v1::Service;
 use kube::ResourceExt;
 
-use super::settings;
+use super::{companion, settings};
 
 /// The prefixes of the inherited annotations, each with its possible continuations.
 const INHERITED: [(&str, &[&str]); 25] = [
@@ -163,7 +163,7 @@ pub(crate) fn inherited(source: &Service) -> BTreeMap<String, String> {
 /// The names of the annotations that are not inherited, if the Service is a load balancer: an operator has to check
 /// whether its companion needs them.
 pub(crate) fn left_out(source: &Service) -> Vec<&str> {
-    let is_load_balancer = source.spec.as_ref().and_then(|spec| spec.type_.as_deref()) == Some("LoadBalancer");
+    let is_load_balancer = companion::type_of(source) == "LoadBalancer";
     let names = source.annotations().keys().map(String::as_str).filter(|_| is_load_balancer);
     let says_nothing = |name: &str| settings::READ.contains(&name) || name.starts_with("kubectl.kubernetes.io/");
     names.filter(|name| !is_inherited(name) && !says_nothing(name)).collect()

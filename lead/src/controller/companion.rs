@@ -19,6 +19,9 @@ pub(crate) const MANAGED_BY: &str = "app.kubernetes.io/managed-by";
 /// The name of the Service that something was made for.
 pub(crate) const SOURCE: &str = "zen-lead.io/source-service";
 
+/// The type of a Service that is reachable only within the Kubernetes cluster.
+const CLUSTER_IP: &str = "ClusterIP";
+
 const CURRENT_LEADER: &str = "zen-lead.io/current-leader";
 const POD_NAME: &str = "zen-lead.io/leader-pod-name";
 const POD_UID: &str = "zen-lead.io/leader-pod-uid";
@@ -65,10 +68,21 @@ pub(crate) fn owned_by(owner: &Service) -> OwnerReference {
 
 /// The desired companion, based on the existing one.
 pub(crate) fn desired(source: &Service, settings: &Settings, existing: Option<&Service>) -> Service {
-    let spec = source.spec.clone().unwrap_or_default();
+    let mut spec = source.spec.clone().unwrap_or_default();
     let mut companion = existing.cloned().unwrap_or_else(|| new(source, settings, &spec));
+    let mut inherited = annotations::inherited(source);
+    if !has_type_of_source(&companion, source, settings) {
+        // Kubernetes rejects a load balancer's fields on a ClusterIP, and one of its annotations too.
+        spec = ServiceSpec {
+            type_: Some(CLUSTER_IP.to_owned()),
+            ports: spec.ports,
+            ip_family_policy: spec.ip_family_policy,
+            ..ServiceSpec::default()
+        };
+        inherited.clear();
+    }
     // In the same write as the type, so that a load balancer never exists without its access rules.
-    inherit(&mut companion, source, settings);
+    inherit(&mut companion, inherited, settings);
     let now = companion.spec.get_or_insert_default();
     let ports = spec.ports.unwrap_or_default().into_iter().filter(|port| match &settings.ports {
         Some(names) => port.name.as_ref().is_some_and(|name| names.contains(name)),
@@ -79,7 +93,7 @@ pub(crate) fn desired(source: &Service, settings: &Settings, existing: Option<&S
     let node_port = |port: &ServicePort| {
         let same = old.iter().find(|old| (old.port, &old.protocol) == (port.port, &port.protocol));
         let is_wanted = port.node_port.is_some() || spec.allocate_load_balancer_node_ports != Some(false);
-        same.and_then(|old| old.node_port).filter(|_| is_wanted)
+        same.and_then(|old| old.node_port).filter(|_| is_wanted && spec.type_.as_deref() != Some(CLUSTER_IP))
     };
     now.ports = Some(ports.map(|port| ServicePort { node_port: node_port(&port), ..port }).collect());
     now.selector = None;
@@ -94,9 +108,21 @@ pub(crate) fn desired(source: &Service, settings: &Settings, existing: Option<&S
     companion
 }
 
+/// Whether the companion is to be exposed as its source is. That needs an annotation, because a label or an annotation
+/// that is not inherited may be what keeps the source's load balancer private. A companion that has the type without
+/// ever having had the annotation keeps it, because clients depend on its address.
+fn has_type_of_source(companion: &Service, source: &Service, settings: &Settings) -> bool {
+    let is_kept = || type_of(companion) == type_of(source) && !applied(companion).contains_key(settings::EXPOSE);
+    type_of(source) == CLUSTER_IP || settings.expose.unwrap_or_else(is_kept)
+}
+
+pub(crate) fn type_of(service: &Service) -> &str {
+    service.spec.as_ref().and_then(|spec| spec.type_.as_deref()).unwrap_or(CLUSTER_IP)
+}
+
 /// Adds, changes and removes inherited annotations. One that an operator has set only on the companion stays.
-fn inherit(companion: &mut Service, source: &Service, settings: &Settings) {
-    let (before, mut now) = (applied(companion), annotations::inherited(source));
+fn inherit(companion: &mut Service, mut now: BTreeMap<String, String>, settings: &Settings) {
+    let before = applied(companion);
     let annotations = companion.annotations_mut();
     // zen-lead copied the settings too.
     annotations.retain(|name, _| !before.contains_key(name) && !settings::READ.contains(&name.as_str()));

@@ -84,9 +84,9 @@ pub(crate) struct ReconcilerArguments {
     /// Watch only this namespace instead of all namespaces
     #[arg(long, env = "WATCH_NAMESPACE", value_name = "NAME")]
     namespace: Option<String>,
-    /// Unique name of this Kubernetes cluster, if several store their routing decisions in the same d-engine cluster
-    #[arg(long, env = "D_ENGINE_LEAD_SCOPE", value_name = "NAME", default_value = "default")]
-    scope: String,
+    /// Name of this Kubernetes cluster, unique among those that use the d-engine cluster; required with --endpoints
+    #[arg(long, env = "D_ENGINE_LEAD_SCOPE", value_name = "NAME")]
+    scope: Option<String>,
     /// Decisions are kept in d-engine if its nodes are named, and else in the Kubernetes API
     #[command(flatten)]
     engine: client::Arguments,
@@ -95,14 +95,26 @@ pub(crate) struct ReconcilerArguments {
 impl ReconcilerArguments {
     /// The Kubernetes API is found as kubectl does, or as a pod does.
     pub(crate) async fn reconciler(&self, wake: mpsc::Sender<ObjectRef<Service>>) -> Result<Reconciler, Failure> {
+        let scope = self.scope()?;
         let kubernetes = kube::Client::try_default().await?;
-        let engine = if self.engine.endpoints().is_empty() { None } else { Some(self.engine.client()?) };
+        let engine = scope.map(|_| self.engine.client()).transpose()?;
         let kube_api = KubeApi { client: kubernetes.clone(), metrics: Metrics::new() };
-        let store = match &engine {
-            Some(client) => Store::Engine { client: client.clone(), scope: self.scope.clone() },
+        let store = match engine.clone().zip(scope) {
+            Some((client, scope)) => Store::Engine { client, scope: scope.to_owned() },
             None => Store::Kubernetes(kube_api.clone()),
         };
         Ok(reconciler(kube_api, store, Sources { kubernetes, engine, wake }, RESYNC))
+    }
+
+    /// The scope of the decisions in d-engine; `None` without endpoints. There is no default, under which two
+    /// Kubernetes clusters would overwrite each other's decisions.
+    fn scope(&self) -> Result<Option<&str>, Failure> {
+        if self.engine.endpoints().is_empty() {
+            return Ok(None);
+        }
+        let missing = "d-engine endpoints are set, but no scope: set --scope or D_ENGINE_LEAD_SCOPE to a name that no \
+                       other Kubernetes cluster uses with this d-engine cluster";
+        Ok(Some(self.scope.as_deref().filter(|scope| !scope.trim().is_empty()).ok_or(missing)?))
     }
 
     /// The objects of the namespace that is followed, or of all.

@@ -21,7 +21,7 @@ use super::kube_api::KubeApi;
 use super::metrics::ServiceStats;
 use super::pods;
 use super::service_states::ServiceStates;
-use super::settings::{LeaderSource, Settings};
+use super::settings::{EXPOSE, LeaderSource, Settings};
 use super::slices::{self, ADDRESS_FAMILIES};
 use super::store::{Store, Stored};
 use crate::decision::{Claims, Observed, Phase, PodRef, Reason, Record, Step, decide};
@@ -184,11 +184,15 @@ fn refused(error: &Error) -> (&'static str, String) {
     (REJECTED_REASON, format!("the companion Service is unchanged: {}", crate::with_causes(error)))
 }
 
-/// The end of an event's text, which names the annotations that the companion's load balancer does not inherit.
-fn left_out(source: &Service) -> String {
+/// The end of an event's text: how to expose the companion, and the annotations that it does not inherit.
+fn left_out(source: &Service, companion: &Service) -> String {
+    let expose = match companion::type_of(source) {
+        same if same == companion::type_of(companion) => String::new(),
+        other => format!("; it is a ClusterIP until this Service has {EXPOSE}=true, which makes it a {other}"),
+    };
     match annotations::left_out(source).join(", ") {
-        names if names.is_empty() => names,
-        names => format!("; if its load balancer needs these annotations too, set them on it: {names}"),
+        names if names.is_empty() => expose,
+        names => format!("{expose}; if its load balancer needs these annotations too, set them on it: {names}"),
     }
 }
 
@@ -357,15 +361,16 @@ impl Reconciler {
         let desired = companion::desired(source, settings, Some(existing));
         if desired != *existing {
             let changed = self.kube_api.replace(source, &desired).await;
-            let type_of = |service: &Service| service.spec.as_ref().and_then(|spec| spec.type_.clone());
-            if changed.is_ok() && type_of(&desired) != type_of(existing) {
-                let text = format!("changed the type of the Service {}{}", existing.name_any(), left_out(source));
+            if changed.is_ok() && companion::type_of(&desired) != companion::type_of(existing) {
+                let text =
+                    format!("changed the type of the Service {}{}", existing.name_any(), left_out(source, &desired));
                 self.publish_event(source, EventType::Normal, "LeaderServiceChanged", text).await;
             }
             *existing = or_unchanged(changed, existing, warnings)?;
         }
         let class_of = |service: &Service| service.spec.as_ref().and_then(|spec| spec.load_balancer_class.clone());
-        if class_of(source).is_some() && class_of(source) != class_of(&desired) {
+        let is_exposed = companion::type_of(&desired) == companion::type_of(source);
+        if is_exposed && class_of(source).is_some() && class_of(source) != class_of(&desired) {
             let text = format!(
                 "the Service {} has another loadBalancerClass, which cannot be changed: delete it to have it recreated",
                 existing.name_any()
@@ -390,7 +395,7 @@ impl Reconciler {
             }
             created => created?,
         };
-        let text = format!("created the Service {}{}", settings.companion, left_out(source));
+        let text = format!("created the Service {}{}", settings.companion, left_out(source, &desired));
         self.publish_event(source, EventType::Normal, "LeaderServiceCreated", text).await;
         Ok(Some(made))
     }

@@ -21,9 +21,10 @@ const PORTS_MODE: &str = "zen-lead.io/ports-mode";
 const ELECTION: &str = "d-engine/election";
 const LEASE: &str = "d-engine/lease";
 const PROBE: &str = "d-engine/probe";
+pub(crate) const EXPOSE: &str = "d-engine/expose";
 
 /// All annotations that are read. A companion must not have them.
-pub(crate) const READ: [&str; 10] = [
+pub(crate) const READ: [&str; 11] = [
     ENABLED,
     LEADER_SERVICE_NAME,
     STICKY,
@@ -34,6 +35,7 @@ pub(crate) const READ: [&str; 10] = [
     ELECTION,
     LEASE,
     PROBE,
+    EXPOSE,
 ];
 
 /// How the traffic of a Service is routed.
@@ -47,6 +49,8 @@ pub(crate) struct Settings {
     pub(crate) leader_source: LeaderSource,
     /// The names of the ports that the companion has; `None`: all.
     pub(crate) ports: Option<Vec<String>>,
+    /// Whether the companion has the Service's type, and not `ClusterIP`; `None` if no annotation says.
+    pub(crate) expose: Option<bool>,
     /// The values to fall back on if an annotation becomes invalid.
     pub(crate) valid: BTreeMap<String, String>,
     /// Annotations that cannot be read, each with what is expected.
@@ -98,10 +102,11 @@ impl Settings {
             failover_delay: reader.read(FAILOVER_MIN_DELAY, duration, parse_duration).unwrap_or(default.failover_delay),
         };
         let (leader_source, ports) = (reader.leader_source(), reader.ports());
+        let expose = reader.read(EXPOSE, "true or false", boolean);
         let companion =
             given(service, LEADER_SERVICE_NAME).map_or_else(|| format!("{}-leader", service.name_any()), str::to_owned);
         let Reader { valid, problems, .. } = reader;
-        Some(Self { is_enabled, companion, policy, leader_source, ports, valid, problems })
+        Some(Self { is_enabled, companion, policy, leader_source, ports, expose, valid, problems })
     }
 }
 
@@ -229,6 +234,7 @@ mod tests {
             policy: Policy::default(),
             leader_source: LeaderSource::Pick,
             ports: None,
+            expose: None,
             problems: Vec::new(),
         };
         assert_eq!(plain, expected);

@@ -148,7 +148,7 @@ async fn a_companion_that_the_api_does_not_let_be_changed_goes_on_leading() {
     let _controller = stage.controller("c");
     stage.until_active("a").await;
     stage.fake.refuse("update", "services", StatusCode::FORBIDDEN, 1000);
-    let mut source = service(enabled());
+    let mut source = service(exposed());
     source["spec"]["type"] = json!("LoadBalancer");
     stage.fake.put("services", source);
     assert!(stage.event("LeaderServiceRefused").await.contains("told to refuse"));

@@ -66,7 +66,7 @@ async fn a_pod_is_chosen_once_it_was_ready_for_long_enough() {
 #[tokio::test]
 async fn node_ports_are_not_copied_and_an_unknown_port_does_not_affect_others() {
     let stage = Stage::new();
-    let mut source = service(enabled());
+    let mut source = service(exposed());
     source["spec"]["type"] = json!("NodePort");
     source["spec"]["ports"] = json!([
         {"name": "http", "port": 80, "targetPort": "web", "nodePort": 31000},
@@ -246,6 +246,7 @@ async fn a_companion_follows_the_access_rules_of_its_source() {
     stage.fake.put("services", edited);
 
     let mut source = service(json!({"zen-lead.io/enabled": "true", TYPE: "Internal", GLOBAL: "true", "unknown": "1"}));
+    source["metadata"]["annotations"]["d-engine/expose"] = json!("true");
     source["spec"]["type"] = json!("LoadBalancer");
     source["spec"]["allocateLoadBalancerNodePorts"] = json!(false);
     stage.fake.put("services", source.clone());
@@ -261,6 +262,61 @@ async fn a_companion_follows_the_access_rules_of_its_source() {
         assert_eq!(service["metadata"]["annotations"][TYPE], "Internal", "{service}");
         assert!(service["spec"]["ports"][0]["nodePort"].is_null(), "{service}");
     }
+}
+
+/// A label keeps this load balancer private, and the companion does not inherit labels.
+#[tokio::test]
+async fn a_companion_is_exposed_only_while_an_annotation_asks_for_it() {
+    const RANGES: &str = "service.beta.kubernetes.io/load-balancer-source-ranges";
+    let stage = Stage::new();
+    let annotate = |annotations: Value| {
+        let mut source = service(annotations);
+        source["metadata"]["labels"] = json!({"pool": "internal"});
+        source["metadata"]["annotations"][RANGES] = json!("10.0.0.0/8");
+        source["spec"]["type"] = json!("LoadBalancer");
+        source["spec"]["loadBalancerClass"] = json!("example.org/private");
+        source["spec"]["loadBalancerSourceRanges"] = json!(["10.0.0.0/8"]);
+        stage.fake.put("services", source);
+    };
+    let companion = || stage.fake.get("services", "x-leader");
+    let assert_internal = || {
+        let companion = companion();
+        let spec = &companion["spec"];
+        assert_eq!(spec["type"], "ClusterIP");
+        let rejected = [&spec["loadBalancerClass"], &spec["loadBalancerSourceRanges"], &spec["ports"][0]["nodePort"]];
+        assert!(rejected.iter().all(|field| field.is_null()), "{companion}");
+        assert!(companion["metadata"]["annotations"][RANGES].is_null(), "{companion}");
+    };
+    annotate(enabled());
+    let _controller = stage.controller("c");
+    assert!(stage.event("LeaderServiceCreated").await.contains("d-engine/expose=true"));
+    assert_internal();
+
+    annotate(exposed());
+    stage.fake.until("the companion is exposed", |_| companion()["spec"]["type"] == "LoadBalancer").await;
+    assert_eq!(companion()["spec"]["loadBalancerClass"], "example.org/private");
+    assert_eq!(companion()["metadata"]["annotations"][RANGES], "10.0.0.0/8");
+
+    annotate(enabled());
+    stage.fake.until("the companion is internal", |_| companion()["spec"]["type"] == "ClusterIP").await;
+    assert_internal();
+}
+
+#[test]
+fn an_existing_companion_keeps_its_type_while_its_source_has_it() {
+    let type_after = |annotations: Value, of_source: &str, of_companion: &str| {
+        let mut source = service(annotations);
+        source["spec"]["type"] = json!(of_source);
+        let source = serde_json::from_value(source).unwrap();
+        let existing = serde_json::from_value(json!({"spec": {"type": of_companion}})).unwrap();
+        let desired = companion::desired(&source, &Settings::of(&source, &[]).unwrap(), Some(&existing));
+        companion::type_of(&desired).to_owned()
+    };
+    assert_eq!(type_after(enabled(), "LoadBalancer", "LoadBalancer"), "LoadBalancer");
+    assert_eq!(type_after(enabled(), "ClusterIP", "LoadBalancer"), "ClusterIP");
+    assert_eq!(type_after(enabled(), "LoadBalancer", "NodePort"), "ClusterIP");
+    let hidden = json!({"zen-lead.io/enabled": "true", "d-engine/expose": "false"});
+    assert_eq!(type_after(hidden, "LoadBalancer", "LoadBalancer"), "ClusterIP");
 }
 
 #[tokio::test(start_paused = true)]

@@ -9,6 +9,18 @@ use super::*;
 use crate::{Cli, Command};
 
 #[test]
+fn endpoints_require_a_scope() {
+    let scope = |endpoints: &str, scope: &str| {
+        let cli = Cli::parse_from(["d-engine-lead", "controller", "--endpoints", endpoints, "--scope", scope]);
+        let Command::Controller(started) = cli.command else { panic!("it starts something else") };
+        started.reconciler_args.scope().map(|scope| scope.map(str::to_owned)).map_err(|error| error.to_string())
+    };
+    assert_eq!(scope("", ""), Ok(None));
+    assert_eq!(scope("db:9081", "east"), Ok(Some("east".to_owned())));
+    assert!(scope("db:9081", "").unwrap_err().contains("--scope"));
+}
+
+#[test]
 fn the_deployment_is_probed_by_either_family_and_plan_finds_the_decisions_of_its_controller() {
     let deployment = include_str!("../../../../deploy/lead/templates/deployment.yaml");
     let deployment: Value = serde_saphyr::from_str(deployment).expect("a Deployment");

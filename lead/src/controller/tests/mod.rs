@@ -22,7 +22,7 @@ use super::kube_api::KubeApi;
 use super::metrics::Metrics;
 use super::store::Store;
 use super::store::memory::Memory;
-use super::{AppState, CLAIMS_MAX, RESYNC, Watched, api, lead, reconciler};
+use super::{AppState, CLAIMS_MAX, RESYNC, Settings, Watched, api, companion, lead, reconciler};
 
 /// A cluster with controllers.
 struct Stage {
@@ -119,6 +119,10 @@ impl Stage {
             assert!(active.len() <= 1, "{active:?} were active at once");
         }
     }
+}
+
+fn exposed() -> Value {
+    json!({"zen-lead.io/enabled": "true", "d-engine/expose": "true"})
 }
 
 fn enabled() -> Value {

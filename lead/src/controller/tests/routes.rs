@@ -168,7 +168,7 @@ async fn a_companion_has_a_load_balancer_of_its_own() {
         "service.beta.kubernetes.io/aws-load-balancer-scheme",
         "service.beta.kubernetes.io/azure-load-balancer-internal",
     ];
-    let mut source = service(enabled());
+    let mut source = service(exposed());
     source["spec"]["type"] = json!("LoadBalancer");
     for name in of_the_source.iter().chain(&shared) {
         source["metadata"]["annotations"][*name] = json!("value");
