@@ -55,7 +55,7 @@ pub(crate) async fn run(command: AuthCommand, args: &ClientArgs) -> Result<(), F
             if !args.speaks_tls() {
                 output::message(
                     "d-engine: without TLS, authentication only prevents accidents: passwords travel in clear text, \
-                     and any client that can reach the port can impersonate a member",
+                     and any client that the nodes serve can impersonate a member",
                 );
             }
             Ok(())

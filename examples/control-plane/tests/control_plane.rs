@@ -94,7 +94,7 @@ impl Agents {
             let own = if id == WITNESS { String::new() } else { format!("{}:5432", End::Node(id).address()) };
             let text = format!(
                 "[cluster]\nnode_id = {id}\napplication_address = \"{own}\"\ninitial_cluster = [{}]\n\
-                 db_root_dir = \"{}\"\n[network]\ncall_timeout_ms = 1000\n{LEASE}",
+                 db_root_dir = \"{}\"\n[access]\ninsecure = true\n[network]\ncall_timeout_ms = 1000\n{LEASE}",
                 members.join(", "),
                 directory.path().join(format!("engine{id}")).display(),
             );

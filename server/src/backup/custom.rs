@@ -22,7 +22,7 @@ use crate::consensus::{
 use crate::state_machine::{
     AppliedState, KV_STORE_NAME, StateMachine, StoreTime, are_state_machines_compatible, check_applied_state,
 };
-use crate::storage::layout::{LOG_DIRECTORY, SNAPSHOT_DIRECTORY, WorkingCopy};
+use crate::storage::layout::{LOG_DIRECTORY, SNAPSHOT_DIRECTORY, WorkingCopy, record_closed_by_default};
 use crate::storage::log_engine::{open_existing_log, open_log};
 use crate::storage::owner_file::SnapshotOwner;
 use crate::storage::{Durability, LogPosition, StorageEngine, lock_directory};
@@ -142,6 +142,7 @@ impl RestoreTarget<'_> {
                 open_log(Some(node.log_engine), &root.join(LOG_DIRECTORY))?.write(&operations, Durability::Fsync)?;
             }
         }
+        record_closed_by_default(root);
         sync_directory(root)?;
         // From here on the node may start.
         fs::remove_dir_all(&staging).map_err(io_error("remove", &staging))?;

@@ -8,6 +8,17 @@ use super::{ConfigError, Place, RaftNodeConfig};
 pub(super) const INSECURE_VARIABLE: &str = "D_ENGINE_INSECURE";
 
 impl RaftNodeConfig {
+    /// Warns of `access.insecure`.
+    pub(super) fn warn_if_insecure(&mut self) {
+        if self.access.insecure {
+            self.warnings.push(format!(
+                "{}: other hosts need no TLS and no credentials, unless the TLS settings or authentication require \
+                 them; docs/operating/tls.md shows how to secure the cluster",
+                self.origin("access.insecure")
+            ));
+        }
+    }
+
     /// Applies the value of [`INSECURE_VARIABLE`]. An empty variable counts as unset.
     pub(super) fn with_insecure_variable(self, value: &str) -> Result<Self, ConfigError> {
         if text::trim(value).is_empty() {

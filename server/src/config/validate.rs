@@ -34,6 +34,7 @@ pub(super) fn validate(config: &mut RaftNodeConfig) -> Result<(), ConfigError> {
     check_persistence(config)?;
     check_tls(config)?;
     super::ports::validate(config)?;
+    config.warn_if_insecure();
     check_jwt(config)?;
     check_tracing(config)?;
     check_bounds(config)?;
@@ -434,7 +435,7 @@ fn check_tls(config: &RaftNodeConfig) -> Result<(), ConfigError> {
 fn check_jwt(config: &mut RaftNodeConfig) -> Result<(), ConfigError> {
     let (audience, issuer) = (config.access.jwt_audience.clone(), config.access.jwt_issuer.clone());
     for (key, value, claim, risk_if_unset) in [
-        ("access.jwt_audience", audience, "aud", "a JWT that was issued for any other application is accepted"),
+        ("access.jwt_audience", audience, "aud", "every JWT that has an audience is rejected"),
         ("access.jwt_issuer", issuer, "iss", "a JWT from any issuer that shares a signing key is accepted"),
     ] {
         let remedy = format!("set it to the {claim} claim of the tokens for this cluster");

@@ -45,15 +45,15 @@ pub enum EngineError {
         "the membership change names no member: specify a member ID other than 0, or the peer address of a new node"
     )]
     NoMemberNamed,
-    /// The state of the cluster forbids a membership change, a leadership transfer, or a password hash that not every
-    /// member supports.
+    /// The state of the cluster forbids a membership change, a leadership transfer, the disabling of authentication, or
+    /// a password hash that not every member supports.
     #[error("{reason}")]
     MembersForbid {
         /// The precondition that is not met.
         reason: String,
     },
-    /// Permission is denied by `tls.access_file` (permissions by client certificate), or by the leader that the request
-    /// was forwarded to.
+    /// Permission is denied by `tls.access_file` (permissions by client certificate), by the rule for other hosts, or by
+    /// the leader that the request was forwarded to.
     #[error("{reason}")]
     Forbidden {
         /// The caller, the denied action, and the permission that would allow it.

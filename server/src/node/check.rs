@@ -16,7 +16,7 @@ use std::path::Path;
 use d_engine_common::text;
 use rustix::fs::{Access, AtFlags, CWD};
 
-use super::{NodeError, etcd_mode};
+use super::{NodeError, etcd_mode, exposure};
 use crate::backup::reject_unfinished_restore;
 use crate::config::RaftNodeConfig;
 use crate::consensus::StopRecord;
@@ -45,6 +45,7 @@ pub fn check(config: &RaftNodeConfig) -> Result<Vec<String>, NodeError> {
         let remedy = "name a directory that this user can write, or remove the setting";
         check_dir_writable(directory).map_err(|error| unwritable("cluster.log_dir", directory, &error, remedy))?;
     }
+    exposure::check_configuration(config, None)?;
     load_jwt_verifier(config)?;
     audit_file_is_writable(config)?;
     let root = &config.cluster.db_root_dir;
@@ -72,7 +73,7 @@ pub fn check(config: &RaftNodeConfig) -> Result<Vec<String>, NodeError> {
     ];
     let lists = main_addresses.into_iter().chain(config.extra_listen_address_lists());
     for (key, address) in lists.flat_map(|(key, addresses)| addresses.iter().map(move |address| (key, address))) {
-        // Names are not resolved: the check needs no network.
+        // A name may resolve differently on the node's own host.
         let Ok(address) = address.parse::<SocketAddr>() else { continue };
         let host = address.ip();
         // Port 0 tests the IP address without taking the port of a running node.

@@ -45,7 +45,7 @@ pub enum NodeError {
         /// The name of the task.
         what: &'static str,
     },
-    /// The configuration that was passed to a restore is invalid.
+    /// The configuration that was passed to a restore is invalid, or a node needs TLS or `access.insecure` to start.
     #[error(transparent)]
     Config(#[from] Box<ConfigError>),
 }

@@ -17,7 +17,7 @@ use crate::consensus::PeerServer;
 use crate::metrics::Metrics;
 use crate::monitoring::{self, MonitoredNode};
 use crate::services::{self, BoundPort, ServeError};
-use crate::tls::{NodeTls, Tls};
+use crate::tls::{Exposure, NodeTls, Tls};
 
 /// Serves some ports. Resolves with `Ok` after the node is asked to stop, and with an error as soon as one port fails.
 pub(super) type ServeFuture = BoxFuture<'static, Result<(), ServeError>>;
@@ -87,14 +87,15 @@ impl Ports {
     ) -> Option<ServeFuture> {
         // Returns `None` if no gRPC port was bound.
         self.address?;
-        let mut for_clients = with_tls(self.client, tls.clients.as_ref());
-        for_clients.extend(with_tls(self.plain, None));
+        let mut for_clients = with_tls(self.client, tls.clients.as_ref(), config);
+        for_clients.extend(with_tls(self.plain, None, config));
         let mut serving = Vec::new();
         let peers_have_own_ports = config.peer.is_separate();
         // `shared_peers` is the peer service, if it shares the client ports.
         let shared_peers = match peers_have_own_ports {
             true => {
-                let (ports, stop_requested) = (with_tls(self.peer, tls.peers.as_ref()), stop_signal(stop_flag.clone()));
+                let (ports, stop_requested) =
+                    (with_tls(self.peer, tls.peers.as_ref(), config), stop_signal(stop_flag.clone()));
                 serving
                     .push(services::serve_peers(ports, peer_service, config, metrics.clone(), stop_requested).boxed());
                 None
@@ -132,8 +133,9 @@ async fn bind_all(listeners: &mut Vec<TcpListener>, addresses: &[String]) -> Res
 }
 
 /// Pairs each listener with the TLS configuration; `None` means plain text.
-fn with_tls(listeners: Vec<TcpListener>, tls: Option<&Arc<Tls>>) -> Vec<BoundPort> {
-    listeners.into_iter().map(|listener| BoundPort { listener, tls: tls.cloned() }).collect()
+fn with_tls(listeners: Vec<TcpListener>, tls: Option<&Arc<Tls>>, config: &RaftNodeConfig) -> Vec<BoundPort> {
+    let exposure = Exposure::of(config);
+    listeners.into_iter().map(|listener| BoundPort { listener, tls: tls.cloned(), exposure }).collect()
 }
 
 /// Joins the futures into one, which holds `shutdown_guard` until it ends; `None` if there are no futures.

@@ -178,7 +178,14 @@ mod tests {
 
     fn connection(host: u32) -> ConnectionInfo {
         let address = Some((std::net::Ipv4Addr::from(0x7f00_0000 + host), 1).into());
-        ConnectionInfo { address, uses_tls: false, identity: None, has_peer_request: None, traffic: Arc::default() }
+        ConnectionInfo {
+            address,
+            uses_tls: false,
+            clearance: crate::tls::Clearance::Cleared,
+            identity: None,
+            has_peer_request: None,
+            traffic: Arc::default(),
+        }
     }
 
     #[tokio::test]

@@ -355,6 +355,7 @@ mod tests {
         let connect = || ConnectionInfo {
             address: None,
             uses_tls: false,
+            clearance: crate::tls::Clearance::Cleared,
             identity: None,
             has_peer_request: None,
             traffic: Arc::default(),

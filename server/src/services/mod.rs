@@ -11,6 +11,7 @@
 //! small_buffers      shrinks the buffers of mostly idle streams
 //! throttle           paces the start of requests, so that they cannot fill the runtime's task queue
 //! decoding           bounds the memory for decoding a request; `compression` supports gzip
+//! other_hosts        rejects other hosts that lack TLS or a peer certificate
 //! authenticator      identifies the caller by its certificate and its token
 //! observe, slow      spans and metrics, labelled with the names in `methods`; the slow-request log
 //! deadline, error    the deadline of a request; converts errors into gRPC statuses
@@ -46,6 +47,7 @@ pub mod instruction_guard;
 mod listener;
 mod methods;
 mod observe;
+mod other_hosts;
 mod pipeline;
 mod reflection;
 mod server;

@@ -22,6 +22,8 @@ mod working_copy;
 use std::path::Path;
 use std::{fs, io};
 
+use super::durable_file;
+use super::owner_file::OWNER_FILE;
 pub(crate) use nesting::effective_data_directory;
 pub(crate) use working_copy::WorkingCopy;
 
@@ -80,6 +82,24 @@ pub(crate) const CLUSTER_REPLACED_FILE: &str = "CLUSTER_REPLACED";
 /// Such a restore sets the Raft term to that time. So a candidate whose log ends in a lower term may be left over from
 /// an earlier restore, and this member can deny that candidate its vote.
 pub(crate) const RESTORED_AT_FILE: &str = "RESTORED_AT";
+
+/// The empty file that says that a release after 0.8.0 has used this directory. Up to 0.8.0, a node served every host
+/// by default.
+const CLOSED_BY_DEFAULT_FILE: &str = "CLOSED_BY_DEFAULT";
+
+/// Whether only nodes that served every host by default have run on this directory. A restored key-value store has no
+/// owner file until its first start.
+pub(crate) fn was_open_by_default(directory: &Path) -> bool {
+    directory.join(SNAPSHOT_DIRECTORY).join(OWNER_FILE).exists() && !directory.join(CLOSED_BY_DEFAULT_FILE).exists()
+}
+
+/// Makes [`was_open_by_default`] false. A failure is ignored, because a node must be able to start on a full disk.
+pub(crate) fn record_closed_by_default(directory: &Path) {
+    let file = directory.join(CLOSED_BY_DEFAULT_FILE);
+    if !file.exists() {
+        let _ = durable_file::overwrite(&file, "");
+    }
+}
 
 /// Whether a node has started on this data directory, or a backup was restored into it.
 #[must_use]

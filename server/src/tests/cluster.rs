@@ -89,7 +89,7 @@ pub(crate) async fn listen() -> TcpListener {
 
 /// The ports of a node that listens only here, without TLS.
 pub(crate) fn plain_port(listener: TcpListener) -> Vec<BoundPort> {
-    vec![BoundPort { listener, tls: None }]
+    vec![BoundPort { listener, tls: None, exposure: crate::tls::Exposure::SameHost }]
 }
 
 /// The voter that listens on this port.
@@ -118,6 +118,7 @@ pub(crate) fn consensus_config(
         snapshot_directory: directory.join("snapshots"),
         snapshot_policy: SnapshotPolicy::OFF,
         self_replacement: false,
+        peer_exposure: crate::tls::Exposure::of_peers(config),
         leader_timeout: config.raft.timings().leader_timeout_min(),
         file_io_gate: FileIoGate::default(),
     }

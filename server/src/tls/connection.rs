@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
 use tokio::sync::Semaphore;
 
+use super::exposure::Clearance;
 use super::identity::CertificateIdentity;
 
 /// Describes a connection and its remote end. Every request on the connection has it as an extension.
@@ -16,6 +17,8 @@ pub(crate) struct ConnectionInfo {
     pub(crate) address: Option<SocketAddr>,
     /// Whether the connection uses TLS.
     pub(crate) uses_tls: bool,
+    /// What the connection lacks under the rule for other hosts.
+    pub(crate) clearance: Clearance,
     /// The identity in the client's certificate. `None` without TLS, or without a certificate.
     pub(crate) identity: Option<Arc<CertificateIdentity>>,
     /// A few slots above the connection limit are reserved for peers. For a connection in such a slot, this says

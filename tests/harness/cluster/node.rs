@@ -243,6 +243,10 @@ impl Node {
             bound_to_this_thread(&program)
         };
         command.args(["server", "--config"]).arg(self.config()).env("RUST_BACKTRACE", "1");
+        if self.in_namespace {
+            // Each node is a host of its own. Unlike the flag, the variable also suits other programs and releases.
+            command.env("D_ENGINE_INSECURE", "true");
+        }
         command.envs(self.environment.iter().map(|(name, value)| (name, value)));
         if self.faulty {
             let (process, orders, output) = Process::start_to_talk_to(command, &self.log());

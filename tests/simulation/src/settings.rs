@@ -147,6 +147,8 @@ impl Settings {
         config.cluster.node_id = id;
         config.access.token_ttl = self.token_ttl;
         config.cluster.listen_address = Some(format!("0.0.0.0:{PORT}"));
+        // Every node has a host of its own, and TLS is not simulated.
+        config.access.insecure = true;
         config.cluster.advertise_address = Some(placement.client_address.clone());
         let is_joining = |member| match placement.joining {
             Joining::NoMember => false,

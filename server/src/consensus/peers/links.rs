@@ -33,7 +33,7 @@ use crate::consensus::election::TIMEOUT_GROWTH_MAX;
 use crate::limits::{
     CONNECTION_WINDOW_BYTES, PEER_MESSAGE_BYTES_MAX, STREAM_WINDOW_BYTES, transfer_time_on_slowest_link,
 };
-use crate::tls::Tls;
+use crate::tls::{Exposure, HostDenial, Tls};
 
 /// Flow-control window for the responses of one stream. Responses to forwarded requests can be large.
 const RESPONSE_WINDOW_BYTES: u32 = 8 << 20;
@@ -172,6 +172,8 @@ pub(crate) struct Links {
     peer_count: AtomicUsize,
     /// Decides which addresses this node may connect to. `None`: all addresses.
     addresses: Option<Arc<Addresses>>,
+    /// The hosts that this node may connect to.
+    exposure: Exposure,
 }
 
 impl Links {
@@ -184,12 +186,19 @@ impl Links {
             shortest_timeout: base_timeout,
             peer_count: AtomicUsize::new(0),
             addresses: None,
+            exposure: Exposure::AllHosts,
         }
     }
 
     /// Raises the request timeout above `leader_timeout`: see [`TIMEOUT_MARGIN`].
     pub(crate) fn with_timeout_above(self, leader_timeout: Duration) -> Self {
         Self { shortest_timeout: self.base_timeout.max(leader_timeout + TIMEOUT_MARGIN), ..self }
+    }
+
+    /// Fails connections to hosts that `exposure` does not cover. Otherwise a leader without TLS would send all data to
+    /// a member that an operator adds on another host.
+    pub(crate) fn restricted_to_hosts(self, exposure: Exposure) -> Self {
+        Self { exposure, ..self }
     }
 
     pub(super) fn restricted_to_allowed_addresses(self, addresses: Arc<Addresses>) -> Self {
@@ -351,6 +360,7 @@ impl Links {
             dialer: dialer.clone(),
             pinned: Arc::clone(&pinned),
             tls: self.tls.clone(),
+            exposure: self.exposure,
             timeout,
             last_dial: Arc::clone(&last_dial),
         };
@@ -403,6 +413,7 @@ struct Connector {
     dialer: Dialer,
     pinned: PinnedAddress,
     tls: Option<Arc<Tls>>,
+    exposure: Exposure,
     timeout: Duration,
     last_dial: Arc<Mutex<Option<LastDial>>>,
 }
@@ -410,6 +421,9 @@ struct Connector {
 impl Connector {
     async fn dial(&self) -> io::Result<TcpStream> {
         let Dialed { stream, is_unconfirmed } = self.connect().await?;
+        if !self.exposure.covers(&stream) {
+            return Err(io::Error::other(HostDenial::UnverifiedPeer.to_string()));
+        }
         // If this fails, the longer timeouts of requests and pings apply.
         let _ = require_progress(&stream, UNACKNOWLEDGED_TIMEOUT_FACTOR * self.timeout);
         let endpoints = Endpoints { remote: stream.peer_addr()?, local: stream.local_addr()?.ip() };

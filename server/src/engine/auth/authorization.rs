@@ -12,7 +12,8 @@
 //! There are two sources of permissions: `tls.access_file` (the *access file*), which grants them to names in client
 //! certificates, and the roles of a user. A request is allowed if either source allows all of it. Terms used below:
 //!
-//! - `AccessMode::Off`: authentication is disabled, and only the access file applies.
+//! - `AccessMode::Off`: authentication is disabled, and only the access file applies. A caller on another host is
+//!   denied unless it has a certificate or the node is insecure.
 //! - `AccessMode::Rehearsal`: a dry run. A request that the roles would deny is counted and logged, but allowed.
 //! - `store.auth_store()`: the replicated table of users and roles, with the authentication mode (`AccessMode`).
 //! - `Principal`: a request's *author*, which the `authorize_*` methods return and a command carries in the log. It is
@@ -44,7 +45,7 @@ use crate::state_machine::kv::{
     AccessesKeys, Denied, KeyAccess, KeyOrRange, KeyPermission, KvError, Principal, RequiredPermission, Store,
     key_accesses_of,
 };
-use crate::tls::{AccessFilePermissions, PermissionDenied};
+use crate::tls::{AccessFilePermissions, HostDenial, PermissionDenied};
 
 impl From<PermissionDenied> for EngineError {
     fn from(PermissionDenied(reason): PermissionDenied) -> Self {
@@ -75,6 +76,29 @@ impl Engine {
         self.caller.as_ref().is_some_and(|caller| caller.file_permissions.is_some())
     }
 
+    /// Whether the caller may be denied even while authentication is disabled.
+    fn is_restricted_without_auth(&self) -> bool {
+        self.caller.as_ref().is_some_and(|caller| caller.needs_user || caller.file_permissions.is_some())
+    }
+
+    /// Rejects the disabling of authentication if the caller could send no further request afterwards.
+    pub(super) async fn check_caller_outlasts_auth(&self, deadline: Deadline) -> Result<(), EngineError> {
+        let Some(caller) = &self.caller else { return Ok(()) };
+        let is_unlisted = |file: &AccessFilePermissions| !file.allows(RequiredPermission::Authenticated);
+        let remedy = if caller.file_permissions.as_ref().is_some_and(is_unlisted) {
+            "tls.access_file does not list it; send the request with a certificate that has `admin = true` there, or \
+             with a member's certificate"
+        } else if caller.needs_user {
+            "it is on another host and has no certificate; send the request with a client certificate, or restart the \
+             nodes with --insecure first"
+        } else {
+            return Ok(());
+        };
+        self.authorize_admin_linearizably(deadline).await?;
+        let reason = format!("disabling authentication would lock this client out, because {remedy}");
+        Err(EngineError::MembersForbid { reason })
+    }
+
     /// Authorizes the caller under the current authentication mode, and returns the request's author. `by_file` and
     /// `by_user` check whether the access file, or a user's roles, allow the whole operation.
     fn authorize(
@@ -102,6 +126,12 @@ impl Engine {
             return Ok(if mode == AccessMode::Off { Principal::ANONYMOUS } else { Principal::TRUSTED });
         };
         let file_decision = caller.file_permissions.as_ref().map(by_file);
+        if mode == AccessMode::Off && caller.needs_user {
+            // A member that has not joined does not know yet whether authentication is enabled.
+            self.check_has_joined(store)?;
+            HostDenial::Anonymous.log(caller.address());
+            return Err(EngineError::Forbidden { reason: HostDenial::Anonymous.to_string() });
+        }
         if mode == AccessMode::Off {
             return file_decision.unwrap_or(Ok(())).map(|()| Principal::ANONYMOUS).map_err(EngineError::from);
         }
@@ -141,7 +171,8 @@ impl Engine {
         store: &Store,
         operation: &dyn AccessesKeys,
     ) -> Result<Principal, EngineError> {
-        if store.auth_store().mode() == AccessMode::Off && !self.has_access_file() && self.has_joined(store) {
+        if store.auth_store().mode() == AccessMode::Off && !self.is_restricted_without_auth() && self.has_joined(store)
+        {
             return Ok(Principal::ANONYMOUS);
         }
         self.authorize_key_access_by_rules(store, operation)
@@ -179,7 +210,7 @@ impl Engine {
     /// Checks only that this member can authenticate the caller, or does not need to. Permissions are checked later.
     pub(crate) fn check_credentials(&self) -> Result<(), EngineError> {
         // `checks_permissions` is true while authentication is enabled or in a dry run.
-        if !self.inner.kv.checks_permissions() && !self.has_access_file() {
+        if !self.inner.kv.checks_permissions() && !self.is_restricted_without_auth() {
             return Ok(());
         }
         self.inner.kv.with_store(|store| {
@@ -213,11 +244,9 @@ impl Engine {
     /// a member without a quorum.
     pub(crate) fn authorize_any_user(&self) -> Result<(), EngineError> {
         let is_off = self.inner.kv.with_store(|store| store.auth_store().mode() == AccessMode::Off);
-        if is_off || self.has_valid_provisional_token() {
-            Ok(())
-        } else {
-            self.authorize_diagnostics(RequiredPermission::Authenticated)
-        }
+        let needs_user = self.caller.as_ref().is_some_and(|caller| caller.needs_user);
+        let is_served = if is_off { !needs_user } else { self.has_valid_provisional_token() };
+        if is_served { Ok(()) } else { self.authorize_diagnostics(RequiredPermission::Authenticated) }
     }
 
     /// Authorizes a request for the status, the members or the metrics. These explain why a member has not joined, so
@@ -237,7 +266,7 @@ impl Engine {
     /// author in the command. A provisional token is enough, since the author is checked again when the command is
     /// applied.
     pub(in crate::engine) fn authorize_command(&self, proposal: &mut v1::Command) -> Result<(), EngineError> {
-        if self.inner.kv.checks_permissions() || self.has_access_file() {
+        if self.inner.kv.checks_permissions() || self.is_restricted_without_auth() {
             self.inner.kv.with_store(|store| {
                 if let Some(command) = &proposal.command {
                     proposal.author = self.author_of(store, command)?.0;

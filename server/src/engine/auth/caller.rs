@@ -16,13 +16,15 @@ use super::login::Token;
 use crate::consensus::ProposalFlow;
 use crate::engine::Engine;
 use crate::state_machine::kv::{AuthStore, Denied, Principal};
-use crate::tls::{AccessFilePermissions, CertificateIdentity, ConnectionInfo as Connection};
+use crate::tls::{AccessFilePermissions, CertificateIdentity, Clearance, ConnectionInfo as Connection};
 
 /// The client on whose behalf an [`Engine`] acts.
 pub(crate) struct Caller {
     /// The permissions that `tls.access_file` grants to the caller's certificate. `None`: there is no such file, or the
     /// caller is exempt from it, as is a connection without TLS under `tls.allow_plain`.
     pub(super) file_permissions: Option<AccessFilePermissions>,
+    /// Whether the caller is on another host and has no certificate, so it is denied while authentication is disabled.
+    pub(super) needs_user: bool,
     credentials: Credentials,
     /// The caller's certificate, even if it also has a token.
     pub(super) certificate: Option<Arc<CertificateIdentity>>,
@@ -75,13 +77,21 @@ impl Caller {
         // A caller with a peer certificate gets here only if it has sent a token or `MUST_LOG_IN`, so it acts as a
         // user. `tls.access_file` grants a peer certificate all permissions, which would override that user's roles.
         let granted_by_file = granted_by_file.filter(|_| !is_member);
-        Some(Arc::new(Self { file_permissions: granted_by_file, credentials, certificate: identity.cloned(), address }))
+        let needs_user = connection.is_some_and(|connection| connection.clearance != Clearance::Cleared);
+        Some(Arc::new(Self {
+            file_permissions: granted_by_file,
+            needs_user,
+            credentials,
+            certificate: identity.cloned(),
+            address,
+        }))
     }
 
     /// The caller of a forwarded request, whom another member has authenticated as `author`.
     pub(in crate::engine) fn forwarded(author: Principal) -> Arc<Self> {
         Arc::new(Self {
             file_permissions: None,
+            needs_user: false,
             credentials: Credentials::Forwarded { author },
             certificate: None,
             address: None,

@@ -7,6 +7,7 @@ use tonic::{Code, Status};
 
 use crate::engine::EngineError;
 use crate::state_machine::kv::{Denied, KvError};
+use crate::tls::SECURE_OR_INSECURE;
 
 /// Converts an engine error into etcd's status. The text also conveys the outcome: "request timed out" stands for a
 /// write that may have been applied, or that was applied but whose response failed.
@@ -17,6 +18,10 @@ pub(crate) fn to_status(error: EngineError) -> Status {
         EngineError::LoginFailed => return etcd_status(LOGIN_FAILED),
         // A client tried to authenticate while authentication is disabled.
         EngineError::UsersOff => return etcd_status(AUTH_NOT_ENABLED),
+        // etcd has no such denial, and its "permission denied" would hide the remedy.
+        EngineError::Forbidden { reason } if reason.ends_with(SECURE_OR_INSECURE) => {
+            return Status::permission_denied(reason);
+        }
         _ => {}
     }
     let detail = error.detail();

@@ -56,7 +56,7 @@ use crate::engine::{Deadline, Engine};
 use crate::limits::{LIST_ENTRIES_MAX, REQUEST_BYTES_MAX};
 use crate::metrics::Metrics;
 pub(super) use error::{to_status, too_many_entries_error};
-pub(super) use gateway::is_gateway_path;
+pub(super) use gateway::{error_response, is_gateway_path};
 
 /// The etcd version whose API is served. Clients use it to detect features.
 pub const VERSION: &str = crate::config::ETCD_VERSION;

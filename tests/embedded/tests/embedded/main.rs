@@ -13,6 +13,7 @@ mod list;
 #[cfg(target_os = "linux")]
 mod open_files;
 mod operations;
+mod other_hosts;
 mod ownership;
 mod parts;
 mod portable;

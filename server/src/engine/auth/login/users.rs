@@ -29,6 +29,13 @@ impl Engine {
         mut change: v1::AccessChange,
         deadline: Deadline,
     ) -> Result<v1::AccessChange, EngineError> {
+        if change.change == Some(Change::SetMode(v1::AccessMode::Off.into())) {
+            self.check_caller_outlasts_auth(deadline).await?;
+        }
+        if let Some(Change::SetPassword(v1::UserPassword { user, .. }) | Change::DeleteUser(user)) = &change.change {
+            // The leader could otherwise overwrite this change with the restored password.
+            self.wait_until_password_is_salted(user, deadline).await?;
+        }
         if let Some(Change::AddUser(user) | Change::SetPassword(user)) = &mut change.change
             && let Some(password) = &mut user.password
         {
@@ -43,11 +50,9 @@ impl Engine {
     }
 
     /// As [`password_from_bcrypt`](Self::password_from_bcrypt), but deterministic, so that members that are restored
-    /// separately from an etcd snapshot store the same password record. A user's token is derived from the bcrypt hash
-    /// and a salt. That salt is usually random, but here the caller supplies it as `token_salt`. Anyone who knows both
-    /// arguments can compute the token.
-    pub(crate) fn password_from_bcrypt_and_salt(hash: &str, token_salt: [u8; 16]) -> Result<v1::Password, EngineError> {
-        Ok(v1::Password { form: Some(Form::Stored(hash::from_bcrypt_and_salt(hash, token_salt)?)) })
+    /// separately from an etcd snapshot store the same record. Their first leader [completes it](super::restored).
+    pub(crate) fn restored_password_from_bcrypt(hash: &str) -> Result<v1::Password, EngineError> {
+        Ok(v1::Password { form: Some(Form::Stored(hash::unsalted_from_bcrypt(hash)?)) })
     }
 
     /// The hash to store, which is never a legacy one.

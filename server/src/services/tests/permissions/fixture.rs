@@ -320,8 +320,14 @@ impl Member {
         });
         // Without TLS, the access file does not apply.
         let (address, uses_tls) = (Some(SocketAddr::from((address, 1))), identity.is_some());
-        let connection =
-            ConnectionInfo { address, uses_tls, identity, has_peer_request: None, traffic: Arc::default() };
+        let connection = ConnectionInfo {
+            address,
+            uses_tls,
+            clearance: crate::tls::Clearance::Cleared,
+            identity,
+            has_peer_request: None,
+            traffic: Arc::default(),
+        };
         request.extensions_mut().insert(connection);
         let mut grpc = tonic::client::Grpc::new(if client.is_embedded { &self.in_process } else { &self.port }.clone());
         Ok(grpc.streaming(request, path.parse().unwrap(), EncodedCodec).await?.into_inner())

@@ -1,0 +1,123 @@
+//! Rejects a start that could not work under the rule for other hosts (see [`Exposure`]). An exit stops a rolling
+//! upgrade at its first node, where a node that runs and denies everything would let it take down the whole cluster.
+//!
+//! Every function here blocks.
+
+use std::net::{IpAddr, SocketAddr, ToSocketAddrs, UdpSocket};
+
+use d_engine_proto::v1::AccessMode;
+
+use super::NodeError;
+use crate::config::{ConfigError, RaftNodeConfig};
+use crate::consensus::{AddressBook, latest_membership};
+use crate::state_machine::StateMachine;
+use crate::state_machine::kv::KvStateMachine;
+use crate::storage::StorageEngine;
+use crate::storage::layout::{effective_data_directory, was_open_by_default};
+use crate::tls::{Exposure, SECURE_OR_INSECURE};
+
+/// Checks what the configuration decides. Opens no data.
+pub(super) fn check_configuration(config: &RaftNodeConfig, known: Option<&AddressBook>) -> Result<(), NodeError> {
+    if Exposure::of(config) == Exposure::NoHost && !config.tls.is_on() {
+        let problem = "this node trusts no host and has no TLS, so it could serve no client".to_owned();
+        return Err(rejection(config, "access.trust_same_host", problem));
+    }
+    let others = config.cluster.initial_cluster.iter().filter(|member| member.id != config.cluster.node_id);
+    check_members(config, others.map(|member| (member.id, member.address.as_str())), known)?;
+    if config.tls.is_on() { Ok(()) } else { reject_if_upgrade_denies_clients(config, "has no TLS") }
+}
+
+/// Checks what only the opened data tells: the members that the configuration does not list, and whether authentication
+/// is enabled. Writes nothing.
+pub(super) fn check_data(
+    config: &RaftNodeConfig,
+    log: &dyn StorageEngine,
+    machine: &dyn StateMachine,
+    kv: Option<&KvStateMachine>,
+) -> Result<(), NodeError> {
+    // With `auto_node_id`, the configured IDs say nothing about the stored ones.
+    if Exposure::of_peers(config) != Exposure::AllHosts && !config.cluster.auto_node_id {
+        let stored = latest_membership(log, &machine.applied())?;
+        let started = stored.members.iter().filter(|(_, (member, _))| member.has_started());
+        let members = started.map(|(id, (member, _))| (id.get(), member.peer_address.as_str()));
+        // The configuration has the current address of a member that has moved.
+        let is_listed = |id: u32| config.cluster.initial_cluster.iter().any(|member| member.id == id);
+        // A directory without this node is another node's, which consensus reports.
+        if stored.members.keys().any(|id| id.get() == config.cluster.node_id) {
+            check_members(config, members.filter(|(id, _)| !is_listed(*id)), None)?;
+        }
+    }
+    let has_no_users = kv.is_some_and(|kv| kv.with_store(|store| store.auth_store().mode() == AccessMode::Off));
+    if has_no_users && config.tls.client_ca_file.is_none() {
+        return reject_if_upgrade_denies_clients(config, "has neither tls.client_ca_file nor authentication");
+    }
+    Ok(())
+}
+
+/// Rejects members, given by ID and peer address, that this node may not connect to.
+fn check_members<'a>(
+    config: &RaftNodeConfig,
+    mut members: impl Iterator<Item = (u32, &'a str)>,
+    known: Option<&AddressBook>,
+) -> Result<(), NodeError> {
+    let own = config.cluster.initial_cluster.iter().find(|member| member.id == config.cluster.node_id);
+    let is_on_this_host = |address: &str| {
+        own.is_some_and(|own| host_of(&own.address) == host_of(address))
+            || known.and_then(|known| known.get(address)).is_some_and(|last| is_local(last.ip()))
+            || resolve(address).any(is_local)
+    };
+    let unreachable = match Exposure::of_peers(config) {
+        Exposure::AllHosts => None,
+        Exposure::SameHost => members.find(|(_, address)| !is_on_this_host(address)),
+        Exposure::NoHost => members.next(),
+    };
+    unreachable.map_or(Ok(()), |(id, address)| {
+        let problem = format!("member {id} at {address} counts as another host, and this node has no peer certificate");
+        Err(rejection(config, "cluster.initial_cluster", problem))
+    })
+}
+
+/// Rejects a node that can serve no other host because it `lacks` something, if it has served them before its upgrade.
+fn reject_if_upgrade_denies_clients(config: &RaftNodeConfig, lacks: &str) -> Result<(), NodeError> {
+    let advertised = config.cluster.advertise_address.as_deref().unwrap_or_default();
+    let is_loopback = |address: &str| resolve(address).next().is_some_and(|ip| ip.is_loopback());
+    let cluster = &config.cluster;
+    // Debian resolves a machine's own name to a loopback address, so only the listeners tell whom a name is for.
+    let is_name = advertised.parse::<SocketAddr>().is_err() && host_of(advertised) != "localhost";
+    let listeners = cluster.listen_address.iter().chain(&cluster.extra_listen_addresses);
+    let mut listeners = listeners.chain(&cluster.plain_listen_addresses);
+    let denies_its_clients = was_open_by_default(&effective_data_directory(&cluster.db_root_dir))
+        && match Exposure::of(config) {
+            Exposure::AllHosts => false,
+            Exposure::SameHost => (is_name || !is_loopback(advertised)) && listeners.any(|it| !is_loopback(it)),
+            Exposure::NoHost => true,
+        };
+    if !denies_its_clients {
+        return Ok(());
+    }
+    let problem = format!(
+        "this node has the data of 0.8.0 or an earlier release, advertises {advertised}, and {lacks}, so it would now \
+         deny all clients on other hosts"
+    );
+    Err(rejection(config, "cluster.advertise_address", problem))
+}
+
+fn rejection(config: &RaftNodeConfig, key: &'static str, problem: String) -> NodeError {
+    let remedy = format!("{SECURE_OR_INSECURE}; docs/operating/tls.md shows how to secure a running cluster");
+    Box::new(ConfigError::Invalid { place: config.location_of(key), key, problem, remedy }).into()
+}
+
+fn host_of(address: &str) -> &str {
+    address.rsplit_once(':').map_or(address, |(host, _)| host)
+}
+
+/// The IP addresses of a `host:port`; none if the lookup fails.
+fn resolve(address: &str) -> impl Iterator<Item = IpAddr> {
+    address.to_socket_addrs().into_iter().flatten().map(|address| address.ip().to_canonical())
+}
+
+/// Whether this host has the address. With `ip_nonlocal_bind` it seems to have all, and the node starts, but each
+/// connection is still checked.
+fn is_local(ip: IpAddr) -> bool {
+    ip.is_loopback() || UdpSocket::bind((ip, 0)).is_ok()
+}

@@ -1,0 +1,140 @@
+//! The rule for other hosts: a node serves them only over TLS, and only a caller with a certificate or a user.
+//!
+//! A connection is classified once, when it is accepted. `services` then rejects the requests of a connection that
+//! lacks TLS or a peer certificate, and `engine` those that lack a user, because authentication can be disabled while a
+//! stream is open. `node` rejects a start that could not work under the rule.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::{fmt, io};
+
+use d_engine_common::net::TcpStream;
+
+use crate::clock::unix_time;
+use crate::config::RaftNodeConfig;
+
+/// The two ways out of a denial.
+pub(crate) const SECURE_OR_INSECURE: &str = "secure the cluster with TLS and credentials, which `d-engine init` \
+     creates, or start every node with --insecure (access.insecure, D_ENGINE_INSECURE=true) to serve all hosts without \
+     them";
+
+/// Which hosts a node serves without TLS and credentials.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Exposure {
+    AllHosts,
+    SameHost,
+    NoHost,
+}
+
+/// What the requests of a connection still lack under the rule.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Clearance {
+    /// Nothing: the caller has a certificate, or its host is exempt. Permissions still apply.
+    Cleared,
+    /// The connection has TLS but no certificate, so it is served only while authentication is enabled or in a dry run.
+    NeedsUser,
+    /// Only health checks and logins are served.
+    NeedsTls,
+}
+
+/// Why the rule denies a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum HostDenial {
+    PlainText,
+    Anonymous,
+    UnverifiedPeer,
+}
+
+impl Exposure {
+    /// The exposure to clients.
+    pub(crate) fn of(config: &RaftNodeConfig) -> Self {
+        // The flags of `d-engine etcd` keep etcd's meaning.
+        if config.access.insecure || config.tls.is_on() && config.tls.allow_plain || config.etcd.mode.is_some() {
+            Self::AllHosts
+        } else if config.access.trust_same_host {
+            Self::SameHost
+        } else {
+            Self::NoHost
+        }
+    }
+
+    /// The hosts on which this node may have fellow members. With peer certificates, that is every host.
+    pub(crate) fn of_peers(config: &RaftNodeConfig) -> Self {
+        let verifies_peers = if config.peer.is_separate() { config.peer.ca_file.is_some() } else { config.tls.is_on() };
+        if verifies_peers { Self::AllHosts } else { Self::of(config) }
+    }
+
+    /// Whether the other end of a connection is exempt from the rule.
+    pub(crate) fn covers(self, connection: &TcpStream) -> bool {
+        match self {
+            Self::AllHosts => true,
+            Self::NoHost => false,
+            Self::SameHost => match (connection.local_addr(), connection.peer_addr()) {
+                (Ok(local), Ok(remote)) => is_same_host(local.ip(), remote),
+                _ => false,
+            },
+        }
+    }
+}
+
+/// Whether a connection between these addresses stays on this host.
+fn is_same_host(local: IpAddr, remote: SocketAddr) -> bool {
+    let ip = remote.ip().to_canonical();
+    // A connection to a secondary address of this host comes from its primary address.
+    let is_own_address = || source_address(remote).is_ok_and(|source| source.to_canonical() == ip);
+    ip.is_loopback() || ip == local.to_canonical() || is_own_address()
+}
+
+/// The IP address from which this host would connect to `remote`. Sends nothing. Binding an address would not prove
+/// that it is local: with `ip_nonlocal_bind`, every address can be bound.
+pub(crate) fn source_address(remote: SocketAddr) -> io::Result<IpAddr> {
+    let any: IpAddr = if remote.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+    let socket = UdpSocket::bind((any, 0))?;
+    socket.connect(remote)?;
+    Ok(socket.local_addr()?.ip())
+}
+
+impl HostDenial {
+    /// Logs the denial, unless one was logged in this second: any host can cause denials.
+    pub(crate) fn log(self, from: Option<IpAddr>) {
+        static LOGGED_AT: AtomicU64 = AtomicU64::new(0);
+        let now = unix_time().as_secs();
+        if LOGGED_AT.swap(now, Ordering::Relaxed) != now {
+            tracing::warn!(from = from.map(tracing::field::display), "denied a request: {self}");
+        }
+    }
+}
+
+impl fmt::Display for HostDenial {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let problem = match self {
+            Self::PlainText => "this node serves other hosts only over TLS",
+            Self::Anonymous => {
+                "this node serves other hosts only with a client certificate or a user, and authentication is disabled"
+            }
+            Self::UnverifiedPeer => "a member on another host needs a peer certificate",
+        };
+        write!(f, "{problem}: {SECURE_OR_INSECURE}")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn loopback_and_own_address_are_the_same_host() {
+        let is_same = |local: &str, remote: &str| is_same_host(local.parse().unwrap(), remote.parse().unwrap());
+        assert!(is_same("127.0.0.1", "127.0.0.2:1") && is_same("::1", "[::1]:1"));
+        assert!(is_same("::ffff:127.0.0.1", "[::ffff:127.0.0.1]:1") && is_same("192.0.2.1", "192.0.2.1:1"));
+    }
+
+    #[test]
+    fn allow_plain_counts_as_insecure_only_with_tls() {
+        let mut config = RaftNodeConfig::default();
+        config.tls.allow_plain = true;
+        assert_eq!([Exposure::of(&config), Exposure::of_peers(&config)], [Exposure::SameHost; 2]);
+        config.tls.enabled = Some(true);
+        assert_eq!(Exposure::of(&config), Exposure::AllHosts);
+    }
+}
