@@ -39,7 +39,7 @@ pub(crate) struct JwtVerifier {
     user_claim: String,
     /// The issuer (`iss`) that a token must have, if one is configured.
     issuer: Option<String>,
-    /// The audience (`aud`) that a token must have, if one is configured.
+    /// The audience (`aud`) that a token must have. `None`: it must have none.
     audience: Option<String>,
     /// Makes the node's shutdown wait while the key file is being read. `load` sets a placeholder, which the node
     /// replaces with its own `FileIoGate` when it begins to use this verifier.
@@ -101,10 +101,13 @@ impl JwtVerifier {
         {
             return Err(JwtRejection::Issuer { found: for_log(claims.get("iss")) });
         }
-        if let Some(audience) = &self.audience
-            && !has_audience(&claims, audience)
-        {
-            return Err(JwtRejection::Audience { found: for_log(claims.get("aud")) });
+        match (&self.audience, claims.get("aud")) {
+            (Some(audience), found) if !has_audience(&claims, audience) => {
+                return Err(JwtRejection::Audience { found: for_log(found) });
+            }
+            // RFC 7519, section 4.1.3: a token with an audience is only for the recipients that it names.
+            (None, found @ Some(_)) => return Err(JwtRejection::NoAudienceConfigured { found: for_log(found) }),
+            _ => {}
         }
         let user = claims.get(&self.user_claim).and_then(Value::as_str);
         Ok(VerifiedJwt {

@@ -12,6 +12,7 @@ use std::time::{Duration, SystemTime};
 
 use arc_swap::ArcSwap;
 use d_engine_common::text;
+use d_engine_common::tls::pem::{self, PemError};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
@@ -42,6 +43,8 @@ pub(crate) enum KeyFileError {
     TooLarge,
     #[error("contains no RSA, ECDSA or Ed25519 public key or certificate in PEM format")]
     NoKey,
+    #[error("is invalid: {0}")]
+    Invalid(#[from] PemError),
 }
 
 pub(super) struct KeyFile {
@@ -168,13 +171,8 @@ fn read_keys(path: &Path) -> Result<Keys, KeyFileError> {
     if bytes.len() as u64 > FILE_BYTES_MAX {
         return Err(KeyFileError::TooLarge);
     }
-    // Converts the file to UTF-8, whatever encoding an editor has saved it in.
-    let bytes = text::pem(bytes);
-    let text = String::from_utf8_lossy(&bytes);
-    let block_starts: Vec<usize> = text.match_indices("-----BEGIN ").map(|(at, _)| at).chain([text.len()]).collect();
-    // A key whose first line is commented out is meant to be removed.
-    let is_comment = |at: usize| text[..at].trim_end_matches([' ', '\t']).ends_with('#');
-    let blocks = block_starts.windows(2).filter(|block| !is_comment(block[0])).map(|block| &text[block[0]..block[1]]);
-    let keys: Keys = blocks.filter_map(PublicKey::from_pem).map(Arc::new).collect();
+    let blocks = pem::blocks(&bytes)?.into_iter().filter(|block| !block.belongs_to_private_key());
+    let keys = blocks.map(|block| PublicKey::from_pem(&block.text()).map(Arc::new).ok_or_else(|| block.unexpected()));
+    let keys: Keys = keys.collect::<Result<_, _>>()?;
     if keys.is_empty() { Err(KeyFileError::NoKey) } else { Ok(keys) }
 }

@@ -32,6 +32,10 @@ pub(in crate::engine) enum JwtRejection {
     Issuer { found: String },
     #[error("the token's audience (aud) is {found}, which does not include access.jwt_audience")]
     Audience { found: String },
+    #[error(
+        "the token's audience (aud) is {found}, but access.jwt_audience is not set: set it to this cluster's audience"
+    )]
+    NoAudienceConfigured { found: String },
     #[error("the token has no expiration time (exp)")]
     NoExpiry,
     #[error("the token's claim {claim} is not a non-negative number")]

@@ -30,12 +30,9 @@ static RING: CryptoProvider = CryptoProvider {
 pub(super) struct PublicKey(DecodingKey);
 
 impl PublicKey {
-    /// Reads one PEM block with a public key or a certificate. `None`: it has something else.
+    /// Reads one PEM block with a public key or a certificate. `None`: it has something else. The block must not be a
+    /// private key, which `from_rsa_pem` would take, and then verify nothing with it.
     pub(super) fn from_pem(block: &str) -> Option<Self> {
-        // `from_rsa_pem` would take a private key, too, and then verify nothing with it.
-        if block.contains("PRIVATE KEY-----") {
-            return None;
-        }
         let certificate_key = certificate_key(block);
         let block = certificate_key.as_deref().unwrap_or(block);
         let readers = [DecodingKey::from_rsa_pem, DecodingKey::from_ec_pem, DecodingKey::from_ed_pem];
@@ -47,7 +44,6 @@ impl PublicKey {
 /// algorithm identifier that it recognizes is the key's. If the CA signs with Ed25519, that identifier is the CA's
 /// signature algorithm instead.
 fn certificate_key(block: &str) -> Option<String> {
-    // Strict PEM parsers reject an indented block, which `jsonwebtoken` accepts.
     let (body, _) = block.strip_prefix("-----BEGIN CERTIFICATE-----")?.split_once("-----END")?;
     let der = BASE64_STANDARD.decode(body.split_whitespace().collect::<String>()).ok()?;
     let key = Certificate::from_der(&der).ok()?.tbs_certificate.subject_public_key_info.to_der().ok()?;

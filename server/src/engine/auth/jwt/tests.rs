@@ -179,7 +179,7 @@ fn audience_and_issuer_must_match_if_they_are_configured() {
     let signer = Signer::new("ES256");
     let (jwt_audience, jwt_issuer) = (Some("d-engine".to_owned()), Some("idp".to_owned()));
     let config = AccessConfig { jwt_audience, jwt_issuer, ..AccessConfig::default() };
-    let (strict, lenient) = (JwtVerifier::load(&signer.file(), &config).unwrap(), signer.jwt_verifier());
+    let strict = JwtVerifier::load(&signer.file(), &config).unwrap();
     let audience = |found: &str| Err(JwtRejection::Audience { found: found.to_owned() });
     let issuer = |found: &str| Err(JwtRejection::Issuer { found: found.to_owned() });
     for (mut claims, expected) in [
@@ -195,8 +195,18 @@ fn audience_and_issuer_must_match_if_they_are_configured() {
         claims = with(with(claims, "username", json!("app")), "exp", json!(NOW));
         let token = signer.sign("ES256", &claims);
         assert_eq!(check(&strict, &token), expected, "{claims}");
-        assert_eq!(check(&lenient, &token), Ok(()), "{claims}");
     }
+}
+
+#[test]
+fn a_token_with_an_audience_is_rejected_while_none_is_configured() {
+    let signer = Signer::new("ES256");
+    let check_with = |claim, value| check(&signer.jwt_verifier(), &signer.sign("ES256", &with(claims(), claim, value)));
+    for audience in [json!("wiki"), json!(["wiki"]), json!([]), json!(""), json!(7)] {
+        let found = audience.to_string();
+        assert_eq!(check_with("aud", audience), Err(JwtRejection::NoAudienceConfigured { found }));
+    }
+    assert_eq!(check_with("iss", json!("any")), Ok(()));
 }
 
 #[test]
@@ -209,12 +219,16 @@ fn keys_are_read_in_every_usual_form_but_a_private_key_is_not() {
         signer.openssl("req -x509 -key key -subj /CN=idp"),
         windows.encode_utf16().flat_map(u16::to_le_bytes).collect(),
         windows.into_bytes(),
+        (Signer::new("ES256").public().trim().to_owned() + &signer.public()).into_bytes(),
     ] {
         std::fs::write(signer.file(), contents).unwrap();
         assert_eq!(check(&signer.jwt_verifier(), &token), Ok(()));
     }
     let load = |path: &Path| JwtVerifier::load(path, &AccessConfig::default()).err().unwrap();
     assert!(matches!(load(&signer.0.path().join("key")), KeyFileError::NoKey));
+    let corrupt = "-----BEGIN PUBLIC KEY-----\nAQ==\n-----END PUBLIC KEY-----\n";
+    std::fs::write(signer.file(), signer.public() + corrupt).unwrap();
+    assert!(matches!(load(&signer.file()), KeyFileError::Invalid(_)));
     assert!(matches!(load(Path::new("/dev/zero")), KeyFileError::TooLarge));
 }
 
