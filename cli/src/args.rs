@@ -70,7 +70,7 @@ pub(crate) enum Command {
     /// Write the certificates and configuration files of a new, secure cluster
     #[command(long_about = crate::init::ABOUT)]
     Init(InitArgs),
-    /// Issue certificates for new members and applications, renew them, and show when they expire
+    /// Issue certificates for new members and applications, renew and revoke them, and show when they expire
     #[command(subcommand, after_help = EXIT_CODES)]
     Cert(CertCommand),
     /// Read, write, delete, copy, export and import keys
@@ -303,7 +303,8 @@ impl ClientArgs {
 
     /// Builds a client with the same credentials that connects only to `address`. Must be called within a runtime.
     pub(crate) fn client_of(&self, address: &str) -> Result<Client, Failure> {
-        Ok(self.configure(Client::builder().endpoints([address]).only_endpoints(true))?.build()?)
+        let scheme = if d_engine_client::allows_clear_text(&self.endpoints()) { "http://" } else { "" };
+        Ok(self.configure(Client::builder().endpoints([format!("{scheme}{address}")]).only_endpoints(true))?.build()?)
     }
 
     fn configure(&self, mut builder: ClientBuilder) -> Result<ClientBuilder, Failure> {

@@ -64,13 +64,13 @@ mod watch;
 
 pub use calls::WorkGuard;
 pub use client::{Client, ClientBuilder};
-#[doc(hidden)]
-pub use connection::InProcessNode;
 #[cfg(feature = "tls")]
 pub use connection::TlsOptions;
+#[doc(hidden)]
+pub use connection::{InProcessNode, allows_clear_text};
 #[cfg(feature = "tls")]
 #[doc(hidden)]
-pub use connection::open_channel;
+pub use connection::{open_channel, open_private_channel};
 pub use lease::{
     GrantLease, KeepAlive, KeepLease, LeaseGrantResponse, LeaseKeeper, LeasePages, LeaseRenewResponse,
     LeaseRevokeResponse, LeaseSummary, LeaseTimeToLive, LeaseTimeToLiveResponse, Leases, LeasesResponse, RenewLease,

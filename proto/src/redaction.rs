@@ -40,7 +40,7 @@ mod tests {
         for shown in [
             format!("{change:?}"),
             format!("{:?}", v1::LoginRequest { user: "app".to_owned(), password: secret() }),
-            format!("{:?}", v1::LoginResponse { header: None, token: secret() }),
+            format!("{:?}", v1::LoginResponse { token: secret(), ..Default::default() }),
             format!("{:?}", etcd::AuthenticateRequest { name: "app".to_owned(), password: secret() }),
             format!("{:?}", etcd::AuthenticateResponse { header: None, token: secret() }),
             format!("{:?}", etcd::AuthUserAddRequest { password: secret(), ..Default::default() }),

@@ -24,8 +24,8 @@ pub(super) struct Flag {
     pub(super) treatment: Treatment,
 }
 
-/// Names, separated by spaces. A `?` marks a boolean. `allow-tokens-without-ttl` is d-engine's own, and cancels a TTL for as
-/// long as the cluster has members whose tokens cannot expire.
+/// Names, separated by spaces. A `?` marks a boolean. `allow-tokens-without-ttl` is d-engine's own, and makes tokens
+/// never expire.
 const FLAGS: [(Treatment, &str); 4] = [
     (
         Translated,

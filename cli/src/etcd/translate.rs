@@ -456,11 +456,15 @@ impl<'a> Translation<'a> {
         if let Some(given) = token.filter(|given| !matches!(given.list().next(), Some("simple" | "jwt"))) {
             return Err(given.invalid("simple or jwt"));
         }
-        if let Some((given, key, time)) = super::tokens::lifetime(self.settings)? {
-            match self.settings.enabled("allow-tokens-without-ttl")? {
-                Some(off) => self.warnings.push(format!("{}: the TTL has no effect with {}", given.origin, off.origin)),
-                None => self.set(given.flag.name, key, milliseconds(time)),
+        // In etcd, a token that stays in use has no maximum age.
+        self.keys.push((DEFAULT.to_owned(), super::tokens::SINCE_LOGIN, 0.into()));
+        let (given, key, time) = super::tokens::lifetime(self.settings)?;
+        match (given, self.settings.enabled("allow-tokens-without-ttl")?) {
+            (given, None) => self.set(given.map_or("auth-token-ttl", |given| given.flag.name), key, milliseconds(time)),
+            (Some(given), Some(off)) => {
+                self.warnings.push(format!("{}: the TTL has no effect with {}", given.origin, off.origin));
             }
+            (None, Some(_)) => {}
         }
         match (option("pub-key"), token.filter(|_| option("ttl").is_none())) {
             (Some(file), _) => self.set("auth-token", "access.jwt_key_file", file),

@@ -42,7 +42,7 @@ pub(crate) struct ReadArgs {
 /// How to restore etcd's data.
 #[derive(Debug, Args)]
 pub(super) struct EtcdArgs {
-    /// For etcd's data: a secret that is the same on all members, and new for each restore
+    /// For etcd's data: a text that is the same on all members, and new for each restore
     #[arg(long, value_name = "TOKEN")]
     initial_cluster_token: Option<String>,
     /// Raise the revision by this number (d-engine's own format: by at least this) and compact the history

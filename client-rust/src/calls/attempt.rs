@@ -28,6 +28,11 @@ const CANCEL_TIMEOUT: Duration = Duration::from_millis(100);
 /// proxy that removes tokens.
 const REAUTH_RETRIES_MAX: u32 = 4;
 
+/// Fails if the request has a password that the connection may not carry.
+fn check_may_send(request: &impl Unary, connection: &Connection) -> Result<(), Failure> {
+    if request.has_password() { connection.channel.check_may_send_secrets() } else { Ok(()) }
+}
+
 impl Shared {
     /// Sends a request to one node, once, over the connection's pipeline if both sides support it. `now` is the start
     /// of the attempt. A request that the node must forward always uses the pipeline, because unary calls are not
@@ -50,6 +55,7 @@ impl Shared {
         let expiry = target.expiry(deadline);
         let submitted = match &target.route.connection {
             Some(connection) => {
+                check_may_send(request, connection)?;
                 Pipeline::submit(&self.network, address, Arc::clone(connection), operation(), now, expiry)
             }
             None => Err(SubmitError::Closed),
@@ -58,7 +64,7 @@ impl Shared {
             Ok(submitted) => Some(submitted),
             Err(SubmitError::Unary) => None,
             Err(SubmitError::Closed) => {
-                Box::pin(self.submit_on_new_connection(address, operation, deadline, now, expiry)).await?
+                Box::pin(self.submit_on_new_connection(address, request, operation, deadline, now, expiry)).await?
             }
         };
         let Some(mut submitted) = submitted else {
@@ -85,6 +91,7 @@ impl Shared {
     async fn submit_on_new_connection(
         self: &Arc<Self>,
         address: &Address,
+        request: &impl Unary,
         operation: impl Fn() -> Vec<u8>,
         deadline: &Deadline<'_>,
         now: Instant,
@@ -95,6 +102,7 @@ impl Shared {
         // ends at once, the node is at fault.
         for _ in 0..2 {
             let connection = self.connection(address, deadline, now).await?;
+            check_may_send(request, &connection)?;
             match Pipeline::submit(&self.network, address, connection, operation(), now, expiry) {
                 Ok(submitted) => return Ok(Some(submitted)),
                 Err(SubmitError::Unary) => return Ok(None),
@@ -183,6 +191,7 @@ impl Shared {
     ) -> Result<R::Reply, Failure> {
         let started = Instant::now();
         let connection = self.connection(&target.route.address, deadline, started).await?;
+        check_may_send(&request, &connection)?;
         let received_bytes = connection.received_bytes();
         let gate = Arc::new(Gate::default());
         let channel = GatedChannel { channel: connection.channel.clone(), gate: Arc::clone(&gate) };

@@ -29,6 +29,8 @@ pub(crate) struct Settings {
     pub(crate) bytes_in_flight_max: u32,
     pub(crate) security: Security,
     pub(crate) credentials: Credentials,
+    /// Whether an endpoint is written with `http://`, so that passwords and tokens may go to other hosts without TLS.
+    pub(crate) allows_clear_text: bool,
     pub(crate) observers: Observers,
 }
 

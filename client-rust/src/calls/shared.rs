@@ -109,6 +109,7 @@ impl Shared {
             claims: Claims::new(&tasks.closed),
             network: Arc::new(Network {
                 connections: Connections::new(connect_timeouts, security, login, tasks.clone(), on_discard)
+                    .with_clear_text(settings.allows_clear_text)
                     .with_in_process(settings.in_process.clone()),
                 watches: WatchLinks::default(),
                 refresh_requested: Notify::new(),
@@ -142,6 +143,10 @@ impl Shared {
         shared.network.tasks.spawn_until_closed(run_refresh_loop(CloseOnDrop(Arc::clone(&shared))));
         shared.network.tasks.spawn_until_closed(run_control_stream(Arc::clone(&shared)));
         shared.network.tasks.spawn_until_closed(sweep(Arc::clone(&shared)));
+        if shared.network.connections.can_log_in() {
+            let network = Arc::clone(&shared.network);
+            shared.network.tasks.spawn_until_closed(async move { network.connections.keep_token_fresh().await });
+        }
         shared
     }
 

@@ -15,7 +15,7 @@ use super::handle::Client;
 use crate::calls::{Settings, bounded};
 #[cfg(feature = "tls")]
 use crate::connection::TlsOptions;
-use crate::connection::{Address, ConnectTimeouts, Credentials, InProcessNode, Password, Security};
+use crate::connection::{Address, ConnectTimeouts, Credentials, InProcessNode, Password, Security, allows_clear_text};
 use crate::observe::{OBSERVERS_MAX, Observer, Observers};
 use crate::types::{Consistency, Error, ErrorKind};
 
@@ -105,6 +105,7 @@ impl ClientBuilder {
                 bytes_in_flight_max: BYTES_IN_FLIGHT_MAX,
                 security: Security::default(),
                 credentials: Credentials::default(),
+                allows_clear_text: false,
                 observers: Observers::default(),
             },
         }
@@ -112,7 +113,7 @@ impl ClientBuilder {
 
     /// Adds endpoints (`host:port`) for the initial connection. One reachable node is enough, because the client
     /// discovers the other members from it. An endpoint may start with `https://` if TLS options are set, and with
-    /// `http://` otherwise.
+    /// `http://` otherwise. If any starts with `http://`, the client sends passwords to every member in clear text.
     pub fn endpoints(mut self, endpoints: impl IntoIterator<Item = impl Into<String>>) -> Self {
         self.endpoints.extend(endpoints.into_iter().map(Into::into));
         self
@@ -254,7 +255,8 @@ impl ClientBuilder {
     }
 
     /// Authenticates as this user, with the [`password`](Self::password), once the cluster has authentication enabled.
-    /// Without TLS, the password travels in clear text.
+    /// The password goes to another host only over TLS, unless one of the [`endpoints`](Self::endpoints) starts with
+    /// `http://`. Otherwise a request that needs it fails with [`InvalidArgument`](crate::ErrorKind::InvalidArgument).
     ///
     /// If no password or password file is set, `name:password` gives both, as with etcdctl. Otherwise a colon is part
     /// of the name.
@@ -306,6 +308,7 @@ impl ClientBuilder {
         }
         self.check_observers().map_err(invalid)?;
         self.settings.only_endpoints = self.only_endpoints.unwrap_or_default();
+        self.settings.allows_clear_text = allows_clear_text(&self.endpoints);
         let mut seeds = Vec::with_capacity(self.endpoints.len());
         for endpoint in &self.endpoints {
             let seed = Address::parse(endpoint).map_err(invalid)?;

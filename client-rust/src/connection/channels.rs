@@ -29,6 +29,7 @@ use super::handshake::{ConnectTimeouts, race, timed_out};
 use super::in_process::InProcessNode;
 use super::login::{AuthChannel, Login};
 use super::pipeline::Pipeline;
+use super::privacy::Privacy;
 use super::tasks::Tasks;
 use super::transport::{Connector, ReceiveCounter};
 use super::{SUSPECT_AFTER, Security};
@@ -101,7 +102,7 @@ impl Connection {
     /// A connection to nowhere.
     #[cfg(test)]
     pub(crate) fn dangling() -> Arc<Self> {
-        let channel = AuthChannel::new(Endpoint::from_static("http://nowhere:1").connect_lazy());
+        let channel = AuthChannel::new(Endpoint::from_static("http://nowhere:1").connect_lazy(), false);
         Self::new((channel, ReceiveCounter::default(), Duration::ZERO), 0)
     }
 
@@ -157,6 +158,8 @@ pub(crate) struct Connections {
     security: Security,
     /// `None`: the client has no user.
     login: Option<Arc<Login>>,
+    /// Whether passwords and tokens may go to other hosts without TLS.
+    allows_clear_text: bool,
     /// If set, every connection leads to this node, and no socket is ever opened.
     in_process: Option<Arc<InProcessNode>>,
     tasks: Tasks,
@@ -183,12 +186,27 @@ impl Connections {
     ) -> Self {
         let (login, on_discard) = (login.map(Arc::new), Box::new(on_discard));
         let (slots, dialers) = (Mutex::default(), Mutex::default());
-        Self { timeouts, security, login, in_process: None, tasks, slots, dialers, on_discard }
+        Self {
+            timeouts,
+            security,
+            login,
+            allows_clear_text: false,
+            in_process: None,
+            tasks,
+            slots,
+            dialers,
+            on_discard,
+        }
     }
 
     /// Connects to the node in this process instead of the network, if there is one.
     pub(crate) fn with_in_process(self, in_process: Option<Arc<InProcessNode>>) -> Self {
         Self { in_process, ..self }
+    }
+
+    /// Sets whether passwords and tokens may go to other hosts without TLS.
+    pub(crate) fn with_clear_text(self, allows_clear_text: bool) -> Self {
+        Self { allows_clear_text, ..self }
     }
 
     /// The connection to `address`, if there is one.
@@ -274,7 +292,7 @@ impl Connections {
         let new_dialer = || Dialer::new(address.as_str(), None);
         let dialer = self.dialers.lock().entry(address.clone()).or_insert_with(new_dialer).clone();
         let (security, timeouts, tasks) = (self.security.clone(), self.timeouts, self.tasks.clone());
-        let (address, login) = (address.clone(), self.login.clone());
+        let (address, login, allows_clear_text) = (address.clone(), self.login.clone(), self.allows_clear_text);
         self.spawn(async move {
             // Not part of the connect timeout: each caller waits as long as its own deadline allows.
             dialer.resolve().await.map_err(|error| Failure::NotSent(Cause::of(&error)))?;
@@ -286,8 +304,8 @@ impl Connections {
                 .map_ok(move |opened| (opened, begun.elapsed()))
             });
 
-            let ((channel, receive_counter), handshake) = opened.await.map_err(Failure::NotSent)?;
-            let mut channel = AuthChannel::new(channel);
+            let ((channel, receive_counter, privacy), handshake) = opened.await.map_err(Failure::NotSent)?;
+            let mut channel = AuthChannel::new(channel, privacy.is_exposed() && !allows_clear_text);
             if let Some(login) = login {
                 channel = login.attach(channel).await?;
             }
@@ -326,6 +344,20 @@ impl Connections {
         // This also runs if another call has begun the login, because that call may not have reached this line yet.
         (self.on_discard)();
         connection.pipeline.drain();
+    }
+
+    /// Replaces the client's token before it expires, for as long as the client runs.
+    pub(crate) async fn keep_token_fresh(&self) {
+        let Some(login) = &self.login else { return };
+        let open_channels = || {
+            let slots = self.slots.lock();
+            let ready = slots.by_address.values().filter_map(|slot| match slot {
+                Slot::Ready(connection) => Some(connection.channel.clone()),
+                Slot::Connecting(..) => None,
+            });
+            ready.collect()
+        };
+        login.keep_token_fresh(open_channels).await;
     }
 
     /// Drops a broken connection; the next request makes a new one. The old one ends once its operations in flight have
@@ -381,7 +413,7 @@ pub(super) async fn open(
     timeout: Duration,
     is_accepted: Arc<AtomicBool>,
     adapt: impl FnOnce(Endpoint) -> Endpoint,
-) -> Result<(Channel, ReceiveCounter), Cause> {
+) -> Result<(Channel, ReceiveCounter, Privacy), Cause> {
     let scheme = if security.is_enabled() { "https" } else { "http" };
     let endpoint = Endpoint::from_shared(format!("{scheme}://{address}")).map_err(|error| Cause::of(&error))?;
     let endpoint = endpoint
@@ -399,12 +431,13 @@ pub(super) async fn open(
     let receive_counter = ReceiveCounter::default();
     let (connector, first_read_result) =
         Connector::new(dialer, security, timeout, receive_counter.clone(), is_accepted);
+    let privacy = connector.privacy.clone();
     let connecting = async {
         let channel = endpoint.connect_with_connector(connector).await.map_err(|error| Cause::of(&error))?;
         first_read_result
             .await
             .unwrap_or_else(|_| Err(Cause::text("the connection closed before the server responded")))?;
-        Ok((channel, receive_counter))
+        Ok((channel, receive_counter, privacy))
     };
     match tokio::time::timeout(timeout, connecting).await {
         Ok(connected) => connected,

@@ -4,6 +4,9 @@
 //! authentication is enabled: it handles the first login, newly enabled authentication and a changed password in the
 //! same way. It logs in at the node that rejected it, and the call is retried. A token may be rejected any number of
 //! times: only a failed login ends a call.
+//!
+//! A token that expires is replaced in the background, about halfway through its lifetime. A node checks the expiry only
+//! when a stream begins, so no stream is opened again for that, and a failover finds every client with a valid token.
 
 use std::ffi::OsString;
 use std::fmt;
@@ -14,7 +17,7 @@ use std::time::Duration;
 
 use d_engine_common::{secret, text, variables};
 use d_engine_proto::{DetailedStatus, ErrorCode, MUST_LOG_IN, WILL_LOG_IN, v1};
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, watch};
 use tokio::time::Instant;
 use tonic::client::Grpc;
 use tonic::codegen::Service;
@@ -25,6 +28,7 @@ use tonic::transport::Channel;
 use tonic_prost::ProstCodec;
 
 use super::in_process::{InProcessNode, NodeChannel};
+use super::privacy::withheld;
 use crate::protocol::{Cause, Failure, Unary as _, stream_failure};
 use crate::types::ErrorKind;
 
@@ -32,6 +36,9 @@ use crate::types::ErrorKind;
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// For how long a rejected password is not sent again. All calls during that time fail with the same rejection.
 const REJECTED_FOR: Duration = Duration::from_secs(3);
+/// The bounds of the pause after a failed attempt to replace a token early.
+const REFRESH_PAUSE_MIN: Duration = Duration::from_millis(100);
+const REFRESH_PAUSE_MAX: Duration = Duration::from_secs(60);
 /// Added to the error of a user whose name has a colon.
 const COLON_HINT: &str = " (name:password is split only if no separate password or password file is set)";
 
@@ -79,7 +86,7 @@ impl Credentials {
             (Some(user), Some(password)) => (user.clone(), password.clone()),
         };
         password.read()?;
-        let token = parking_lot::Mutex::new(no_token(&user));
+        let token = watch::Sender::new(Token::none(&user));
         Ok(Some(Login { user, password, token, state: Mutex::default() }))
     }
 }
@@ -134,10 +141,23 @@ impl fmt::Debug for Password {
 pub(crate) struct Login {
     user: String,
     password: Password,
-    /// [`no_token`] before the first login, and while authentication is disabled.
-    token: parking_lot::Mutex<HeaderValue>,
+    token: watch::Sender<Token>,
     /// Locked during a login: connections that are made meanwhile wait for it.
     state: Mutex<State>,
+}
+
+struct Token {
+    header: HeaderValue,
+    /// For how long every member accepts the token; `None` if it does not expire.
+    ttl: Option<Duration>,
+    is_provisional: bool,
+}
+
+impl Token {
+    /// What the client has before the first login, and while authentication is disabled.
+    fn none(user: &str) -> Self {
+        Self { header: no_token(user), ttl: None, is_provisional: false }
+    }
 }
 
 #[derive(Default)]
@@ -146,12 +166,17 @@ struct State {
     logins: u64,
     /// The last password that was rejected, with the rejection. The password is empty if it could not be read.
     rejected: Option<(String, Instant, Failure)>,
+    /// When a node last required a login over a connection that may not carry the password.
+    withheld_at: Option<Instant>,
 }
 
 impl Login {
     /// Makes the requests of a new channel carry the token. Fails while it is known that the password is rejected.
     pub(super) async fn attach(self: Arc<Self>, channel: AuthChannel) -> Result<AuthChannel, Failure> {
         let state = self.state.lock().await;
+        if channel.withholds_secrets && state.withheld_at.is_some_and(|at| at.elapsed() < REJECTED_FOR) {
+            return Err(withheld());
+        }
         if state.rejected.is_some() {
             state.check(&self.read_password().await?)?;
         }
@@ -162,14 +187,50 @@ impl Login {
     /// was opened.
     pub(super) async fn renew(&self, rejected: AuthChannel) -> Result<AuthChannel, Failure> {
         let mut state = self.state.lock().await;
+        rejected.check_may_send_secrets().inspect_err(|_| state.withheld_at = Some(Instant::now()))?;
         if rejected.logins == state.logins {
-            *self.token.lock() = self.new_token(rejected.channel.clone(), &mut state).await?;
-            *state = State { logins: state.logins + 1, rejected: None };
+            self.token.send_replace(self.new_token(rejected.channel.clone(), &mut state).await?);
+            (state.logins, state.rejected) = (state.logins + 1, None);
         }
         Ok(AuthChannel { logins: state.logins, ..rejected })
     }
 
-    async fn new_token(&self, channel: NodeChannel, state: &mut State) -> Result<HeaderValue, Failure> {
+    /// Replaces each token before it expires, over one of the client's `open_channels`. Never returns.
+    pub(super) async fn keep_token_fresh(&self, open_channels: impl Fn() -> Vec<AuthChannel>) {
+        let mut tokens = self.token.subscribe();
+        loop {
+            let ttl = tokens.borrow_and_update().ttl;
+            let refreshed = async {
+                let Some(ttl) = ttl else { return std::future::pending().await };
+                // Clients that have started together do not log in together.
+                tokio::time::sleep(ttl.mul_f64(0.4 + 0.2 * fastrand::f64())).await;
+                loop {
+                    if let Some(token) = self.try_refresh(open_channels()).await {
+                        return token;
+                    }
+                    tokio::time::sleep((ttl / 20).clamp(REFRESH_PAUSE_MIN, REFRESH_PAUSE_MAX)).await;
+                }
+            };
+            tokio::select! {
+                biased;
+                _ = tokens.changed() => {}
+                token = refreshed => drop(self.token.send_replace(token)),
+            }
+        }
+    }
+
+    /// Logs in while the current token still works. So no connection waits for this login, and no call learns of its
+    /// failure: it leaves [`State`] alone.
+    async fn try_refresh(&self, mut channels: Vec<AuthChannel>) -> Option<Token> {
+        channels.retain(|channel| !channel.withholds_secrets);
+        let channel = fastrand::choice(channels)?.channel;
+        let token = self.new_token(channel, &mut State::default()).await;
+        let token = token.inspect_err(|failure| tracing::debug!(cause = failure.message(), "cannot renew the token"));
+        // During an outage, a provisional token would not permit the eventual reads and watches that the current one does.
+        token.ok().filter(|token| !token.is_provisional)
+    }
+
+    async fn new_token(&self, channel: NodeChannel, state: &mut State) -> Result<Token, Failure> {
         let password = self.read_password().await.map_err(|unreadable| state.reject(String::new(), unreadable))?;
         state.check(&password)?;
         let response = tokio::time::timeout(LOGIN_TIMEOUT, request_token(channel, self.user.clone(), password.clone()));
@@ -179,7 +240,7 @@ impl Login {
         match answer.map_err(|status| (code_of(&status), status)) {
             Ok(token) => Ok(token),
             // Authentication was disabled in the meantime.
-            Err((Some(ErrorCode::FailedPrecondition), _)) => Ok(no_token(&self.user)),
+            Err((Some(ErrorCode::FailedPrecondition), _)) => Ok(Token::none(&self.user)),
             Err((Some(ErrorCode::Unauthenticated), _)) => {
                 let origin = match &self.password {
                     Password::Text(_) => "its password".to_owned(),
@@ -241,17 +302,18 @@ fn code_of(status: &tonic::Status) -> Option<ErrorCode> {
     DetailedStatus::from_status(status)?.code()
 }
 
-async fn request_token(channel: NodeChannel, user: String, password: String) -> Result<HeaderValue, tonic::Status> {
+async fn request_token(channel: NodeChannel, user: String, password: String) -> Result<Token, tonic::Status> {
     let mut grpc = Grpc::new(channel);
     grpc.ready().await.map_err(|error| tonic::Status::unavailable(Cause::of(&error).message))?;
     let mut request = tonic::Request::new(v1::LoginRequest { user, password });
     request.set_timeout(LOGIN_TIMEOUT);
     let path = PathAndQuery::from_static(v1::LoginRequest::PATH);
     let answer = grpc.unary(request, path, ProstCodec::<_, v1::LoginResponse>::default()).await?.into_inner();
-    let mut token = HeaderValue::try_from(answer.token).map_err(|error| tonic::Status::internal(error.to_string()))?;
+    let mut header = HeaderValue::try_from(answer.token).map_err(|error| tonic::Status::internal(error.to_string()))?;
     // Keeps the token out of `Debug`, and out of the tables with which HTTP/2 compresses headers.
-    token.set_sensitive(true);
-    Ok(token)
+    header.set_sensitive(true);
+    let ttl = (answer.ttl_ms > 0).then(|| Duration::from_millis(answer.ttl_ms));
+    Ok(Token { header, ttl, is_provisional: answer.provisional })
 }
 
 fn unauthenticated(message: String) -> Failure {
@@ -265,15 +327,22 @@ pub(crate) struct AuthChannel {
     login: Option<Arc<Login>>,
     /// How many logins had succeeded before the first request. A stream keeps the token with which it was opened.
     logins: u64,
+    /// Whether the channel [may not carry](super::privacy) a password or a token.
+    withholds_secrets: bool,
 }
 
 impl AuthChannel {
-    pub(super) fn new(channel: Channel) -> Self {
-        Self { channel: NodeChannel::Network(channel), login: None, logins: 0 }
+    pub(super) fn new(channel: Channel, withholds_secrets: bool) -> Self {
+        Self { channel: NodeChannel::Network(channel), login: None, logins: 0, withholds_secrets }
     }
 
     pub(super) fn in_process(node: Arc<InProcessNode>) -> Self {
-        Self { channel: NodeChannel::InProcess(node), login: None, logins: 0 }
+        Self { channel: NodeChannel::InProcess(node), login: None, logins: 0, withholds_secrets: false }
+    }
+
+    /// Fails if the channel may not carry a password.
+    pub(crate) fn check_may_send_secrets(&self) -> Result<(), Failure> {
+        if self.withholds_secrets { Err(withheld()) } else { Ok(()) }
     }
 
     pub(super) fn is_in_process(&self) -> bool {
@@ -292,7 +361,9 @@ impl Service<http::Request<tonic::body::Body>> for AuthChannel {
 
     fn call(&mut self, mut request: http::Request<tonic::body::Body>) -> Self::Future {
         if let Some(login) = &self.login {
-            request.headers_mut().insert(AUTHORIZATION, login.token.lock().clone());
+            let token =
+                if self.withholds_secrets { no_token(&login.user) } else { login.token.borrow().header.clone() };
+            request.headers_mut().insert(AUTHORIZATION, token);
         }
         Service::call(&mut self.channel, request)
     }

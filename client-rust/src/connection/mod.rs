@@ -17,13 +17,12 @@ mod no_tls;
 #[cfg(feature = "tls")]
 mod open_channel;
 mod pipeline;
+mod privacy;
 mod tasks;
 mod throughput;
 #[cfg(feature = "tls")]
 mod tls;
 mod transport;
-#[cfg(feature = "tls")]
-mod verifier;
 mod watches;
 
 use std::time::Duration;
@@ -41,8 +40,9 @@ pub(crate) use login::{AuthChannel, Credentials, Login, Password};
 #[cfg(not(feature = "tls"))]
 pub(crate) use no_tls::Security;
 #[cfg(feature = "tls")]
-pub use open_channel::open_channel;
+pub use open_channel::{open_channel, open_private_channel};
 pub(crate) use pipeline::{Expiry, OperationHandle, Pipeline, Reply, SubmitError};
+pub use privacy::allows_clear_text;
 pub(crate) use tasks::Tasks;
 #[cfg(feature = "tls")]
 pub(crate) use tls::Security;

@@ -8,8 +8,11 @@ use tonic::transport::Channel;
 
 use super::address::Address;
 use super::channels::open;
+use super::privacy::{Privacy, WITHHELD};
 use super::tls::{Security, TlsOptions};
 use crate::types::{Error, ErrorKind, Outcome};
+
+const OPERATION: &str = "connect";
 
 /// Connects to `host:port`, with TLS if `tls` has options. The channel reconnects when its connection ends. `timeout`
 /// begins after the DNS lookup, which takes as long as the system's resolver does.
@@ -18,7 +21,23 @@ use crate::types::{Error, ErrorKind, Outcome};
 /// `InvalidArgument` for a malformed address or unusable options, `Unavailable` if the name cannot be resolved or the
 /// server does not respond in time.
 pub async fn open_channel(endpoint: &str, tls: Option<TlsOptions>, timeout: Duration) -> Result<Channel, Error> {
-    const OPERATION: &str = "connect";
+    connect(endpoint, tls, timeout).await.map(|(channel, _)| channel)
+}
+
+/// As [`open_channel`], for a channel that carries a password.
+///
+/// # Errors
+/// Also `InvalidArgument` if the connection leads to another host without TLS.
+pub async fn open_private_channel(
+    endpoint: &str,
+    tls: Option<TlsOptions>,
+    timeout: Duration,
+) -> Result<Channel, Error> {
+    let (channel, privacy) = connect(endpoint, tls, timeout).await?;
+    if privacy.is_exposed() { Err(Error::invalid(OPERATION, format!("{endpoint}: {WITHHELD}"))) } else { Ok(channel) }
+}
+
+async fn connect(endpoint: &str, tls: Option<TlsOptions>, timeout: Duration) -> Result<(Channel, Privacy), Error> {
     // Servers written in Go close connections that are pinged more often than every five seconds, or while idle.
     const PING_INTERVAL: Duration = Duration::from_secs(12);
     let address = Address::parse(endpoint).map_err(|problem| Error::invalid(OPERATION, problem))?;
@@ -33,5 +52,6 @@ pub async fn open_channel(endpoint: &str, tls: Option<TlsOptions>, timeout: Dura
         endpoint.http2_keep_alive_interval(PING_INTERVAL).keep_alive_while_idle(false)
     })
     .await;
-    opened.map(|(channel, _)| channel).map_err(|cause| unavailable(dialer.dns_problem().unwrap_or(cause.message)))
+    let (channel, _, privacy) = opened.map_err(|cause| unavailable(dialer.dns_problem().unwrap_or(cause.message)))?;
+    Ok((channel, privacy))
 }

@@ -26,7 +26,8 @@ pub(crate) enum Failure {
     },
     /// A d-engine server answered with an error.
     ServerError(Box<DetailedStatus>),
-    /// The request was not sent, because the client's password was rejected or cannot be read.
+    /// The request was not sent, because the client's password was rejected or cannot be read, or because a password
+    /// may not be sent over this connection.
     LoginFailed(ErrorKind, String),
     /// A node of another cluster or restore epoch answered, so its answer must be ignored.
     WrongCluster(String),
@@ -48,11 +49,13 @@ pub(crate) struct Cause {
     pub(crate) message: String,
     /// Whether something other than a gRPC server has answered.
     pub(crate) is_wrong_port: bool,
+    /// Whether the server has found the client's certificate on a revocation list.
+    pub(crate) is_revoked: bool,
 }
 
 impl Cause {
     pub(crate) fn text(message: impl Into<String>) -> Self {
-        Self { message: message.into(), is_wrong_port: false }
+        Self { message: message.into(), is_wrong_port: false, is_revoked: false }
     }
 
     /// Something other than a gRPC server answers; `what` describes it.
@@ -61,7 +64,7 @@ impl Cause {
             "{what} responds there, which does not speak gRPC: use the client port, not the monitoring port or the \
              port of another application"
         );
-        Self { message, is_wrong_port: true }
+        Self { is_wrong_port: true, ..Self::text(message) }
     }
 
     /// The cause of a status that does not come from a d-engine server.

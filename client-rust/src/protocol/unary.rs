@@ -40,6 +40,10 @@ pub(crate) trait Unary: prost::Message + AddPrefix + Clone + 'static {
     fn read_options(&mut self) -> Option<&mut Option<v1::ReadOptions>> {
         None
     }
+    /// Whether the request contains a password or a password hash.
+    fn has_password(&self) -> bool {
+        false
+    }
     /// Checks for errors that the server could not report.
     fn check(&self) -> Result<(), String> {
         Ok(())
@@ -50,7 +54,7 @@ macro_rules! unary {
     ($(
         $operation:literal, $path:literal: $tag:literal $request:ident => $reply:ident
         $(| idempotent: $idempotent:literal)? $(| check: $check:path)? $(| options: $read:ident)?
-        $(| encode: $encode:path)? $(| decode: $decode:path)? $(, $session:ident)?;
+        $(| encode: $encode:path)? $(| decode: $decode:path)? $(| has_password: $has_password:path)? $(, $session:ident)?;
     )*) => {$(
         impl Unary for v1::$request {
             type Reply = v1::$reply;
@@ -72,6 +76,9 @@ macro_rules! unary {
             })?
             $(fn read_options(&mut self) -> Option<&mut Option<v1::ReadOptions>> {
                 Some(&mut self.$read)
+            })?
+            $(fn has_password(&self) -> bool {
+                $has_password(self)
             })?
             $(fn check(&self) -> Result<(), String> {
                 $check(self)
@@ -103,9 +110,19 @@ unary! {
     "status", "/d_engine.v1.Cluster/Status": 23 StatusRequest => StatusResponse;
     "change member", "/d_engine.v1.Cluster/ChangeMember": 24 ChangeMemberRequest => ChangeMemberResponse;
     "transfer leadership", "/d_engine.v1.Cluster/TransferLeadership": 25 TransferLeadershipRequest => TransferLeadershipResponse;
-    "log in", "/d_engine.v1.Access/Login": 27 LoginRequest => LoginResponse | idempotent: true;
-    "change access", "/d_engine.v1.Access/Change": 28 ChangeAccessRequest => ChangeAccessResponse;
+    "log in", "/d_engine.v1.Access/Login": 27 LoginRequest => LoginResponse | idempotent: true | has_password: logs_in;
+    "change access", "/d_engine.v1.Access/Change": 28 ChangeAccessRequest => ChangeAccessResponse | has_password: sets_password;
     "show access", "/d_engine.v1.Access/Show": 29 ShowAccessRequest => ShowAccessResponse | idempotent: true;
+}
+
+fn logs_in(login: &v1::LoginRequest) -> bool {
+    !login.password.is_empty()
+}
+
+fn sets_password(request: &v1::ChangeAccessRequest) -> bool {
+    use v1::access_change::Change::{AddUser, SetPassword};
+    let change = request.change.as_ref().and_then(|change| change.change.as_ref());
+    matches!(change, Some(AddUser(user) | SetPassword(user)) if user.password.is_some())
 }
 
 /// Rejects a transaction that is nested too deeply. A server cannot decode such a message, and so cannot tell which of

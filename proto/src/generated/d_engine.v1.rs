@@ -1313,6 +1313,12 @@ pub struct LoginResponse {
     /// a quorum.
     #[prost(string, tag = "2")]
     pub token: ::prost::alloc::string::String,
+    /// For how long every member accepts the token, even if it is not used. Authenticate again before that. 0: no limit.
+    #[prost(uint64, tag = "3")]
+    pub ttl_ms: u64,
+    /// Whether the token was issued without a quorum. Keep an earlier token instead, as long as that is accepted.
+    #[prost(bool, tag = "4")]
+    pub provisional: bool,
 }
 /// One change. The Raft log stores it in the same form.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -5818,6 +5824,9 @@ pub struct HelloResponse {
     pub machine_version: u32,
     #[prost(enumeration = "SnapshotPhase", tag = "42")]
     pub snapshot_phase: i32,
+    /// Whether every login token of the responding node has an issue time, so that it can expire. False up to 0.8.0.
+    #[prost(bool, tag = "43")]
+    pub dates_tokens: bool,
 }
 /// One run of a member.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

@@ -491,16 +491,15 @@ pub struct AccessConfig {
     pub audit_file: Option<PathBuf>,
     /// `audit`: which requests the audit log records.
     pub audit_scope: AuditScope,
-    /// `token_ttl_ms`: a token expires this long after it was issued. Zero: never.
+    /// `token_ttl_ms`: a token expires this long after it was issued; by default, a day. Zero: never.
     pub token_ttl: Duration,
     /// `token_idle_timeout_ms`: a token expires on a member that has not seen it for this long. Zero: never.
     pub token_idle_timeout: Duration,
     /// PEM file with the public keys or certificates that verify JWTs, reloaded every second; unset: JWTs are rejected.
-    /// Also set `jwt_audience` and `jwt_issuer`, or a token that was issued for another application is accepted.
     pub jwt_key_file: Option<PathBuf>,
     /// The JWT claim that contains the user name.
     pub jwt_user_claim: String,
-    /// The value that a JWT's `aud` claim must equal or contain. Unset: the audience is not checked.
+    /// The value that a JWT's `aud` claim must equal or contain. Unset: a JWT with that claim is rejected.
     pub jwt_audience: Option<String>,
     /// The value that a JWT's `iss` claim must equal. Unset: the issuer is not checked.
     pub jwt_issuer: Option<String>,
@@ -513,7 +512,7 @@ impl Default for AccessConfig {
             trust_same_host: true,
             audit_file: None,
             audit_scope: AuditScope::default(),
-            token_ttl: Duration::ZERO,
+            token_ttl: Duration::from_hours(24),
             token_idle_timeout: Duration::ZERO,
             jwt_key_file: None,
             jwt_user_claim: "username".to_owned(),

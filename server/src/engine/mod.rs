@@ -290,6 +290,7 @@ impl Engine {
         // token that it then issues is *provisional*: a member accepts it for reads only after catching up with a
         // quorum. This task does that catching up.
         engine.start_provisional_token_task();
+        engine.start_salting_restored_passwords();
         engine.publish_alarms();
         engine
     }

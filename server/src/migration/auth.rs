@@ -8,7 +8,7 @@ use bytes::Bytes;
 use d_engine_proto::etcd::{self, permission::Type};
 use d_engine_proto::v1::{self, AccessMode, access_change::Change, stored_access::Record};
 use prost::Message;
-use ring::{digest, hmac};
+use ring::digest;
 
 use super::MigrationError;
 use super::bolt::BoltDb;
@@ -160,10 +160,6 @@ impl EtcdAuth {
         self.roles.len() as u64
     }
 
-    pub(super) fn has_passwords(&self) -> bool {
-        self.users.iter().any(|user| user.bcrypt_hash().is_some())
-    }
-
     /// Adds everything that [`replay_as_changes`](Self::replay_as_changes) depends on to a digest.
     pub(super) fn add_to_digest(&self, digest: &mut digest::Context) {
         digest.update(&[u8::from(self.is_enabled)]);
@@ -171,11 +167,10 @@ impl EtcdAuth {
         self.roles.values().for_each(|role| digest.update(&role.encode_length_delimited_to_vec()));
     }
 
-    /// Passes to `apply` the changes that create the users and roles. The salts of the users' auth tokens are derived
-    /// from `seed`. The error names the user or role that was rejected, and the reason.
+    /// Passes to `apply` the changes that create the users and roles. The error names the user or role that was
+    /// rejected, and the reason.
     pub(super) fn replay_as_changes(
         &self,
-        seed: &hmac::Key,
         mut apply: impl FnMut(Change) -> Result<(), AccessError>,
     ) -> Result<(), String> {
         for (name, role) in &self.roles {
@@ -187,7 +182,7 @@ impl EtcdAuth {
         }
         for user in &self.users {
             let rejected = |error| format!("user {}: {error}", user.name);
-            let password = user.to_stored_password(seed).map_err(rejected)?;
+            let password = user.to_stored_password().map_err(rejected)?;
             let added = v1::UserPassword { user: user.name.clone(), password, keep_old: false };
             apply(Change::AddUser(added)).map_err(rejected)?;
             // Skips roles that do not exist, which permit nothing. The role `root` permits everything, and is kept.
@@ -212,13 +207,10 @@ impl User {
         (!has_none).then_some(&self.password)
     }
 
-    /// Converts the user's bcrypt hash into d-engine's stored password, which includes the salt of the user's auth
-    /// tokens. The salt is derived from `seed`, so that members that are restored separately store the same salt.
-    fn to_stored_password(&self, seed: &hmac::Key) -> Result<Option<v1::Password>, AccessError> {
+    /// Converts the user's bcrypt hash into d-engine's stored password, which is the same on every member.
+    fn to_stored_password(&self) -> Result<Option<v1::Password>, AccessError> {
         let Some(hash) = self.bcrypt_hash() else { return Ok(None) };
-        let derived = hmac::sign(seed, format!("token salt of {}", self.name).as_bytes());
-        let inputs = str::from_utf8(hash).ok().zip(derived.as_ref().first_chunk());
-        let stored = inputs.and_then(|(hash, salt)| Engine::password_from_bcrypt_and_salt(hash, *salt).ok());
+        let stored = str::from_utf8(hash).ok().and_then(|hash| Engine::restored_password_from_bcrypt(hash).ok());
         stored.map(Some).ok_or(AccessError::PasswordHash)
     }
 }

@@ -35,8 +35,6 @@ use crate::storage::versions::{KeyVersion, VersionNumbers};
 
 /// etcd's shortest TTL with its default election timeout.
 const TTL_SECONDS_MIN: i64 = 2;
-/// A shorter `cluster_token` is assumed to be a guessable name, which does not keep the derived auth tokens secret.
-const SECRET_TOKEN_BYTES_MIN: usize = 20;
 
 /// The node to create from etcd's data, and its cluster.
 #[derive(Clone, Debug)]
@@ -53,8 +51,7 @@ pub struct RestoreOptions {
     /// Where clients reach the node, if it is the only member. The members of a larger cluster report their client
     /// addresses when they start.
     pub client_address: Option<String>,
-    /// Tells apart clusters of several members that are restored from the same data. The salts of login tokens are
-    /// derived from it.
+    /// Tells apart clusters of several members that are restored from the same data.
     pub cluster_token: String,
     /// Added to the revision. Unless it is 0, the history is compacted.
     pub revision_bump: u64,
@@ -209,7 +206,7 @@ impl EtcdData {
         let seed = self.seed(importer.hash(), options)?;
         if backup.is_none() && !options.without_users {
             let remedy = "change that in etcd and take a new snapshot, or pass --without-users";
-            let replayed = self.auth.replay_as_changes(&seed, |change| importer.apply_auth_change(change));
+            let replayed = self.auth.replay_as_changes(|change| importer.apply_auth_change(change));
             replayed.map_err(|what| self.unsupported(what, remedy))?;
         }
         let derive = |purpose: &str| hmac::sign(&seed, purpose.as_bytes()).as_ref().get_u64().max(1);
@@ -315,14 +312,6 @@ impl EtcdData {
         }
         if self.extension.is_none() && !options.without_users {
             warnings.extend(self.auth.missing_passwords_warning());
-        }
-        let has_passwords = !options.without_users && self.auth.has_passwords();
-        if has_passwords && options.members.len() > 1 && options.cluster_token.len() < SECRET_TOKEN_BYTES_MIN {
-            warnings.push(format!(
-                "anyone who has etcd's data can compute a user's login token until that user's password is set again: \
-                 to prevent that, restore all members with `d-engine snapshot restore` and the same secret \
-                 --initial-cluster-token of at least {SECRET_TOKEN_BYTES_MIN} random characters"
-            ));
         }
         warnings
     }

@@ -29,7 +29,7 @@ pub(crate) async fn change(client: &Client, change: Change) {
     client.request(operation::Request::ChangeAccess(v1::ChangeAccessRequest { change })).await.unwrap();
 }
 
-async fn switch(root: &Client, mode: AccessMode) {
+pub(crate) async fn switch(root: &Client, mode: AccessMode) {
     change(root, Change::SetMode(mode.into())).await;
 }
 
@@ -38,7 +38,7 @@ fn builder(cluster: &Cluster) -> ClientBuilder {
 }
 
 /// Adds `root`, and `app`, who may read and write what begins with `a/`. Returns a client of `root`.
-async fn add_users(cluster: &Cluster) -> Client {
+pub(crate) async fn add_users(cluster: &Cluster) -> Client {
     let root = builder(cluster).user("root").password("of root").connect().await.unwrap();
     change(&root, Change::AddUser(user("root", "of root"))).await;
     change(&root, role_of("root", "root")).await;

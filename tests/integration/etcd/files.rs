@@ -215,12 +215,11 @@ async fn members_restored_separately_form_one_cluster_with_etcds_passwords() {
     let (etcd, mut cluster) = (Etcd::start_with(&["--bcrypt-cost=4"]).await, prepare(3).await);
     let last = put(&etcd.client, "often", "v", 0).await;
     let file = save(&enable_auth(&etcd.client).await, cluster.directory()).await;
-    let token = ["--initial-cluster-token", "a secret of twenty characters or more"];
+    let token = ["--initial-cluster-token", "etcd-cluster"];
     let rejected = restore(&file, &cluster, 1, &[]);
     let message = String::from_utf8_lossy(&rejected.stderr);
     assert!(rejected.status.code() == Some(2) && message.contains("needs --initial-cluster-token"), "{message}");
     let other = restore(&file, &cluster, 1, &["--initial-cluster-token", "short"]);
-    assert!(String::from_utf8_lossy(&other.stderr).contains("--initial-cluster-token"), "it warns of a short token");
     cluster.node(1).lose_data();
     let ids = [1, 2, 3].map(|id| succeeded(restore(&file, &cluster, id, &token))["cluster_id"].clone());
     assert!(ids.iter().all(|id| *id == ids[0]) && ids[0] != succeeded(other)["cluster_id"], "{ids:?}");
@@ -245,6 +244,20 @@ async fn members_restored_separately_form_one_cluster_with_etcds_passwords() {
         assert_eq!(code.await, expected, "{key}");
     }
     assert!(login(&clients[0], "app", "of root").await.is_err());
+
+    // The snapshot and the options do not determine the tokens: the same restore once more rejects the first one's.
+    cluster.kill_all();
+    for id in 1..=3 {
+        cluster.node(id).lose_data();
+        succeeded(restore(&file, &cluster, id, &token));
+    }
+    cluster.start_all().await;
+    let client = Client::new(cluster.node(1).address);
+    let again = wait::until("a login", wait::TIMEOUT, || async { login(&client, "app", "of app").await.ok() }).await;
+    let get = etcd::RangeRequest { key: "often".into(), ..Default::default() };
+    again.kv.clone().range(get.clone()).await.unwrap();
+    let earlier = Client::with_token(client.channel.clone(), Some(app.own_token())).kv.range(get).await;
+    assert_eq!(earlier.unwrap_err().code(), Code::Unauthenticated);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -340,7 +340,7 @@ async fn keep_alives_postpone_the_idle_timeout_of_a_token() {
 async fn tokens_are_valid_on_all_members_while_a_ttl_is_rolled_out() {
     let mut members = Members::new("http");
     let list = members.initial_cluster(&[1, 2]);
-    members.start(1, &list);
+    members.start(1, &format!("{list} --allow-tokens-without-ttl"));
     members.start(2, &format!("{list} --auth-token-ttl=3600"));
     members.put(1, binary::put("key", "v")).await;
     enable_auth(&members.client(1)).await;

@@ -15,8 +15,13 @@ pub(crate) fn user(name: &str, password: &str) -> v1::UserPassword {
 }
 
 async fn accepts(cluster: &Cluster, id: u32, user: &str, password: &str) -> bool {
+    token(cluster, id, user, password).await.is_some()
+}
+
+async fn token(cluster: &Cluster, id: u32, user: &str, password: &str) -> Option<String> {
     let mut access = AccessClient::connect(format!("http://{}", cluster.node(id).address)).await.unwrap();
-    access.login(v1::LoginRequest { user: user.to_owned(), password: password.to_owned() }).await.is_ok()
+    let login = v1::LoginRequest { user: user.to_owned(), password: password.to_owned() };
+    Some(access.login(login).await.ok()?.into_inner().token)
 }
 
 /// A cluster of the release with authentication enabled, and a client of `root`.
@@ -47,5 +52,32 @@ async fn passwords_work_on_every_member_while_a_cluster_is_upgraded() {
     root.check().await.unwrap();
     restart_with(&mut cluster, 1, &released()).await;
     assert!(accepts(&cluster, 1, "new", "abcabc").await && accepts(&cluster, 1, "old", "abcabc").await);
+    root.check().await.unwrap();
+}
+
+async fn accepts_token(cluster: &Cluster, id: u32, token: &str) -> bool {
+    let mut access = AccessClient::connect(format!("http://{}", cluster.node(id).address)).await.unwrap();
+    let mut show = tonic::Request::new(v1::ShowAccessRequest::default());
+    show.metadata_mut().insert("authorization", token.parse().unwrap());
+    access.show(show).await.err().is_none_or(|status| status.code() != tonic::Code::Unauthenticated)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs the server of a release: make upgrade"]
+async fn tokens_of_the_release_work_until_all_members_are_upgraded() {
+    let (mut cluster, root) = with_authentication().await;
+    let old = token(&cluster, 3, "root", "rootroot").await.unwrap();
+    for upgraded in 1..=2 {
+        restart_with(&mut cluster, upgraded, &d_engine()).await;
+        let new = token(&cluster, upgraded, "root", "rootroot").await.unwrap();
+        for id in 1..=3 {
+            assert!(accepts_token(&cluster, id, &old).await && accepts_token(&cluster, id, &new).await, "node {id}");
+        }
+    }
+    restart_with(&mut cluster, 3, &d_engine()).await;
+    for id in 1..=3 {
+        let is_expired = || async { (!accepts_token(&cluster, id, &old).await).then_some(()) };
+        wait::until("the old token to expire", wait::TIMEOUT, is_expired).await;
+    }
     root.check().await.unwrap();
 }

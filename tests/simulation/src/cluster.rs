@@ -296,7 +296,9 @@ impl Cluster {
     }
 
     pub(crate) fn client_with_timeout(&self, timeout: Duration) -> Client {
-        let mut builder = Client::builder().endpoints(self.ids().map(client_address)).call_timeout(timeout);
+        // The simulated network has no TLS, and the scheme lets the client send passwords over it.
+        let endpoints = self.ids().map(|id| format!("http://{}", client_address(id)));
+        let mut builder = Client::builder().endpoints(endpoints).call_timeout(timeout);
         if self.ledger.borrow().has_authentication {
             builder = builder.user(access::ROOT).password(access::PASSWORD);
         }

@@ -30,7 +30,7 @@ const NO_MEMBER: u32 = 99;
 
 /// Enables authentication in a cluster without faults.
 pub(crate) async fn enable(cluster: &Cluster) -> Result<(), d_engine_client::Error> {
-    let client = cluster.endpoints().client(wait::TIMEOUT);
+    let client = cluster.client_with_timeout(wait::TIMEOUT);
     client.put(SECRET, "").await?;
     sessions::open(cluster, 0).await;
     for name in [ROOT, USER] {
@@ -67,7 +67,8 @@ pub(super) async fn anonymous(Turn { cluster, .. }: Turn) {
 /// A user loses the permission for a key, and then asks the victim for the key or its lease.
 pub(super) async fn revoke(Turn { cluster, victim, .. }: Turn) {
     let (root, key, denied) = (cluster.client(), unique("private"), unique("denied"));
-    let user = Client::builder().endpoints([victim.own_address()]).only_endpoints(true).call_timeout(OPERATOR_TIMEOUT);
+    let endpoint = format!("http://{}", victim.own_address());
+    let user = Client::builder().endpoints([endpoint]).only_endpoints(true).call_timeout(OPERATOR_TIMEOUT);
     let user = user.user(USER).password(PASSWORD).build().expect("the options are valid");
     let (grant, start) = (grant_of(&key), clock::elapsed());
     let use_revoked = async {

@@ -4,6 +4,9 @@
 //! This file checks only expiry; whether a token authenticates a user is checked elsewhere. Expiry is checked when a
 //! request or a stream begins. An open stream outlives its token: etcd's clients would otherwise lose their watches and
 //! leases.
+//!
+//! Members up to 0.8.0 issue tokens without an issue time. Those count as expired once no such member is left. Until
+//! then, a new login might only return the same token.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -27,8 +30,6 @@ type TokenId = (u64, u64);
 pub(super) struct TokenExpiry {
     ttl: u64,
     idle_timeout: u64,
-    /// When this member started.
-    start_time: u64,
     /// The time at which each token was last used on this member, in two generations: the newer map, then the older
     /// one.
     last_used: Mutex<[BTreeMap<TokenId, u64>; 2]>,
@@ -37,23 +38,12 @@ pub(super) struct TokenExpiry {
 impl TokenExpiry {
     pub(super) fn new(ttl: Duration, idle_timeout: Duration) -> Self {
         let [ttl, idle_timeout] = [ttl, idle_timeout].map(milliseconds);
-        let expiry = Self { ttl, idle_timeout, start_time: 0, last_used: Mutex::default() };
-        Self { start_time: expiry.now().unwrap_or(0), ..expiry }
+        Self { ttl, idle_timeout, last_used: Mutex::default() }
     }
 
-    /// The current Unix time; `None` if neither a TTL nor an idle timeout is configured, so that tokens never expire.
-    pub(super) fn now(&self) -> Option<u64> {
-        (self.ttl > 0 || self.idle_timeout > 0).then(|| milliseconds(unix_time()))
-    }
-
-    /// Whether a token without an issue time is still unexpired at `now`. A member that has neither a TTL nor an idle
-    /// timeout issues such tokens. The token's age is counted from this member's start. It is not rejected at once:
-    /// during the rolling restart that first sets a TTL or an idle timeout, the other members still issue such tokens,
-    /// so a new login would not help the client.
-    fn is_unexpired_without_issue_time(&self, now: u64) -> bool {
-        [self.ttl, self.idle_timeout]
-            .into_iter()
-            .all(|limit| limit == 0 || now.saturating_sub(self.start_time) <= limit)
+    /// For how long a new token is valid even on a member that does not see it meanwhile; `None`: for ever.
+    pub(super) fn shortest_lifetime(&self) -> Option<u64> {
+        [self.ttl, self.idle_timeout].into_iter().filter(|limit| *limit > 0).min()
     }
 
     /// Whether a token is still unexpired at `now`. If it is, and it matches a stored password, records `now` as its
@@ -90,35 +80,42 @@ impl TokenExpiry {
 impl Engine {
     /// Whether `text` is a token from a login with a password, and has expired. Counts as a use of the token.
     pub(crate) fn has_token_expired(&self, text: &str) -> bool {
-        let Some(now) = self.inner.password_auth.expiry.now() else { return false };
-        Token::parse(text).is_some_and(|token| !self.check_expiry_and_record_use(&token, now))
+        self.inner.password_auth.expiry.shortest_lifetime().is_some()
+            && Token::parse(text).is_some_and(|token| match token.issued_ms {
+                Some(issue_time) => !self.check_expiry_and_record_use(&token, issue_time),
+                None => self.consensus().all_members_date_tokens(),
+            })
     }
 
     /// Counts a request on an open stream as a use of the caller's token. A token that has expired stays expired.
     pub(crate) fn record_token_use(&self) {
         // `caller` is `None` for the node itself, another member or the embedding application, which need no token.
         if let Some(token) = self.caller.as_ref().and_then(|caller| caller.token())
-            && let Some(now) = self.inner.password_auth.expiry.now()
+            && let Some(issue_time) = token.issued_ms
         {
-            self.check_expiry_and_record_use(token, now);
+            self.check_expiry_and_record_use(token, issue_time);
         }
     }
 
-    /// Returns whether the token is still unexpired at `now`, and if so counts this as a use of the token.
-    fn check_expiry_and_record_use(&self, token: &Token, now: u64) -> bool {
-        let expiry = &self.inner.password_auth.expiry;
+    /// Returns whether the token is still unexpired, and if so counts this as a use of the token.
+    fn check_expiry_and_record_use(&self, token: &Token, issue_time: u64) -> bool {
+        let (expiry, now) = (&self.inner.password_auth.expiry, milliseconds(unix_time()));
         // `store.auth_store()` is the replicated table of users, with their password hashes, and roles.
         let matches_password = || self.inner.kv.with_store(|store| token.matches_stored_password(store.auth_store()));
-        match token.issued_ms {
-            Some(issue_time) => expiry.check_and_record_use((token.password_id, issue_time), now, matches_password),
-            None => expiry.is_unexpired_without_issue_time(now),
-        }
+        expiry.check_and_record_use((token.password_id, issue_time), now, matches_password)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn shortest_lifetime_is_the_lower_of_the_limits_that_are_set() {
+        let shortest = |(ttl, idle)| TokenExpiry::new(Duration::from_millis(ttl), Duration::from_millis(idle));
+        let lifetimes = [(0, 0), (9, 0), (0, 5), (9, 5)].map(|limits| shortest(limits).shortest_lifetime());
+        assert_eq!(lifetimes, [None, Some(9), Some(5), Some(5)]);
+    }
 
     #[test]
     fn token_use_resets_idle_timeout_but_not_ttl() {

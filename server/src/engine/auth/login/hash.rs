@@ -7,6 +7,7 @@
 //! | --- | --- | --- |
 //! | 1, legacy | bcrypt's salt | `token`, and raw bcrypt of the password without its terminating NUL |
 //! | 2 | the byte 2, bcrypt's salt, a token salt | `token`, the token salt, and the standard `$2b$` hash |
+//! | 3 | the byte 3, and the standard hash | none: it matches nothing until it is [salted](super::restored) |
 //!
 //! In the table, `token` is that literal text, and the token salt is a second salt for the SHA-256. The length of
 //! `salt` tells the versions apart. A legacy hash may be stored, so it is verified, but it is never written.
@@ -32,6 +33,7 @@ const COST: u32 = if cfg!(simulation) { 4 } else { 10 };
 /// The accepted bcrypt costs. Each step doubles the time. Above this range, one login would hold a core for seconds.
 const ACCEPTED_COSTS: RangeInclusive<u32> = 4..=14;
 const VERSION_2: u8 = 2;
+const UNSALTED: u8 = 3;
 
 const _: () = assert!(limits::PASSWORD_BYTES_MAX <= 72, "bcrypt ignores what follows");
 
@@ -62,17 +64,27 @@ pub(super) fn new(password: &str) -> Result<StoredPassword, EngineError> {
 /// # Errors
 /// [`AccessError::PasswordHash`] if `text` is not a bcrypt hash, or its cost is out of range.
 pub(super) fn from_bcrypt(text: &str) -> Result<StoredPassword, EngineError> {
-    from_bcrypt_and_salt(text, random_salt()?)
+    Ok(to_stored_version_2(&parse_bcrypt(text)?, random_salt()?))
 }
 
-/// As [`from_bcrypt`], with a given token salt.
-pub(super) fn from_bcrypt_and_salt(text: &str, token_salt: Salt) -> Result<StoredPassword, EngineError> {
+/// As [`from_bcrypt`], but deterministic: the result has no token salt yet, and matches no password and no token.
+pub(super) fn unsalted_from_bcrypt(text: &str) -> Result<StoredPassword, EngineError> {
+    let (cost, salt) = (parse_bcrypt(text)?.get_cost(), [&[UNSALTED], text.as_bytes()].concat());
+    Ok(StoredPassword { salt: salt.into(), cost, ..StoredPassword::default() })
+}
+
+/// The argument of [`unsalted_from_bcrypt`]; `None` for any other password.
+pub(super) fn unsalted_bcrypt(stored: &StoredPassword) -> Option<&str> {
+    // The salt of a legacy hash may begin with any byte, but such a hash has a verifier.
+    str::from_utf8(stored.salt.strip_prefix(&[UNSALTED]).filter(|_| stored.verifier.is_empty())?).ok()
+}
+
+fn parse_bcrypt(text: &str) -> Result<HashParts, EngineError> {
     // `$2x$` marks hashes of a faulty implementation.
-    let hash = text
-        .parse::<HashParts>()
+    text.parse::<HashParts>()
         .ok()
-        .filter(|hash| ACCEPTED_COSTS.contains(&hash.get_cost()) && !text.starts_with("$2x"));
-    Ok(to_stored_version_2(&hash.ok_or(EngineError::Refused(AccessError::PasswordHash.into()))?, token_salt))
+        .filter(|hash| ACCEPTED_COSTS.contains(&hash.get_cost()) && !text.starts_with("$2x"))
+        .ok_or(EngineError::Refused(AccessError::PasswordHash.into()))
 }
 
 /// Whether this is a well-formed hash of version 2.
@@ -174,6 +186,9 @@ mod tests {
         let (first, second) = (from_bcrypt(hash).unwrap(), from_bcrypt(hash).unwrap());
         assert!(is_valid_version_2(&first) && verify("U*U", &first).is_some() && verify("U*UU*U", &first).is_none());
         assert_ne!(verify("U*U", &first), verify("U*U", &second), "the hash alone does not determine the token");
+        let unsalted = unsalted_from_bcrypt(hash).unwrap();
+        assert_eq!((unsalted_bcrypt(&unsalted), unsalted_bcrypt(&first)), (Some(hash), None));
+        assert!(verify("U*U", &unsalted).is_none() && !is_valid_version_2(&unsalted));
         for unusable in [&hash[1..], "", &hash.replace("$05$", "$31$"), &hash.replace("$2a$", "$2x$")] {
             assert!(from_bcrypt(unusable).is_err(), "{unusable}");
         }
@@ -182,7 +197,7 @@ mod tests {
     #[test]
     fn a_hash_of_an_unknown_version_matches_nothing() {
         let stored = low_cost_hash("abc");
-        let salt = [&[3][..], &stored.salt[1..]].concat().into();
+        let salt = [&[4][..], &stored.salt[1..]].concat().into();
         assert_eq!(verify("abc", &StoredPassword { salt, ..stored }), None);
     }
 

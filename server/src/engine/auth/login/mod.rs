@@ -17,11 +17,13 @@
 //!   which may be stale, so the token is marked as *provisional*. Before a member serves reads and watches for such
 //!   a token, it must pass a linearizable read barrier, after which it knows whether the password had been revoked. The
 //!   member needs a new barrier whenever it issues a provisional token, and whenever its leader changes or is lost.
+//! - `restored` gives the passwords from an etcd snapshot the random salt that their tokens need.
 //! - `users` changes and lists users and roles.
 
 mod expiry;
 mod hash;
 mod provisional;
+mod restored;
 mod throttle;
 mod token;
 mod users;
@@ -34,6 +36,7 @@ use d_engine_proto::v1::{self, AccessMode};
 
 pub(super) use token::Token;
 
+use crate::clock::{milliseconds, unix_time};
 use crate::engine::{Deadline, Engine, EngineConfig, EngineError, WAITING_IN_QUEUE, deadline_exceeded};
 use crate::limits::{CALL_TIMEOUT_DEFAULT, LOGIN_FAILURE_PAUSE, LOGIN_QUORUM_TIMEOUT};
 use expiry::TokenExpiry;
@@ -48,7 +51,7 @@ pub(in crate::engine) struct PasswordAuth {
     /// Tracks whether this member has passed the read barrier that it needs before it serves reads for provisional
     /// tokens, and whether its recent barriers were slow.
     freshness: Arc<AuthFreshness>,
-    /// The lifetime of tokens. Its `now()` is the issue time to put into a token, or `None` if tokens never expire.
+    /// The lifetime of tokens.
     expiry: TokenExpiry,
 }
 
@@ -64,6 +67,13 @@ impl PasswordAuth {
     }
 }
 
+/// A login with the right password.
+struct VerifiedLogin {
+    password: MatchedPassword,
+    /// Whether the password was checked without a quorum.
+    is_provisional: bool,
+}
+
 impl Engine {
     /// Checks a user name and a password, and returns a token.
     pub(crate) async fn login(
@@ -71,13 +81,20 @@ impl Engine {
         request: v1::LoginRequest,
         deadline: Deadline,
     ) -> Result<v1::LoginResponse, EngineError> {
-        let token = self.issue_token(&request, deadline).await;
-        self.audit_login(self.user_name_for_log(&request.user), token.as_ref().map(drop));
-        Ok(v1::LoginResponse { header: self.header(self.revision()), token: token? })
+        let verified = self.verify_login(&request, deadline).await;
+        self.audit_login(self.user_name_for_log(&request.user), verified.as_ref().map(drop));
+        let VerifiedLogin { password: (stored, secret), is_provisional } = verified?;
+        Ok(v1::LoginResponse {
+            header: self.header(self.revision()),
+            token: token::issue(&stored, &secret, is_provisional, milliseconds(unix_time())),
+            ttl_ms: self.inner.password_auth.expiry.shortest_lifetime().unwrap_or(0),
+            provisional: is_provisional,
+        })
     }
 
-    async fn issue_token(&self, request: &v1::LoginRequest, deadline: Deadline) -> Result<String, EngineError> {
+    async fn verify_login(&self, request: &v1::LoginRequest, deadline: Deadline) -> Result<VerifiedLogin, EngineError> {
         self.check_running()?;
+        self.wait_until_password_is_salted(&request.user, deadline).await?;
         // This member may lag behind, and not know yet that the password was set or revoked. So first try a
         // linearizable read barrier, with a short timeout.
         let timeout = LOGIN_QUORUM_TIMEOUT.min(deadline.saturating_duration_since(Deadline::now()) / 2);
@@ -95,11 +112,11 @@ impl Engine {
         } else if !has_caught_up {
             // No quorum has responded, so check the password against this member's own state.
             match self.check_password(request, deadline).await {
-                Ok(Some((stored, secret))) => {
+                Ok(Some(password)) => {
                     // The password may be revoked already, so this member must pass a new barrier before the token may
                     // read keys.
                     freshness.invalidate();
-                    return Ok(token::issue_provisional(&stored, &secret, self.inner.password_auth.expiry.now()));
+                    return Ok(VerifiedLogin { password, is_provisional: true });
                 }
                 // The error is not `LoginFailed`, on which clients give up, because another member may know a newer
                 // password.
@@ -115,11 +132,11 @@ impl Engine {
                 Err(error) => return Err(error),
             }
         }
-        let Some((stored, secret)) = self.check_password(request, deadline).await? else {
+        let Some(password) = self.check_password(request, deadline).await? else {
             tokio::time::sleep(LOGIN_FAILURE_PAUSE).await;
             return Err(EngineError::LoginFailed);
         };
-        Ok(token::issue_ordinary(&stored, &secret, self.inner.password_auth.expiry.now()))
+        Ok(VerifiedLogin { password, is_provisional: false })
     }
 
     /// Checks a password against this member's state, if the throttle allows the attempt. Returns the stored password

@@ -14,8 +14,10 @@
 //! password. So the token secret is *masked*: XORed with an HMAC whose key is the verifier. Every member knows the
 //! verifier and can remove the mask; the client cannot.
 //!
-//! A token that [expires](super::expiry) carries its issue time, and its token secret is masked too. That HMAC covers
-//! the issue time, so the client can neither change nor remove that time.
+//! Every token carries its issue time, by which it [expires](super::expiry), so an ordinary token is masked too. That
+//! HMAC covers the issue time, so the client can neither change nor remove that time.
+
+use std::sync::OnceLock;
 
 use d_engine_proto::v1::StoredPassword;
 use ring::hmac::{self, HMAC_SHA256};
@@ -30,19 +32,13 @@ const PROVISIONAL_PREFIX: &str = "p";
 pub(in crate::engine) struct Token {
     /// The ID of the stored password for which the token was issued.
     pub(in crate::engine) password_id: u64,
-    /// The issue time, as Unix time in milliseconds; `None` if the issuing member has no token expiry configured.
+    /// The issue time, as Unix time in milliseconds; `None` in a token of a release up to 0.8.0.
     pub(super) issued_ms: Option<u64>,
     is_provisional: bool,
-    proof: Proof,
-}
-
-/// The part of a token that proves that the client knew the password.
-enum Proof {
-    /// The SHA-256 of an unmasked token secret, to compare with the stored verifier. It is computed once for all
-    /// requests of a stream.
-    Verifier([u8; 32]),
-    /// The masked token secret of a provisional or expiring token. Unmasking it needs the stored verifier.
-    Masked(TokenSecret),
+    /// The token secret, which is masked if the token is provisional or has an issue time.
+    secret: TokenSecret,
+    /// The SHA-256 of the unmasked token secret. It is computed once for all requests of a stream.
+    verifier: OnceLock<[u8; 32]>,
 }
 
 impl Token {
@@ -51,16 +47,20 @@ impl Token {
         let provisional = text.strip_prefix(PROVISIONAL_PREFIX);
         let (id_and_time, secret_hex) = provisional.unwrap_or(text).split_once('.')?;
         let byte = |digits: &[u8]| u8::from_str_radix(std::str::from_utf8(digits).ok()?, 16).ok();
-        let bytes: TokenSecret =
+        let secret: TokenSecret =
             secret_hex.as_bytes().chunks(2).map(byte).collect::<Option<Vec<u8>>>()?.try_into().ok()?;
         let (password_id, issued_ms) = match id_and_time.split_once('-') {
             Some((password_id, time)) => (password_id, Some(time.parse().ok()?)),
             None => (id_and_time, None),
         };
         let is_provisional = provisional.is_some();
-        let is_masked = is_provisional || issued_ms.is_some();
-        let proof = if is_masked { Proof::Masked(bytes) } else { Proof::Verifier(sha256(&bytes)) };
-        Some(Self { password_id: password_id.parse().ok()?, issued_ms, is_provisional, proof })
+        Some(Self {
+            password_id: password_id.parse().ok()?,
+            issued_ms,
+            is_provisional,
+            secret,
+            verifier: OnceLock::new(),
+        })
     }
 
     /// Whether the token was issued for a password that is still valid.
@@ -73,13 +73,12 @@ impl Token {
 
     /// Whether the token was issued for this password.
     fn matches(&self, password: &StoredPassword) -> bool {
-        password.number == self.password_id
-            && match &self.proof {
-                Proof::Verifier(verifier) => *password.verifier == *verifier,
-                Proof::Masked(masked) => {
-                    *password.verifier == sha256(&toggle_mask(masked, password, self.is_provisional, self.issued_ms))
-                }
-            }
+        // A password ID is never reused, so the mask is the same for every call that gets this far.
+        let verifier = || match self.is_provisional || self.issued_ms.is_some() {
+            true => sha256(&toggle_mask(&self.secret, password, self.is_provisional, self.issued_ms)),
+            false => sha256(&self.secret),
+        };
+        password.number == self.password_id && *password.verifier == *self.verifier.get_or_init(verifier)
     }
 
     pub(in crate::engine) fn is_provisional(&self) -> bool {
@@ -87,23 +86,11 @@ impl Token {
     }
 }
 
-pub(super) fn issue_ordinary(password: &StoredPassword, secret: &TokenSecret, issued_ms: Option<u64>) -> String {
-    let is_provisional = false;
-    let bytes = if issued_ms.is_some() { toggle_mask(secret, password, is_provisional, issued_ms) } else { *secret };
-    format_token(password, &bytes, issued_ms)
-}
-
-pub(super) fn issue_provisional(password: &StoredPassword, secret: &TokenSecret, issued_ms: Option<u64>) -> String {
-    let is_provisional = true;
-    format!(
-        "{PROVISIONAL_PREFIX}{}",
-        format_token(password, &toggle_mask(secret, password, is_provisional, issued_ms), issued_ms)
-    )
-}
-
-fn format_token(password: &StoredPassword, bytes: &TokenSecret, issued_ms: Option<u64>) -> String {
-    let digits: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
-    format!("{}{}.{digits}", password.number, issued_ms.map(|time| format!("-{time}")).unwrap_or_default())
+pub(super) fn issue(password: &StoredPassword, secret: &TokenSecret, is_provisional: bool, issued_ms: u64) -> String {
+    let masked = toggle_mask(secret, password, is_provisional, Some(issued_ms));
+    let digits: String = masked.iter().map(|byte| format!("{byte:02x}")).collect();
+    let prefix = if is_provisional { PROVISIONAL_PREFIX } else { "" };
+    format!("{prefix}{}-{issued_ms}.{digits}", password.number)
 }
 
 /// Masks or unmasks a token secret with XOR. Each password has masks of its own, which only ever hide that password's
@@ -133,12 +120,13 @@ mod tests {
         let password = StoredPassword { number: 3, verifier: sha256(&secret).to_vec().into(), ..Default::default() };
         let valid_and_provisional =
             |text: &str| Token::parse(text).map(|token| (token.matches(&password), token.is_provisional()));
-        let provisional = issue_provisional(&password, &secret, None);
-        assert_eq!(valid_and_provisional(&issue_ordinary(&password, &secret, None)), Some((true, false)));
+        let provisional = issue(&password, &secret, true, 50);
+        assert_eq!(valid_and_provisional(&issue(&password, &secret, false, 50)), Some((true, false)));
         assert_eq!(valid_and_provisional(&provisional), Some((true, true)));
         assert_eq!(valid_and_provisional(&provisional[1..]), Some((false, false)));
-        assert_eq!(valid_and_provisional(&super::issue_provisional(&password, &[8; 32], None)), Some((false, true)));
+        assert_eq!(valid_and_provisional(&issue(&password, &[8; 32], true, 50)), Some((false, true)));
         assert_eq!(valid_and_provisional("p3.07"), None);
+        assert_eq!(valid_and_provisional(&format!("3.{}", "07".repeat(32))), Some((true, false)), "a token of 0.8.0");
     }
 
     #[test]
@@ -146,9 +134,9 @@ mod tests {
         let secret = [7; 32];
         let password = StoredPassword { number: 3, verifier: sha256(&secret).to_vec().into(), ..Default::default() };
         let matches = |text: &str| Token::parse(text).unwrap().matches(&password);
-        let provisional = issue_provisional(&password, &secret, Some(50));
+        let provisional = issue(&password, &secret, true, 50);
         assert!(!matches(&provisional[1..]));
-        for token in [issue_ordinary(&password, &secret, Some(50)), provisional] {
+        for token in [issue(&password, &secret, false, 50), provisional] {
             assert_eq!(["-50", "-51", ""].map(|time| matches(&token.replace("-50", time))), [true, false, false]);
         }
     }

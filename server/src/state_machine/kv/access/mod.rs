@@ -119,6 +119,11 @@ impl AuthStore {
         self.by_id.get(self.users.get(name)?)
     }
 
+    /// All users, sorted by name.
+    pub(crate) fn users(&self) -> impl Iterator<Item = &Arc<User>> {
+        self.users.values().filter_map(|id| self.by_id.get(id))
+    }
+
     /// The user that has this user ID or password ID.
     pub(crate) fn user_by_id(&self, id: u64) -> Option<&Arc<User>> {
         self.by_id.get(&id)
