@@ -1,7 +1,8 @@
-//! Users, roles and permissions. They are validated before anything is written, and copied after the keys.
+//! Users, roles and permissions. They are validated before anything is written, and copied after the keys. If etcd has
+//! authentication enabled, the cluster gets the user `root` and enables it before the first key.
 //!
-//! The copy is a series of writes, so it can be interrupted. It adds only what is missing and enables authentication
-//! last, so that another run finishes it.
+//! The copy is a series of writes, so it can be interrupted. It adds only what is missing, so that another run finishes
+//! it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +12,7 @@ use d_engine_proto::limits;
 use d_engine_proto::v1::{self, AccessMode, access_change::Change, password::Form};
 use serde::Serialize;
 
-use super::passwords::{Passwords, PasswordsFile};
+use super::passwords::{Entry, Passwords, PasswordsFile};
 use super::source::{Accounts, EtcdError, FIRST, Source};
 use crate::access::ROOT;
 use crate::failure::Failure;
@@ -39,6 +40,7 @@ pub(super) async fn check(
     let accounts = match source.accounts().await {
         Ok(accounts) => accounts,
         Err(EtcdError::Rejected { .. }) if !file.is_given() => {
+            check_not_exposed(source, client).await?;
             warn("users and roles are not copied: etcd shows them only to a user with the role root");
             return Ok(false);
         }
@@ -59,18 +61,51 @@ pub(super) async fn check(
         warn(&format!("{} is ignored: etcd has no such user", file.location(*line)));
     }
     for (user, entry) in &passwords.of_user {
-        if source.uses_other_password(user, entry.password) {
+        if source.password_of(user).is_some_and(|used| used != entry.password) {
             warn(&format!("{}: the password of user {user} differs from the one in etcd", file.location(entry.line)));
         }
-    }
-    if accounts.auth_enabled && present.mode() != AccessMode::On && !passwords.of_user.contains_key(ROOT) {
-        warn("authentication is enabled in etcd, but will stay disabled in d-engine: root is not in --passwords-file");
     }
     Ok(true)
 }
 
-/// Copies the users and roles that etcd has now. Enables authentication if etcd has it enabled and `file` has a
-/// password for root.
+/// Fails if etcd requires authentication and the cluster does not.
+pub(super) async fn check_not_exposed(source: &Source, client: &Client) -> Result<(), Failure> {
+    if source.is_auth_enabled().await? && client.access(None).await?.mode() != AccessMode::On {
+        return Err(exposed());
+    }
+    Ok(())
+}
+
+fn exposed() -> Failure {
+    let problem = "authentication is enabled in etcd but not in d-engine, so every client could read the imported keys. \
+                   Pass --etcd-user root, with whose password the import enables authentication, or run `d-engine auth \
+                   enable` first. To import the keys unprotected, pass --without-users";
+    Failure::Usage(problem.to_owned())
+}
+
+/// Enables authentication if only etcd has it enabled. Returns root's password in that case, which the import needs
+/// from now on. Other users follow at the end, so that one that is deleted in etcd meanwhile is not copied.
+pub(super) async fn protect(source: &Source, client: &Client, file: &PasswordsFile) -> Result<Option<String>, Failure> {
+    let (accounts, present) = (source.accounts().await?, client.access(None).await?);
+    if !accounts.auth_enabled || present.mode() == AccessMode::On {
+        return Ok(None);
+    }
+    let passwords = validate(source, &accounts, &present, file).await?;
+    let root_password = passwords.of_user.get(ROOT).ok_or_else(exposed)?.password;
+    let is_due = |change: &Change| match change {
+        Change::AddUser(added) => added.user == ROOT,
+        Change::GiveRole(granted) => granted.user == ROOT && granted.role == ROOT,
+        // The passwords of existing users are replaced only while authentication is disabled.
+        change => matches!(change, Change::SetPassword(_)),
+    };
+    let changes = missing(&accounts, &present, &passwords).into_iter().map(|(_, change)| change).filter(is_due);
+    for change in changes.chain([Change::SetMode(AccessMode::On.into())]) {
+        client.change_access(change).await?;
+    }
+    Ok(Some(root_password.to_owned()))
+}
+
+/// Copies the users and roles that etcd has now, and enables authentication if etcd has enabled it meanwhile.
 pub(super) async fn copy(source: &Source, client: &Client, file: &PasswordsFile) -> Result<Copied, Failure> {
     let incomplete = |problem: String| {
         Failure::Partial(format!(
@@ -84,7 +119,7 @@ pub(super) async fn copy(source: &Source, client: &Client, file: &PasswordsFile)
         Ok::<_, Failure>((accounts, present, passwords))
     };
     let (accounts, present, passwords) = read.await.map_err(|failure| incomplete(failure.to_string()))?;
-    let enables = accounts.auth_enabled && passwords.of_user.contains_key(ROOT);
+    let enables = accounts.auth_enabled && present.mode() != AccessMode::On;
     let mut changes = missing(&accounts, &present, &passwords);
     changes.extend(enables.then(|| ("enable authentication".to_owned(), Change::SetMode(AccessMode::On.into()))));
     for (action, change) in changes {
@@ -105,7 +140,7 @@ pub(super) async fn copy(source: &Source, client: &Client, file: &PasswordsFile)
 
 /// Finds whatever would stop the copy halfway or lock a user out, and returns the users' passwords.
 async fn validate<'a>(
-    source: &Source,
+    source: &'a Source,
     accounts: &Accounts,
     present: &v1::ShowAccessResponse,
     file: &'a PasswordsFile,
@@ -115,7 +150,7 @@ async fn validate<'a>(
         return Err(Failure::Usage(format!("d-engine has its own {own}, which etcd lacks. Remove it, {OR_SKIP}")));
     }
     check_limits(accounts).map_err(|problem| Failure::Usage(format!("{problem}. Change that in etcd, {OR_SKIP}")))?;
-    let passwords = file.assign(|name| accounts.users.contains_key(name))?;
+    let mut passwords = file.assign(|name| accounts.users.contains_key(name))?;
     for (user, entry) in &passwords.of_user {
         if password::is_padded(entry.password) && !source.accepts(user, entry.password).await? {
             return Err(Failure::Usage(format!(
@@ -124,6 +159,14 @@ async fn validate<'a>(
                 file.location(entry.line)
             )));
         }
+    }
+    if accounts.auth_enabled && present.mode() != AccessMode::On && !passwords.of_user.contains_key(ROOT) {
+        let password = source.password_of(ROOT).ok_or_else(exposed)?;
+        password::check(password).map_err(|problem| {
+            Failure::Usage(format!("root's password in etcd {problem}: put a new one into --passwords-file"))
+        })?;
+        // No message names this line.
+        passwords.of_user.insert(ROOT, Entry { line: 0, password });
     }
     Ok(passwords)
 }

@@ -29,12 +29,13 @@ use clap::builder::TypedValueParser;
 use clap::{Args, value_parser};
 use d_engine_cli_common::credentials::UserArg;
 use d_engine_cli_common::units;
-use d_engine_client::{Client, Revision, TlsOptions};
+use d_engine_client::{Client, ClientBuilder, Revision, TlsOptions};
 use d_engine_common::text;
 use d_engine_server::state_machine::kv::REVISION_GAP;
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::json;
 
+use crate::access::ROOT;
 use crate::args::{ClientArgs, OutputFormat, path, trimmed, word};
 use crate::failure::Failure;
 use crate::signals::EndSignals;
@@ -58,10 +59,13 @@ Revisions continue far above etcd's, so no client sees a revision twice. For cli
 pass a smaller --bump-revision. The history of keys is not copied; to keep it, use `d-engine snapshot restore`.
 
 With --etcd-user root, users, roles and permissions are validated at the start and copied at the end. etcd does not \
-reveal passwords, so supply them with --passwords-file. Authentication is enabled if it is enabled in etcd and that \
-file has a password for root.
+reveal passwords, so supply them with --passwords-file.
 
-To finish an interrupted import, run it again with --replace.";
+If authentication is enabled in etcd, the import enables it in d-engine before the first key, with root's password from \
+that file or from --etcd-user root. Without that password it fails, unless d-engine has authentication enabled already \
+or you pass --without-users.
+
+To finish an interrupted import, run it again with --replace, and with --user root if it has enabled authentication.";
 
 /// The timeout of a request to the cluster, unless --timeout is given: a leader change must not end a long copy.
 const CALL_TIMEOUT: Duration = Duration::from_secs(60);
@@ -71,6 +75,8 @@ const COPIES_MAX: u32 = 5;
 #[derive(Debug, Args)]
 pub(crate) struct ImportArgs {
     /// Addresses of etcd members; one that responds is enough
+    ///
+    /// Without TLS, the password of --etcd-user goes to another host only if an address is written with http://.
     #[arg(long, required = true, value_name = "HOST:PORT,...", value_parser = word())]
     from_etcd: Vec<String>,
     /// Use TLS for etcd, and verify its certificates against the CAs in this PEM file
@@ -97,7 +103,7 @@ pub(crate) struct ImportArgs {
     /// File with the passwords of the copied users, one USER:PASSWORD per line
     #[arg(long, value_name = "PATH", value_parser = path(), requires = "etcd_user")]
     passwords_file: Option<PathBuf>,
-    /// Do not copy users and roles
+    /// Do not copy users and roles, and do not enable authentication
     #[arg(long, conflicts_with = "passwords_file")]
     without_users: bool,
     /// Exit as soon as everything is copied; use it if etcd's clients are already stopped
@@ -130,7 +136,7 @@ impl<E: Into<Failure>> From<E> for Stop {
 pub(crate) async fn run(import: ImportArgs, args: &ClientArgs) -> Result<(), Failure> {
     let bar = ProgressBar::no_length();
     // Both may prompt for a password, which Ctrl-C must still be able to interrupt.
-    let client = args.builder()?.call_timeout(args.timeout.unwrap_or(CALL_TIMEOUT)).build()?;
+    let builder = args.builder()?.call_timeout(args.timeout.unwrap_or(CALL_TIMEOUT));
     let source = Rc::new(import.source(bar.clone())?);
     let mut signals = EndSignals::listen()?;
     let shutdown = Shutdown::default();
@@ -139,7 +145,7 @@ pub(crate) async fn run(import: ImportArgs, args: &ClientArgs) -> Result<(), Fai
     }
     let on_stop = || notify(&bar, "waiting until nothing is left to copy; press Ctrl-C again to abort");
     tokio::select! {
-        done = take_over(import, source, client, args.output, &bar, &shutdown) => done,
+        done = take_over(import, source, builder, args.output, &bar, &shutdown) => done,
         signal = shutdown.aborted(&mut signals, on_stop) => {
             notify(&bar, "the import was aborted: the copy may be incomplete");
             Err(Failure::Interrupted { signal })
@@ -150,14 +156,14 @@ pub(crate) async fn run(import: ImportArgs, args: &ClientArgs) -> Result<(), Fai
 async fn take_over(
     import: ImportArgs,
     source: Rc<Source>,
-    client: Client,
+    builder: ClientBuilder,
     format: OutputFormat,
     bar: &ProgressBar,
     shutdown: &Shutdown,
 ) -> Result<(), Failure> {
     let passwords = import.passwords_file.as_deref().map(PasswordsFile::read).transpose()?.unwrap_or_default();
-    let leases = Leases::new(client.clone(), Rc::clone(&source));
-    let target = Target::new(client, leases);
+    let target_of = |client: Client| Target::new(client.clone(), Leases::new(client, Rc::clone(&source)));
+    let mut target = target_of(builder.clone().build()?);
 
     let found = target.count().await?;
     import.check_empty(&found)?;
@@ -166,9 +172,11 @@ async fn take_over(
         let problem = "--from-etcd and --endpoints name the same cluster: --from-etcd takes the addresses of etcd";
         return Err(Failure::Usage(problem.to_owned()));
     }
-    let copies_users = import.etcd_user.is_some()
-        && !import.without_users
-        && access::check(&source, &target.client, &passwords, |warning| notify(bar, warning)).await?;
+    let copies_users = match (import.without_users, &import.etcd_user) {
+        (true, _) => false,
+        (false, Some(_)) => access::check(&source, &target.client, &passwords, |warning| notify(bar, warning)).await?,
+        (false, None) => access::check_not_exposed(&source, &target.client).await.map(|()| false)?,
+    };
     let revision = first.revision.unsigned_abs();
     let chosen_bump = import.bump_revision;
     let bump = chosen_bump.unwrap_or(REVISION_GAP);
@@ -177,6 +185,10 @@ async fn take_over(
             "--bump-revision cannot lower the cluster's revision, which is already {}: import into a new cluster",
             found.revision
         )));
+    }
+    if copies_users && let Some(password) = access::protect(&source, &target.client, &passwords).await? {
+        notify(bar, "authentication is now enabled in d-engine, as in etcd: pass --user root to further commands");
+        target = target_of(builder.user(ROOT).password(password).build()?);
     }
     // An import that was begun earlier has already raised it.
     let begins = match found.revision.get() < revision + bump / 2 {

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use d_engine_cli_common::units::format_duration;
-use d_engine_client::{ErrorKind, TlsOptions, explain_no_grpc, open_channel};
+use d_engine_client::{ErrorKind, TlsOptions, allows_clear_text, explain_no_grpc, open_channel, open_private_channel};
 use d_engine_proto::etcd;
 use d_engine_proto::etcd::auth_client::AuthClient;
 use d_engine_proto::etcd::kv_client::KvClient;
@@ -214,11 +214,6 @@ impl Source {
         }
     }
 
-    /// Whether the import authenticates as this user, and with another password than this one.
-    pub(super) fn uses_other_password(&self, user: &str, password: &str) -> bool {
-        self.login.as_ref().is_some_and(|login| login.user == user && login.password != password)
-    }
-
     pub(super) async fn accounts(&self) -> Result<Accounts, EtcdError> {
         let names = self.call(async |to| to.auth().role_list(to.request(etcd::AuthRoleListRequest {})).await).await?;
         let mut roles = BTreeMap::new();
@@ -234,9 +229,28 @@ impl Source {
             let got = self.call(async |to| to.auth().user_get(to.request(get.clone())).await).await?;
             users.insert(name, got.roles);
         }
-        // Older members do not report whether authentication is enabled, but issue tokens only if it is.
-        let auth_enabled = self.connection.borrow().as_ref().is_some_and(|connection| connection.token.is_some());
-        Ok(Accounts { auth_enabled, roles, users })
+        Ok(Accounts { auth_enabled: self.is_auth_enabled().await?, roles, users })
+    }
+
+    /// Whether authentication is enabled. Older members do not report that, but check passwords only if it is.
+    pub(super) async fn is_auth_enabled(&self) -> Result<bool, EtcdError> {
+        self.call(async |to| {
+            // Only with a client certificate, which needs TLS, can the import be a user without having a token.
+            if self.login.is_some() || self.tls.is_none() {
+                return Ok(Response::new(to.token.is_some()));
+            }
+            match to.auth().authenticate(etcd::AuthenticateRequest::default()).await {
+                Err(status) if status.code() == Code::FailedPrecondition => Ok(Response::new(false)),
+                Err(status) if status.code() != Code::InvalidArgument => Err(status),
+                _ => Ok(Response::new(true)),
+            }
+        })
+        .await
+    }
+
+    /// The password with which the import authenticates, if it does so as this user.
+    pub(super) fn password_of(&self, user: &str) -> Option<&str> {
+        self.login.as_ref().filter(|login| login.user == user).map(|login| login.password.as_str())
     }
 
     /// Every change from a revision on. The stream ends when the connection does.
@@ -308,7 +322,10 @@ impl Source {
     async fn connect(&self) -> Result<Connection, Problem> {
         let attempt = self.attempts.replace(self.attempts.get() + 1);
         let endpoint = &self.endpoints[attempt % self.endpoints.len()];
-        let opened = open_channel(endpoint, self.tls.clone(), CONNECT_TIMEOUT).await;
+        let opened = match self.login.is_some() && !allows_clear_text(&self.endpoints) {
+            true => open_private_channel(endpoint, self.tls.clone(), CONNECT_TIMEOUT).await,
+            false => open_channel(endpoint, self.tls.clone(), CONNECT_TIMEOUT).await,
+        };
         let channel = opened.map_err(|error| match error.kind() {
             ErrorKind::InvalidArgument => {
                 Problem::Permanent(EtcdError::Rejected { problem: error.message().to_owned() })

@@ -64,3 +64,22 @@ fn an_import_does_not_merge_with_other_users() {
     let summary = target.json(&keys_only);
     assert_eq!((&summary["keys"], &summary["access"]), (&json!(1), &json!(null)));
 }
+
+#[test]
+fn an_import_from_a_protected_etcd_enables_authentication_or_fails() {
+    let (source, target) = (secured(), Server::start());
+    source.text(&["kv", "put", "a/k", "v", ROOT]);
+    source.text(&["role", "grant-permission", "team-a", "read", "--all", ROOT]);
+    assert!(add_user(&source, &["admin", "--role", "root", ROOT], b"admin-secret").status.success());
+    let import_as = |user| target.run(&["import", "--once", "--from-etcd", &source.address, "--etcd-user", user]);
+    // One cannot list the users, and the other lacks root's password.
+    for user in ["alice:alice:secret", "admin:admin-secret"] {
+        let (code, message) = code_and_message(import_as(user));
+        assert!(code == 2 && message.contains("pass --without-users"), "{code}: {message}");
+        assert_eq!(target.json(&["kv", "range"])["header"]["revision"], 0);
+    }
+    let output = import_as("root:root-secret");
+    assert!(output.status.success(), "{output:?}");
+    assert!(code_and_message(target.run(&["kv", "get", "a/k"])).1.contains("Unauthenticated"));
+    assert!(target.text(&["kv", "get", "a/k", "--raw", ROOT]).starts_with('v'));
+}

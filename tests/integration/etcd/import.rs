@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::{Command, ExitStatus};
 
 use bytes::Bytes;
-use d_engine_client::{Client as NativeClient, KeyRange, KeyValue};
+use d_engine_client::{Client as NativeClient, ErrorKind, KeyRange, KeyValue};
 use d_engine_proto::etcd;
 use d_engine_tests::cluster::Cluster;
 use d_engine_tests::cluster::process::{Process, bound_to_this_thread, d_engine};
@@ -241,11 +241,12 @@ async fn an_etcd_with_tls_and_users_is_read_by_who_may() {
     assert!(nameless.output().contains("--etcd-user"), "{}", nameless.output());
     let mut plain = import(&etcd, &cluster, &["--once"]);
     assert_eq!(plain.exit(wait::TIMEOUT).await.code(), Some(5), "{}", plain.output());
-    let login = ["--once", "--etcd-ca", ca, "--etcd-user", "root", "--etcd-password-file", password.to_str().unwrap()];
-    let passwords = directory.path().join("passwords");
-    std::fs::write(&passwords, "root:secret\n").unwrap();
-    let mut known = import(&etcd, &cluster, &[&login[..], &["--passwords-file", passwords.to_str().unwrap()]].concat());
-    let status = known.exit(wait::TIMEOUT).await;
+    let login = ["--etcd-ca", ca, "--etcd-user", "root", "--etcd-password-file", password.to_str().unwrap()];
+    let mut known = import(&etcd, &cluster, &login);
+    follows(&mut known, 1).await;
+    let anonymous = cluster.client(wait::TIMEOUT).get("key").await.unwrap_err();
+    assert_eq!(anonymous.kind(), ErrorKind::Unauthenticated, "the keys are protected during the import");
+    let status = known.stop(wait::TIMEOUT).await;
     let summary = summary(&known, status);
     assert_eq!(summary["keys"], json!(1));
     let copied = json!({ "users": 2, "roles": 2, "users_without_password": ["app"], "users_are_on": true });
