@@ -36,7 +36,7 @@ use crate::failure::Failure;
 use crate::output::{self, quoted};
 use crate::signals::EndSignals;
 use crate::table;
-use crate::umask::deny_other_users;
+use crate::umask::deny_group_and_other_users;
 use current::{Begun, begin};
 use etcd::{EtcdArgs, Input, ReadArgs, Source};
 use members::{MemberArgs, Members};
@@ -152,7 +152,7 @@ enum Engine {
 }
 
 pub(crate) fn run(command: SnapshotCommand, args: &ClientArgs) -> Result<(), Failure> {
-    deny_other_users();
+    deny_group_and_other_users();
     match command {
         SnapshotCommand::Save { target, keep: None, format, .. } if is_standard(&target) => {
             block_on(save_to_output(format, args))
@@ -390,8 +390,7 @@ async fn receive(file: &Path, format: Format, args: &ClientArgs) -> Result<Saved
     let mut partial = tempfile::Builder::new()
         .prefix(&name)
         .suffix(".partial")
-        // With the permissions that the umask leaves: `tempfile_in` would make a file that only this user may read.
-        .make_in(directory, |path| File::options().write(true).create_new(true).open(path))
+        .tempfile_in(directory)
         .map_err(failed())?;
     // Only once there is a file: the node counts a backup as saved when it has sent it, whatever happens here.
     let saved = if format == Format::Etcd {

@@ -146,7 +146,7 @@ fn without_a_terminal_a_hangup_has_certificates_read_again() {
     assert!(ended(&mut server).success());
 }
 
-/// Data, backups and logs are not encrypted. What a group may do is left to the umask.
+/// Data, backups and logs are not encrypted. The group may read only the logs.
 #[test]
 fn other_users_can_read_nothing_that_is_written() {
     let root = TempDir::new().unwrap();
@@ -168,7 +168,12 @@ fn other_users_can_read_nothing_that_is_written() {
             let (path, found) = entry.map(|entry| (entry.path(), entry.metadata().unwrap())).unwrap();
             let mode = found.permissions().mode();
             assert_eq!(mode & 0o007, 0, "{path:?} {mode:o}");
-            assert!(mode & 0o040 != 0 || !path.starts_with(&data), "{path:?} {mode:o}");
+            let is_private = directory == root.path() || (directory == data && found.is_dir());
+            if path.starts_with(root.path().join("logs")) {
+                assert_ne!(mode & 0o040, 0, "{path:?} {mode:o}");
+            } else if is_private && [&data, &backup, &restored].iter().any(|written| path.starts_with(written)) {
+                assert_eq!(mode & 0o777, if found.is_dir() { 0o700 } else { 0o600 }, "{path:?}");
+            }
             seen += 1;
             if found.is_dir() {
                 directories.push(path);

@@ -14,9 +14,9 @@
 //! lost or unreadable is corrupt.
 
 use std::fmt::Display;
-use std::fs::{self, DirBuilder, File, TryLockError};
+use std::fs::{self, DirBuilder, File, Permissions, TryLockError};
 use std::io;
-use std::os::unix::fs::DirBuilderExt;
+use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -27,8 +27,11 @@ use crate::refusal;
 
 const CHECK_THE_DISK: &str = "check the disk's health and free space, then restart the node";
 
-/// The mode of new directories, before the umask: other users of the machine must not read the data.
-const MODE: u32 = 0o770;
+/// The mode of new directories: the data is not encrypted, and on some systems all users share a group.
+const MODE: u32 = 0o700;
+/// The permissions of the group and of other users.
+const NOT_OWNER: u32 = 0o077;
+const SET_GROUP_ID: u32 = 0o2000;
 
 /// The name of the marker file.
 pub(super) const FORMAT_FILE: &str = "FORMAT";
@@ -102,6 +105,7 @@ impl LockedDirectory {
                 directory.mark_incomplete(format)?;
             }
         }
+        restrict_to_owner(path);
         Ok(directory)
     }
 
@@ -317,6 +321,22 @@ pub(super) fn os_or_rocksdb_error(action: &'static str, path: &Path, error: &dyn
 /// Any error of the operating system.
 pub(crate) fn create_dir_durably(path: &Path) -> io::Result<()> {
     create_and_sync(path, &mut |parent| File::open(parent)?.sync_all())
+}
+
+/// Denies the group and other users an existing directory that holds only d-engine's files.
+///
+/// A directory with the set-group-ID bit is shared on purpose, and stays as it is: Kubernetes marks a volume with an
+/// `fsGroup` so, and a pod with another user ID reaches the data through that group.
+pub(crate) fn restrict_to_owner(directory: &Path) {
+    let Ok(mode) = fs::metadata(directory).map(|found| found.permissions().mode()) else { return };
+    if mode & NOT_OWNER != 0
+        && mode & SET_GROUP_ID == 0
+        // Fails if another user owns the directory, or the file system has no permissions. The node works regardless.
+        && let Err(error) = fs::set_permissions(directory, Permissions::from_mode(mode & !NOT_OWNER))
+    {
+        let directory = directory.display();
+        tracing::warn!(%directory, %error, "cannot change the mode to 0700, so other users may be able to read the data");
+    }
 }
 
 fn create_and_sync(path: &Path, sync: &mut dyn FnMut(&Path) -> io::Result<()>) -> io::Result<()> {
@@ -554,6 +574,16 @@ mod tests {
             bytes[position] ^= 1;
             fs::write(root.path().join(FORMAT_FILE), bytes).unwrap();
             assert!(LockedDirectory::open_locked(root.path(), LOG_FORMAT).is_err(), "flip at {position} of {good:?}");
+        }
+    }
+
+    #[test]
+    fn existing_directory_is_restricted_to_its_owner_unless_it_has_an_fs_group() {
+        for (before, after) in [(0o755, 0o700), (0o750, 0o700), (0o2770, 0o2770)] {
+            let root = tempfile::tempdir().unwrap();
+            fs::set_permissions(root.path(), Permissions::from_mode(before)).unwrap();
+            LockedDirectory::open_locked(root.path(), LOG_FORMAT).unwrap();
+            assert_eq!(fs::metadata(root.path()).unwrap().permissions().mode() & 0o7777, after, "{before:o}");
         }
     }
 

@@ -51,6 +51,7 @@ use d_engine_proto::{LogIndex, NodeId, Term};
 
 pub(crate) use directory::{
     DirectoryLock, DiskSpace, create_dir_durably, disk_bytes, disk_space, io_error, is_log_directory, lock_directory,
+    restrict_to_owner,
 };
 pub(crate) use file_io_gate::FileIoGate;
 #[doc(hidden)]

@@ -55,6 +55,7 @@ use crate::storage::crash_points;
 use crate::storage::layout::LOG_DIRECTORY;
 use crate::storage::{
     FileIoGate, LogPosition, StorageError, create_dir_durably, descriptors, disk_space, durable_file, io_error,
+    restrict_to_owner,
 };
 
 const COMPLETE_PREFIX: &str = "snapshot-";
@@ -195,6 +196,7 @@ impl SnapshotStore {
     /// [`StorageError::Io`].
     pub(crate) fn open(root: &Path, file_io_gate: FileIoGate) -> Result<Self, StorageError> {
         create_dir_durably(root).map_err(|error| io_error("create", root, &error))?;
+        restrict_to_owner(root);
         let mut newest: Option<Arc<Snapshot>> = None;
         let mut unreadable = Vec::new();
         // Of two snapshots of the same entry, the one that is being installed is kept. The other may have been built
