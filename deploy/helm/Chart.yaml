@@ -1,4 +1,4 @@
-# helm upgrade --install d-engine deploy/helm --set image.repository=REGISTRY/d-engine
+# docs/operating/kubernetes.md shows how to install this chart.
 apiVersion: v2
 name: d-engine
 description: A Raft-replicated key-value store, and an alternative to etcd

@@ -41,6 +41,10 @@ leaderPriorities: []
 # json or text.
 logFormat: json
 
+# The chart requires tls.enabled, and either tls.clientAuth: required or auth.enabled. `d-engine init --kubernetes` writes
+# such values. With insecure: true it requires neither, and any pod can then read and write all keys.
+insecure: false
+
 tls:
   enabled: false
   # A Secret with tls.crt, tls.key and ca.crt. If it is empty, cert-manager issues the certificate.
@@ -55,8 +59,9 @@ tls:
   peerName: ""
   # Whether clients must present a certificate: none, optional or required.
   clientAuth: none
-  # A Secret whose ca.crt has the CAs of client certificates. The default is the CA of the members.
+  # A Secret with the CAs of client certificates, and their key in it. The default is the CA of the members.
   clientCASecret: ""
+  clientCAKey: ca.crt
 
 auth:
   enabled: false

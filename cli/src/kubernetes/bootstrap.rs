@@ -13,12 +13,13 @@
 
 use std::fs::{self, File};
 use std::io;
+use std::net::{Ipv4Addr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use d_engine_client::Client;
 use d_engine_common::text;
-use d_engine_server::config::{ConfigError, LogEngine, RaftNodeConfig};
+use d_engine_server::config::{LogEngine, RaftNodeConfig};
 use d_engine_server::node::Node;
 
 use super::record::{self, Record};
@@ -108,8 +109,7 @@ impl FirstPod<'_> {
         }
         let directory = self.volume.join(UNFINISHED);
         remove_directory(&directory)?;
-        let config =
-            self.configuration(&directory).map_err(|error| Failure::Usage(format!("configuration: {error}")))?;
+        let config = self.configuration(&directory)?;
         let node = Node::start(config).await.map_err(|error| Failure::Server(format!("cannot bootstrap: {error}")))?;
         let initialized = self.initialize(&node).await;
         node.stop().await;
@@ -118,14 +118,17 @@ impl FirstPod<'_> {
         Ok(cluster_id)
     }
 
-    fn configuration(&self, directory: &Path) -> Result<RaftNodeConfig, ConfigError> {
+    /// This node needs no credentials, so it avoids the pod's port, to which a sidecar forwards other hosts.
+    fn configuration(&self, directory: &Path) -> Result<RaftNodeConfig, Failure> {
+        let unused = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).and_then(|listener| listener.local_addr());
+        let unused = unused.map_err(Failure::io("cannot find an unused port"))?;
         let mut config = RaftNodeConfig::dev(directory);
         config.raft.persistence.engine = self.log_engine;
-        let port = self.address.rsplit(':').next().unwrap_or_default();
         config
-            .with_setting("--name", "cluster.initial_cluster", &format!("1={}", self.address))?
-            .with_setting("--name", "cluster.listen_address", &format!("127.0.0.1:{port}"))?
-            .validate()
+            .with_setting("--name", "cluster.initial_cluster", &format!("1={}", self.address))
+            .and_then(|config| config.with_setting("--name", "cluster.listen_address", &unused.to_string()))
+            .and_then(RaftNodeConfig::validate)
+            .map_err(|error| Failure::Usage(format!("configuration: {error}")))
     }
 
     /// Returns the cluster ID.
@@ -181,7 +184,7 @@ mod tests {
         fn pod(&self) -> FirstPod<'_> {
             FirstPod {
                 set: &self.set,
-                address: "127.0.0.1:0".to_owned(),
+                address: "pod.invalid:9081".to_owned(),
                 volume: self.root.path(),
                 data_directory: &self.data,
                 log_engine: None,

@@ -73,6 +73,9 @@ impl PodArgs {
             ("--replicas", "cluster.initial_cluster", members.join(",")),
             ("--name", "cluster.initial_cluster_state", "existing".to_owned()),
             ("--volume", "cluster.db_root_dir", self.volume.join(DATA).to_string_lossy().into_owned()),
+            // A sidecar or `kubectl port-forward` connects from within the pod, on behalf of any client. The chart does
+            // not set this key, because it may still run an image that would reject it.
+            ("d-engine kubernetes server", "access.trust_same_host", "false".to_owned()),
         ];
         // `[::]` accepts IPv4 too, but cannot be bound if the kernel has no IPv6.
         let host = if is_ipv6 { "[::]" } else { "0.0.0.0" };
@@ -300,6 +303,11 @@ mod tests {
         for other in ["db", "db-", "db-client-0", "other-0", "db-4294967295"] {
             assert_eq!(stateful_set(3).id_of(other), None, "{other}");
         }
+    }
+
+    #[test]
+    fn a_pod_never_trusts_its_own_host() {
+        assert!(!configuration("--replicas 1 --pod db-0", RaftNodeConfig::default()).access.trust_same_host);
     }
 
     #[test]

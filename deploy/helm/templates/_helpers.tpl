@@ -135,8 +135,10 @@ endpoints besides the client Service.
 */}}
 {{- define "d-engine.clientEnv" -}}
 {{- $ := first . -}}
+{{- /* Without TLS, a client sends its password only if an endpoint begins with http://. */}}
+{{- $scheme := ternary "" "http://" $.Values.tls.enabled -}}
 - name: D_ENGINE_ENDPOINTS
-  value: {{ append (rest .) (printf "%s:9081" (include "d-engine.clientHost" $)) | join "," | quote }}
+  value: {{ append (rest .) (printf "%s%s:9081" $scheme (include "d-engine.clientHost" $)) | join "," | quote }}
 {{- if $.Values.tls.enabled }}
 - name: D_ENGINE_TLS_CA
   value: /var/run/secrets/d-engine/tls/ca.crt

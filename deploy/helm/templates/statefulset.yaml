@@ -92,6 +92,10 @@ spec:
             {{- /* Without a quorum, no pod is ready and the client Service has no endpoints. */}}
             {{- $ownAddress := printf "$(POD_NAME).%s.%s.svc:9081" $name .Release.Namespace }}
             {{- include "d-engine.clientEnv" (list . $ownAddress) | nindent 12 }}
+            {{- if and .Values.insecure (not (contains `"name":"D_ENGINE_INSECURE"` (toJson .Values.extraEnv))) }}
+            - name: D_ENGINE_INSECURE
+              value: "true"
+            {{- end }}
             {{- $settings := dict "cluster.self_replacement" .Values.selfReplacement }}
             {{- if .Values.tls.enabled }}
             {{- $directory := "/var/run/secrets/d-engine/tls" }}
@@ -153,7 +157,7 @@ spec:
           secret:
             secretName: {{ quote .Values.tls.clientCASecret }}
             items:
-              - key: ca.crt
+              - key: {{ .Values.tls.clientCAKey | default "ca.crt" | quote }}
                 path: ca.crt
         {{- end }}
         {{- range .Values.extraVolumes }}

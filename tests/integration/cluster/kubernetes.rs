@@ -14,9 +14,9 @@ fn read(path: &str) -> String {
     std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/kubernetes").join(path)).unwrap()
 }
 
-/// What `kubectl apply --kustomize` sends.
+/// What `kubectl apply --kustomize` sends, without a component.
 fn resources() -> Vec<Value> {
-    let parsed = |file: &str| -> Vec<Value> { serde_saphyr::from_multiple(&read(file)).unwrap() };
+    let parsed = |file: &str| -> Vec<Value> { serde_saphyr::from_multiple(&read(&format!("base/{file}"))).unwrap() };
     let kustomization = &parsed("kustomization.yaml")[0];
     let files = kustomization["resources"].as_array().unwrap();
     files.iter().flat_map(|file| parsed(file.as_str().unwrap())).collect()

@@ -46,7 +46,7 @@ fn every_flag_of_the_server_exists() {
     let help = String::from_utf8(help.stdout).unwrap();
     let letter = |c: char| c.is_ascii_lowercase() || c == '-';
     for file in
-        ["deploy/container/Containerfile", "deploy/systemd/d-engine.service", "deploy/kubernetes/statefulset.yaml"]
+        ["deploy/container/Containerfile", "deploy/systemd/d-engine.service", "deploy/kubernetes/base/statefulset.yaml"]
     {
         let text = read(file);
         let begin = ["d-engine server", "CMD [\"server\"", "- server\n"].iter().find_map(|begin| text.find(begin));
@@ -58,6 +58,29 @@ fn every_flag_of_the_server_exists() {
             assert!(help.contains(flag), "{file}: the server has no flag {flag}");
         }
     }
+}
+
+/// A published port or a sidecar can make any client look local.
+#[test]
+fn the_image_starts_no_open_server_and_declares_its_volume() {
+    let file = read("deploy/container/Containerfile");
+    let instructions = |name: &'static str| file.lines().filter_map(move |line| line.strip_prefix(name));
+    let volume = instructions("VOLUME ").next().expect("the image declares a volume");
+    let arguments: Vec<String> = serde_json::from_str(instructions("CMD ").next().unwrap()).unwrap();
+    assert!(arguments.contains(&format!("{volume}/data")), "{arguments:?}");
+
+    let directory = tempfile::tempdir().unwrap();
+    let mut server = Command::new(d_engine());
+    server.args(arguments.iter().map(|argument| argument.replace(volume, directory.path().to_str().unwrap())));
+    server.env_clear().envs(instructions("ENV ").map(|assignment| assignment.split_once('=').unwrap()));
+    let rejected = server.arg("--check-config").output().unwrap();
+    let message = String::from_utf8_lossy(&rejected.stderr);
+    assert!(
+        !rejected.status.success() && message.contains("d-engine init") && message.contains("insecure"),
+        "{message}"
+    );
+    let accepted = server.env("D_ENGINE_INSECURE", "true").output().unwrap();
+    assert!(accepted.status.success(), "{accepted:?}");
 }
 
 #[test]

@@ -43,7 +43,7 @@ fn the_kustomize_manifests_do_not_drift_from_the_chart() {
         ("disruption-budget.yaml", &["maxUnavailable"]),
     ] {
         let (chart, manifest) =
-            (read(&format!("deploy/helm/templates/{file}")), read(&format!("deploy/kubernetes/{file}")));
+            (read(&format!("deploy/helm/templates/{file}")), read(&format!("deploy/kubernetes/base/{file}")));
         // It is empty without TLS.
         let chart = chart.replace(r#"{{- include "d-engine.appProtocol" . | nindent 6 }}"#, "");
         for key in keys {
@@ -51,7 +51,7 @@ fn the_kustomize_manifests_do_not_drift_from_the_chart() {
             assert_eq!(entries(&chart, key), entries(&manifest, key), "{key} in {file}");
         }
     }
-    let (values, set) = (yaml("deploy/helm/values.yaml"), yaml("deploy/kubernetes/statefulset.yaml"));
+    let (values, set) = (yaml("deploy/helm/values.yaml"), yaml("deploy/kubernetes/base/statefulset.yaml"));
     let (pod, claim) = (&set["spec"]["template"]["spec"], &set["spec"]["volumeClaimTemplates"][0]);
     assert_eq!(values["replicas"], set["spec"]["replicas"]);
     assert_eq!(values["storage"]["size"], claim["spec"]["resources"]["requests"]["storage"]);
@@ -65,14 +65,14 @@ fn the_kustomize_manifests_do_not_drift_from_the_chart() {
 #[test]
 fn the_kustomize_manifests_select_their_own_pods_and_none_of_the_chart() {
     const COMPONENT: &str = "app.kubernetes.io/component";
-    let set = yaml("deploy/kubernetes/statefulset.yaml");
+    let set = yaml("deploy/kubernetes/base/statefulset.yaml");
     let released = serde_json::json!({ "matchLabels": { "app.kubernetes.io/name": "d-engine" } });
     assert_eq!(set["spec"]["selector"], released, "Kubernetes rejects a change of this selector");
     let labels = &set["spec"]["template"]["metadata"]["labels"];
     let of_chart = entries(&read("deploy/helm/templates/_helpers.tpl"), COMPONENT);
     assert!(!of_chart.is_empty() && labels[COMPONENT].is_string() && !of_chart.contains(&labels[COMPONENT]));
     for (file, key) in [("services.yaml", "selector"), ("disruption-budget.yaml", "matchLabels")] {
-        let selectors = entries(&read(&format!("deploy/kubernetes/{file}")), key);
+        let selectors = entries(&read(&format!("deploy/kubernetes/base/{file}")), key);
         assert!(!selectors.is_empty() && selectors.iter().all(|selector| selector == labels), "{file}: {selectors:?}");
     }
 }

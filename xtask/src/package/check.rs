@@ -151,12 +151,14 @@ fn run_containers(x: &Checkout, work: &Path) -> Result<()> {
     run(&container("d-engine")?, "/bin/sh -c").arg("exec d-engine --version").run()?;
 
     cmd!(x, "ip link set lo up").run()?;
+    let open = "d-engine server --data-dir /var/lib/d-engine/data --check-config";
+    ensure!(!run(&container("d-engine")?, open).succeeds(), "the image starts a server without TLS");
     let (log, mut containers, mut servers) = (work.join("servers.log"), Vec::new(), Vec::new());
     for id in 1..=3 {
         let (container, members) = (container("d-engine")?, "1=127.0.0.1:9081,2=127.0.0.2:9081,3=127.0.0.3:9081");
         let server = format!(
             "d-engine server --node-id {id} --initial-cluster {members} --initial-cluster-state existing
-                --data-dir /var/lib/d-engine/data --monitoring-address 127.0.0.{id}:9181"
+                --data-dir /var/lib/d-engine/data --monitoring-address 127.0.0.{id}:9181 --insecure"
         );
         servers.push(run(&container, &server).background(&log)?);
         containers.push(container);

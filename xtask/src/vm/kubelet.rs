@@ -112,22 +112,29 @@ fn upgrade(m: &Machine) -> Result<()> {
 }
 
 fn back_up_without_tls(m: &Machine) -> Result<()> {
-    run_helm_install(m, "deploy/helm --set replicas=1,tls.enabled=false,auth.enabled=false")?;
+    run_helm_install(m, "deploy/helm --set replicas=1,insecure=true,tls.enabled=false,auth.enabled=false")?;
     run_backup_job(m)?;
     uninstall(m)
 }
 
 fn kustomize(m: &Machine) -> Result<()> {
     m.host.run(
-        "sed -i 's|newName: |&localhost/|' deploy/kubernetes/kustomization.yaml
+        "sed -i 's|newName: |&localhost/|; s|CHOOSE.*|init|' deploy/kubernetes/kustomization.yaml
         cat tests/patches.yaml >>deploy/kubernetes/kustomization.yaml",
+    )?;
+    follow(m, INSTALLING, &["init --kubernetes"])?;
+    m.host.run(
+        r"d-engine cert client shop; printf '[shop]\nadmin = true\n' >>cluster/n1/access.toml
+        kubectl apply --server-side --kustomize cluster/n1; kubectl delete secret client --namespace shop
+        kubectl create secret generic client --namespace shop \
+            --from-file cluster/shop/peer-ca.pem,shop.pem=cluster/shop/cert.pem,shop.key=cluster/shop/key.pem",
     )?;
     follow(m, KUSTOMIZE, &["kubectl wait"])?;
     // The node may not have created its data directory yet.
     m.host.until(&KUSTOMIZE.code(&m.x, "new-cluster")?)?;
     follow(m, KUSTOMIZE, &["member list"])?;
-    start_client(m, "sed /D_ENGINE_TLS/d")?;
-    m.host.run("sed -i s/log-format=json/log-format=text/ deploy/kubernetes/statefulset.yaml")?;
+    start_client(m)?;
+    m.host.run("sed -i s/log-format=json/log-format=text/ deploy/kubernetes/base/statefulset.yaml")?;
     follow(m, KUSTOMIZE, &["--timeout 10m"])?;
     await_voters(m)?;
     check_client(m)
@@ -160,12 +167,13 @@ fn controller(m: &Machine) -> Result<()> {
 fn install_chart(m: &Machine, chart: &str) -> Result<()> {
     run_helm_install(m, chart)?;
     m.host.run(&format!("{CLI} user add shop --no-password --role root"))?;
-    start_client(m, "cat")
+    start_client(m)
 }
 
 fn run_helm_install(m: &Machine, arguments: &str) -> Result<()> {
-    let command = INSTALLING.code(&m.x, "--install")?;
-    run(m, &command.replace("deploy/helm", &format!("{arguments} --values tests/values.yaml")))
+    // The last release's chart would reject the values of `init`.
+    let command = INSTALLING.code(&m.x, "--install")?.replace("cluster/n1/values.yaml", "tests/values.yaml");
+    run(m, &command.replace("deploy/helm", arguments))
 }
 
 fn run_backup_job(m: &Machine) -> Result<()> {
@@ -196,10 +204,10 @@ fn start_temporary_pod(m: &Machine, section: Section) -> Result<()> {
     run(m, &[section.code(&m.x, "CLAIM=")?, Section(PAGE, "A temporary pod").code(&m.x, "kubectl create")?].join("\n"))
 }
 
-/// Starts the pod of tests/external/deploy/client.yaml, after passing that file through the command `filter`.
-fn start_client(m: &Machine, filter: &str) -> Result<()> {
+/// Starts the pod of tests/external/deploy/client.yaml.
+fn start_client(m: &Machine) -> Result<()> {
     let version = m.x.version()?;
-    m.host.run(&format!("sed s/VERSION/{version}/ tests/client.yaml | {filter} | kubectl create --filename -"))?;
+    m.host.run(&format!("sed s/VERSION/{version}/ tests/client.yaml | kubectl create --filename -"))?;
     m.host.until(&format!("{CLIENT_LOG} | grep ."))?;
     check_client(m)
 }

@@ -22,6 +22,7 @@ pub const DIAGNOSIS: &str = "tail console.log; ssh -F tests/ssh_config guest jou
 
 const PACKAGES: Section = Section("docs/getting-started/installation.md", "Packages that you build yourself");
 const SETUP: Section = Section("docs/operating/systemd.md", "Setting up a node by hand");
+const INSECURE: Section = Section(SETUP.0, "Running without TLS");
 const TLS: Section = Section("docs/operating/tls.md", "Configuring a node");
 const AUDIT: Section = Section("docs/operating/audit-log.md", "Enabling it");
 const RESTART: Section = Section("docs/operating/upgrading.md", "Rolling restart");
@@ -30,6 +31,7 @@ const BACKUPS: Section = Section("docs/operating/backups.md", "Scheduling backup
 const RECOVERY: Section = Section("docs/operating/disaster-recovery.md", "Recovering from quorum loss");
 const AGENT: Section = Section("docs/guides/lead-agent.md", "As a service");
 
+const INSECURE_DROP_IN: &str = "/etc/systemd/system/d-engine.service.d/insecure.conf";
 const PROCESS: &str = "systemctl show --value --property MainPID d-engine";
 
 /// Clients on the host.
@@ -45,6 +47,7 @@ fn boot(m: &Machine) -> Result<()> {
 /// An upgrade restarts nothing, and neither the next restart nor removing the package loses data.
 fn upgrade_package(m: &Machine) -> Result<()> {
     configure(m, "")?;
+    m.guest.write(INSECURE_DROP_IN, &INSECURE.code(&m.x, "[Service]")?)?;
     m.guest.run("apt install /payload/released/*.deb")?;
     bootstrap(m)?;
     m.host.run(&format!("{PLAIN_CLIENT} kv put kept yes"))?;
@@ -93,6 +96,7 @@ fn upgrade_with_private_disk(m: &Machine) -> Result<()> {
 
 /// A new installation, with a mounted disk, mutual TLS and the audit log.
 fn install(m: &Machine) -> Result<()> {
+    m.guest.run(&format!("rm {INSECURE_DROP_IN}"))?;
     m.guest.run("echo '/dev/vdb /var/lib/d-engine ext4 defaults' >>/etc/fstab; mount --mkdir /var/lib/d-engine")?;
     configure(m, &[TLS.code(&m.x, "[tls]")?, AUDIT.code(&m.x, "[access]")?].join("\n"))?;
     // As while a machine image is built, the package sees no running systemd.

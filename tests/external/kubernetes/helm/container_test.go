@@ -137,7 +137,7 @@ func (k *kubernetes) container(p pod, network string) (container, error) {
 	if namespace == ipv6Namespace {
 		api = gateway6
 	}
-	c.Environment = []string{"KUBERNETES_SERVICE_HOST=" + api, "KUBERNETES_SERVICE_PORT=" + apiPort}
+	c.Environment = []string{"KUBERNETES_SERVICE_HOST=" + api, "KUBERNETES_SERVICE_PORT=" + apiPort, "PATH=" + os.Getenv("PATH")}
 	expansions := map[string]string{"$$": "$"}
 	expand := func(text string) string {
 		return reference.ReplaceAllStringFunc(text, func(found string) string {

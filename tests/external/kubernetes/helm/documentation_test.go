@@ -17,12 +17,12 @@ func testDocumentation(t *testing.T, k *kubernetes) {
 	p.leaveOut("Backups", "create job")
 	p.leaveOut("A temporary pod", "create")
 	p.leaveOut("All volumes are lost", ">backup.snapshot", "snapshot restore")
-	p.leaveOut("Kustomize", "kubectl wait", "new-cluster", "member list", "--timeout 10m")
-	p.run("Installing", "--install")
+	p.run("Installing", "init --kubernetes", "--install")
+	checkCertificatesOfInit(p)
 	startOver(p)
 	keys := []string{"load/key"}
 	must(r.client("kv", "put", keys[0], "value"))(t)
-	for _, step := range []func(*page){scaleWithoutHooks, replaceVolumes, secureRunningCluster} {
+	for _, step := range []func(*page){scaleWithoutHooks, replaceVolumes} {
 		step(p)
 		r.awaitMembers(3)
 		r.checkKeys(keys)
@@ -34,10 +34,60 @@ func testDocumentation(t *testing.T, k *kubernetes) {
 	if claims := p.run("Argo CD and Flux", "get pvc"); !strings.Contains(claims, "Prune=false") {
 		t.Errorf("the claims are\n%s", claims)
 	}
-	p.run("Upgrading and uninstalling", "helm uninstall")
-	r.awaitUninstalled()
-	p.run("Upgrading and uninstalling", "delete pvc")
+	uninstallAndDelete(p)
+	runKustomize(p)
+	secureRunningCluster(p)
+	uninstallAndDelete(p)
 	p.checkAllHaveRun()
+}
+
+func uninstallAndDelete(p *page) {
+	p.run("Upgrading and uninstalling", "helm uninstall")
+	p.awaitUninstalled()
+	p.run("Upgrading and uninstalling", "delete pvc")
+}
+
+// Only the administrator has access, also within a pod. Leaves the client with the administrator's certificate.
+func checkCertificatesOfInit(p *page) {
+	flags := func(name string) []string {
+		file := func(file string) string { return filepath.Join(p.workDirectory, "cluster", name, file) }
+		return []string{"--tls-ca", file("peer-ca.pem"), "--tls-cert", file("cert.pem"), "--tls-key", file("key.pem")}
+	}
+	must(p.shell("[ -d cluster/shop ] || d-engine cert client shop"))(p.t)
+	p.credentials = flags("shop")
+	if _, err := p.client("kv", "get", "key"); !strings.Contains(fmt.Sprint(err), "may not") {
+		p.t.Fatalf("a client without permissions was not denied: %v", err)
+	}
+	anonymous := "kubectl exec d-engine-0 -- env -u D_ENGINE_TLS_CERT -u D_ENGINE_TLS_KEY d-engine kv put key value"
+	if _, err := p.shell(anonymous); !strings.Contains(fmt.Sprint(err), "certificate") {
+		p.t.Fatalf("a client in the pod needs no certificate: %v", err)
+	}
+	p.credentials = flags("admin")
+	p.awaitMembers(3)
+}
+
+// Starts an open cluster from the manifests, and secures it with the Secret of `init`. Then deletes both.
+func runKustomize(p *page) {
+	const section = "Kustomize"
+	manifests := filepath.Join(p.workDirectory, "deploy/kubernetes")
+	chooseComponents(p.t, manifests, "insecure")
+	p.run(section, "kubectl wait")
+	await(p.t, "the data directory", func() error {
+		_, err := p.shell(p.take(section, "new-cluster"))
+		return err
+	})
+	p.run(section, "member list")
+	p.credentials = nil
+	stopLoad := p.startLoad()
+	chooseComponents(p.t, manifests, "init", "allow-plain")
+	p.run(section, "--timeout 10m")
+	written := stopLoad()
+	chooseComponents(p.t, manifests, "init")
+	p.run(section, "--timeout 10m")
+	checkCertificatesOfInit(p)
+	p.checkKeys(written)
+	must(p.shell("kubectl delete --kustomize deploy/kubernetes; kubectl delete pvc --all; kubectl delete secret d-engine-tls"))(p.t)
+	p.awaitUninstalled()
 }
 
 const upgrade = "helm upgrade d-engine deploy/helm --reuse-values "
@@ -93,12 +143,16 @@ func startOver(p *page) {
 }
 
 func secureRunningCluster(p *page) {
+	const section = "Securing a running cluster"
+	p.credentials = nil
+	must(p.helm("install", "--wait"))(p.t)
+	must(p.client("kv", "put", "load/key", "value"))(p.t)
 	p.values["tls"] = object{"enabled": true}
 	ca := p.write(p.t, "default.crt", issueCertificate(p.release).certificate)
-	p.run("TLS", "allow_plain=true")
+	p.run(section, "allow_plain=true")
 	p.awaitMembers(3)
 	p.credentials = []string{"--tls-ca", ca}
-	p.run("TLS", "allow_plain=false")
+	p.run(section, "allow_plain=false")
 	if log := string(must(os.ReadFile(p.pod(0).log))(p.t)); strings.Contains(log, "can read the private key") {
 		p.t.Errorf("the pod warns about the mode of its key:\n%s", log)
 	}
@@ -110,4 +164,7 @@ func secureRunningCluster(p *page) {
 		p.t.Fatalf("a client without credentials was not denied: %v", err)
 	}
 	p.credentials = append(p.credentials, "--user", "root", "--password-file", password)
+	p.run(section, "insecure=false")
+	p.awaitMembers(3)
+	p.checkKeys([]string{"load/key"})
 }

@@ -35,7 +35,7 @@ func testPlain(t *testing.T, k *kubernetes) {
 func testSecure(t *testing.T, k *kubernetes) {
 	const password = "a $(secret) \"pass\": word"
 	values := commonValues(3)
-	values["tls"] = object{"enabled": true}
+	values["insecure"], values["tls"] = false, object{"enabled": true}
 	values["auth"] = object{"enabled": true, "existingSecret": "root", "passwordKey": "key"}
 	r := newRelease(t, k, "secure", "1.a-release-with-the-longest-name-that-helm-permits-x", values)
 	secret := object{"metadata": object{"name": "root"}, "stringData": object{"key": password + "\n"}}

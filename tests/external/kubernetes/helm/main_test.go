@@ -61,6 +61,7 @@ func TestChart(t *testing.T) {
 		run  func(*testing.T, *kubernetes)
 	}{
 		{"every combination of values is accepted", testValues},
+		{"the values must choose TLS and credentials, or insecure", testChoice},
 		{"text stays text", testQuoting},
 		{"invalid values are rejected", testSchema},
 		{"alerts are those of deploy/monitoring", testAlerts},

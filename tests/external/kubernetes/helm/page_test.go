@@ -31,13 +31,15 @@ type pageCommand struct {
 type page struct {
 	*release
 	commands []*pageCommand
-	// Where the commands run. It has a link to deploy/.
+	// Where the commands run. It has a copy of the chart and the manifests.
 	workDirectory string
 }
 
 func readPage(r *release) *page {
 	p := &page{release: r, workDirectory: r.t.TempDir()}
-	check(r.t, os.Symlink(must(filepath.Abs(filepath.Dir(chart)))(r.t), filepath.Join(p.workDirectory, "deploy")))
+	for _, directory := range []string{chart, manifestDirectory} {
+		check(r.t, os.CopyFS(filepath.Join(p.workDirectory, "deploy", filepath.Base(directory)), os.DirFS(directory)))
+	}
 	for section := range strings.SplitSeq(string(must(os.ReadFile("../../../../docs/operating/kubernetes.md"))(r.t)), "\n##") {
 		heading, body, _ := strings.Cut(section, "\n")
 		for _, found := range documented.FindAllStringSubmatch(body, -1) {

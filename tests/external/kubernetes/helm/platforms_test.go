@@ -4,18 +4,20 @@ import (
 	"fmt"
 	"os/exec"
 	"path/filepath"
+	"strings"
 	"testing"
 )
 
 // 0.4.0, the first release with a chart.
 const releasedCommit = "795dfbb8"
 
-// The upgrade changes no immutable field, needs no new value, and protects the claims that exist.
+// The upgrade changes no immutable field, needs no new value but `insecure`, and protects the claims that exist.
 func testReleasedChart(t *testing.T, k *kubernetes) {
 	r := newRelease(t, k, "released", "db", object{})
 	archive := filepath.Join(t.TempDir(), "chart.tgz")
 	must(output(exec.Command("git", "-C", "../../../..", "archive", "--prefix=chart/", "--output", archive, releasedCommit+":deploy/helm")))(t)
-	r.manage("install", archive, "--set", "replicas=1,backup.enabled=true")
+	// The pods run today's binary.
+	r.manage("install", archive, "--set", "replicas=1,backup.enabled=true", "--set-json", `extraEnv=[{"name":"D_ENGINE_INSECURE","value":"true"}]`)
 	r.awaitMembers(1)
 	must(r.client("kv", "put", "load/key", "value"))(t)
 	// As after scaling down: no pod uses this claim.
@@ -25,6 +27,12 @@ func testReleasedChart(t *testing.T, k *kubernetes) {
 	}, nil))
 
 	before := r.pod(0)
+	for _, values := range []string{"--reuse-values", "--reset-then-reuse-values", "--reset-values"} {
+		_, err := k.tool("helm", "", "upgrade", r.helmName, chart, "--namespace", r.space, values)
+		if !strings.Contains(fmt.Sprint(err), "insecure=true") || r.pod(0) != before {
+			t.Fatalf("%s has upgraded an open release: %v", values, err)
+		}
+	}
 	must(r.helm("upgrade", "--reuse-values", "--wait", "--set", "resources.limits.memory=1Gi"))(t)
 	r.awaitSuccessor(0, before)
 	r.awaitMembers(1)

@@ -25,8 +25,12 @@ type release struct {
 	credentials []string
 }
 
-// Creates the namespace, which admits only pods that meet the strictest Pod Security Standard.
+// Creates the namespace, which admits only pods that meet the strictest Pod Security Standard. The release is insecure
+// unless the values say otherwise.
 func newRelease(t *testing.T, k *kubernetes, namespace, helmName string, values object) *release {
+	if values["insecure"] == nil {
+		values["insecure"] = true
+	}
 	labels := object{"pod-security.kubernetes.io/enforce": "restricted"}
 	method, path := "POST", "/api/v1/namespaces"
 	if namespace == "default" {
@@ -82,7 +86,11 @@ func (r *release) pod(ordinal int) *runningPod { return r.node.pod(r.space, r.po
 
 // Runs d-engine as an application in another namespace would.
 func (r *release) client(arguments ...string) (string, error) {
-	flags := []string{"--endpoints", r.name + "-client." + r.space + ".svc:9081", "--timeout", "60s"}
+	endpoint := r.name + "-client." + r.space + ".svc:9081"
+	if !slices.Contains(r.credentials, "--tls-ca") {
+		endpoint = "http://" + endpoint
+	}
+	flags := []string{"--endpoints", endpoint, "--timeout", "60s"}
 	command := exec.Command("d-engine", slices.Concat(flags, r.credentials, arguments)...)
 	command.Env = []string{}
 	return output(command)

@@ -3,7 +3,9 @@ package helm
 import (
 	"fmt"
 	"os"
+	"path/filepath"
 	"reflect"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -39,7 +41,7 @@ func testValues(t *testing.T, k *kubernetes) {
 			"extraVolumeMounts": []object{{"name": "keys", "mountPath": "/keys"}},
 		},
 	} {
-		r.helmName, r.values = name, values
+		r.helmName, r.values, values["insecure"] = name, values, true
 		objects := r.render()
 		r.apply(objects, "--dry-run=server")
 		names[text(find(t, objects, "StatefulSet"), "metadata", "name")] = true
@@ -47,6 +49,45 @@ func testValues(t *testing.T, k *kubernetes) {
 	if len(names) != 5 {
 		t.Errorf("two releases share a name: %v", names)
 	}
+}
+
+func testChoice(t *testing.T, k *kubernetes) {
+	const credentials = "--set=tls.enabled=true,tls.clientAuth=required"
+	for flags, renders := range map[string]bool{
+		"":                       false,
+		"--set=tls.enabled=true": false,
+		"--set=tls.enabled=true,tls.clientAuth=optional":                 false,
+		"--set=tls.clientAuth=required":                                  false,
+		"--set=auth.enabled=true,auth.existingSecret=a":                  false,
+		"--set=insecure=true":                                            true,
+		credentials:                                                      true,
+		"--set=tls.enabled=true,auth.enabled=true,auth.existingSecret=a": true,
+		// A cluster without cert-manager.
+		credentials + " --api-versions=apps/v1/StatefulSet":                      false,
+		credentials + ",tls.existingSecret=a --api-versions=apps/v1/StatefulSet": true,
+	} {
+		manifests, err := k.tool("helm", "", append([]string{"template", "db", chart}, strings.Fields(flags)...)...)
+		namesTheWays := err != nil && strings.Contains(err.Error(), "d-engine init --kubernetes db-d-engine.default") &&
+			strings.Contains(err.Error(), "cert-manager") && strings.Contains(err.Error(), "insecure=true")
+		if renders && err != nil || !renders && !namesTheWays {
+			t.Errorf("%q: %v", flags, err)
+		}
+		if strings.Contains(manifests, "D_ENGINE_INSECURE") != (flags == "--set=insecure=true") {
+			t.Errorf("%q: D_ENGINE_INSECURE is wrong in\n%s", flags, manifests)
+		}
+	}
+	if _, err := k.kubectl("", "kustomize", manifestDirectory); !strings.Contains(fmt.Sprint(err), "init-OR-cert-manager-OR-insecure") {
+		t.Errorf("Kustomize: %v", err)
+	}
+}
+
+const manifestDirectory = "../../../../deploy/kubernetes"
+
+// Sets the components of a copy of the manifests.
+func chooseComponents(t *testing.T, directory string, components ...string) {
+	original := must(os.ReadFile(filepath.Join(manifestDirectory, "kustomization.yaml")))(t)
+	chosen := regexp.MustCompile("CHOOSE.*").ReplaceAll(original, []byte(strings.Join(components, "\n  - ")))
+	check(t, os.WriteFile(filepath.Join(directory, "kustomization.yaml"), chosen, 0o600))
 }
 
 func testQuoting(t *testing.T, k *kubernetes) {
@@ -123,7 +164,7 @@ func testAppProtocol(t *testing.T, k *kubernetes) {
 func testAlerts(t *testing.T, k *kubernetes) {
 	r := newRelease(t, k, "alerts", "db", object{})
 	_, archive, _ := strings.Cut(must(k.tool("helm", "", "package", chart, "--destination", t.TempDir()))(t), "saved it to: ")
-	manifests := must(k.tool("helm", "", "template", "db", strings.TrimSpace(archive), "--namespace=alerts", "--set=serviceMonitor.enabled=true"))(t)
+	manifests := must(k.tool("helm", "", "template", "db", strings.TrimSpace(archive), "--namespace=alerts", "--set=insecure=true,serviceMonitor.enabled=true"))(t)
 	rules := field(find(t, r.parse(manifests), "PrometheusRule"), "spec", "groups", 0, "rules").([]any)
 	source := string(must(os.ReadFile("../../../../deploy/monitoring/alerts.yaml"))(t))
 	if len(rules) != strings.Count(source, "- alert: ") {
@@ -146,8 +187,22 @@ func testAlerts(t *testing.T, k *kubernetes) {
 // cluster is bootstrapped.
 func testKustomize(t *testing.T, k *kubernetes) {
 	r := newRelease(t, k, "kustomize", "d-engine", object{})
-	manifests := r.parse(must(k.kubectl("", "kustomize", "../../../../deploy/kubernetes"))(t))
-	r.apply(manifests, "--dry-run=server")
+	build := func(components ...string) []object {
+		directory := t.TempDir()
+		check(t, os.CopyFS(directory, os.DirFS(manifestDirectory)))
+		chooseComponents(t, directory, components...)
+		manifests := r.parse(must(k.kubectl("", "kustomize", directory))(t))
+		r.apply(manifests, "--dry-run=server")
+		return manifests
+	}
+	build("init", "allow-plain")
+	compareWithChart(r, build("insecure"))
+	r.values = object{"tls": object{"enabled": true, "clientAuth": "required"}}
+	compareWithChart(r, build("cert-manager"))
+}
+
+func compareWithChart(r *release, manifests []object) {
+	t := r.t
 	rendered := map[string]object{}
 	identify := func(o object) string { return text(o, "kind") + " " + text(o, "metadata", "name") }
 	for _, o := range r.render() {
@@ -174,6 +229,7 @@ func testKustomize(t *testing.T, k *kubernetes) {
 func sharedFields(value any) any {
 	mayDiffer := []string{
 		"apiVersion", "kind", "labels", "annotations", "selector", "labelSelector", "serviceAccountName", "args", "env", "limits", "memory",
+		"dnsNames",
 	}
 	switch value := value.(type) {
 	case object:
@@ -189,6 +245,8 @@ func sharedFields(value any) any {
 		for _, inner := range value {
 			kept = append(kept, sharedFields(inner))
 		}
+		// A patch of Kustomize changes the order.
+		slices.SortFunc(kept, func(a, b any) int { return strings.Compare(fmt.Sprint(a), fmt.Sprint(b)) })
 		return kept
 	}
 	return value

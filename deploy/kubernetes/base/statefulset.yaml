@@ -72,6 +72,9 @@ spec:
             # For `d-engine snapshot`: the root file system is read-only.
             - name: TMPDIR
               value: /var/lib/d-engine
+            # A sidecar or `kubectl port-forward` connects from within the pod, on behalf of any client.
+            - name: D_ENGINE__ACCESS__TRUST_SAME_HOST
+              value: "false"
           ports:
             - name: grpc
               containerPort: 9081
