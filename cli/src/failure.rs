@@ -7,6 +7,7 @@ use d_engine_cli_common::supervisor::SuperviseError;
 use d_engine_client::{Error, ErrorKind, Outcome};
 use d_engine_common::program_log::last_message;
 use d_engine_common::text::visible;
+use d_engine_common::tls::CLIENT_CERTIFICATE_REVOKED;
 use d_engine_common::variables;
 use d_engine_server::backup::BackupError;
 
@@ -200,6 +201,8 @@ impl Failure {
         let hint = match self {
             Self::Call(error) => match error.kind() {
                 ErrorKind::Unavailable | ErrorKind::DeadlineExceeded => endpoint_hint(&args.endpoints()),
+                // No password helps a client whose connection is rejected.
+                ErrorKind::Unauthenticated if error.to_string().contains(CLIENT_CERTIFICATE_REVOKED) => String::new(),
                 ErrorKind::Unauthenticated => format!(" {}", args.credentials_hint()),
                 _ => String::new(),
             },

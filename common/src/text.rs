@@ -82,13 +82,6 @@ fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, EncodingError
     text.ok().filter(|_| rest.is_empty()).ok_or(EncodingError::DamagedUtf16)
 }
 
-/// A PEM file in UTF-8, which its parsers need, whatever encoding an editor has saved it in. If its comments are in an
-/// unknown encoding, it stays as it is: PEM itself is ASCII.
-#[must_use]
-pub fn pem(bytes: Vec<u8>) -> Vec<u8> {
-    decode(&bytes).map_or(bytes, String::into_bytes)
-}
-
 /// The text without the white space around it, and without the zero-width marks that come along when text is copied.
 #[must_use]
 pub fn trim(text: &str) -> &str {
@@ -215,12 +208,6 @@ mod tests {
             assert_eq!(decode(short.as_bytes()).as_deref(), Ok(short));
         }
         assert_eq!(decode(b"\xFF\xFE").as_deref(), Ok(""));
-    }
-
-    #[test]
-    fn a_pem_file_may_have_a_mark_and_remarks() {
-        assert_eq!(pem(b"\xEF\xBB\xBF-----BEGIN".to_vec()), b"-----BEGIN");
-        assert_eq!(pem(b"Zo\xEB\n-----BEGIN".to_vec()), b"Zo\xEB\n-----BEGIN");
     }
 
     #[test]

@@ -1,23 +1,24 @@
-//! Reads certificates and private keys, and describes the errors of rustls in words. The `Display` of rustls falls back
-//! to the names of enum variants.
+//! The TLS code that servers and clients share: reading [`pem`] files, the [`TrustStore`] that verifies certificates,
+//! the [`CRYPTO_PROVIDER`], and the errors of rustls in words. The `Display` of rustls falls back to the names of enum
+//! variants.
+
+pub mod pem;
+mod provider;
+mod trust;
 
 use std::fmt::Debug;
 
 use rustls::crypto::CryptoProvider;
-use rustls::pki_types::pem::{self, PemObject};
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::pki_types::CertificateDer;
 use rustls::sign::CertifiedKey;
 use rustls::{CertificateError, Error, OtherError};
 
-/// The certificates in a PEM text; at least one.
-///
-/// # Errors
-/// A message that describes the problem, and calls the input "the file".
-pub fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, String> {
-    let read: Vec<_> =
-        CertificateDer::pem_slice_iter(pem).collect::<Result<_, _>>().map_err(|error| invalid(&error))?;
-    if read.is_empty() { Err("the file contains no certificate".to_owned()) } else { Ok(read) }
-}
+pub use self::provider::CRYPTO_PROVIDER;
+pub use self::trust::{IssuerProblem, TrustStore, Usage};
+
+/// The error message of a client whose certificate a server has found on a revocation list.
+pub const CLIENT_CERTIFICATE_REVOKED: &str =
+    "the server rejected the client certificate: it is revoked, so get a certificate for a new key";
 
 /// Why a certificate chain and a private key cannot be used together.
 #[derive(Debug, PartialEq, Eq)]
@@ -53,10 +54,7 @@ pub fn certified_key(
     // PKCS #8 says so in its label, and OpenSSL's traditional format in a header.
     let is_encrypted = String::from_utf8_lossy(key).contains("ENCRYPTED");
     let unusable = |reason: String| if is_encrypted { KeyProblem::Encrypted } else { KeyProblem::Unusable(reason) };
-    let key = PrivateKeyDer::from_pem_slice(key).map_err(|error| match error {
-        pem::Error::NoItemsFound => unusable("the file contains no private key".to_owned()),
-        error => unusable(invalid(&error)),
-    })?;
+    let key = pem::private_key(key).map_err(|error| unusable(error.to_string()))?;
     let key = provider.key_provider.load_private_key(key).map_err(|_| {
         unusable("the private key is not supported: use RSA with 2048 to 4096 bits, P-256, P-384 or Ed25519".to_owned())
     })?;
@@ -70,15 +68,6 @@ pub fn certified_key(
         Err(Error::InconsistentKeys(_)) => Err(KeyProblem::Mismatch),
         Err(error) => Err(KeyProblem::Certificate(describe(&error))),
     }
-}
-
-fn invalid(error: &pem::Error) -> String {
-    let reason = match error {
-        pem::Error::MissingSectionEnd { .. } => "a line that begins with -----END is missing",
-        pem::Error::IllegalSectionStart { .. } => "a line that begins with -----BEGIN is malformed",
-        _ => "its content is not base64",
-    };
-    format!("the file is not valid PEM: {reason}")
 }
 
 /// Whether a certificate was rejected because it is a CA's, as that of `openssl req -x509` is.
@@ -112,6 +101,9 @@ pub fn describe(error: &Error) -> String {
 /// A description of the problem with a certificate. The text calls the certificate "it".
 #[must_use]
 pub fn describe_certificate(error: &CertificateError) -> String {
+    if let Some(problem) = IssuerProblem::of(error) {
+        return problem.to_string();
+    }
     match (error, cause(error)) {
         (_, Some(webpki::Error::CaUsedAsEndEntity)) => "it is a CA certificate (`basicConstraints=CA:TRUE`)".to_owned(),
         (_, Some(webpki::Error::EndEntityUsedAsCa)) => "its issuer is not a CA (`basicConstraints=CA:TRUE`)".to_owned(),

@@ -6,7 +6,8 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use d_engine_cli_common::expiry::Expiry;
-use d_engine_common::{text, tls};
+use d_engine_common::text;
+use d_engine_common::tls::pem::{self, PemError};
 use serde::Serialize;
 use x509_cert::Certificate;
 use x509_cert::der::Decode;
@@ -83,12 +84,10 @@ fn read(path: &Path) -> Result<Vec<Summary>, Failure> {
     } else if let Ok(certificate) = Certificate::from_der(&bytes) {
         return Ok(vec![Summary::of(&certificate)]);
     }
-    let pem = text::pem(bytes);
-    let certificates =
-        tls::certificates(&pem).map_err(|problem| match String::from_utf8_lossy(&pem).contains("PRIVATE KEY") {
-            true => unusable(&format!("{problem}, but a private key")),
-            false => unusable(&problem),
-        })?;
+    let certificates = pem::certificates(&bytes).map_err(|problem| match problem {
+        PemError::Missing(_) if pem::private_key(&bytes).is_ok() => unusable(&format!("{problem}, but a private key")),
+        problem => unusable(&problem),
+    })?;
     let summarize = |der: &[u8]| Certificate::from_der(der).map(|certificate| Summary::of(&certificate));
     certificates.iter().map(|der| summarize(der).map_err(|_| unusable(&"a certificate in it is malformed"))).collect()
 }

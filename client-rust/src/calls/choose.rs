@@ -165,8 +165,11 @@ impl Shared {
     /// Reports a failure of the control stream or a watch. All clients of a member lose their streams at once, so each
     /// client only moves on to the next member, without querying all members.
     pub(crate) fn note_stream_failure(&self, address: &Address, failure: &Failure) {
-        let is_rejected =
-            matches!(failure, Failure::WrongCluster(_) | Failure::NotSent(Cause { is_wrong_port: true, .. }));
+        let is_rejected = matches!(
+            failure,
+            Failure::WrongCluster(_)
+                | Failure::NotSent(Cause { is_wrong_port: true, .. } | Cause { is_revoked: true, .. })
+        );
         if is_rejected || !self.state.lock().control.is_supported {
             self.note_failure(address, failure);
             return;

@@ -256,6 +256,7 @@ async fn refresh(shared: &Shared, queries: &mut MemberQueries<'_>) {
                     Failure::NotSent(cause) if cause.is_wrong_port && !shared.state.lock().topology.has_members() => {
                         ErrorKind::WrongCluster
                     }
+                    Failure::NotSent(cause) if cause.is_revoked => ErrorKind::Unauthenticated,
                     Failure::LoginFailed(kind, _) => *kind,
                     failure if failure.is_rejected_with(ErrorCode::Unauthenticated) => ErrorKind::Unauthenticated,
                     Failure::ServerError(status) if status.is_permission_denied() => failure.kind(),

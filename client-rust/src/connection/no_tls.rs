@@ -7,6 +7,7 @@ use d_engine_common::net::TcpStream;
 use d_engine_common::variables;
 
 use super::transport::Io;
+use crate::protocol::Cause;
 
 /// No security: connections are not encrypted.
 #[derive(Clone, Debug, Default)]
@@ -35,7 +36,7 @@ impl Security {
         Ok(Box::new(tcp))
     }
 
-    pub(crate) fn explain(&self, error: &io::Error) -> String {
-        error.to_string()
+    pub(crate) fn explain(&self, error: &io::Error) -> Cause {
+        Cause::text(error.to_string())
     }
 }

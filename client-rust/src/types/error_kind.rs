@@ -201,7 +201,7 @@ impl ErrorKind {
                 "Check the outcome, and do not retry a request after acknowledging its response."
             }
             Self::Cancelled => "No action is needed: the caller cancelled the request.",
-            Self::Unauthenticated => "Configure the client with a valid user name and password.",
+            Self::Unauthenticated => "Configure the client with a valid password, token or certificate.",
             Self::NotANumber => "Put a decimal integer into the key, delete the key, or increment another key.",
             Self::CounterOverflow => "Use a smaller delta, or reset the counter.",
             Self::OutOfBounds => "Retry after the counter has changed or expired, or use another delta or bound.",

@@ -1,13 +1,10 @@
 //! The effective expiry of a certificate: its own, or the earlier expiry of a CA on its path to a root.
 
 use d_engine_common::text;
-use rustls::pki_types::CertificateDer;
-use rustls::pki_types::pem::PemObject;
+use d_engine_common::tls::{CRYPTO_PROVIDER, pem};
 use x509_cert::Certificate;
 use x509_cert::der::{Decode, Encode};
 use x509_cert::time::Time;
-
-use super::provider::CRYPTO_PROVIDER;
 
 /// The time at which a certificate stops being accepted.
 #[derive(Clone, Debug)]
@@ -21,7 +18,7 @@ impl ChainExpiry {
     /// The expiry of the first certificate in `chain`. Its issuers may be in `chain` or in `ca_files`, all in PEM.
     /// Other certificates there do not count, such as the old CA during a rotation.
     pub(super) fn of_chain<'a>(chain: &'a [u8], ca_files: impl IntoIterator<Item = &'a [u8]>) -> Option<Self> {
-        let ders = std::iter::once(chain).chain(ca_files).flat_map(|pem| CertificateDer::pem_slice_iter(pem).flatten());
+        let ders = std::iter::once(chain).chain(ca_files).flat_map(|file| pem::certificates(file).unwrap_or_default());
         let mut certificates = ders.map(|der| Certificate::from_der(&der).ok());
         let leaf = certificates.next()??;
         Some(Self::of_best_path(&leaf, &mut certificates.flatten().collect()))

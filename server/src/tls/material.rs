@@ -10,17 +10,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use d_engine_common::text;
-use d_engine_common::tls::{self, KeyProblem};
+use d_engine_common::tls::pem::{self, PemError};
+use d_engine_common::tls::{self, CRYPTO_PROVIDER, IssuerProblem, KeyProblem, TrustStore};
+use rustls::client::Resumption;
 use rustls::client::danger::ServerCertVerifier;
-use rustls::client::{Resumption, WebPkiServerVerifier};
 use rustls::crypto::CryptoProvider;
-use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::server::NoServerSessionStorage;
 use rustls::server::danger::ClientCertVerifier;
-use rustls::server::{NoServerSessionStorage, VerifierBuilderError, WebPkiClientVerifier};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::version::{TLS12, TLS13};
-use rustls::{CertificateError, ClientConfig, RootCertStore, ServerConfig};
+use rustls::{CertificateError, ClientConfig, ServerConfig};
 use x509_cert::Certificate;
 use x509_cert::der::{DateTime, Decode};
 use x509_cert::time::{Time, Validity};
@@ -29,9 +29,8 @@ use super::PortOptions;
 use super::expiry::ChainExpiry;
 use super::identity::CertificateIdentity;
 use super::peer_port::PeerCertRules;
-use super::provider::CRYPTO_PROVIDER;
 use super::rejection::{CertificateRejection, RecordingVerifier};
-use super::revocation::{CrlVerifier, RevocationLists};
+use super::revocation::{RevocationLists, Verifier};
 use super::self_signed::{self, AcceptAnyServer, SelfSignedCert};
 use crate::config::{ClientAuth, TlsConfig};
 
@@ -109,17 +108,15 @@ pub(super) struct TlsFileContents {
 
 impl TlsFileContents {
     pub(super) fn read(config: &TlsConfig, options: &PortOptions) -> Result<Self, TlsError> {
-        // `text::pem` converts a file that an editor has saved in another encoding to UTF-8.
-        let pem = |setting: &'static str, path: &Option<PathBuf>| read(setting, path).map(|bytes| bytes.map(text::pem));
         Ok(Self {
-            certificate: pem(CERT_FILE, &config.cert_file)?.unwrap_or_default(),
-            key: pem(KEY_FILE, &config.key_file)?.unwrap_or_default(),
-            client_ca: pem(CLIENT_CA_FILE, &config.client_ca_file)?,
-            peer_ca: pem(PEER_CA_FILE, &config.peer_ca_file)?,
+            certificate: read(CERT_FILE, &config.cert_file)?.unwrap_or_default(),
+            key: read(KEY_FILE, &config.key_file)?.unwrap_or_default(),
+            client_ca: read(CLIENT_CA_FILE, &config.client_ca_file)?,
+            peer_ca: read(PEER_CA_FILE, &config.peer_ca_file)?,
             crl: read(CRL_FILE, &config.crl_file)?,
             peer_client: match &options.peer_port {
-                Some(peers) => pem(PEER_CLIENT_CERT_FILE, &peers.client_cert_file)?
-                    .zip(pem(PEER_CLIENT_KEY_FILE, &peers.client_key_file)?),
+                Some(peers) => read(PEER_CLIENT_CERT_FILE, &peers.client_cert_file)?
+                    .zip(read(PEER_CLIENT_KEY_FILE, &peers.client_key_file)?),
                 None => None,
             },
         })
@@ -187,6 +184,8 @@ pub(super) struct TlsMaterial {
     verifier: Option<Arc<dyn ClientCertVerifier>>,
     /// The configuration for connections to and from peers.
     pub(super) peer_tls: Option<PeerTls>,
+    /// The revocation lists that all verifiers apply.
+    pub(super) lists: Arc<RevocationLists>,
     /// The validity period of this node's certificate.
     validity: Validity,
     /// The earliest expiry among this port's certificates and their CAs. The second field is
@@ -208,7 +207,7 @@ pub(super) enum PeerAuth {
     SharedName(ServerName<'static>, Arc<dyn ClientCertVerifier>),
     /// The certificate must satisfy the rules of a separate peer port: be valid for a server, and have one of the
     /// allowed names if any are configured.
-    Rules(PeerCertRules, Arc<RootCertStore>),
+    Rules(PeerCertRules, TrustStore),
     /// Peers are not authenticated (`peer.self_signed`).
     None,
 }
@@ -240,7 +239,7 @@ impl TlsMaterial {
         }
         let provider = Arc::new(provider);
         let cert_and_key = certified_key(&contents.certificate, &contents.key, config, &provider)?;
-        let verifiers = VerifierFactory::new(contents.crl.as_deref(), config, &provider)?;
+        let lists = revocation_lists(contents.crl.as_deref(), config)?;
         let validity = validity(&cert_and_key, config)?;
         let client_roots = contents.client_ca.as_deref().map(|pem| roots(pem, CLIENT_CA_FILE, &config.client_ca_file));
         let client_roots = client_roots.transpose()?;
@@ -249,25 +248,24 @@ impl TlsMaterial {
         let peer_tls = match (&contents.peer_ca, &config.peer_name, &options.peer_port) {
             (Some(pem), _, Some(peer_rules)) => {
                 let roots = roots(pem, PEER_CA_FILE, &config.peer_ca_file)?;
-                Some((peer_port_tls(&roots, peer_rules, &cert_and_key, &contents, config, &verifiers)?, roots))
+                Some((peer_port_tls(&roots, peer_rules, &cert_and_key, &contents, config, &lists, &provider)?, roots))
             }
             (Some(pem), Some(name), None) => {
                 let roots = roots(pem, PEER_CA_FILE, &config.peer_ca_file)?;
-                Some((shared_port_peer_tls(&roots, name, &cert_and_key, config, &verifiers)?, roots))
+                Some((shared_port_peer_tls(&roots, name, &cert_and_key, config, &lists, &provider)?, roots))
             }
             (None, _, Some(_)) if config.self_signed => {
                 let outgoing = client_config(Arc::new(AcceptAnyServer), &cert_and_key, &provider).map_err(|error| {
                     tls_error(CERT_FILE, &config.cert_file, error.to_string(), REMEDY_NEW_CERTIFICATES)
                 })?;
-                Some((PeerTls { outgoing, peer_auth: PeerAuth::None }, RootCertStore::empty()))
+                Some((PeerTls { outgoing, peer_auth: PeerAuth::None }, TrustStore::default()))
             }
             _ => None,
         };
 
-        let mut trusted_roots = RootCertStore::empty();
-        trusted_roots.roots.extend(client_roots.into_iter().flat_map(|roots| roots.roots));
+        let mut trusted_roots = client_roots.unwrap_or_default();
         if let Some((_, roots)) = &peer_tls {
-            trusted_roots.roots.extend(roots.roots.iter().cloned());
+            trusted_roots.extend(roots);
         }
         // Old etcd clients, such as Java 8 before 8u261, support only TLS 1.2. Allowing it is safe, because all cipher
         // suites of the crypto provider, `ring`, have forward secrecy and authenticated encryption.
@@ -275,8 +273,7 @@ impl TlsMaterial {
             .with_protocol_versions(&versions)
             .map_err(|error| tls_error(CERT_FILE, &config.cert_file, error.to_string(), REMEDY_NEW_CERTIFICATES))?;
         let verifier = (!trusted_roots.is_empty())
-            .then(|| verifiers.client_cert_verifier(&trusted_roots, config.client_auth()))
-            .transpose()?;
+            .then(|| -> Arc<dyn ClientCertVerifier> { Verifier::new(&trusted_roots, &lists, config.client_auth()) });
         let builder = match &verifier {
             // `RecordingVerifier` remembers the client's certificate, so that a failed handshake can be explained.
             Some(verifier) => builder.with_client_cert_verifier(Arc::new(RecordingVerifier(Arc::clone(verifier)))),
@@ -288,10 +285,10 @@ impl TlsMaterial {
         server.session_storage = Arc::new(NoServerSessionStorage {});
         server.send_tls13_tickets = 0;
         let peer_tls = peer_tls.map(|(peer_tls, _)| peer_tls);
-        let warning = untrusted_crl_warning(&verifiers.lists, &contents, config, options);
+        let warning = untrusted_crl_warning(&lists, &contents, config, options);
         let earliest_expiry =
             contents.earliest_expiry().unwrap_or((ChainExpiry { time: validity.not_after, ca: None }, None));
-        Ok(Self { contents, server: Arc::new(server), verifier, peer_tls, validity, earliest_expiry, warning })
+        Ok(Self { contents, server: Arc::new(server), verifier, peer_tls, lists, validity, earliest_expiry, warning })
     }
 
     /// Logs the warnings about files that are being put into use.
@@ -332,9 +329,7 @@ impl TlsMaterial {
     /// Checks a chain against the rules of a separate peer port. The error names the violated rule.
     pub(super) fn check_peer_chain(&self, chain: &[CertificateDer<'_>]) -> Result<(), String> {
         match self.peer_tls.as_ref().map(|peer_tls| &peer_tls.peer_auth) {
-            Some(PeerAuth::Rules(peer_rules, roots)) => {
-                peer_rules.check_server_chain_and_names(chain, roots, self.server.crypto_provider())
-            }
+            Some(PeerAuth::Rules(peer_rules, roots)) => peer_rules.check_server_chain_and_names(chain, roots),
             Some(PeerAuth::None) => Ok(()),
             _ => Err("this is not a port for peers".to_owned()),
         }
@@ -344,7 +339,7 @@ impl TlsMaterial {
     pub(super) fn check_client_certificate_file(&self, file: &Path) -> Result<(), TlsError> {
         const LABEL: &str = "client certificate";
         let file = Some(file.to_owned());
-        let chain = certificates(&text::pem(read(LABEL, &file)?.unwrap_or_default()), LABEL, &file)?;
+        let chain = certificates(&read(LABEL, &file)?.unwrap_or_default(), LABEL, &file)?;
         let rejection = self.verifier.as_deref().and_then(|verifier| CertificateRejection::predict(verifier, &chain));
         rejection
             .map_or(Ok(()), |CertificateRejection { problem, remedy }| Err(tls_error(LABEL, &file, problem, remedy)))
@@ -357,6 +352,8 @@ const REMEDY_VALID_CRL: &str =
 const REMEDY_NEW_CERTIFICATES: &str = "create new certificates, as docs/operating/tls.md shows";
 const REMEDY_RENEW_OR_FIX_CLOCK: &str =
     "create new certificates, as docs/operating/tls.md shows, or correct this machine's clock";
+pub(super) const REMEDY_RENEW_CA: &str =
+    "renew or replace that CA, as docs/operating/tls.md shows, or correct this machine's clock";
 
 fn unix_time(time: Time) -> UnixTime {
     UnixTime::since_unix_epoch(time.to_unix_duration())
@@ -392,23 +389,20 @@ fn certificates(
     setting: &'static str,
     path: &Option<PathBuf>,
 ) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    let remedy = "name a PEM file that begins with -----BEGIN CERTIFICATE-----";
-    tls::certificates(pem).map_err(|problem| tls_error(setting, path, problem, remedy))
+    pem::certificates(pem).map_err(|problem| {
+        let remedy = match problem {
+            PemError::Unexpected(..) => "remove that block, or convert it to a CERTIFICATE block",
+            _ => "name a PEM file that begins with -----BEGIN CERTIFICATE-----",
+        };
+        tls_error(setting, path, problem.to_string(), remedy)
+    })
 }
 
-fn roots(pem: &[u8], setting: &'static str, path: &Option<PathBuf>) -> Result<RootCertStore, TlsError> {
-    let mut roots = RootCertStore::empty();
-    for certificate in certificates(pem, setting, path)? {
-        roots.add(certificate).map_err(|error| {
-            tls_error(
-                setting,
-                path,
-                format!("the file contains an invalid CA certificate: {}", tls::describe(&error)),
-                REMEDY_NEW_CERTIFICATES,
-            )
-        })?;
-    }
-    Ok(roots)
+fn roots(pem: &[u8], setting: &'static str, path: &Option<PathBuf>) -> Result<TrustStore, TlsError> {
+    TrustStore::new(certificates(pem, setting, path)?).map_err(|error| {
+        let problem = format!("the file contains an invalid CA certificate: {}", tls::describe(&error));
+        tls_error(setting, path, problem, REMEDY_NEW_CERTIFICATES)
+    })
 }
 
 fn certified_key(
@@ -452,11 +446,12 @@ fn validity(cert_and_key: &CertifiedKey, config: &TlsConfig) -> Result<Validity,
 /// The peer configuration for a port that clients and peers share. Fails if peers would reject this node's own
 /// certificate.
 fn shared_port_peer_tls(
-    roots: &RootCertStore,
+    roots: &TrustStore,
     peer_name: &str,
     cert_and_key: &Arc<CertifiedKey>,
     config: &TlsConfig,
-    verifiers: &VerifierFactory,
+    lists: &Arc<RevocationLists>,
+    provider: &Arc<CryptoProvider>,
 ) -> Result<PeerTls, TlsError> {
     let invalid = |problem: String| {
         let remedy = "every member needs a certificate for the name tls.peer_name from a CA in tls.peer_ca_file, with \
@@ -464,15 +459,14 @@ fn shared_port_peer_tls(
         tls_error(CERT_FILE, &config.cert_file, problem, remedy)
     };
     let name = ServerName::try_from(peer_name.to_owned()).map_err(|error| invalid(error.to_string()))?;
-    let (incoming, outgoing) =
-        (verifiers.client_cert_verifier(roots, ClientAuth::Required)?, verifiers.server_cert_verifier(roots)?);
+    let verifier = Verifier::new(roots, lists, ClientAuth::Required);
 
     let (leaf, intermediates) = cert_and_key.cert.split_first().ok_or_else(|| invalid("it is empty".to_owned()))?;
     let now = UnixTime::now();
-    outgoing
+    verifier
         .verify_server_cert(leaf, intermediates, &name, &[], now)
         .map(drop)
-        .and_then(|()| incoming.verify_client_cert(leaf, intermediates, now).map(drop))
+        .and_then(|()| verifier.verify_client_cert(leaf, intermediates, now).map(drop))
         .map_err(|error| match &error {
             rustls::Error::InvalidCertificate(
                 error @ (CertificateError::ExpiredContext { .. } | CertificateError::NotValidYetContext { .. }),
@@ -481,6 +475,15 @@ fn shared_port_peer_tls(
                     format!("peers would reject it, or the CA that issued it: {}", describe_certificate_error(error));
                 tls_error(CERT_FILE, &config.cert_file, problem, REMEDY_RENEW_OR_FIX_CLOCK)
             }
+            rustls::Error::InvalidCertificate(cause) => {
+                let error = invalid(format!("peers would reject it: {}", tls::describe(&error)));
+                let remedy = match (cause, IssuerProblem::of(cause)) {
+                    (CertificateError::Revoked, _) => "install a certificate for a new key",
+                    (_, Some(IssuerProblem::Expired(..) | IssuerProblem::NotValidYet(..))) => REMEDY_RENEW_CA,
+                    _ => error.remedy,
+                };
+                TlsError { remedy, ..error }
+            }
             _ => invalid(format!("peers would reject it: {}", tls::describe(&error))),
         })?;
     if !CertificateIdentity::from_certificate(leaf).is_some_and(|identity| identity.has_name(peer_name)) {
@@ -488,31 +491,31 @@ fn shared_port_peer_tls(
     }
 
     let outgoing =
-        client_config(outgoing, cert_and_key, &verifiers.provider).map_err(|error| invalid(error.to_string()))?;
-    Ok(PeerTls { outgoing, peer_auth: PeerAuth::SharedName(name, incoming) })
+        client_config(verifier.clone(), cert_and_key, provider).map_err(|error| invalid(error.to_string()))?;
+    Ok(PeerTls { outgoing, peer_auth: PeerAuth::SharedName(name, verifier) })
 }
 
 /// As [`shared_port_peer_tls`], for a separate peer port.
 fn peer_port_tls(
-    roots: &RootCertStore,
+    roots: &TrustStore,
     peer_rules: &PeerCertRules,
     cert_and_key: &Arc<CertifiedKey>,
     contents: &TlsFileContents,
     config: &TlsConfig,
-    verifiers: &VerifierFactory,
+    lists: &Arc<RevocationLists>,
+    provider: &Arc<CryptoProvider>,
 ) -> Result<PeerTls, TlsError> {
     let invalid = |problem: String| {
         let remedy = "every member needs a certificate for its peer host from a CA in peer.ca_file, with the extended \
                       key usages serverAuth and clientAuth";
         tls_error(CERT_FILE, &config.cert_file, format!("peers would reject it: {problem}"), remedy)
     };
-    let provider = &verifiers.provider;
-    let incoming = verifiers.client_cert_verifier(roots, ClientAuth::Required)?;
-    let check_as_client = |client: &CertifiedKey| match CertificateRejection::predict(&*incoming, &client.cert) {
+    let verifier = Verifier::new(roots, lists, ClientAuth::Required);
+    let check_as_client = |client: &CertifiedKey| match CertificateRejection::predict(&*verifier, &client.cert) {
         Some(rejection) => Err(rejection.problem),
         None => client.cert.first().map_or(Ok(()), |leaf| peer_rules.check_allowed_names(leaf)),
     };
-    peer_rules.check_server_chain_and_names(&cert_and_key.cert, roots, provider).map_err(invalid)?;
+    peer_rules.check_server_chain_and_names(&cert_and_key.cert, roots).map_err(invalid)?;
     let client_key = match &contents.peer_client {
         None => check_as_client(cert_and_key).map(|()| Arc::clone(cert_and_key)).map_err(invalid)?,
         Some((certificate, key)) => {
@@ -527,46 +530,14 @@ fn peer_port_tls(
             client_cert_and_key
         }
     };
-    let outgoing = client_config(verifiers.server_cert_verifier(roots)?, &client_key, provider)
-        .map_err(|error| invalid(error.to_string()))?;
-    Ok(PeerTls { outgoing, peer_auth: PeerAuth::Rules(peer_rules.clone(), Arc::new(roots.clone())) })
+    let outgoing = client_config(verifier, &client_key, provider).map_err(|error| invalid(error.to_string()))?;
+    Ok(PeerTls { outgoing, peer_auth: PeerAuth::Rules(peer_rules.clone(), roots.clone()) })
 }
 
-/// Builds the verifiers of a port, all with its revocation lists.
-struct VerifierFactory {
-    provider: Arc<CryptoProvider>,
-    lists: Arc<RevocationLists>,
-}
-
-impl VerifierFactory {
-    fn new(crl: Option<&[u8]>, config: &TlsConfig, provider: &Arc<CryptoProvider>) -> Result<Self, TlsError> {
-        let lists = crl.map(RevocationLists::parse).transpose();
-        let lists =
-            lists.map_err(|error| tls_error(CRL_FILE, &config.crl_file, error.to_string(), REMEDY_VALID_CRL))?;
-        Ok(Self { provider: Arc::clone(provider), lists: Arc::new(lists.unwrap_or_default()) })
-    }
-
-    fn client_cert_verifier(
-        &self,
-        roots: &RootCertStore,
-        auth: ClientAuth,
-    ) -> Result<Arc<dyn ClientCertVerifier>, TlsError> {
-        let builder = WebPkiClientVerifier::builder_with_provider(Arc::new(roots.clone()), Arc::clone(&self.provider));
-        let builder = if auth == ClientAuth::Required { builder } else { builder.allow_unauthenticated() };
-        Ok(Arc::new(self.with_crls(builder.build())?))
-    }
-
-    fn server_cert_verifier(&self, roots: &RootCertStore) -> Result<Arc<dyn ServerCertVerifier>, TlsError> {
-        let builder = WebPkiServerVerifier::builder_with_provider(Arc::new(roots.clone()), Arc::clone(&self.provider));
-        Ok(Arc::new(self.with_crls(builder.build())?))
-    }
-
-    /// Adds the revocation lists to a verifier. A builder fails only without a CA, which [`roots`] has ruled out.
-    fn with_crls<V: ?Sized>(&self, built: Result<Arc<V>, VerifierBuilderError>) -> Result<CrlVerifier<V>, TlsError> {
-        let inner =
-            built.map_err(|error| tls_error(PEER_CA_FILE, &None, error.to_string(), REMEDY_NEW_CERTIFICATES))?;
-        Ok(CrlVerifier { inner, lists: Arc::clone(&self.lists) })
-    }
+fn revocation_lists(file: Option<&[u8]>, config: &TlsConfig) -> Result<Arc<RevocationLists>, TlsError> {
+    let lists = file.map(RevocationLists::parse).transpose();
+    let lists = lists.map_err(|error| tls_error(CRL_FILE, &config.crl_file, error.to_string(), REMEDY_VALID_CRL))?;
+    Ok(Arc::new(lists.unwrap_or_default()))
 }
 
 /// Reports a revocation list whose issuer is not a trusted CA. This is only a warning, because the issuer may be an
@@ -578,8 +549,7 @@ fn untrusted_crl_warning(
     options: &PortOptions,
 ) -> Option<TlsError> {
     let files = contents.client_ca.iter().chain(&contents.peer_ca);
-    let issuer =
-        lists.untrusted_issuer(files.flat_map(|pem| CertificateDer::pem_slice_iter(pem).map_while(Result::ok)))?;
+    let issuer = lists.untrusted_issuer(files.flat_map(|file| pem::certificates(file).unwrap_or_default()))?;
     let problem = format!("the list of `{}` belongs to no CA that this port trusts", text::visible(&issuer));
     let remedy = "unless that is an intermediate CA, install the list of the CA that has issued the certificates";
     Some(tls_error(CRL_FILE, &config.crl_file, problem, remedy).with_setting_names_of_port(options))

@@ -6,10 +6,9 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use d_engine_common::text;
+use d_engine_common::tls::pem;
 use rustls::client::verify_server_name;
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::pki_types::{ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 
 use super::peer_port::host_of;
@@ -66,7 +65,7 @@ impl OwnCertificates {
         let warnings = ports.into_iter().filter_map(|(requirements, path)| {
             // Skip anything but regular files: a pipe cannot be read a second time.
             let path = path.as_ref().filter(|path| path.is_file())?;
-            requirements.check(&std::fs::read(path).map(text::pem).ok()?)
+            requirements.check(&std::fs::read(path).ok()?)
         });
         warnings.collect()
     }
@@ -99,11 +98,11 @@ impl CertificateRequirements {
         Self { key: "peer.cert_file", callers: "peers", hosts }
     }
 
-    /// Describes the hosts that the first certificate in `pem` lacks.
-    fn check(&self, pem: &[u8]) -> Option<String> {
+    /// Describes the hosts that the first certificate in `file` lacks.
+    fn check(&self, file: &[u8]) -> Option<String> {
         let Self { key, callers, hosts } = self;
-        let leaf = CertificateDer::from_pem_slice(pem).ok()?;
-        let leaf = ParsedCertificate::try_from(&leaf).ok()?;
+        let chain = pem::certificates(file).ok()?;
+        let leaf = ParsedCertificate::try_from(chain.first()?).ok()?;
         let lacks =
             |host: &&str| ServerName::try_from(*host).is_ok_and(|name| verify_server_name(&leaf, &name).is_err());
         let missing = hosts.iter().map(String::as_str).filter(lacks).collect::<Vec<_>>().join(", ");

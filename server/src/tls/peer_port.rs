@@ -12,14 +12,11 @@
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
-use std::sync::Arc;
 
 use d_engine_common::net;
-use d_engine_common::tls::describe;
+use d_engine_common::tls::{TrustStore, Usage, describe};
 use futures_util::future::join_all;
-use rustls::RootCertStore;
-use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
-use rustls::crypto::CryptoProvider;
+use rustls::client::verify_server_name;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 
@@ -60,13 +57,11 @@ impl PeerCertRules {
     pub(super) fn check_server_chain_and_names(
         &self,
         chain: &[CertificateDer<'_>],
-        roots: &RootCertStore,
-        provider: &Arc<CryptoProvider>,
+        roots: &TrustStore,
     ) -> Result<(), String> {
         let (leaf, intermediates) = chain.split_first().ok_or("there is no certificate")?;
-        let parsed = ParsedCertificate::try_from(leaf).map_err(|error| describe(&error))?;
-        let algorithms = provider.signature_verification_algorithms.all;
-        verify_server_cert_signed_by_trust_anchor(&parsed, roots, intermediates, UnixTime::now(), algorithms)
+        roots
+            .verify(leaf, intermediates, Usage::Server, UnixTime::now())
             .map_err(|error| format!("it is not a server certificate from peer.ca_file: {}", describe(&error)))?;
         self.check_allowed_names(leaf)
     }

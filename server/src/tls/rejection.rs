@@ -5,6 +5,7 @@ use std::cell::Cell;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
+use d_engine_common::tls::{CRYPTO_PROVIDER, IssuerProblem};
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::pki_types::{CertificateDer, UnixTime, alg_id};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
@@ -15,8 +16,7 @@ use x509_cert::ext::pkix::BasicConstraints;
 use x509_cert::name::Name;
 use x509_cert::{Certificate, TbsCertificate, Version};
 
-use super::material::describe_certificate_error;
-use super::provider::CRYPTO_PROVIDER;
+use super::material::{REMEDY_RENEW_CA, describe_certificate_error};
 
 /// The sizes of an RSA modulus that `ring` verifies.
 const RSA_BYTES: RangeInclusive<usize> = 256..=1024;
@@ -115,7 +115,14 @@ fn explain_unverified(leaf: &TbsCertificate, error: &Error) -> (String, &'static
             "it or its issuer is signed with an algorithm that is not supported, such as SHA-1".to_owned(),
             "sign it again with SHA-256",
         ),
-        error => (describe_certificate_error(error), REMEDY_REISSUE),
+        error => {
+            let remedy = match IssuerProblem::of(error) {
+                Some(IssuerProblem::NotCa) => "have a CA issue it, or add the certificate itself to the CA file",
+                Some(_) => REMEDY_RENEW_CA,
+                None => REMEDY_REISSUE,
+            };
+            (describe_certificate_error(error), remedy)
+        }
     }
 }
 

@@ -10,32 +10,25 @@ use std::collections::BTreeSet;
 use std::iter;
 use std::sync::Arc;
 
-use d_engine_common::text;
+use d_engine_common::tls::pem::{self, PemError};
+use d_engine_common::tls::{TrustStore, Usage};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::pki_types::pem::{self, PemObject};
-use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, ServerName, UnixTime};
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
-use x509_cert::crl::{CertificateList, TbsCertList};
+use x509_cert::crl::TbsCertList;
+use x509_cert::der::Decode;
 use x509_cert::der::asn1::OctetString;
 use x509_cert::der::oid::AssociatedOid;
-use x509_cert::der::{self, Decode};
 use x509_cert::ext::pkix::{AuthorityKeyIdentifier, SubjectKeyIdentifier};
 use x509_cert::name::Name;
 use x509_cert::{Certificate, TbsCertificate};
 
+use crate::config::ClientAuth;
+
 /// A serial number of at least this length is taken to be random, and thus unique among all CAs. A shorter one may come
 /// from a counter, so it is revoked only if the issuer's name matches too.
 const RANDOM_SERIAL_BYTES_MIN: usize = 8;
-
-/// Why a file has no usable lists.
-#[derive(Debug, thiserror::Error)]
-pub(super) enum CrlError {
-    #[error("the file is not valid PEM: {0}")]
-    Pem(#[from] pem::Error),
-    #[error("the list cannot be parsed: {0}")]
-    Der(#[from] der::Error),
-}
 
 /// The lists of one port.
 #[derive(Debug, Default)]
@@ -43,13 +36,8 @@ pub(super) struct RevocationLists(Vec<Crl>);
 
 impl RevocationLists {
     /// Reads one list in DER, or any number in PEM.
-    pub(super) fn parse(file: &[u8]) -> Result<Self, CrlError> {
-        let pem = text::pem(file.to_vec());
-        let mut lists: Vec<_> = CertificateRevocationListDer::pem_slice_iter(&pem).collect::<Result<_, _>>()?;
-        if lists.is_empty() {
-            lists.push(file.to_vec().into());
-        }
-        Ok(Self(lists.iter().map(|list| Crl::parse(list)).collect::<Result<_, _>>()?))
+    pub(super) fn parse(file: &[u8]) -> Result<Self, PemError> {
+        Ok(Self(pem::revocation_lists(file)?.iter().map(|list| Crl::new(&list.tbs_cert_list)).collect()))
     }
 
     /// The name of the first list issuer that is not among the `trusted` CAs.
@@ -60,7 +48,12 @@ impl RevocationLists {
         Some(untrusted.issuer.name.to_string())
     }
 
-    fn check(&self, leaf: &CertificateDer<'_>, intermediates: &[CertificateDer<'_>]) -> Result<(), CertificateError> {
+    /// Fails if the certificate or one of its intermediate CAs is on a list.
+    pub(super) fn check(
+        &self,
+        leaf: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+    ) -> Result<(), CertificateError> {
         if self.0.is_empty() {
             return Ok(());
         }
@@ -81,13 +74,12 @@ struct Crl {
 }
 
 impl Crl {
-    fn parse(der: &[u8]) -> Result<Self, der::Error> {
-        let list = CertificateList::from_der(der)?.tbs_cert_list;
+    fn new(list: &TbsCertList) -> Self {
         let revoked = list.revoked_certificates.iter().flatten();
-        Ok(Self {
-            issuer: CaIdentity::issuer_of(&list),
+        Self {
+            issuer: CaIdentity::issuer_of(list),
             serials: revoked.map(|entry| entry.serial_number.as_bytes().to_vec()).collect(),
-        })
+        }
     }
 
     fn revokes(&self, certificate: &TbsCertificate) -> bool {
@@ -134,11 +126,19 @@ impl CaIdentity {
     }
 }
 
-/// A verifier that delegates to `inner`, and also rejects a chain with a revoked certificate.
+/// Accepts a chain for which a trusted certificate vouches, unless the chain has a revoked certificate.
 #[derive(Debug)]
-pub(super) struct CrlVerifier<V: ?Sized> {
-    pub(super) inner: Arc<V>,
-    pub(super) lists: Arc<RevocationLists>,
+pub(super) struct Verifier {
+    trusted: TrustStore,
+    subjects: Vec<DistinguishedName>,
+    lists: Arc<RevocationLists>,
+    client_auth: ClientAuth,
+}
+
+impl Verifier {
+    pub(super) fn new(trusted: &TrustStore, lists: &Arc<RevocationLists>, client_auth: ClientAuth) -> Arc<Self> {
+        Arc::new(Self { trusted: trusted.clone(), subjects: trusted.subjects(), lists: Arc::clone(lists), client_auth })
+    }
 }
 
 /// Delegates the handshake signature methods, which client and server verifiers both have.
@@ -150,39 +150,39 @@ macro_rules! delegate_signatures {
             certificate: &CertificateDer<'_>,
             signature: &DigitallySignedStruct,
         ) -> Result<HandshakeSignatureValid, Error> {
-            self.inner.$method(message, certificate, signature)
+            self.trusted.$method(message, certificate, signature)
         })*
 
         fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-            self.inner.supported_verify_schemes()
+            self.trusted.supported_verify_schemes()
         }
     };
 }
 
-impl<V: ClientCertVerifier + ?Sized> ClientCertVerifier for CrlVerifier<V> {
+impl ClientCertVerifier for Verifier {
     fn verify_client_cert(
         &self,
         leaf: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        let verified = self.inner.verify_client_cert(leaf, intermediates, now)?;
+        self.trusted.verify(leaf, intermediates, Usage::Client, now)?;
         self.lists.check(leaf, intermediates)?;
-        Ok(verified)
+        Ok(ClientCertVerified::assertion())
     }
 
     fn client_auth_mandatory(&self) -> bool {
-        self.inner.client_auth_mandatory()
+        self.client_auth == ClientAuth::Required
     }
 
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        self.inner.root_hint_subjects()
+        &self.subjects
     }
 
     delegate_signatures!(verify_tls12_signature, verify_tls13_signature);
 }
 
-impl<V: ServerCertVerifier> ServerCertVerifier for CrlVerifier<V> {
+impl ServerCertVerifier for Verifier {
     fn verify_server_cert(
         &self,
         leaf: &CertificateDer<'_>,
@@ -191,7 +191,7 @@ impl<V: ServerCertVerifier> ServerCertVerifier for CrlVerifier<V> {
         ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let verified = self.inner.verify_server_cert(leaf, intermediates, name, ocsp_response, now)?;
+        let verified = self.trusted.verify_server_cert(leaf, intermediates, name, ocsp_response, now)?;
         self.lists.check(leaf, intermediates)?;
         Ok(verified)
     }

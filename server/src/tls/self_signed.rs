@@ -5,17 +5,16 @@ use std::io;
 use std::path::Path;
 
 use d_engine_common::text;
+use d_engine_common::tls::{CRYPTO_PROVIDER, pem};
 use rcgen::{CertificateParams, DistinguishedName, DnType, KeyPair, PKCS_ECDSA_P256_SHA256};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{verify_tls12_signature, verify_tls13_signature};
-use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{DigitallySignedStruct, Error, SignatureScheme};
 use x509_cert::Certificate;
 use x509_cert::der::Decode;
 
 use super::peer_port::host_of;
-use super::provider::CRYPTO_PROVIDER;
 use crate::config::{MemberUrl, RaftNodeConfig};
 use crate::storage::create_dir_durably;
 use crate::storage::durable_file;
@@ -33,7 +32,7 @@ impl SelfSignedCert {
     /// Generates a certificate. Reuses the key in `key_file` if it exists, for example after an interrupted start.
     pub(super) fn new(hosts: &[String], key_file: Option<&Path>) -> io::Result<Self> {
         let key = match key_file.filter(|file| file.exists()) {
-            Some(file) => KeyPair::from_pem(&fs::read_to_string(file)?),
+            Some(file) => KeyPair::try_from(&pem::private_key(&fs::read(file)?).map_err(io::Error::other)?),
             None => KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256),
         };
         let key = key.map_err(io::Error::other)?;
@@ -55,7 +54,8 @@ impl SelfSignedCert {
 /// Whether etcd's auto-TLS has generated this certificate. Its key is on the curve P-521, for which d-engine's
 /// crypto provider can verify signatures, but cannot sign.
 pub(super) fn is_generated_by_etcd(cert_file: &Path) -> bool {
-    let certificate = CertificateDer::from_pem_file(cert_file).ok().and_then(|der| Certificate::from_der(&der).ok());
+    let chain = fs::read(cert_file).ok().and_then(|file| pem::certificates(&file).ok());
+    let certificate = chain.and_then(|chain| Certificate::from_der(chain.first()?).ok());
     certificate.map(|certificate| certificate.tbs_certificate).is_some_and(|certificate| {
         let key = certificate.subject_public_key_info.subject_public_key.raw_bytes();
         certificate.issuer.to_string() == "O=etcd" && key.len() == P521_PUBLIC_KEY_BYTES

@@ -2,10 +2,9 @@
 
 use std::path::Path;
 
-use d_engine_common::text;
+use d_engine_common::tls::pem;
 use rustls::RootCertStore;
 use rustls::pki_types::CertificateDer;
-use rustls::pki_types::pem::PemObject;
 use x509_cert::Certificate;
 use x509_cert::der::Decode;
 
@@ -26,8 +25,7 @@ pub fn peer_port_trusts_client_ca(node: &RaftNodeConfig) -> bool {
 }
 
 fn certificates(path: &Path) -> Vec<CertificateDer<'static>> {
-    let pem = std::fs::read(path).map(text::pem).unwrap_or_default();
-    CertificateDer::pem_slice_iter(&pem).map_while(Result::ok).collect()
+    pem::certificates(&std::fs::read(path).unwrap_or_default()).unwrap_or_default()
 }
 
 /// Compares only the public keys, because a CA whose certificate was renewed is still the same CA.

@@ -3,6 +3,7 @@
 
 mod access;
 mod init;
+mod issuers;
 mod own_certificate;
 mod self_signed;
 mod versions;

@@ -17,7 +17,8 @@ static P521_ALGORITHMS: [&dyn SignatureVerificationAlgorithm; 3] = [
     &EcdsaP521 { digest: &SHA256, signature_id: alg_id::ECDSA_SHA256 },
 ];
 
-pub(super) static CRYPTO_PROVIDER: LazyLock<CryptoProvider> = LazyLock::new(|| {
+/// The algorithms of every TLS connection, so that servers and clients accept the same certificates.
+pub static CRYPTO_PROVIDER: LazyLock<CryptoProvider> = LazyLock::new(|| {
     #[allow(deprecated, reason = "rustls 0.23.48 advises against ring, which a program builds without further tools")]
     let ring = rustls::crypto::ring::default_provider();
     let WebPkiSupportedAlgorithms { all, mapping } = ring.signature_verification_algorithms;
