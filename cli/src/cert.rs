@@ -1,4 +1,4 @@
-//! `d-engine cert`: issues, renews and shows certificates.
+//! `d-engine cert`: issues, renews, revokes and shows certificates.
 
 pub(crate) mod show;
 
@@ -8,7 +8,10 @@ use clap::Subcommand;
 use d_engine_common::text;
 
 use crate::args::{OutputFormat, path};
-use crate::cluster_directory::{ADMIN, ClusterDirectory, DirectoryArgs, Host, IssueArgs, Step, member_name};
+use crate::cluster_directory::{
+    ADMIN, CERTIFICATE, ClusterDirectory, DirectoryArgs, ENVIRONMENT, Host, IssueArgs, KEY, KeyChoice, REVOCATION_LIST,
+    Scope, Step, member_id, member_name,
+};
 use crate::failure::Failure;
 
 /// The limit of a common name in X.509.
@@ -32,13 +35,27 @@ pub(crate) enum CertCommand {
         #[command(flatten)]
         issue: IssueArgs,
     },
-    /// Replace the certificate of a member or a client; its private key stays
+    /// Replace the certificate of a member or a client
     Renew {
         /// Name of its directory, such as n1 or admin
         #[arg(value_parser = name)]
         name: String,
+        /// Also replace its private key
+        #[arg(long)]
+        new_key: bool,
         #[command(flatten)]
         issue: IssueArgs,
+    },
+    /// Revoke all certificates of a member or a client, and print how to install the revocation list
+    Revoke {
+        /// Name of its directory, such as n4 or billing
+        #[arg(value_parser = name)]
+        name: String,
+        /// Revoke only the certificates of the keys that `renew --new-key` has replaced
+        #[arg(long)]
+        old_keys: bool,
+        #[command(flatten)]
+        directory: DirectoryArgs,
     },
     /// Show what certificates contain, and when they expire
     Show {
@@ -65,7 +82,12 @@ pub(crate) fn run(command: CertCommand, format: OutputFormat) -> Result<(), Fail
     match command {
         CertCommand::Member { host, issue } => add_member(host, &issue, format),
         CertCommand::Client { name, issue } => add_client(&name, &issue, format),
-        CertCommand::Renew { name, issue } => renew(&name, &issue, format),
+        CertCommand::Renew { name, new_key, issue } => {
+            renew(&name, &issue, if new_key { KeyChoice::New } else { KeyChoice::Keep }, format)
+        }
+        CertCommand::Revoke { name, old_keys, directory } => {
+            revoke(&name, &directory, if old_keys { Scope::OldKeys } else { Scope::All }, format)
+        }
         CertCommand::Show { files, directory } if files.is_empty() => {
             show::run(&ClusterDirectory::at(&directory)?.certificates()?, format)
         }
@@ -77,6 +99,11 @@ fn add_member(host: Host, issue: &IssueArgs, format: OutputFormat) -> Result<(),
     let directory = ClusterDirectory::at(&issue.directory)?;
     let (members, id) = directory.add_member(host, issue.valid_for)?;
     let (host, name) = (members.host(id), member_name(id));
+    directory.update_endpoints(&directory.names()?)?;
+    let mut copy = Vec::new();
+    for other in directory.member_names()?.iter().filter(|other| **other != name) {
+        copy.extend(directory.copy_commands(other, &[ENVIRONMENT])?);
+    }
     let steps = [
         Step::new("1. Start the member:", [directory.start_command(&members, id)]),
         Step::new(
@@ -88,6 +115,7 @@ fn add_member(host: Host, issue: &IssueArgs, format: OutputFormat) -> Result<(),
             format!("4. Copy its line in initial_cluster from {name}/node.toml to the other members' files."),
             [],
         ),
+        Step::new("5. The endpoints in each client.env and docker.env now include it. Replace their copies.", copy),
     ];
     Step::print(&format!("wrote {}", directory.word(&format!("{name}/"))), &steps, format)
 }
@@ -112,14 +140,59 @@ fn add_client(name: &str, issue: &IssueArgs, format: OutputFormat) -> Result<(),
     Step::print(&format!("wrote {}", directory.word(&format!("{name}/"))), &steps, format)
 }
 
-fn renew(name: &str, issue: &IssueArgs, format: OutputFormat) -> Result<(), Failure> {
+fn renew(name: &str, issue: &IssueArgs, key: KeyChoice, format: OutputFormat) -> Result<(), Failure> {
     let directory = ClusterDirectory::at(&issue.directory)?;
-    let copy = directory.copy_command(name);
-    let file = directory.renew(name, issue.valid_for)?;
+    let file = directory.renew(name, issue.valid_for, key)?;
     let expiry = show::first_expiry(&file)?;
-    let step = match copy? {
-        Some(command) => Step::new("Copy it to the member, which loads it without a restart:", [command]),
-        None => Step::new("Replace any copies of that file. Members and clients load it without a restart.", []),
-    };
-    Step::print(&format!("renewed {} until {expiry}", text::path(&file)), &[step], format)
+    let mut files = vec![CERTIFICATE];
+    if key == KeyChoice::New {
+        files.insert(0, KEY);
+        // A revoked member was not sent the list.
+        files.extend(member_id(name).map(|_| REVOCATION_LIST));
+    }
+    if directory.update_endpoints(&[name.to_owned()])? {
+        files.push(ENVIRONMENT);
+    }
+    let mut steps = vec![match directory.copy_commands(name, &files)? {
+        commands if commands.is_empty() => {
+            let files = files.join(", ");
+            Step::new(
+                format!("Replace any copies of {files}. Members and clients load a certificate without a restart."),
+                [],
+            )
+        }
+        commands => Step::new("Copy it to the member, which loads it without a restart:", commands),
+    }];
+    if key == KeyChoice::New {
+        let revoke = format!("d-engine cert revoke {name} --old-keys --dir {}", directory.word(""));
+        steps.push(Step::new("Once the new key is in use, revoke the old one:", [revoke]));
+    }
+    Step::print(&format!("renewed {} until {expiry}", text::path(&file)), &steps, format)
+}
+
+fn revoke(name: &str, directory: &DirectoryArgs, scope: Scope, format: OutputFormat) -> Result<(), Failure> {
+    let directory = ClusterDirectory::at(directory)?;
+    let count = directory.revoke(name, scope)?;
+    let (mut copy, mut configure) = (Vec::new(), Vec::new());
+    // The host of a revoked member may be gone, or compromised.
+    for member in directory.member_names()?.iter().filter(|member| *member != name || scope == Scope::OldKeys) {
+        copy.extend(directory.copy_commands(member, &[REVOCATION_LIST])?);
+        configure.extend(directory.missing_list_setting(member)?.map(|line| {
+            Step::new(
+                format!("{member} does not load the list yet. Put this under [tls] in its node.toml, and restart it:"),
+                [line],
+            )
+        }));
+    }
+    let mut steps = Vec::new();
+    if !copy.is_empty() {
+        steps.push(Step::new("The revocation takes effect once you have copied the list to the members:", copy));
+    }
+    if configure.is_empty() {
+        steps
+            .push(Step::new("Members load the list without a restart, and close the connections that it revokes.", []));
+    }
+    steps.extend(configure);
+    let plural = if count == 1 { "" } else { "s" };
+    Step::print(&format!("revoked {count} certificate{plural} of {name}"), &steps, format)
 }

@@ -4,7 +4,7 @@ use clap::{Args, value_parser};
 use d_engine_common::text;
 
 use crate::args::{OutputFormat, trimmed, word};
-use crate::cluster_directory::{ADMIN, ClusterDirectory, Host, IssueArgs, Members, Step};
+use crate::cluster_directory::{ADMIN, ClusterDirectory, Host, IssueArgs, Members, Step, client_service};
 use crate::failure::Failure;
 
 pub(crate) const ABOUT: &str = "\
@@ -15,13 +15,17 @@ administrator, and prints the remaining steps. Only the members and the administ
 until you add an application with `d-engine cert client`.
 
 A member's monitoring port is 100 above its port. If all hosts are the same, or are loopback addresses, the members run \
-on this machine from their directories. Otherwise their files are for /etc/d-engine and the systemd unit.";
+on this machine from their directories. Otherwise their files are for /etc/d-engine and the systemd unit. With \
+--kubernetes, the directory n1 has the Secret that all pods share, and the values for the Helm chart.";
 
 #[derive(Debug, Args)]
 pub(crate) struct InitArgs {
     /// Host name or IP address of each of one, three or five members; the default port is 9081
-    #[arg(required = true, value_name = "HOST[:PORT]", value_parser = word())]
+    #[arg(required_unless_present = "kubernetes", value_name = "HOST[:PORT]", value_parser = word())]
     hosts: Vec<String>,
+    /// Instead of hosts, the StatefulSet of the Helm chart or the manifests, such as d-engine.default
+    #[arg(long, value_name = "NAME.NAMESPACE", value_parser = client_service, conflicts_with_all = ["hosts", "quota"])]
+    kubernetes: Option<Host>,
     /// Storage quota, as a plain number of bytes; each node needs three times as much memory, plus 400 MiB
     #[arg(long, value_name = "BYTES", default_value_t = 1_200_000_000)]
     #[arg(value_parser = trimmed(value_parser!(u64).range(1_000_000..=1 << 50)))]
@@ -30,10 +34,16 @@ pub(crate) struct InitArgs {
     issue: IssueArgs,
 }
 
-pub(crate) fn run(InitArgs { hosts, quota, issue }: &InitArgs, format: OutputFormat) -> Result<(), Failure> {
-    let hosts: Result<Vec<Host>, _> = hosts.iter().flat_map(|list| text::list(list)).map(str::parse).collect();
+pub(crate) fn run(init: &InitArgs, format: OutputFormat) -> Result<(), Failure> {
+    let InitArgs { hosts, kubernetes, quota, issue } = init;
+    let hosts = hosts.iter().flat_map(|list| text::list(list)).map(str::parse);
+    let hosts: Result<Vec<Host>, _> = hosts.chain(kubernetes.clone().map(Ok)).collect();
     let (members, directory) = (Members::new(hosts.map_err(Failure::Usage)?)?, ClusterDirectory::at(&issue.directory)?);
     directory.create(&members, *quota, issue.valid_for)?;
+    let done = format!("wrote {}; keep {} secret, and copy it to no host", directory.word(""), directory.word("ca/"));
+    if let Some(set) = members.stateful_set() {
+        return Step::print(&done, &set.steps(&directory), format);
+    }
 
     let start = match members.share_a_machine() {
         true => "1. Start the members:",
@@ -49,6 +59,5 @@ pub(crate) fn run(InitArgs { hosts, quota, issue }: &InitArgs, format: OutputFor
         ),
         Step::new("4. Monitor it, or add that file's job and rules to your Prometheus:", [prometheus]),
     ];
-    let done = format!("wrote {}; keep {} secret, and copy it to no host", directory.word(""), directory.word("ca/"));
     Step::print(&done, &steps, format)
 }

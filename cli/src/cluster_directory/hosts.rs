@@ -135,6 +135,11 @@ impl Members {
         self.0.values()
     }
 
+    /// Their addresses, as a client takes them.
+    pub(super) fn endpoints(&self) -> String {
+        self.hosts().map(Host::to_string).collect::<Vec<_>>().join(",")
+    }
+
     /// Whether they run on this machine, from the directory that has their files.
     pub(crate) fn share_a_machine(&self) -> bool {
         self.hosts().all(Host::is_loopback) || (self.0.len() > 1 && self.name_count() == 1)

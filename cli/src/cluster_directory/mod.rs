@@ -1,7 +1,7 @@
 //! The directory that `d-engine init` writes, and to which `d-engine cert` adds:
 //!
 //! ```text
-//! ca/          the two CAs with their private keys
+//! ca/          the two CAs with their private keys, what they have issued, and the revocation list
 //! n1/, n2/, …  for each member, all that its host needs
 //! admin/, …    for each client, its certificate and its environment variables
 //! monitoring/  for Prometheus and Grafana
@@ -9,11 +9,14 @@
 
 mod authority;
 mod hosts;
+mod kubernetes;
+mod renewal;
+mod revocation;
 mod templates;
 
-use std::fs::{self, DirBuilder, OpenOptions};
+use std::fs::{self, DirBuilder, OpenOptions, Permissions};
 use std::io::{self, Write};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -23,6 +26,10 @@ use serde::Deserialize;
 
 use self::authority::{Authority, Holder, Role};
 pub(crate) use self::hosts::{Host, Members};
+pub(crate) use self::kubernetes::client_service;
+pub(crate) use self::renewal::KeyChoice;
+use self::revocation::Revocations;
+pub(crate) use self::revocation::Scope;
 use crate::args::{OutputFormat, path};
 use crate::failure::Failure;
 use crate::output::{self, quoted};
@@ -32,10 +39,12 @@ pub(crate) const ADMIN: &str = "admin";
 
 const CA: &str = "ca";
 const MONITORING: &str = "monitoring";
-const CERTIFICATE: &str = "cert.pem";
-const KEY: &str = "key.pem";
+pub(crate) const CERTIFICATE: &str = "cert.pem";
+pub(crate) const KEY: &str = "key.pem";
 const CONFIGURATION: &str = "node.toml";
-const ENVIRONMENT: &str = "client.env";
+pub(crate) const ENVIRONMENT: &str = "client.env";
+const DOCKER_ENVIRONMENT: &str = "docker.env";
+pub(crate) const REVOCATION_LIST: &str = "crl.pem";
 const ACCESS: &str = "access.toml";
 
 /// Where the systemd unit expects a member's files and its data.
@@ -104,14 +113,20 @@ impl ClusterDirectory {
             )));
         }
         let (peers, clients) = (Authority::generate(Role::Member)?, Authority::generate(Role::Client)?);
-        let mut entries = vec![(CA.to_owned(), [peers.files(), clients.files()].concat())];
+        let list = (REVOCATION_LIST.to_owned(), Revocations::default().sign(&peers, &clients)?);
+        let mut entries =
+            vec![(CA.to_owned(), [&peers.files()[..], &clients.files(), std::slice::from_ref(&list)].concat())];
         for id in members.ids() {
-            let access = templates::access();
-            entries
-                .push((member_name(id), self.member_files(members, id, quota, access, &peers, &clients, valid_for)?));
+            let mut files = self.member_files(members, id, quota, templates::access(), &peers, &clients, valid_for)?;
+            files.push(list.clone());
+            files.extend(members.stateful_set().iter().flat_map(kubernetes::StatefulSet::files));
+            entries.push((member_name(id), files));
         }
         entries.push((ADMIN.to_owned(), self.client_files(members, ADMIN, &peers, &clients, valid_for)?));
-        entries.push((MONITORING.to_owned(), templates::monitoring(members)));
+        // The chart has a ServiceMonitor.
+        if members.stateful_set().is_none() {
+            entries.push((MONITORING.to_owned(), templates::monitoring(members)));
+        }
 
         let failed = Failure::io(format!("cannot create {}", self.typed));
         DirBuilder::new().recursive(true).mode(0o700).create(self.path("")).map_err(failed)?;
@@ -122,7 +137,8 @@ impl ClusterDirectory {
         }
         if members.share_a_machine() {
             // `member new-cluster` then need not wait for the node.
-            fs::create_dir(self.path("n1/data")).map_err(Failure::io("cannot create the data directory"))?;
+            let created = DirBuilder::new().mode(0o700).create(self.path("n1/data"));
+            created.map_err(Failure::io("cannot create the data directory"))?;
         }
         Ok(())
     }
@@ -132,8 +148,13 @@ impl ClusterDirectory {
     pub(crate) fn add_member(&self, host: Host, valid_for: Duration) -> Result<(Members, u32), Failure> {
         let (peers, clients) = self.authorities()?;
         let (mut members, quota, last) = self.last_member()?;
+        if members.stateful_set().is_some() {
+            let problem = "all pods share the certificate of n1: to add members, raise the chart's value `replicas`";
+            return Err(Failure::Usage(problem.to_owned()));
+        }
         let (id, access) = (members.add(host)?, read(&self.path(&format!("{}/{ACCESS}", member_name(last))))?);
-        let files = self.member_files(&members, id, quota, access, &peers, &clients, valid_for)?;
+        let mut files = self.member_files(&members, id, quota, access, &peers, &clients, valid_for)?;
+        files.push((REVOCATION_LIST.to_owned(), self.revocations(&clients)?.sign(&peers, &clients)?));
         self.write_entry(&member_name(id), &files).map(|()| (members, id))
     }
 
@@ -151,24 +172,29 @@ impl ClusterDirectory {
         self.write_entry(name, &self.client_files(&self.last_member()?.0, name, &peers, &clients, valid_for)?)
     }
 
-    /// Replaces a certificate atomically, and returns its path. The key stays, so a node never sees half a pair.
-    pub(crate) fn renew(&self, name: &str, valid_for: Duration) -> Result<PathBuf, Failure> {
-        let (peers, clients) = self.authorities()?;
-        let [certificate, key] = [CERTIFICATE, KEY].map(|file| self.path(name).join(file));
-        if !certificate.exists() {
-            return Err(Failure::NotFound(text::path(&certificate)));
+    /// Writes the current members into the environment files of these holders. Returns whether a file has changed.
+    pub(crate) fn update_endpoints(&self, holders: &[String]) -> Result<bool, Failure> {
+        if self.member_names()?.is_empty() {
+            return Ok(false);
         }
-        let authority = if member_id(name).is_some() { peers } else { clients };
-        let renewed = authority.issue(&Holder::read(&certificate, &key)?, valid_for)?;
-        let replace = || {
-            let mut file = tempfile::NamedTempFile::new_in(self.path(name))?;
-            file.write_all(renewed.as_bytes())?;
-            file.as_file().set_permissions(fs::metadata(&certificate)?.permissions())?;
-            file.as_file().sync_all()?;
-            Ok(file.persist(&certificate)?)
-        };
-        replace().map_err(Failure::io(format!("cannot replace {}", text::path(&certificate))))?;
-        Ok(certificate)
+        let (members, mut has_changed) = (self.last_member()?.0, false);
+        for name in holders.iter().filter(|name| self.path(name).join(ENVIRONMENT).exists()) {
+            let endpoints = members.endpoints();
+            for (file, endpoints) in [(ENVIRONMENT, quoted(&endpoints)), (DOCKER_ENVIRONMENT, endpoints)] {
+                let path = self.path(name).join(file);
+                if path.exists() {
+                    let old = read(&path)?;
+                    let new = templates::with_endpoints(&old, &endpoints);
+                    if new != old {
+                        replace(&path, &new)?;
+                        has_changed = true;
+                    }
+                } else if member_id(name).is_none() {
+                    replace(&path, &templates::docker_environment(&members, &format!("{}/{name}", self.absolute)))?;
+                }
+            }
+        }
+        Ok(has_changed)
     }
 
     /// The certificates of the CAs, the members and the clients.
@@ -207,12 +233,36 @@ impl ClusterDirectory {
         }
     }
 
-    /// The command that installs a renewed certificate; `None` unless it is that of a member on another machine.
-    pub(crate) fn copy_command(&self, name: &str) -> Result<Option<String>, Failure> {
-        let Some(id) = member_id(name) else { return Ok(None) };
+    /// The commands that install these files of a holder; none unless it is a member on another machine.
+    pub(crate) fn copy_commands(&self, name: &str, files: &[&str]) -> Result<Vec<String>, Failure> {
+        let Some(id) = member_id(name) else { return Ok(Vec::new()) };
         let (members, _) = self.read_member(id)?;
-        let (file, replace) = (self.word(&format!("{name}/{CERTIFICATE}")), format!("cat >{INSTALLED}/{CERTIFICATE}"));
-        Ok((!members.share_a_machine()).then(|| format!("{} <{file}", members.host(id).ssh(&replace))))
+        if members.stateful_set().is_some() {
+            return Ok(vec![kubernetes::apply_command(self)]);
+        }
+        let command = |file: &&str| {
+            let installed = format!("{INSTALLED}/{file}");
+            let write = match *file {
+                // Half a file could be a valid list that revokes less.
+                REVOCATION_LIST => format!("umask 22 && cat >{installed}.new && mv {installed}.new {installed}"),
+                // This keeps the owner and the mode.
+                _ => format!("cat >{installed}"),
+            };
+            format!("{} <{}", members.host(id).ssh(&write), self.word(&format!("{name}/{file}")))
+        };
+        let is_needed = |file: &&&str| !members.share_a_machine() && self.path(name).join(file).exists();
+        Ok(files.iter().filter(is_needed).map(command).collect())
+    }
+
+    /// The line that a member's configuration lacks to load the revocation list; `None` if it has that setting.
+    pub(crate) fn missing_list_setting(&self, name: &str) -> Result<Option<String>, Failure> {
+        let path = self.path(name).join(CONFIGURATION);
+        let configuration: toml::Table =
+            toml::from_str(&read(&path)?).map_err(|error| authority::unusable(&path, &error.message()))?;
+        let setting = |key: &str| configuration.get("tls")?.get(key)?.as_str();
+        let list = Path::new(setting("cert_file").unwrap_or_default()).with_file_name(REVOCATION_LIST);
+        let list = list.to_string_lossy();
+        Ok((setting("crl_file") != Some(&list)).then(|| format!("crl_file = {}", toml::Value::from(&*list))))
     }
 
     #[expect(clippy::too_many_arguments)]
@@ -231,7 +281,7 @@ impl ClusterDirectory {
             true => (format!("{}/{name}", self.absolute), format!("{}/{name}/data", self.absolute)),
             false => (INSTALLED.to_owned(), INSTALLED_DATA.to_owned()),
         };
-        let holder = Holder::member(&name, members.host(id))?;
+        let holder = Holder::member(&name, members, id)?;
         Ok(vec![
             (CONFIGURATION.to_owned(), templates::configuration(members, id, quota, &home, &data)),
             (ACCESS.to_owned(), access),
@@ -252,25 +302,29 @@ impl ClusterDirectory {
         valid_for: Duration,
     ) -> Result<Vec<NewFile>, Failure> {
         let holder = Holder::client(name)?;
+        let home = format!("{}/{name}", self.absolute);
         Ok(vec![
-            (ENVIRONMENT.to_owned(), templates::environment(members, &format!("{}/{name}", self.absolute))),
+            (ENVIRONMENT.to_owned(), templates::environment(members, &home)),
+            (DOCKER_ENVIRONMENT.to_owned(), templates::docker_environment(members, &home)),
             (CERTIFICATE.to_owned(), clients.issue(&holder, valid_for)?),
             (KEY.to_owned(), holder.private_key()),
             peers.certificate_file(),
         ])
     }
 
-    /// Creates a subdirectory with all of its files, or else nothing.
+    /// Creates a subdirectory with all of its files, and records its certificate; or else does nothing.
     fn write_entry(&self, name: &str, files: &[NewFile]) -> Result<(), Failure> {
         let directory = self.path(name);
         let failed = || Failure::io(format!("cannot write {}", text::path(&directory)));
         DirBuilder::new().mode(if name == CA { 0o700 } else { 0o755 }).create(&directory).map_err(failed())?;
         let write = |(name, content): &NewFile| -> io::Result<()> {
-            let mode = if content.contains("PRIVATE KEY") { 0o600 } else { 0o644 };
-            let mut file = OpenOptions::new().write(true).create_new(true).mode(mode).open(directory.join(name))?;
+            let mut file =
+                OpenOptions::new().write(true).create_new(true).mode(mode_for(content)).open(directory.join(name))?;
             file.write_all(content.as_bytes()).and_then(|()| file.sync_all())
         };
-        files.iter().try_for_each(write).inspect_err(|_| drop(fs::remove_dir_all(&directory))).map_err(failed())
+        let record = |()| if files.iter().any(|(file, _)| file == CERTIFICATE) { self.record(name) } else { Ok(()) };
+        let written = files.iter().try_for_each(write).map_err(failed()).and_then(record);
+        written.inspect_err(|_| drop(fs::remove_dir_all(&directory)))
     }
 
     fn check_exists(&self) -> Result<(), Failure> {
@@ -283,7 +337,12 @@ impl ClusterDirectory {
         Ok((Authority::read(&self.path(CA), Role::Member)?, Authority::read(&self.path(CA), Role::Client)?))
     }
 
-    fn names(&self) -> Result<Vec<String>, Failure> {
+    /// The names of the members' directories.
+    pub(crate) fn member_names(&self) -> Result<Vec<String>, Failure> {
+        Ok(self.names()?.into_iter().filter(|name| member_id(name).is_some()).collect())
+    }
+
+    pub(crate) fn names(&self) -> Result<Vec<String>, Failure> {
         let entries = fs::read_dir(self.path("")).map_err(Failure::io(format!("cannot read {}", self.typed)))?;
         let mut names: Vec<_> = entries.flatten().filter_map(|entry| entry.file_name().into_string().ok()).collect();
         names.sort_unstable();
@@ -339,8 +398,28 @@ pub(crate) fn member_name(id: u32) -> String {
     format!("n{id}")
 }
 
-fn member_id(name: &str) -> Option<u32> {
+pub(crate) fn member_id(name: &str) -> Option<u32> {
     name.strip_prefix('n')?.parse().ok()
+}
+
+fn mode_for(content: &str) -> u32 {
+    if content.contains("PRIVATE KEY") { 0o600 } else { 0o644 }
+}
+
+/// Writes a file atomically. An existing file keeps its mode.
+fn replace(path: &Path, content: &str) -> Result<(), Failure> {
+    let write = || -> io::Result<()> {
+        let directory = path.parent().unwrap_or(Path::new("."));
+        let mode =
+            fs::metadata(path).map_or_else(|_| Permissions::from_mode(mode_for(content)), |old| old.permissions());
+        let mut file = tempfile::NamedTempFile::new_in(directory)?;
+        file.write_all(content.as_bytes())?;
+        file.as_file().set_permissions(mode)?;
+        file.as_file().sync_all()?;
+        file.persist(path)?;
+        fs::File::open(directory)?.sync_all()
+    };
+    write().map_err(Failure::io(format!("cannot replace {}", text::path(path))))
 }
 
 /// Reads a text file, however an editor has saved it.

@@ -4,7 +4,7 @@ use d_engine_common::variables;
 
 use super::authority::{PEER_NAME, Role};
 use super::hosts::{Host, Members};
-use super::{ACCESS, ADMIN, CERTIFICATE, KEY, NewFile};
+use super::{ACCESS, ADMIN, CERTIFICATE, KEY, NewFile, REVOCATION_LIST};
 use crate::output::quoted;
 
 /// The configuration of the member `id`, whose other files are in `home`.
@@ -16,8 +16,8 @@ pub(super) fn configuration(members: &Members, id: u32, quota: u64, home: &str, 
     let monitoring = listen.monitoring();
     let list = members.ids().map(|id| format!("    {{ id = {id}, address = \"{}\" }},\n", members.host(id)));
     let (list, data) = (list.collect::<String>(), toml::Value::from(data));
-    let [certificate, key, peer_ca, client_ca, access] =
-        [CERTIFICATE, KEY, &Role::Member.ca_file(), &Role::Client.ca_file(), ACCESS]
+    let [certificate, key, peer_ca, client_ca, list_file, access] =
+        [CERTIFICATE, KEY, &Role::Member.ca_file(), &Role::Client.ca_file(), REVOCATION_LIST, ACCESS]
             .map(|file| toml::Value::from(format!("{home}/{file}")));
     format!(
         r#"# Member {id}, written by d-engine. docs/reference/configuration.md explains all keys.
@@ -42,6 +42,7 @@ peer_ca_file = {peer_ca}
 peer_name = "{PEER_NAME}"
 client_ca_file = {client_ca}
 client_auth = "required"
+crl_file = {list_file}
 access_file = {access}
 
 [monitoring]
@@ -59,16 +60,36 @@ pub(super) fn access() -> String {
     )
 }
 
-/// The variables of a client whose files are in `home`. systemd can read them too, because it skips a line without `=`.
-pub(super) fn environment(members: &Members, home: &str) -> String {
-    let values = [
-        (variables::ENDPOINTS, members.hosts().map(Host::to_string).collect::<Vec<_>>().join(",")),
+/// The variables of a client whose files are in `home`.
+fn client_variables(members: &Members, home: &str) -> [(&'static str, String); 4] {
+    [
+        (variables::ENDPOINTS, members.endpoints()),
         (variables::TLS_CA, format!("{home}/{}", Role::Member.ca_file())),
         (variables::TLS_CERT, format!("{home}/{CERTIFICATE}")),
         (variables::TLS_KEY, format!("{home}/{KEY}")),
-    ];
+    ]
+}
+
+/// The variables for a shell. systemd can read them too, because it skips a line without `=`.
+pub(super) fn environment(members: &Members, home: &str) -> String {
+    let values = client_variables(members, home);
     let assignments: String = values.iter().map(|(name, value)| format!("{name}={}\n", quoted(value))).collect();
     format!("{assignments}export {}\n", values.map(|(name, _)| name).join(" "))
+}
+
+/// The variables for `docker run --env-file`, which rejects an `export` line, and takes quotes as part of the value.
+pub(super) fn docker_environment(members: &Members, home: &str) -> String {
+    client_variables(members, home).map(|(name, value)| format!("{name}={value}\n")).concat()
+}
+
+/// A file of variables with other endpoints. Its other lines stay, because the user may have corrected their paths.
+pub(super) fn with_endpoints(file: &str, endpoints: &str) -> String {
+    let assignment = format!("{}=", variables::ENDPOINTS);
+    let update = |line: &str| match line.starts_with(&assignment) {
+        true => format!("{assignment}{endpoints}\n"),
+        false => line.to_owned(),
+    };
+    file.split_inclusive('\n').map(update).collect()
 }
 
 pub(super) fn monitoring(members: &Members) -> Vec<NewFile> {

@@ -121,3 +121,47 @@ async fn a_password_takes_precedence_over_a_members_certificate_except_for_root(
     deployment.fails("n1", "--user reader --password-file right kv put shared/key 2", "Permission is denied");
     deployment.fails("n1", "--user reader --password-file wrong kv get shared/key", "password");
 }
+
+/// The options of a client with the certificate in the directory `holder`.
+fn identity(deployment: &Deployment, holder: &str) -> TlsOptions {
+    let [ca, certificate, key] = ["peer-ca.pem", "cert.pem", "key.pem"].map(|file| deployment.path(holder).join(file));
+    TlsOptions::new().ca_file(ca).identity_files(certificate, key)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_revoked_client_loses_its_connection_and_returns_with_a_new_key() {
+    let deployment = Deployment::start(1).await;
+    deployment.succeeds("", "member new-cluster --data-dir cluster/n1/data");
+    let admin = client(&deployment.addresses, identity(&deployment, "admin"));
+    admin.put("key", "before").await.unwrap();
+
+    deployment.succeeds("", "cert revoke admin");
+    let error = wait::until("the revocation", wait::TIMEOUT, || async { admin.get("key").await.err() }).await;
+    assert_eq!((error.kind(), error.outcome()), (ErrorKind::Unauthenticated, Outcome::NotApplied), "{error}");
+    let message = String::from_utf8(deployment.run("admin", "kv put key after").stderr).unwrap();
+    assert!(
+        message.contains("it is revoked") && !message.contains("no leader") && !message.contains("--user"),
+        "{message}"
+    );
+
+    deployment.succeeds("", "cert renew admin --new-key");
+    wait::until("the new key", wait::TIMEOUT, || async { admin.put("key", "after").await.ok() }).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_revoked_member_loses_its_open_connections_to_the_others() {
+    let deployment = Deployment::start(3).await;
+    deployment.succeeds("", "member new-cluster --data-dir cluster/n1/data");
+    deployment.succeeds("admin", "kv put key before");
+    let third = client(&deployment.addresses[2..], identity(&deployment, "admin"));
+    let until_ready_is = async |ready: bool| {
+        let status = || async { third.status(&deployment.addresses[2]).await.ok() };
+        let has_changed = || async { status().await.filter(|status| status.ready == ready) };
+        wait::until("the readiness of member 3", wait::TIMEOUT, has_changed).await;
+    };
+    until_ready_is(true).await;
+
+    deployment.succeeds("", "cert revoke n3");
+    until_ready_is(false).await;
+    client(&deployment.addresses[..2], identity(&deployment, "admin")).put("key", "after").await.unwrap();
+}
