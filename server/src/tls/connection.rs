@@ -17,7 +17,7 @@ pub(crate) struct ConnectionInfo {
     pub(crate) address: Option<SocketAddr>,
     /// Whether the connection uses TLS.
     pub(crate) uses_tls: bool,
-    /// What the connection lacks under the rule for other hosts.
+    /// The connection's standing under the rule for other hosts.
     pub(crate) clearance: Clearance,
     /// The identity in the client's certificate. `None` without TLS, or without a certificate.
     pub(crate) identity: Option<Arc<CertificateIdentity>>,

@@ -26,10 +26,10 @@ pub(crate) enum Exposure {
     NoHost,
 }
 
-/// What the requests of a connection still lack under the rule.
+/// The requirement of the rule that the requests of a connection have yet to meet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Clearance {
-    /// Nothing: the caller has a certificate, or its host is exempt. Permissions still apply.
+    /// None: the caller has a certificate, or its host is exempt. Permissions still apply.
     Cleared,
     /// The connection has TLS but no certificate, so it is served only while authentication is enabled or in a dry run.
     NeedsUser,
