@@ -154,7 +154,7 @@ struct Token {
 }
 
 impl Token {
-    /// What the client has before the first login, and while authentication is disabled.
+    /// The placeholder before the first login, and while authentication is disabled.
     fn none(user: &str) -> Self {
         Self { header: no_token(user), ttl: None, is_provisional: false }
     }
