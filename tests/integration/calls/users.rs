@@ -158,7 +158,7 @@ async fn a_client_without_the_right_password_is_told_at_once_what_to_do() {
         let error = client.put("a/key", "value").await.unwrap_err();
         assert_eq!((error.kind(), error.outcome()), (ErrorKind::Unauthenticated, Outcome::NotApplied), "{error}");
         assert!(error.to_string().contains(cause), "{error}");
-        assert!(error.remedy().contains("user name and password"), "{error}");
+        assert!(error.remedy().contains("a valid password"), "{error}");
         let error = client.watch("a/key").await.unwrap_err();
         assert_eq!(error.kind(), ErrorKind::Unauthenticated, "{error}");
     }
