@@ -93,13 +93,13 @@ where
     /// Restores a snapshot of `reference` into `empty`, which replaces `restarted`, and over the state of `lagging`.
     fn restore(&mut self, empty: M) -> Result<(), Violation> {
         let mut snapshot = Vec::new();
-        expect_ok("save", self.reference.save(&mut snapshot))?;
+        expect_ok("save", codec::with_deep_stack(|| self.reference.save(&mut snapshot)))?;
         self.restarted = empty;
         for (rule, machine) in [
             ("a snapshot must contain the whole state", &mut self.restarted),
             ("restore must replace the previous state", &mut self.lagging),
         ] {
-            expect_ok("restore", machine.restore(&mut &snapshot[..]))?;
+            expect_ok("restore", codec::with_deep_stack(|| machine.restore(&mut &snapshot[..])))?;
             expect_same_state(rule, &self.reference, machine)?;
         }
         Ok(())

@@ -81,6 +81,7 @@ impl Machine for Chain {
 
 #[test]
 fn state_that_would_not_be_restored_unchanged_is_named() {
+    check_machine(Chain::default, [(1022, Some(1))]).unwrap();
     for (command, cause) in [((1, None), "`limit` has a `Some` of an empty"), ((1023, Some(1)), "`next` is nested")] {
         let violation = check_machine(Chain::default, [(1, Some(1)), command]).unwrap_err().to_string();
         assert!(violation.starts_with("commands[1]: save failed") && violation.contains(cause), "{violation}");

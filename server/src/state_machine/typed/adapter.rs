@@ -225,12 +225,12 @@ impl<M: Machine> StateMachine for MachineAdapter<M> {
         if let Some(copy) = machine.clone_for_snapshot() {
             drop((locked, sessions));
             let mut file = BufWriter::with_capacity(FILE_BUFFER_BYTES, File::create(&state_file).map_err(write_error)?);
-            copy.save(&mut file).map_err(save_error)?;
+            codec::with_deep_stack(|| copy.save(&mut file)).map_err(save_error)?;
             file.flush().map_err(write_error)?;
         } else {
             // Save into memory first, so that commands do not wait for the disk.
             let mut state = Vec::new();
-            machine.save(&mut state).map_err(save_error)?;
+            codec::with_deep_stack(|| machine.save(&mut state)).map_err(save_error)?;
             drop((locked, sessions));
             fs::write(&state_file, state).map_err(write_error)?;
         }
@@ -253,7 +253,9 @@ impl<M: Machine> StateMachine for MachineAdapter<M> {
         let state = File::open(&state_file).map_err(|error| io_error("read", &state_file, &error))?;
 
         let mut sessions = self.sessions.lock();
-        self.modify_state(|machine| machine.restore(&mut BufReader::new(state)).map_err(invalid))?;
+        self.modify_state(|machine| {
+            codec::with_deep_stack(|| machine.restore(&mut BufReader::new(state))).map_err(invalid)
+        })?;
         *sessions = Sessions { table, last_id: metadata.last_session };
         *self.agreed_version.lock() = metadata.version;
         self.applied.send_replace(AppliedState {

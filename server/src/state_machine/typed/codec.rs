@@ -33,6 +33,12 @@ pub fn read<T: DeserializeOwned>(input: impl Read) -> io::Result<T> {
     strict::deserialize(&mut Deserializer::new(input).with_human_readable()).map_err(io::Error::other)
 }
 
+/// Runs a save or a restore on a stack that holds the deepest state. Serde recurses, and an unoptimised build overflows
+/// a thread's usual 2 MiB before the limit on nesting. Only the pages that are used take memory.
+pub(crate) fn with_deep_stack<T>(work: impl FnOnce() -> T) -> T {
+    stacker::grow(64 << 20, work)
+}
+
 fn write_with(value: &impl Serialize, output: impl Write, bytes_mode: BytesMode) -> io::Result<()> {
     let mut serializer = Serializer::new(output).with_struct_map().with_human_readable().with_bytes(bytes_mode);
     value.serialize(&mut serializer).map_err(io::Error::other)

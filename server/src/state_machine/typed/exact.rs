@@ -13,16 +13,16 @@ pub(super) struct Checked<'a, T>(pub(super) &'a T);
 
 impl<T: Serialize> Serialize for Checked<'_, T> {
     fn serialize<S: Serializer>(&self, output: S) -> Result<S::Ok, S::Error> {
-        self.0.serialize(Exact(output, Place::default()))
+        self.0.serialize(Exact(output, Location::default()))
     }
 }
 
 /// Wraps a value, a serializer, or the serializer of a compound's items.
-struct Exact<T>(T, Place);
+struct Exact<T>(T, Location);
 
 /// Where a value is within the whole.
 #[derive(Clone, Copy, Default)]
-struct Place {
+struct Location {
     /// The number of arrays and maps around the value.
     depth: usize,
     /// Whether the value is the whole encoding of a `Some`.
@@ -31,8 +31,8 @@ struct Place {
     field: Option<&'static str>,
 }
 
-impl Place {
-    /// The place of a compound's items, which are `levels` arrays and maps deeper.
+impl Location {
+    /// The location of a compound's items, which are `levels` arrays and maps deeper.
     fn nested<E: Error>(self, levels: usize) -> Result<Self, E> {
         let depth = self.depth + levels;
         if depth > DEPTH_MAX {
@@ -81,8 +81,8 @@ macro_rules! forward_compound {
         type $compound = Exact<S::$compound>;
 
         fn $method(self, $($argument: $type),*) -> Result<Self::$compound, S::Error> {
-            let place = self.1.nested($levels)?;
-            Ok(Exact(self.0.$method($($argument),*)?, place))
+            let location = self.1.nested($levels)?;
+            Ok(Exact(self.0.$method($($argument),*)?, location))
         }
     )*};
 }
@@ -106,7 +106,7 @@ impl<S: Serializer> Serializer for Exact<S> {
     }
 
     fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> Result<S::Ok, S::Error> {
-        self.0.serialize_some(&Exact(value, Place { is_in_some: true, ..self.1 }))
+        self.0.serialize_some(&Exact(value, Location { is_in_some: true, ..self.1 }))
     }
 
     /// A unit struct is an empty array.
@@ -180,7 +180,7 @@ macro_rules! wrap_fields {
             type Error = S::Error;
 
             fn serialize_field<T: Serialize + ?Sized>(&mut self, name: &'static str, item: &T) -> Result<(), S::Error> {
-                self.0.serialize_field(name, &Exact(item, Place { field: Some(name), ..self.1 }))
+                self.0.serialize_field(name, &Exact(item, Location { field: Some(name), ..self.1 }))
             }
 
             fn end(self) -> Result<S::Ok, S::Error> {
@@ -261,9 +261,11 @@ mod tests {
             next: Option<Box<Chain>>,
         }
         let chain = |depth| (1..depth).fold(Chain { next: None }, |next, _| Chain { next: Some(Box::new(next)) });
-        codec::read::<Chain>(&write(&chain(DEPTH_MAX)).unwrap()[..]).unwrap();
-        let too_deep = chain(DEPTH_MAX + 1);
-        assert!(codec::read::<Chain>(&codec::encode(&too_deep).unwrap()[..]).is_err());
-        assert!(write(&too_deep).unwrap_err().starts_with("the field `next` is nested more than 1023 levels"));
+        codec::with_deep_stack(|| {
+            codec::read::<Chain>(&write(&chain(DEPTH_MAX)).unwrap()[..]).unwrap();
+            let too_deep = chain(DEPTH_MAX + 1);
+            assert!(codec::read::<Chain>(&codec::encode(&too_deep).unwrap()[..]).is_err());
+            assert!(write(&too_deep).unwrap_err().starts_with("the field `next` is nested more than 1023 levels"));
+        });
     }
 }
