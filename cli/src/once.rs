@@ -103,9 +103,8 @@ pub(crate) async fn once(once: OnceArgs, args: &ClientArgs) -> Result<ExitCode, 
     let (client, lease_ttl) = once.work.client(once.ttl, args)?;
     let request = client.once(&once.name, scheduled.into()).overlap(once.overlap).takeover(once.takeover);
     let mut request = request.ttl(lease_ttl).label(once.label.as_deref().unwrap_or_default());
-    if let Some(period) = once.every {
-        request = request.period(period);
-    }
+    // With --at, the next time is unknown, so another run can start as soon as the lease has ended.
+    request = request.period(once.every.unwrap_or_default());
     if let Some(duration) = once.retry_for() {
         request = request.retry_for(duration);
     }

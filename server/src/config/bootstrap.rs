@@ -4,7 +4,7 @@ use std::path::Path;
 
 use d_engine_common::text;
 
-use super::{ConfigError, InitialClusterState, RaftNodeConfig};
+use super::{ConfigError, InitialClusterState, MemberStatus, RaftNodeConfig};
 
 impl RaftNodeConfig {
     /// Rejects the default data directory, which depends on the working directory.
@@ -35,9 +35,14 @@ impl RaftNodeConfig {
     /// operator. False for `d-engine etcd`, where kubeadm's first member is configured like that, and which listens for
     /// its former cluster instead.
     pub(crate) fn bootstraps_alone(&self) -> bool {
-        let cluster = &self.cluster;
-        cluster.initial_cluster.len() <= 1
-            && cluster.initial_cluster_state == InitialClusterState::New
+        !self.lists_another_founder()
+            && self.cluster.initial_cluster_state == InitialClusterState::New
             && self.etcd.mode.is_none()
+    }
+
+    /// Whether `initial_cluster` lists another member without which no cluster forms. A joining member is not needed.
+    pub(crate) fn lists_another_founder(&self) -> bool {
+        let mut others = self.cluster.initial_cluster.iter().filter(|member| member.id != self.cluster.node_id);
+        others.any(|member| member.status != MemberStatus::Joining)
     }
 }

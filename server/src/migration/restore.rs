@@ -122,8 +122,9 @@ impl EtcdData {
         if self.jumps_by_clock(options) && (self.extension.is_none() || options.members.len() > 1) {
             let what = "if the old cluster took writes after this data was saved, their revisions and fencing tokens \
                         would be issued again";
-            let remedy = "pass --bump-revision with more than the number of those writes, such as 1000000000, or pass \
-                          --continue-revisions if this is a planned migration and the writers were stopped first";
+            let remedy = "pass --bump-revision with more than the revisions since then, including the jumps of earlier \
+                          restores, such as 1000000000, or pass --continue-revisions if this is a planned migration \
+                          and the writers were stopped first";
             return Err(self.unsupported(what.to_owned(), remedy));
         }
         create_data_directory(&options.data_directory, options.log_engine, |state_directory| {

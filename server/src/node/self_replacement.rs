@@ -23,7 +23,7 @@ use futures_util::future::BoxFuture;
 
 use super::{Components, Node, NodeError, ShutdownGuard, run_blocking};
 use crate::clock::Moment;
-use crate::config::{MemberStatus, RaftNodeConfig};
+use crate::config::RaftNodeConfig;
 use crate::consensus::{AddressBook, DiscoveryClient, StartError};
 use crate::limits::QUARANTINE_WAIT;
 use crate::metrics::Metrics;
@@ -50,8 +50,7 @@ pub fn recovers_by_restart(config: &RaftNodeConfig) -> bool {
 ///   lists no other member may have the only copy of the data, and a node that lists only joining members could form a
 ///   new cluster once it is empty.
 pub(super) fn may_quarantine(config: &RaftNodeConfig) -> bool {
-    let mut others = config.cluster.initial_cluster.iter().filter(|member| member.id != config.cluster.node_id);
-    config.cluster.self_replacement && others.any(|member| member.status != MemberStatus::Joining)
+    config.cluster.self_replacement && config.lists_another_founder()
 }
 
 /// Starts a node that keeps its log and its state in its data directory. The future is boxed, so that its code is not

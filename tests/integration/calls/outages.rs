@@ -27,20 +27,28 @@ async fn exists(cluster: &Cluster, file: &str) {
 #[tokio::test]
 async fn jobs_outlast_an_outage_and_a_lost_lock_is_released_after_it() {
     let mut cluster = Cluster::start(1).await;
-    let job = ["--at=2020-01-01T00:00:00Z", "--retry-for=5m"];
+    let job = ["--at=2020-01-01T00:00:00Z", "--retry-for=5m", "--overlap"];
     let long = start(&cluster, "once", "long", &job).await;
     let short = start(&cluster, "once", "short", &job).await;
     let frequent = start(&cluster, "once", "frequent", &["--every=1s", "--timeout=60s"]).await;
+    let exclusive = start(&cluster, "once", "exclusive", &["--at=2020-01-01T00:00:00Z", "--timeout=60s"]).await;
     let lock = start(&cluster, "lock", "lock", &["--timeout=60s"]).await;
 
     cluster.kill_all();
     std::fs::write(cluster.directory().join("short.end"), "").unwrap();
     wait::pass(Duration::from_secs(11)).await;
-    tokio::join!(exists(&cluster, "lock.killed"), exists(&cluster, "frequent.killed"));
+    tokio::join!(
+        exists(&cluster, "lock.killed"),
+        exists(&cluster, "frequent.killed"),
+        exists(&cluster, "exclusive.killed")
+    );
     cluster.start_all().await;
     std::fs::write(cluster.directory().join("long.end"), "").unwrap();
 
-    assert_eq!([long, short, frequent, lock].map(|mut child| child.wait().unwrap().code().unwrap()), [0, 0, 7, 7]);
+    assert_eq!(
+        [long, short, frequent, exclusive, lock].map(|mut child| child.wait().unwrap().code().unwrap()),
+        [0, 0, 7, 7, 7]
+    );
     let client = cluster.client(TIMEOUT);
     let jobs = client.jobs("").await.unwrap();
     let statuses = ["long", "short", "frequent"].map(|name| jobs[name].status);

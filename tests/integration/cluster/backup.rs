@@ -271,9 +271,15 @@ fn a_backup_has_every_acknowledged_write() {
         // The member stays ready for some seconds.
         cluster.network().unwrap().isolate(End::Node(behind), false);
         let written = client.put("last", "value").await.unwrap().header.revision;
+        let channel = Channel::from_shared(format!("http://{first}")).unwrap().connect().await.unwrap();
         let file = directory.path().join("backup");
-        let saved = json(&["--endpoints", &format!("{first},{second}"), "snapshot", "save", text(&file)]);
+        let arguments =
+            ["--endpoints", &format!("{first},{second}"), "snapshot", "save", text(&file)].map(str::to_owned);
+        let saving = std::thread::spawn(move || json(&arguments.each_ref().map(String::as_str)));
+        let by_etcd = MaintenanceClient::new(channel).snapshot(etcd::SnapshotRequest {}).await;
+        let saved = saving.join().unwrap();
         assert_eq!(saved["revision"], written.get(), "{saved}");
+        assert_eq!(by_etcd.unwrap_err().code(), Code::Unavailable);
     });
 }
 

@@ -110,8 +110,12 @@ async fn single_node_accepts_members_only_once_it_cannot_bootstrap_again() {
     const SETTING: &str = "cluster.initial_cluster_state = \"existing\"";
     let mut cluster = Cluster::prepare(Shape { nodes: 2, ..Shape::default() }).await;
     let (alone, client) = ([cluster.members()[0]], client(&cluster, 1));
-    cluster.node(1).write_config(&alone, LONG_LEASE);
     cluster.node(2).joins();
+    // A joining node is not needed for a bootstrap, so to list it is no safer than to list none.
+    let listing = std::fs::read_to_string(cluster.node(1).config()).unwrap();
+    let second = format!("address = \"{}\"", cluster.node(2).address);
+    std::fs::write(cluster.node(1).config(), listing.replace(&second, &format!("{second}, status = \"joining\"")))
+        .unwrap();
     cluster.node_mut(1).start();
     client.put("owner", "ada").await.unwrap();
     cluster.node_mut(2).start();

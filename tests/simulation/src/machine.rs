@@ -10,10 +10,12 @@ use std::time::Duration;
 use std::{fmt, fs};
 
 use d_engine_client::NodeId;
+use d_engine_server::config::InitialClusterState;
 use d_engine_server::consensus::{Consensus, Member, Membership};
 use d_engine_server::engine::Engine;
 use d_engine_server::node::{NodeBuilder, NodeError};
 use d_engine_server::storage::{Durability, LogPosition, MemoryStorageEngine, SegmentStorageEngine, StorageState};
+use d_engine_tests::cluster::allow_new_cluster;
 use d_engine_tests::cluster::direct::DirectNode;
 use tokio::sync::Notify;
 use tokio::task::JoinHandle;
@@ -23,7 +25,7 @@ use crate::configuration::Configuration;
 use crate::disk::{Disk, copy_log};
 use crate::host::Host;
 use crate::process::Process;
-use crate::settings::{LEASE_MAX, PORT, Placement, Settings};
+use crate::settings::{Joining, LEASE_MAX, PORT, Placement, Settings};
 use crate::{network, trace};
 
 /// Longer than an election, so that a request outlasts one.
@@ -118,7 +120,14 @@ impl Machine {
     }
 
     async fn run(self: Rc<Self>) -> Result<(), NodeError> {
-        let config = self.settings.get().config(self.id, self.directory.clone(), &self.placement.borrow());
+        let mut config = self.settings.get().config(self.id, self.directory.clone(), &self.placement.borrow());
+        // A founder that needs no other node accepts members only with the state `existing`. Its operator then allows
+        // each bootstrap that the state `new` would.
+        let Placement { joining, state, .. } = *self.placement.borrow();
+        if self.id == 1 && joining == Joining::AllButFirst && state == InitialClusterState::New {
+            config.cluster.initial_cluster_state = InitialClusterState::Existing;
+            allow_new_cluster(&self.directory);
+        }
         let node = NodeBuilder::new(config).storage_engine(self.disk.mount()).start().await?;
         self.engine.replace(node.engine().cloned());
         self.skips_pre_vote.set(false);

@@ -107,9 +107,9 @@ impl MembershipTask {
         }
         let id = self.bootstrap.local.node_id;
         let reason = format!(
-            "node {id} lists only itself and has the initial cluster state `new`, so it would start a second, empty \
-             cluster if it lost its data: restart node {id} with cluster.initial_cluster_state = \"existing\" \
-             (--initial-cluster-state existing), which keeps its data"
+            "node {id} lists only itself as an initial member and has the state `new`, so it would start a second, \
+             empty cluster if it lost its data: restart node {id} with cluster.initial_cluster_state = \
+             \"existing\" (--initial-cluster-state existing), which keeps its data"
         );
         Err(ChangeError::Unfit { address: address.to_owned(), reason })
     }

@@ -17,11 +17,16 @@ use crate::backup::{Backup, BackupOutput, Origin, WriteBackupFn, remove_leftover
 use crate::clock::{milliseconds, unix_time};
 use crate::consensus::Consensus;
 use crate::engine::availability::unavailable;
-use crate::engine::{Engine, EngineError};
-use crate::limits::{BACKUP_PIECE_BYTES, BACKUP_PIECES_WAITING_MAX, BACKUP_STALL_TIMEOUT};
+use crate::engine::read::read_barrier;
+use crate::engine::write::forwarding::{is_transient_error, pause_before_retry};
+use crate::engine::{Deadline, Engine, EngineError};
+use crate::limits::{BACKUP_PIECE_BYTES, BACKUP_PIECES_WAITING_MAX, BACKUP_STALL_TIMEOUT, FORWARD_RETRY_PAUSE};
 use crate::metrics::Metrics;
 use crate::storage::layout::BACKUP_STAGING_DIRECTORY;
 use crate::work::return_after_yield;
+
+/// How long a backup waits for a quorum. It outlasts an election.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The state that all backups of a node share.
 pub(in crate::engine) struct Backups {
@@ -66,6 +71,20 @@ impl Engine {
     ) -> Result<impl Stream<Item = Result<v1::SnapshotPiece, EngineError>> + use<>, EngineError> {
         let slot = async { self.inner.backups.try_acquire_slot() };
         return_after_yield(self.backup_as(Backup::write_archive, slot).await).await
+    }
+
+    /// The read barrier before a backup: waits until this node has applied every acknowledged write. Fails without a
+    /// quorum.
+    pub(crate) async fn catch_up_for_backup(&self) -> Result<(), EngineError> {
+        let (deadline, mut backoff) = (Deadline::now() + CATCH_UP_TIMEOUT, FORWARD_RETRY_PAUSE);
+        loop {
+            match read_barrier(self.consensus(), v1::Consistency::Linearizable, deadline).await {
+                Err(error)
+                    if is_transient_error(&error)
+                        && pause_before_retry(self.consensus(), &mut backoff, deadline).await => {}
+                passed => return passed.map(drop),
+            }
+        }
     }
 
     /// As [`backup`](Self::backup), in any format. It waits for earlier backups, because etcd's clients do not retry.
