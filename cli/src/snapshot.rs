@@ -387,11 +387,8 @@ async fn receive(file: &Path, format: Format, args: &ClientArgs) -> Result<Saved
     let directory = file.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
     let mut name = file.file_name().unwrap_or_default().to_owned();
     name.push(".");
-    let mut partial = tempfile::Builder::new()
-        .prefix(&name)
-        .suffix(".partial")
-        .tempfile_in(directory)
-        .map_err(failed())?;
+    let mut partial =
+        tempfile::Builder::new().prefix(&name).suffix(".partial").tempfile_in(directory).map_err(failed())?;
     // Only once there is a file: the node counts a backup as saved when it has sent it, whatever happens here.
     let saved = if format == Format::Etcd {
         convert(args, directory, &name, partial.as_file().try_clone().map_err(failed())?).await?
