@@ -14,12 +14,13 @@ use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
 use rustls::{
     CertificateError, DigitallySignedStruct, DistinguishedName, Error, OtherError, RootCertStore, SignatureScheme,
 };
-use x509_cert::der::Decode;
 use x509_cert::der::asn1::Any;
 use x509_cert::der::oid::AssociatedOid;
+use x509_cert::der::{DateTime, Decode, Encode, Tag, TagNumber, Tagged};
+use x509_cert::ext::Extensions;
 use x509_cert::ext::pkix::{BasicConstraints, KeyUsage};
+use x509_cert::name::Name;
 use x509_cert::time::{Time, Validity};
-use x509_cert::{Certificate, TbsCertificate, Version};
 
 use super::{CRYPTO_PROVIDER, is_ca_certificate};
 use crate::text;
@@ -169,11 +170,26 @@ impl ServerCertVerifier for TrustStore {
 }
 
 impl Trusted {
+    /// Decodes only the fields that decide on trust. `x509_cert::Certificate` rejects CAs that OpenSSL and Go accept,
+    /// such as one with a serial number of 32 bytes, and one of those would make a whole bundle unusable.
     fn parse(der: CertificateDer<'static>) -> Option<Self> {
         let anchor = webpki::anchor_from_trusted_cert(&der).ok()?.to_owned();
-        let content = Certificate::from_der(&der).ok()?.tbs_certificate;
-        let subject = text::visible(&content.subject.to_string());
-        Some(Self { der, anchor, subject, is_ca: may_issue(&content), validity: content.validity })
+        let fields: Vec<Any> = Vec::<Any>::from_der(&der).ok()?.first()?.decode_as().ok()?;
+        let optional =
+            |number| fields.iter().find(|field| field.tag() == Tag::ContextSpecific { constructed: true, number });
+        let (version, extensions) = (optional(TagNumber::N0), optional(TagNumber::N3));
+        let [_serial, _algorithm, issuer, validity, subject, ..] = &fields[usize::from(version.is_some())..] else {
+            return None;
+        };
+        let is_ca = match extensions {
+            Some(extensions) => may_issue(&Extensions::from_der(extensions.value()).ok()?),
+            // Version 1 has no extensions. OpenSSL takes such a certificate for a CA if it is its own issuer.
+            None => version.is_none() && subject == issuer,
+        };
+        let [not_before, not_after] = <[Any; 2]>::try_from(validity.decode_as::<Vec<Any>>().ok()?).ok()?;
+        let validity = Validity { not_before: time(&not_before)?, not_after: time(&not_after)? };
+        let subject = Name::from_der(&subject.to_der().ok()?).map(|name| text::visible(&name.to_string()));
+        Some(Self { der, anchor, subject: subject.unwrap_or_default(), is_ca, validity })
     }
 
     fn is_valid_at(&self, now: UnixTime) -> bool {
@@ -185,17 +201,20 @@ fn seconds(time: Time) -> u64 {
     time.to_unix_duration().as_secs()
 }
 
-/// Whether a certificate is a CA, by RFC 5280, sections 4.2.1.3 and 4.2.1.9.
-fn may_issue(certificate: &TbsCertificate) -> bool {
-    // Version 1 has no extensions. OpenSSL takes such a certificate for a CA if it is its own issuer.
-    if certificate.version == Version::V1 {
-        return certificate.subject == certificate.issuer;
-    }
-    let constraints = certificate.extensions.iter().flatten().find(|found| found.extn_id == BasicConstraints::OID);
+/// A time before 1970, which `Time` cannot hold, counts as the start of that year.
+fn time(field: &Any) -> Option<Time> {
+    let epoch = || Some(Time::GeneralTime(DateTime::new(1970, 1, 1, 0, 0, 0).ok()?.into()));
+    Time::from_der(&field.to_der().ok()?).ok().or_else(epoch)
+}
+
+/// Whether these are the extensions of a CA, by RFC 5280, sections 4.2.1.3 and 4.2.1.9.
+fn may_issue(extensions: &Extensions) -> bool {
+    let value = |id| extensions.iter().find(|found| found.extn_id == id).map(|found| found.extn_value.as_bytes());
     // Only the first field is read, because `BasicConstraints` cannot hold a path length above 255.
-    let fields = constraints.and_then(|found| Vec::<Any>::from_der(found.extn_value.as_bytes()).ok());
+    let fields = value(BasicConstraints::OID).and_then(|constraints| Vec::<Any>::from_der(constraints).ok());
     let is_ca = fields.is_some_and(|fields| fields.first().is_some_and(|ca| ca.decode_as() == Ok(true)));
-    is_ca && certificate.get::<KeyUsage>().ok().flatten().is_none_or(|(_, usage)| usage.key_cert_sign())
+    let usage = value(KeyUsage::OID).and_then(|usage| KeyUsage::from_der(usage).ok());
+    is_ca && usage.is_none_or(|usage| usage.key_cert_sign())
 }
 
 /// A presented chain, and what it must be valid for.
@@ -281,6 +300,20 @@ mod tests {
             assert_eq!(verify(&trusted, &leaf, Usage::Client, 2030), Ok(()));
             assert!(verify(&trusted, &leaf, Usage::Client, 2032).unwrap_err().contains("expired"));
             assert!(verify(&trusted, &leaf, Usage::Server, 2030).unwrap_err().contains("extended key usage"));
+        }
+    }
+
+    #[test]
+    fn ca_with_long_serial_number_or_start_before_1970_vouches_within_its_dates() {
+        let (mut long, mut early) = (Subject::new("long", CA), Subject::new("early", CA));
+        long.0.serial_number = Some(rcgen::SerialNumber::from_slice(&[7; 32]));
+        early.0.not_before = date_time_ymd(1969, 12, 31);
+        for mut ca in [long, early] {
+            ca.0.not_after = date_time_ymd(2031, 1, 1);
+            let leaf = Subject::new("leaf", IsCa::NoCa).issued_by(&ca);
+            let trusted = TrustStore::new(vec![ca.issued_by(&ca)]).unwrap();
+            assert_eq!(BOTH.map(|usage| verify(&trusted, &leaf, usage, 2030)), [Ok(()), Ok(())]);
+            assert!(verify(&trusted, &leaf, Usage::Client, 2032).unwrap_err().contains("expired at 2031"));
         }
     }
 
