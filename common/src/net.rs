@@ -2,6 +2,7 @@
 
 #[cfg(not(simulation))]
 mod dialer;
+mod own_address;
 #[cfg(not(simulation))]
 mod search;
 #[cfg(simulation)]
@@ -13,6 +14,7 @@ mod simulated_tcp;
 pub use dialer::Dialer;
 #[cfg(not(simulation))]
 pub use hyper_util::client::legacy::connect::HttpConnector;
+pub use own_address::{is_own_address, is_same_host};
 #[cfg(not(simulation))]
 pub use search::{Resolver, bind, connect, lookup};
 #[cfg(not(simulation))]

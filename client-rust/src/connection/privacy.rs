@@ -2,10 +2,10 @@
 //! that is written with `http://` lifts the rule for all connections of its client.
 
 use std::io;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, OnceLock};
 
-use d_engine_common::net::TcpStream;
+use d_engine_common::net::{TcpStream, is_same_host};
 
 use crate::protocol::Failure;
 use crate::types::ErrorKind;
@@ -36,11 +36,11 @@ impl Privacy {
 
     /// Records a connection without TLS. Its addresses decide, because a host name may resolve to anything.
     pub(super) fn record_plain(&self, stream: &TcpStream) -> io::Result<()> {
-        self.record_addresses(stream.local_addr()?.ip(), stream.peer_addr()?.ip())
+        self.record_addresses(stream.local_addr()?.ip(), stream.peer_addr()?)
     }
 
-    fn record_addresses(&self, local: IpAddr, remote: IpAddr) -> io::Result<()> {
-        let is_exposed = remote != local && !remote.to_canonical().is_loopback();
+    fn record_addresses(&self, local: IpAddr, remote: SocketAddr) -> io::Result<()> {
+        let is_exposed = !is_same_host(local, remote);
         // A channel reconnects by itself, with requests queued that already carry the token.
         if !*self.is_exposed.get_or_init(|| is_exposed) && is_exposed {
             return Err(io::Error::new(io::ErrorKind::ConnectionAborted, "the host name now leads to another host"));
@@ -54,7 +54,8 @@ mod tests {
     use super::*;
 
     fn record(privacy: &Privacy, local: &str, remote: &str) -> Option<bool> {
-        privacy.record_addresses(local.parse().unwrap(), remote.parse().unwrap()).ok().map(|()| privacy.is_exposed())
+        let remote = SocketAddr::new(remote.parse().unwrap(), 1);
+        privacy.record_addresses(local.parse().unwrap(), remote).ok().map(|()| privacy.is_exposed())
     }
 
     #[test]
@@ -63,8 +64,8 @@ mod tests {
             ("127.0.0.1", "127.8.0.2", false),
             ("::1", "::1", false),
             ("::ffff:127.0.0.1", "::ffff:127.0.0.2", false),
-            ("192.0.2.1", "192.0.2.1", false),
-            ("192.0.2.1", "192.0.2.2", true),
+            ("203.0.113.1", "203.0.113.1", false),
+            ("203.0.113.1", "203.0.113.2", true),
         ] {
             assert_eq!(record(&Privacy::default(), local, remote), Some(is_exposed), "{remote}");
         }
@@ -73,7 +74,7 @@ mod tests {
     #[test]
     fn a_channel_to_this_host_does_not_reconnect_to_another() {
         let privacy = Privacy::default();
-        let remotes = ["192.0.2.1", "192.0.2.2", "192.0.2.1"];
-        assert_eq!(remotes.map(|remote| record(&privacy, "192.0.2.1", remote)), [Some(false), None, Some(false)]);
+        let remotes = ["203.0.113.1", "203.0.113.2", "203.0.113.1"];
+        assert_eq!(remotes.map(|remote| record(&privacy, "203.0.113.1", remote)), [Some(false), None, Some(false)]);
     }
 }

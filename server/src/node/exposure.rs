@@ -3,8 +3,9 @@
 //!
 //! Every function here blocks.
 
-use std::net::{IpAddr, SocketAddr, ToSocketAddrs, UdpSocket};
+use std::net::{SocketAddr, ToSocketAddrs};
 
+use d_engine_common::net::is_own_address;
 use d_engine_proto::v1::AccessMode;
 
 use super::NodeError;
@@ -63,8 +64,8 @@ fn check_members<'a>(
     let own = config.cluster.initial_cluster.iter().find(|member| member.id == config.cluster.node_id);
     let is_on_this_host = |address: &str| {
         own.is_some_and(|own| host_of(&own.address) == host_of(address))
-            || known.and_then(|known| known.get(address)).is_some_and(|last| is_local(last.ip()))
-            || resolve(address).any(is_local)
+            || known.and_then(|known| known.get(address)).is_some_and(is_own_address)
+            || resolve(address).any(is_own_address)
     };
     let unreachable = match Exposure::of_peers(config) {
         Exposure::AllHosts => None,
@@ -80,7 +81,7 @@ fn check_members<'a>(
 /// Rejects a node that can serve no other host because it `lacks` something, if it has served them before its upgrade.
 fn reject_if_upgrade_denies_clients(config: &RaftNodeConfig, lacks: &str) -> Result<(), NodeError> {
     let advertised = config.cluster.advertise_address.as_deref().unwrap_or_default();
-    let is_loopback = |address: &str| resolve(address).next().is_some_and(|ip| ip.is_loopback());
+    let is_loopback = |address: &str| resolve(address).next().is_some_and(|it| it.ip().to_canonical().is_loopback());
     let cluster = &config.cluster;
     // Debian resolves a machine's own name to a loopback address, so only the listeners tell whom a name is for.
     let is_name = advertised.parse::<SocketAddr>().is_err() && host_of(advertised) != "localhost";
@@ -111,13 +112,7 @@ fn host_of(address: &str) -> &str {
     address.rsplit_once(':').map_or(address, |(host, _)| host)
 }
 
-/// The IP addresses of a `host:port`; none if the lookup fails.
-fn resolve(address: &str) -> impl Iterator<Item = IpAddr> {
-    address.to_socket_addrs().into_iter().flatten().map(|address| address.ip().to_canonical())
-}
-
-/// Whether this host has the address. With `ip_nonlocal_bind` it seems to have all, and the node starts, but each
-/// connection is still checked.
-fn is_local(ip: IpAddr) -> bool {
-    ip.is_loopback() || UdpSocket::bind((ip, 0)).is_ok()
+/// The socket addresses of a `host:port`; none if the lookup fails.
+fn resolve(address: &str) -> impl Iterator<Item = SocketAddr> {
+    address.to_socket_addrs().into_iter().flatten()
 }

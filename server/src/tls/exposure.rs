@@ -4,11 +4,11 @@
 //! lacks TLS or a peer certificate, and `engine` those that lack a user, because authentication can be disabled while a
 //! stream is open. `node` rejects a start that could not work under the rule.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::fmt;
+use std::net::IpAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::{fmt, io};
 
-use d_engine_common::net::TcpStream;
+use d_engine_common::net::{TcpStream, is_same_host};
 
 use crate::clock::unix_time;
 use crate::config::RaftNodeConfig;
@@ -77,23 +77,6 @@ impl Exposure {
     }
 }
 
-/// Whether a connection between these addresses stays on this host.
-fn is_same_host(local: IpAddr, remote: SocketAddr) -> bool {
-    let ip = remote.ip().to_canonical();
-    // A connection to a secondary address of this host comes from its primary address.
-    let is_own_address = || source_address(remote).is_ok_and(|source| source.to_canonical() == ip);
-    ip.is_loopback() || ip == local.to_canonical() || is_own_address()
-}
-
-/// The IP address from which this host would connect to `remote`. Sends nothing. Binding an address would not prove
-/// that it is local: with `ip_nonlocal_bind`, every address can be bound.
-pub(crate) fn source_address(remote: SocketAddr) -> io::Result<IpAddr> {
-    let any: IpAddr = if remote.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
-    let socket = UdpSocket::bind((any, 0))?;
-    socket.connect(remote)?;
-    Ok(socket.local_addr()?.ip())
-}
-
 impl HostDenial {
     /// Logs the denial, unless one was logged in this second: any host can cause denials.
     pub(crate) fn log(self, from: Option<IpAddr>) {
@@ -121,13 +104,6 @@ impl fmt::Display for HostDenial {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn loopback_and_own_address_are_the_same_host() {
-        let is_same = |local: &str, remote: &str| is_same_host(local.parse().unwrap(), remote.parse().unwrap());
-        assert!(is_same("127.0.0.1", "127.0.0.2:1") && is_same("::1", "[::1]:1"));
-        assert!(is_same("::ffff:127.0.0.1", "[::ffff:127.0.0.1]:1") && is_same("192.0.2.1", "192.0.2.1:1"));
-    }
 
     #[test]
     fn allow_plain_counts_as_insecure_only_with_tls() {

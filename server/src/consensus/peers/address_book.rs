@@ -12,7 +12,7 @@
 
 use std::collections::BTreeMap;
 use std::io::Read;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{fs, io};
@@ -24,7 +24,6 @@ use parking_lot::Mutex;
 use crate::storage::FileIoGate;
 use crate::storage::durable_file;
 use crate::storage::layout::PEER_ADDRESSES_FILE;
-use crate::tls::source_address;
 
 /// The maximum bytes to read from the file: enough for hundreds of members.
 const FILE_BYTES_MAX: u64 = 256 << 10;
@@ -163,6 +162,15 @@ fn read(path: &Path) -> io::Result<Entries> {
     Ok(String::from_utf8_lossy(&bytes).trim_start_matches('\u{feff}').lines().filter_map(entry).collect())
 }
 
+/// The IP address from which this host would connect to `remote`. Sends nothing. Binding an address would not prove
+/// that it is local: with `ip_nonlocal_bind`, every address can be bound.
+fn source_address(remote: SocketAddr) -> io::Result<IpAddr> {
+    let any: IpAddr = if remote.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+    let socket = UdpSocket::bind((any, 0))?;
+    socket.connect(remote)?;
+    Ok(socket.local_addr()?.ip())
+}
+
 fn write(path: &Path, entries: &Entries) -> io::Result<()> {
     let lines = entries.iter().map(|(address, Endpoints { remote, local })| format!("{address} {remote} {local}\n"));
     durable_file::replace(path, &path.with_extension("new"), lines.collect::<String>())
@@ -170,8 +178,6 @@ fn write(path: &Path, entries: &Entries) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use std::net::Ipv4Addr;
-
     use super::*;
 
     fn endpoints(remote: &str, local: &str) -> Endpoints {
