@@ -132,7 +132,7 @@ impl ServerArgs {
     fn configuration(&self, dev_directory: Option<&Path>) -> Result<RaftNodeConfig, ConfigError> {
         let mut config = match (dev_directory, &self.config) {
             (Some(directory), _) => {
-                let defaults = RaftNodeConfig::default().without_environment("--dev");
+                let defaults = RaftNodeConfig::default().with_exposure_variables()?.without_environment("--dev");
                 defaults.with_setting("--dev", "cluster.db_root_dir", &directory.to_string_lossy())?
             }
             (None, Some(path)) => RaftNodeConfig::new()?.with_override_config(path)?,

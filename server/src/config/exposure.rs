@@ -6,8 +6,23 @@ use super::{ConfigError, Place, RaftNodeConfig};
 
 /// Sets `access.insecure`. 0.8.0 rejects that key but ignores this variable, so it can be set before an upgrade.
 pub(super) const INSECURE_VARIABLE: &str = "D_ENGINE_INSECURE";
+/// The container image sets it.
+const TRUST_SAME_HOST_VARIABLE: &str = "D_ENGINE__ACCESS__TRUST_SAME_HOST";
 
 impl RaftNodeConfig {
+    /// Applies the two variables that decide which hosts are served, to a configuration that ignores all others.
+    ///
+    /// # Errors
+    /// If one is neither true nor false.
+    #[doc(hidden)]
+    pub fn with_exposure_variables(mut self) -> Result<Self, ConfigError> {
+        for name in [INSECURE_VARIABLE, TRUST_SAME_HOST_VARIABLE] {
+            let value = std::env::var(name).ok().filter(|value| !value.is_empty());
+            self.environment.extend(value.map(|value| (name.to_owned(), value)));
+        }
+        self.with_environment()
+    }
+
     /// Warns of `access.insecure`.
     pub(super) fn warn_if_insecure(&mut self) {
         if self.access.insecure {

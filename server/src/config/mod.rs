@@ -725,6 +725,7 @@ impl RaftNodeConfig {
         let names =
             std::env::vars_os().filter_map(|(name, value)| name.into_string().ok().filter(|_| !value.is_empty()));
         let mut ignored: Vec<_> = names.filter(|name| name == CONFIG_PATH_VARIABLE || is_key_variable(name)).collect();
+        ignored.retain(|name| self.environment.iter().all(|(applied, _)| applied != name));
         ignored.sort();
         ignored.extend(etcd_variables::server_variables().iter().map(|(name, _)| d_engine_common::text::visible(name)));
         if !ignored.is_empty() {

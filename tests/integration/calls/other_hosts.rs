@@ -101,6 +101,15 @@ impl Hosts {
         assert!(is_served, "{line}: {printed}");
     }
 
+    /// Runs a shell script on the host of node 1, with the `d-engine` binary as `$0`.
+    #[track_caller]
+    fn succeeds_as_script(&self, script: &str) {
+        let mut command = PrivateNetwork::command(1);
+        let output =
+            command.args(["sh", "-c", script]).arg(d_engine()).current_dir(&self.certificates).output().unwrap();
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&[output.stdout, output.stderr].concat()));
+    }
+
     #[track_caller]
     fn fails(&self, line: &str, words: &[&str]) {
         let (is_served, printed) = self.run(false, line);
@@ -300,6 +309,34 @@ fn node_that_does_not_trust_its_host_needs_tls_and_credentials_from_it() {
             let (is_served, printed) = hosts.run(true, &line);
             assert!(!is_served && printed.contains(NEEDS_USER), "{line}: {printed}");
         }
+    });
+}
+
+/// A connection to a secondary address comes from the primary one.
+#[test]
+fn secondary_addresses_are_the_same_host_for_members_and_passwords() {
+    network::inside(async || {
+        let hosts = Hosts::prepare(1).await;
+        let script = r#"ip address add 10.77.0.51/24 dev eth0 && ip address add 10.77.0.52/24 dev eth0 || exit
+            cli() { $0 --timeout 60s --endpoints 10.77.0.51:9080 "$@"; }
+            for id in 1 2; do
+                $0 server --node-id $id --data-dir $id --initial-cluster 1=10.77.0.51:9080,2=10.77.0.52:9080 &
+                nodes="$nodes $!"
+            done
+            trap "kill -9 $nodes" EXIT
+            cli kv put key value && cli user add root --new-password-file root.password --role root"#;
+        hosts.succeeds_as_script(script);
+    });
+}
+
+/// The container image is configured through these variables.
+#[test]
+fn dev_node_obeys_the_variables_that_decide_which_hosts_it_serves() {
+    network::inside(async || {
+        let script = r#"export D_ENGINE__ACCESS__TRUST_SAME_HOST=false
+            $0 server --dev --check-config 2>&1 | grep 'trusts no host' || exit
+            D_ENGINE_INSECURE=true $0 server --dev --check-config >printed 2>&1 && ! grep 'has no effect' printed"#;
+        Hosts::prepare(1).await.succeeds_as_script(script);
     });
 }
 
