@@ -106,7 +106,9 @@ impl JwtVerifier {
                 return Err(JwtRejection::Audience { found: for_log(found) });
             }
             // RFC 7519, section 4.1.3: a token with an audience is only for the recipients that it names.
-            (None, found @ Some(_)) => return Err(JwtRejection::NoAudienceConfigured { found: for_log(found) }),
+            (None, found) if found.is_some_and(names_an_audience) => {
+                return Err(JwtRejection::NoAudienceConfigured { found: for_log(found) });
+            }
             _ => {}
         }
         let user = claims.get(&self.user_claim).and_then(Value::as_str);
@@ -182,6 +184,12 @@ fn has_audience(claims: &Claims, audience: &str) -> bool {
         Some(Value::Array(audiences)) => audiences.iter().any(|found| found == audience),
         found => found.is_some_and(|found| found == audience),
     }
+}
+
+/// Some libraries write an unset `aud` as `null`, `""` or `[]`. No configured audience could match such a token.
+fn names_an_audience(claim: &Value) -> bool {
+    let is_named = |audience: &Value| !audience.is_null() && audience != "";
+    claim.as_array().map_or_else(|| is_named(claim), |audiences| audiences.iter().any(is_named))
 }
 
 /// A numeric claim without its fraction. A claim of another type is an error: ignoring it would skip its check.

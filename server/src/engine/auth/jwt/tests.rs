@@ -202,9 +202,12 @@ fn audience_and_issuer_must_match_if_they_are_configured() {
 fn a_token_with_an_audience_is_rejected_while_none_is_configured() {
     let signer = Signer::new("ES256");
     let check_with = |claim, value| check(&signer.jwt_verifier(), &signer.sign("ES256", &with(claims(), claim, value)));
-    for audience in [json!("wiki"), json!(["wiki"]), json!([]), json!(""), json!(7)] {
+    for audience in [json!("wiki"), json!(["wiki"]), json!(["", "wiki"]), json!(7)] {
         let found = audience.to_string();
         assert_eq!(check_with("aud", audience), Err(JwtRejection::NoAudienceConfigured { found }));
+    }
+    for unset in [json!(null), json!(""), json!([]), json!([""])] {
+        assert_eq!(check_with("aud", unset), Ok(()));
     }
     assert_eq!(check_with("iss", json!("any")), Ok(()));
 }
