@@ -1,6 +1,6 @@
 //! The two CAs of a cluster, and the certificates that they issue.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 use std::path::Path;
 use std::time::{Duration, SystemTime};
@@ -159,6 +159,7 @@ impl Authority {
 
     /// Returns a certificate in PEM, which it has verified as a node would.
     pub(super) fn issue(&self, holder: &Holder, valid_for: Duration) -> Result<String, Failure> {
+        self.check_subject()?;
         let issued_at = now();
         let mut parameters = holder.parameters(issued_at.saturating_add(valid_for).min(self.end()))?;
         parameters.is_ca = IsCa::ExplicitNoCa;
@@ -212,6 +213,20 @@ impl Authority {
         Some(KeyIdMethod::PreSpecified(id.into_bytes()))
     }
 
+    /// rcgen writes a name with one value for each attribute, and one attribute in each part.
+    fn check_subject(&self) -> Result<(), Failure> {
+        let mut seen = BTreeSet::new();
+        if self.subject().0.iter().all(|part| matches!(part.0.as_slice(), [only] if seen.insert(only.oid))) {
+            return Ok(());
+        }
+        Err(Failure::Usage(format!(
+            "cannot issue a certificate from the CA {}: its subject `{}` repeats an attribute or joins several with `+`; \
+             use a CA with a simpler subject, or issue the certificate with another tool",
+            self.role.ca_file(),
+            text::visible(&self.subject().to_string())
+        )))
+    }
+
     /// rustls finds an issuer only if its name is encoded as in its certificate.
     fn issuer(&self) -> Result<Issuer<'_, &KeyPair>, Failure> {
         let mut parameters = CertificateParams::default();
@@ -254,7 +269,8 @@ pub(super) fn public_key(certificate: &Certificate) -> &[u8] {
 /// The key in `key_file`, and its certificate in `file` that expires last.
 fn read_pair(file: &Path, key_file: &Path) -> Result<(Certificate, KeyPair), Failure> {
     let key = pem::private_key(read(key_file)?.as_bytes()).ok().and_then(|key| KeyPair::try_from(&key).ok());
-    let key = key.ok_or_else(|| unusable(key_file, &"it contains no unencrypted private key in PKCS #8"))?;
+    let problem = "it contains no unencrypted private key in PKCS #8 for RSA, P-256, P-384 or Ed25519";
+    let key = key.ok_or_else(|| unusable(key_file, &problem))?;
     let own = read_certificates(file)?.into_iter().filter(|found| public_key(found) == key.public_key_raw());
     let certificate = own.max_by_key(|found| found.tbs_certificate.validity.not_after.to_unix_duration());
     Ok((certificate.ok_or_else(|| unusable(key_file, &format!("it is not the key of {}", text::path(file))))?, key))

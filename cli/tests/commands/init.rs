@@ -261,6 +261,19 @@ fn a_renewal_under_a_replaced_ca_is_valid_or_writes_nothing() {
 }
 
 #[test]
+fn a_renewal_names_what_is_unsupported_in_a_replaced_ca() {
+    let directory = initialised();
+    for (options, problem) in [
+        ("P-256 -subj /DC=org/DC=example/CN=new", "repeats an attribute"),
+        ("P-521 -subj /CN=new", "for RSA, P-256, P-384 or Ed25519"),
+    ] {
+        let request = "req -x509 -nodes -keyout ca/peer-ca.key -out ca/peer-ca.pem -newkey ec -pkeyopt";
+        openssl(&directory, &format!("{request} ec_paramgen_curve:{options}")).unwrap();
+        fails_without_a_change(&directory, "cert renew n1", problem);
+    }
+}
+
+#[test]
 fn environment_files_follow_the_members_and_keep_their_other_lines() {
     let directory = initialised();
     let edited = read(&directory, "admin/client.env") + "export D_ENGINE_TIMEOUT=9s\n";
