@@ -114,7 +114,8 @@ fn the_image_is_that_of_this_version() {
         "../lead/values.yaml",
         "../../docs/guides/lead-kubernetes.md",
     ] {
-        let text = read(file);
+        // A colon also follows the paths of a volume.
+        let text = read(file).replace("/etc/d-engine:", "");
         let named = ["d-engine:", "d-engine-lead:"].into_iter().flat_map(|image| text.split(image).skip(1));
         let tags = named.filter_map(|rest| rest.split_whitespace().next());
         // With a port, it is the address of a node.
