@@ -66,6 +66,10 @@ impl Stage {
             Some(balancer) => Some(Balancer::start(balancer, &mut cluster).await),
             None => None,
         };
+        // An embedded engine joins as a learner.
+        if embedded && nodes == 1 {
+            cluster.node(1).accepts_members();
+        }
         cluster.start_all().await;
         let client = connect(kind, &cluster, certificates.as_deref())?;
         if kind == Kind::Users {
