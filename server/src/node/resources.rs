@@ -16,8 +16,11 @@ use crate::state_machine::StateMachine;
 use crate::state_machine::kv::KvStateMachine;
 use crate::storage::{DirectoryLock, FileIoGate, StorageEngine};
 
-/// How long a drop blocks for disk operations in progress. After that, closing continues in the background.
-const DROP_WAIT_MAX: Duration = Duration::from_secs(2);
+/// How long a drop blocks for a hung disk or state machine. After that, closing continues in the background.
+///
+/// A disk that is merely slow must finish in this time. The drop is often the last thing before `main` returns, and
+/// RocksDB's exit handlers then abort the process if another thread is still closing a database.
+const DROP_WAIT_MAX: Duration = Duration::from_secs(60);
 
 /// A clone of this guard exists while a node has any file or port open. Nothing is sent: receivers wait for the channel
 /// to close.
