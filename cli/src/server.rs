@@ -212,7 +212,7 @@ pub(crate) fn serve(config: &RaftNodeConfig, startup: &Startup, format: OutputFo
     // Measured: with as many workers as cores, workers and storage threads get in each other's way.
     let workers = std::thread::available_parallelism().map_or(1, |cores| cores.get().div_ceil(2));
     let runtime = tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(config.runtime.worker_threads.unwrap_or(workers))
+        .worker_threads(config.runtime.worker_threads.filter(|&threads| threads > 0).unwrap_or(workers))
         .enable_all()
         .build()
         .map_err(Failure::io("cannot start the runtime"))?;

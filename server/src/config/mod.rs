@@ -380,8 +380,8 @@ pub struct StoreConfig {
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct RuntimeConfig {
-    /// From 1 to 256: gives an embedded engine its own Tokio runtime with this many workers. `None`: it shares the
-    /// runtime that starts it, as a node from `NodeBuilder` always does.
+    /// The workers of an embedded engine's own Tokio runtime, at most 256. With 0, it shares the runtime that starts
+    /// it, as a node from `NodeBuilder` always does. `None` is 2 with a gRPC port or a `Replica`, and otherwise 0.
     pub worker_threads: Option<usize>,
 }
 

@@ -66,8 +66,8 @@ fn check_node(config: &mut RaftNodeConfig) -> Result<(), ConfigError> {
         let remedy = "name this node's data directory";
         return Err(invalid_setting(config, "cluster.db_root_dir", "the path is empty".into(), remedy));
     }
-    if let Some(workers) = config.runtime.worker_threads.filter(|workers| !(1..=WORKER_THREADS_MAX).contains(workers)) {
-        let remedy = format!("use 1 to {WORKER_THREADS_MAX} threads, or remove the setting");
+    if let Some(workers) = config.runtime.worker_threads.filter(|&workers| workers > WORKER_THREADS_MAX) {
+        let remedy = format!("use at most {WORKER_THREADS_MAX} threads, or remove the setting");
         return Err(invalid_setting(config, "runtime.worker_threads", format!("{workers} is out of range"), remedy));
     }
     // An empty path must not select the working directory by accident.

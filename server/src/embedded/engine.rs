@@ -31,8 +31,8 @@ use crate::consensus::{Consensus, LeaderInfo, Membership, StartError};
 use crate::node::{NodeBuilder, NodeError, StateMachineHandle, StorageHandle};
 use crate::work::{cooperative_yield, return_after_yield};
 
-/// The default of `runtime.worker_threads` in [`EmbeddedEngine::start_machine`].
-const MACHINE_WORKER_THREADS: usize = 2;
+/// The default of `runtime.worker_threads` for an engine that gets its own runtime.
+const WORKER_THREADS: usize = 2;
 
 /// A node that runs inside this process. Clones share the same node.
 ///
@@ -42,8 +42,8 @@ const MACHINE_WORKER_THREADS: usize = 2;
 /// a later start on the same directory in the same process waits for that shutdown.
 ///
 /// The engine is bound to the tokio runtime that started it. Once that runtime is dropped, every request fails with a
-/// stopped error and the data directory is released. With `runtime.worker_threads`, the engine runs on
-/// threads of its own until then, so that a task of the application that blocks cannot cause a failover.
+/// stopped error and the data directory is released. Until then, an engine with a gRPC port runs on threads of its own,
+/// so that a task of the application that blocks cannot cause a failover. See `runtime.worker_threads`.
 ///
 /// ```
 /// use d_engine_server::embedded::EmbeddedEngine;
@@ -200,7 +200,7 @@ impl EmbeddedEngine {
         mut config: RaftNodeConfig,
         state_machine: impl Into<StateMachineHandle>,
     ) -> Result<Self, EmbeddedError> {
-        config.runtime.worker_threads.get_or_insert(MACHINE_WORKER_THREADS);
+        config.runtime.worker_threads.get_or_insert(WORKER_THREADS);
         let built_in_storage = None;
         Self::launch(config, built_in_storage, Some(state_machine.into())).await
     }
@@ -222,7 +222,9 @@ impl EmbeddedEngine {
         let mut config = config.validate()?;
         config.warnings.extend(warnings);
         let (node_id, call_timeout) = (config.cluster.node_id, config.network.call_timeout);
-        let runtime = NodeRuntime::new(config.runtime.worker_threads).map_err(|error| {
+        // Without a port, the node has no peers that could miss its heartbeats.
+        let worker_threads = config.runtime.worker_threads.unwrap_or(if opens_grpc_port { WORKER_THREADS } else { 0 });
+        let runtime = NodeRuntime::new(worker_threads).map_err(|error| {
             // `StartError::Raft` carries a free-form message, so it also serves for errors outside Raft.
             NodeError::from(StartError::Raft(format!("cannot start the engine's runtime: {error}")))
         })?;

@@ -88,10 +88,11 @@ impl<M: Machine> Replica<M> {
     /// As [`start`](Self::start).
     #[cfg(simulation)]
     pub async fn start_simulated(
-        config: RaftNodeConfig,
+        mut config: RaftNodeConfig,
         log: crate::node::StorageHandle,
         machine: M,
     ) -> Result<Self, EmbeddedError> {
+        config.runtime.worker_threads = Some(0);
         Self::start_with_launcher(config, machine, |config, adapter| {
             EmbeddedEngine::launch(config, Some(log), Some(adapter.into()))
         })

@@ -17,11 +17,11 @@ pub(super) struct NodeRuntime {
 }
 
 impl NodeRuntime {
-    /// Starts a runtime with this many workers, at least one. Without a number, the node uses the caller's runtime.
-    pub(super) fn new(worker_threads: Option<usize>) -> io::Result<Arc<Self>> {
-        let Some(workers) = worker_threads else {
+    /// Starts a runtime with this many workers. With none, the node uses the caller's runtime.
+    pub(super) fn new(workers: usize) -> io::Result<Arc<Self>> {
+        if workers == 0 {
             return Ok(Arc::new(Self { handle: Handle::current(), _in_use: None }));
-        };
+        }
         let runtime =
             Builder::new_multi_thread().worker_threads(workers).thread_name("d-engine-worker").enable_all().build()?;
         let (handle, dedicated) = (runtime.handle().clone(), DedicatedRuntime(Some(runtime)));

@@ -54,10 +54,11 @@ async fn start(id: u16, host: Ipv4Addr, directory: &Path) -> EmbeddedEngine {
     let (data, file) = (directory.join(id.to_string()), directory.join(format!("{id}.toml")));
     let member = |id| format!("{{ id = {id}, address = \"{host}:{}\" }}", GRPC_PORT + id);
     let members = (1..=NODES).map(member).collect::<Vec<_>>().join(", ");
-    // Under callgrind everything is fifty times as slow, but there must be no second election.
+    // Under callgrind everything is fifty times as slow, but there must be no second election. More threads would make
+    // the counts vary.
     let config = format!(
         "[cluster]\nnode_id = {id}\ninitial_cluster = [{members}]\ndb_root_dir = {data:?}\n\
-         [raft.read_consistency]\nlease_duration_ms = 6000\n"
+         [raft.read_consistency]\nlease_duration_ms = 6000\n[runtime]\nworker_threads = 0\n"
     );
     std::fs::write(&file, config).expect("a configuration");
     let node = EmbeddedEngine::start_with(&file).await.expect("the node starts");

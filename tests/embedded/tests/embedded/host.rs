@@ -12,7 +12,7 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use super::application::within_timeout;
 use super::leadership::runtime;
-use super::parts::{assert_fails, configured, run_in_child, until};
+use super::parts::{assert_fails, configured, on_callers_runtime, run_in_child, until};
 
 /// More than Tokio's budget for a task.
 const CALLS: usize = 1200;
@@ -53,8 +53,8 @@ async fn synchronous_code_in_a_task_reads_without_yielding() {
 }
 
 #[test]
-fn engine_with_its_own_threads_serves_while_the_runtime_that_started_it_is_blocked() {
-    let (blocked, mut fleet) = (runtime(), configured(2, "[runtime]\nworker_threads = 1\n"));
+fn cluster_serves_while_the_runtime_that_started_it_is_blocked() {
+    let (blocked, mut fleet) = (runtime(), Fleet::prepared(2));
     let client = blocked.block_on(async {
         fleet.start(1).await;
         fleet.start(2).await;
@@ -84,9 +84,19 @@ fn engine_with_its_own_threads_ends_with_the_runtime_that_started_it() {
 }
 
 #[tokio::test]
-async fn zero_worker_threads_are_rejected() {
-    let fleet = configured(1, "[runtime]\nworker_threads = 0\n");
-    assert_fails(EmbeddedEngine::start_with(fleet.config(1)).await, "use 1 to 256 threads");
+async fn engine_runs_on_the_callers_runtime_without_peers_or_with_zero_worker_threads() {
+    for mut fleet in [Fleet::prepared(1), on_callers_runtime(2)] {
+        let engine = fleet.start(1).await;
+        let thread = engine.in_process_endpoint().runtime().spawn(async { std::thread::current().id() });
+        assert_eq!(thread.await.unwrap(), std::thread::current().id());
+        fleet.stop().await;
+    }
+}
+
+#[tokio::test]
+async fn too_many_worker_threads_are_rejected() {
+    let fleet = configured(1, "[runtime]\nworker_threads = 257\n");
+    assert_fails(EmbeddedEngine::start_with(fleet.config(1)).await, "use at most 256 threads");
 }
 
 /// Runs `work`, at first without a free descriptor.

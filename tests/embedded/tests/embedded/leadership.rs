@@ -15,17 +15,24 @@ use futures_util::future::LocalBoxFuture;
 use tokio::runtime::{Builder, Runtime};
 
 use super::application::within_timeout;
-use super::parts::{assert_fails, configured, three, until};
+use super::parts::{assert_fails, on_callers_runtime, three, until};
 
 /// It runs no task outside of `block_on`, like a runtime whose workers are blocked.
 pub(super) fn runtime() -> Runtime {
     Builder::new_current_thread().enable_all().build().unwrap()
 }
 
+async fn pausable_pair() -> Fleet {
+    let mut fleet = on_callers_runtime(2);
+    fleet.start(1).await;
+    fleet.start(2).await;
+    fleet
+}
+
 #[test]
 fn leader_channel_follows_the_lease_while_the_runtime_is_blocked() {
     let blocked = runtime();
-    let fleet = blocked.block_on(Fleet::of(2));
+    let fleet = blocked.block_on(pausable_pair());
     let mut leader = blocked.block_on(fleet.leader()).leader_change_notifier();
     runtime().block_on(async { within_timeout(leader.wait_for(Option::is_none)).await.map(drop).unwrap() });
     blocked.block_on(async { within_timeout(leader.wait_for(Option::is_some)).await.map(drop).unwrap() });
@@ -35,7 +42,7 @@ fn leader_channel_follows_the_lease_while_the_runtime_is_blocked() {
 #[test]
 fn work_does_not_resume_without_the_lease_even_if_the_channel_is_stale() {
     let blocked = runtime();
-    let fleet = blocked.block_on(Fleet::of(2));
+    let fleet = blocked.block_on(pausable_pair());
     let (engine, polls) = (blocked.block_on(fleet.leader()), Cell::new(0));
     assert_eq!(blocked.block_on(engine.while_leader(async { 7 })).unwrap(), Some(7));
     let mut working = pin!(engine.while_leader(poll_fn(|_| {
@@ -82,7 +89,7 @@ pub(super) fn block_until(future: impl Future<Output = ()> + Send) {
 /// Leadership moves while the work blocks, so only the call itself can stop the work.
 #[tokio::test]
 async fn call_that_is_ready_at_once_does_not_return_to_a_deposed_leader() {
-    let mut fleet = configured(2, "[runtime]\nworker_threads = 1\n");
+    let mut fleet = Fleet::prepared(2);
     fleet.start(1).await;
     fleet.start(2).await;
     for name in ["read", "invalid write", "watch", "protocol read", "wait_ready", "full client's watch"] {
@@ -132,7 +139,7 @@ async fn sole_voter_keeps_its_work_while_the_runtime_is_blocked() {
 
 #[tokio::test]
 async fn lease_of_a_sole_voter_expires_once_a_second_voter_has_joined() {
-    let fleet = Fleet::of(2).await;
+    let fleet = pausable_pair().await;
     let (engine, other) = (fleet.leader().await, fleet.follower().await.node_id().into());
     let consensus = engine.consensus().unwrap();
     let change = async |change: MemberChange| {

@@ -187,6 +187,11 @@ pub(super) fn configured(ids: u32, extra: &str) -> Fleet {
     fleet
 }
 
+/// Configurations of nodes that run on the test's runtime, so that the test can pause them by blocking it.
+pub(super) fn on_callers_runtime(ids: u32) -> Fleet {
+    configured(ids, "[runtime]\nworker_threads = 0\n")
+}
+
 /// Three ready nodes, the leader first.
 pub(super) async fn three(fleet: &Fleet) -> Vec<(EmbeddedEngine, Arc<Parts>)> {
     let mut nodes = Vec::new();

@@ -8,7 +8,7 @@ use d_engine_embedded_tests::Fleet;
 use futures_util::FutureExt;
 
 use super::leadership::runtime;
-use super::parts::until;
+use super::parts::{on_callers_runtime, until};
 
 #[tokio::test]
 async fn cache_stays_stale_until_its_node_has_a_leader_again() {
@@ -35,7 +35,7 @@ async fn cache_stays_stale_until_its_node_has_a_leader_again() {
 #[test]
 fn follower_that_was_paused_is_not_ready_until_it_has_caught_up() {
     let (running, paused) = (tokio::runtime::Runtime::new().unwrap(), runtime());
-    let mut fleet = Fleet::prepared(3);
+    let mut fleet = on_callers_runtime(3);
     running.block_on(fleet.start(1));
     running.block_on(fleet.start(2));
     let follower = paused.block_on(fleet.start(3));

@@ -12,9 +12,9 @@ use tokio::runtime::Runtime;
 use tokio::time::timeout;
 
 use super::application::within_timeout;
-use super::parts::{CAUSE, Fault, Parts, assert_fails, configured, run_in_child, until};
+use super::parts::{CAUSE, Fault, Parts, assert_fails, configured, on_callers_runtime, run_in_child, until};
 
-/// Longer than the engine waits for anything on these paths before it goes on.
+/// Long enough to see that the engine waits.
 const LONG: Duration = Duration::from_secs(3);
 
 fn alone() -> (Fleet, Arc<Parts>) {
@@ -53,6 +53,20 @@ fn start_waits_for_apply_of_an_engine_whose_runtime_has_ended() {
     assert_eq!(parts.commands(), ["hung"]);
 }
 
+/// `main` returns after this drop, and RocksDB's exit handlers would abort a process that is still closing a database.
+#[test]
+fn dropping_the_runtime_waits_until_a_slow_engine_has_closed() {
+    let ((fleet, parts), runtime) = (alone(), Runtime::new().unwrap());
+    let engine = runtime.block_on(parts.ready(&fleet));
+    let release = parts.hang("write");
+    runtime.spawn(async move { engine.client().propose("slow").await });
+    runtime.block_on(until("the write to hang", || parts.hanging.load(SeqCst) > 0));
+    let timer = Runtime::new().unwrap();
+    timer.spawn(wait::pass(LONG).map(|()| drop(release)));
+    drop(runtime);
+    assert_eq!(Arc::strong_count(&parts), 1);
+}
+
 /// A runtime drops its tasks in any order, so the data directory may be free before the port is.
 #[test]
 fn start_waits_for_the_port_of_an_engine_whose_runtime_has_ended() {
@@ -62,7 +76,7 @@ fn start_waits_for_the_port_of_an_engine_whose_runtime_has_ended() {
             std::thread::park_timeout(Duration::from_millis(5));
         }
     }
-    let (fleet, parts) = (Fleet::prepared(3), Arc::<Parts>::default());
+    let (fleet, parts) = (on_callers_runtime(3), Arc::<Parts>::default());
     for _ in 0..20 {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
         let _engine = runtime.block_on(parts.start(&fleet, 1)).unwrap();
