@@ -14,7 +14,7 @@ const INTRODUCTION: &str = "\
 # gRPC reference
 
 This page lists the services and messages of the package `d_engine.v1`. [The protocol](protocol.md) explains deadlines,
-retries and pipelining, [errors](errors.md) has the limits that the descriptions name, and
+forwarding, retries and pipelining, [errors](errors.md) has the limits that the descriptions name, and
 [replacing etcd](../guides/etcd.md) lists the etcd services on the same port.
 
 ";

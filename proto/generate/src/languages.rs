@@ -7,7 +7,8 @@ use super::vocabulary::{OUTAGE_DOC, Vocabulary};
 
 /// `proto/d_engine/v1/error_codes.proto`
 pub(crate) fn protobuf(vocabulary: &Vocabulary) -> String {
-    let mut out = format!("{NOTICE}syntax = \"proto3\";\npackage d_engine.v1;\n\nenum ErrorCode {{\n");
+    let mut out = format!("{NOTICE}syntax = \"proto3\";\npackage d_engine.v1;\n");
+    out.push_str("option go_package = \"d_engine/v1;denginev1\";\n\nenum ErrorCode {\n");
     out.push_str("  ERROR_CODE_UNSPECIFIED = 0;\n");
     for row in vocabulary.of_servers() {
         writeln!(out, "  // {}\n  ERROR_CODE_{} = {};", row.meaning, row.screaming(), row.number).unwrap();

@@ -2316,7 +2316,7 @@ pub mod cluster_client {
             self.inner.unary(req, path, codec).await
         }
         /// Changes the membership, one member at a time. The leader responds once the change is committed. If asked to remove
-        /// or demote itself, the leader transfers leadership and returns NOT_LEADER: retry on the new leader.
+        /// or demote itself, the leader transfers leadership and returns NOT_LEADER: send the request again.
         pub async fn change_member(
             &mut self,
             request: impl tonic::IntoRequest<super::ChangeMemberRequest>,
@@ -2368,7 +2368,7 @@ pub mod cluster_server {
             request: tonic::Request<super::StatusRequest>,
         ) -> std::result::Result<tonic::Response<super::StatusResponse>, tonic::Status>;
         /// Changes the membership, one member at a time. The leader responds once the change is committed. If asked to remove
-        /// or demote itself, the leader transfers leadership and returns NOT_LEADER: retry on the new leader.
+        /// or demote itself, the leader transfers leadership and returns NOT_LEADER: send the request again.
         async fn change_member(
             &self,
             request: tonic::Request<super::ChangeMemberRequest>,
@@ -2825,7 +2825,8 @@ pub mod lease_client {
             self.inner.unary(req, path, codec).await
         }
         /// Renews leases over a stream, with one response per request, in request order. For a lease that does not exist, the
-        /// response has ttl_ms 0 and the stream stays open.
+        /// response has ttl_ms 0 and the stream stays open. It also stays open when the leader changes, unless a renewal finds
+        /// no leader for five seconds.
         pub async fn keep_alive(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::LeaseRenewRequest>,
@@ -2901,7 +2902,8 @@ pub mod lease_server {
             + std::marker::Send
             + 'static;
         /// Renews leases over a stream, with one response per request, in request order. For a lease that does not exist, the
-        /// response has ttl_ms 0 and the stream stays open.
+        /// response has ttl_ms 0 and the stream stays open. It also stays open when the leader changes, unless a renewal finds
+        /// no leader for five seconds.
         async fn keep_alive(
             &self,
             request: tonic::Request<tonic::Streaming<super::LeaseRenewRequest>>,
@@ -3421,8 +3423,8 @@ pub mod maintenance_client {
             self.inner.unary(req, path, codec).await
         }
         /// Runs a consistency check: every member hashes its state at the same log entry, and the leader compares the hashes.
-        /// A diverged member stops, as it does after a periodic check, unless no majority agrees on a state. Served by the
-        /// leader.
+        /// A diverged member stops, as it does after a periodic check, unless no majority agrees on a state. Send it to the
+        /// leader: a follower does not forward it.
         pub async fn check(
             &mut self,
             request: impl tonic::IntoRequest<super::CheckRequest>,
@@ -3471,8 +3473,8 @@ pub mod maintenance_server {
             request: tonic::Request<super::CompactRequest>,
         ) -> std::result::Result<tonic::Response<super::CompactResponse>, tonic::Status>;
         /// Runs a consistency check: every member hashes its state at the same log entry, and the leader compares the hashes.
-        /// A diverged member stops, as it does after a periodic check, unless no majority agrees on a state. Served by the
-        /// leader.
+        /// A diverged member stops, as it does after a periodic check, unless no majority agrees on a state. Send it to the
+        /// leader: a follower does not forward it.
         async fn check(
             &self,
             request: tonic::Request<super::CheckRequest>,
