@@ -4,11 +4,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use d_engine_proto::{DetailedStatus, ErrorCode, TRACEPARENT, v1};
+use d_engine_proto::{DetailedStatus, ErrorCode, FORWARD_HEADER, TRACEPARENT, v1};
 use futures_util::FutureExt;
 use tokio::time::Instant;
 use tonic::client::Grpc;
 use tonic::codegen::http::uri::PathAndQuery;
+use tonic::metadata::MetadataValue;
 use tonic_prost::ProstCodec;
 
 use super::deadline::{Deadline, WaitError};
@@ -35,8 +36,8 @@ fn check_may_send(request: &impl Unary, connection: &Connection) -> Result<(), F
 
 impl Shared {
     /// Sends a request to one node, once, over the connection's pipeline if both sides support it. `now` is the start
-    /// of the attempt. A request that the node must forward always uses the pipeline, because unary calls are not
-    /// forwarded. `late` is set if a response may still follow the failure.
+    /// of the attempt. A request that the node must forward always uses the pipeline, because members of 0.8.0 do
+    /// not forward unary calls. `late` is set if a response may still follow the failure.
     pub(super) async fn attempt<R: Unary>(
         self: &Arc<Self>,
         target: Target<'_>,
@@ -195,7 +196,7 @@ impl Shared {
         let received_bytes = connection.received_bytes();
         let gate = Arc::new(Gate::default());
         let channel = GatedChannel { channel: connection.channel.clone(), gate: Arc::clone(&gate) };
-        let mut exchange = Box::pin(exchange(channel, request, target.expiry(deadline).node, trace));
+        let mut exchange = Box::pin(exchange(channel, request, target.expiry(deadline).node, trace, target.forward));
         let answer = tokio::select! {
             answer = &mut exchange => answer,
             () = self.refresh_until(deadline.at) => {
@@ -313,17 +314,21 @@ impl Shared {
     }
 }
 
-/// Sends the request and waits for the answer.
+/// Sends the request and waits for the answer. Without `forward`, a follower names the leader instead of forwarding.
 async fn exchange<R: Unary>(
     channel: GatedChannel,
     request: R,
     deadline: Instant,
     trace: Option<v1::TraceContext>,
+    forward: bool,
 ) -> Result<R::Reply, tonic::Status> {
     let mut grpc = Grpc::new(channel).max_decoding_message_size(REPLY_BYTES_MAX);
     grpc.ready().await.map_err(|error| tonic::Status::unavailable(Cause::of(&error).message))?;
     let mut request = tonic::Request::new(request);
     request.set_timeout(deadline.saturating_duration_since(Instant::now()));
+    if !forward {
+        request.metadata_mut().insert(FORWARD_HEADER, MetadataValue::from_static("false"));
+    }
     if let Some(header) = trace.and_then(|trace| trace.to_traceparent()?.parse().ok()) {
         request.metadata_mut().insert(TRACEPARENT, header);
     }

@@ -80,6 +80,7 @@ async fn a_client_told_to_uses_unary_calls() {
     client.put("k", "v").await.unwrap();
     let script = nodes[0].script.lock();
     assert_eq!((script.operations, script.puts), (0, 1));
+    assert_eq!(script.forward.as_deref(), Some("false"), "a follower must name the leader");
 }
 
 #[tokio::test]

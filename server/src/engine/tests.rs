@@ -10,6 +10,7 @@ mod pipeline;
 mod policy;
 mod renewals;
 mod size;
+mod stubs;
 
 use std::sync::Arc;
 use std::time::Duration;

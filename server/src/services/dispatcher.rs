@@ -1,5 +1,9 @@
 //! Dispatches the gRPC methods of `d_engine.v1`. Nearly all methods are unary operations that `Engine::run` executes,
 //! so a new operation needs no change here.
+//!
+//! A follower forwards what needs the leader, because a generated stub follows no redirect. d-engine's clients turn
+//! that off with a header. Those of 0.8.0 send none, but they learn of a new leader on their control stream, and use
+//! the pipeline by default, in which an operation has to ask for forwarding.
 
 use std::future::ready;
 use std::sync::Arc;
@@ -7,8 +11,7 @@ use std::sync::Arc;
 use axum::Router;
 use axum::routing::any;
 use bytes::Bytes;
-use d_engine_proto::EncodedCodec;
-use d_engine_proto::v1;
+use d_engine_proto::{EncodedCodec, FORWARD_HEADER, v1};
 use futures_util::{Stream, StreamExt, TryFutureExt};
 use prost::Message;
 use tokio::sync::watch::Receiver;
@@ -25,7 +28,7 @@ use super::methods::METHODS;
 use super::server::MemoryCharge;
 use super::small_buffers::SmallBuffers;
 use super::{clients, control, pipeline, watch};
-use crate::engine::{ResponseMemory, decode_unary_request, encode_unary_response};
+use crate::engine::{KeepAliveApi, ResponseMemory, decode_unary_request, encode_unary_response};
 use crate::limits::CLIENT_MESSAGE_BYTES_MAX;
 use crate::metrics::Metrics;
 use crate::state_machine::kv::is_read_only;
@@ -86,6 +89,14 @@ impl Dispatcher {
     async fn run_operation(&self, method: &str, request: Request<Bytes>) -> RpcResult<Vec<u8>> {
         let deadline = self.deadlines.for_request(&request)?;
         let engine = self.authenticator.engine_for_caller(&request);
+        let (engine, forwards) = (&engine, allows_forwarding(&request));
+        let run = |operation| async move {
+            if forwards {
+                engine.run_anywhere(operation, deadline).await
+            } else {
+                engine.run(operation, deadline).await
+            }
+        };
         // The outer `Option` is whether the method is a unary operation, and the inner `Result` whether it decodes.
         let operation = decode_unary_request(method, request.into_inner()).ok_or_else(|| Status::unimplemented(""))?;
         let operation = operation.map_err(|error| Status::internal(error.to_string()))?;
@@ -95,11 +106,11 @@ impl Dispatcher {
         let (message, permit) = if reads_keys(&operation) {
             // If the budget is exhausted, a read drops its response, waits for memory and runs again. So each run gets
             // a clone of the operation, which copies no key bytes.
-            let read = || engine.run(operation.clone(), deadline).map_ok(|reply| encode_unary_response(&reply));
+            let read = || run(operation.clone()).map_ok(|reply| encode_unary_response(&reply));
             engine.response_pools().read(deadline, read, cost_of).await.map_err(to_status)?
         } else {
             // Any other operation may not be safe to repeat, so its response is charged without waiting.
-            let message = encode_unary_response(&engine.run(operation, deadline).await.map_err(to_status)?);
+            let message = encode_unary_response(&run(operation).await.map_err(to_status)?);
             let permit = cost_of(&message).map(|cost| engine.response_pools().charge(cost));
             (message, permit)
         };
@@ -127,9 +138,14 @@ impl Dispatcher {
         // An unreadable request ends the stream: the client has disconnected, or the request is malformed.
         let decode = |request: Result<Bytes, Status>| v1::LeaseRenewRequest::decode(request.ok()?).ok();
         let engine = self.authenticator.engine_for_caller(&request);
+        let forwards = allows_forwarding(&request);
         let requests = request.into_inner().scan((), move |(), request| ready(decode(request)));
         // Renews a lease for each request, and yields one response for each.
-        let responses = engine.keep_leases(requests);
+        let responses = if forwards {
+            engine.keep_alive(KeepAliveApi::Native, requests.map(|request| request.lease)).boxed()
+        } else {
+            engine.keep_leases(requests).boxed()
+        };
         Ok(Response::new(responses.map(|reply| reply.map(|reply| reply.encode_to_vec()).map_err(to_status))))
     }
 
@@ -140,6 +156,11 @@ impl Dispatcher {
         let chunks = self.authenticator.engine_for_caller(&request).backup().await.map_err(to_status)?;
         Ok(Response::new(chunks.map(|chunk| chunk.map(|chunk| chunk.encode_to_vec()).map_err(to_status))))
     }
+}
+
+/// Whether a follower may forward the request, instead of returning an error that names the leader.
+fn allows_forwarding<T>(request: &Request<T>) -> bool {
+    request.metadata().get(FORWARD_HEADER).is_none_or(|value| value != "false")
 }
 
 /// Whether an operation only reads keys, so that it can safely run again after waiting for response memory.

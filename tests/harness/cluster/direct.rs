@@ -8,12 +8,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use d_engine_client::KeyRange;
 use d_engine_common::net::connector;
+use d_engine_proto::FORWARD_HEADER;
 use d_engine_proto::etcdserverpb as etcd;
 use d_engine_proto::v1::{
     self, Consistency, GetRequest, GetResponse, PutRequest, PutResponse, RangeRequest, ReadOptions, StatusRequest,
     StatusResponse, cluster_client::ClusterClient, kv_client::KvClient, lease_client::LeaseClient,
     session_client::SessionClient, watch_client::WatchClient,
 };
+use tonic::metadata::MetadataValue;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Request, Status};
 
@@ -164,10 +166,17 @@ impl DirectNode {
         WatchClient::new(self.channel.clone())
     }
 
-    /// A request with the deadline of this connection.
+    /// An [unforwarded](Self::unforwarded) request with the deadline of this connection.
     pub fn timed<T>(&self, message: T) -> Request<T> {
-        let mut request = Request::new(message);
+        let mut request = Self::unforwarded(message);
         request.set_timeout(self.deadline);
+        request
+    }
+
+    /// A request that a follower rejects if it needs the leader. etcd's API forwards it all the same.
+    pub fn unforwarded<T>(message: T) -> Request<T> {
+        let mut request = Request::new(message);
+        request.metadata_mut().insert(FORWARD_HEADER, MetadataValue::from_static("false"));
         request
     }
 }

@@ -11,6 +11,7 @@ use d_engine_proto::v1::{
     compare, kv_client::KvClient, txn_operation::Operation,
 };
 use d_engine_proto::{DetailedStatus, ErrorCode, RetryWhere, limits};
+use d_engine_tests::cluster::direct::DirectNode;
 use d_engine_tests::cluster::{Cluster, LONG_LEASE, Shape};
 use d_engine_tests::wait;
 use prost::Message;
@@ -44,7 +45,7 @@ impl Ask {
     /// Sends the request, with a deadline of the client unless the server's is to apply.
     async fn send(self, mut kv: KvClient<Channel>, deadline: Option<Duration>) -> Result<(), Status> {
         fn timed<T>(message: T, deadline: Option<Duration>) -> Request<T> {
-            let mut request = Request::new(message);
+            let mut request = DirectNode::unforwarded(message);
             if let Some(deadline) = deadline {
                 request.set_timeout(deadline);
             }
@@ -288,7 +289,7 @@ async fn every_bound_is_exact_and_a_refused_request_changes_nothing() {
         assert_eq!(store(&mut kv).await, before, "{name} changed the store");
     }
 
-    // Requests that only the leader serves, sent to a follower.
+    // Requests that only the leader serves, sent to a follower that must not forward them.
     let follower = leader_term.leader % 3 + 1;
     let lease = ReadOptions { consistency: Consistency::Lease as i32, ..ReadOptions::default() };
     for ask in [Ask::Put(put("k", "v")), Ask::Txn(puts(1)), Ask::Get(get("k", lease))] {

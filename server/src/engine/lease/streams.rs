@@ -23,8 +23,10 @@ const BATCH_TIMEOUT: Duration = Duration::from_millis(250);
 /// The RPC that a stream serves.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum KeepAliveApi {
-    /// `Lease/KeepAlive`: served only by the leader, and strictly in the order of the requests.
+    /// `Lease/KeepAlive`: served by any member, and strictly in the order of the requests.
     Native,
+    /// As `Native`, for a caller that wants no forwarding: served only by the leader.
+    NativeOnLeader,
     /// etcd's `LeaseKeepAlive`: served by any member.
     Etcd,
     /// `Control/Exchange`, the control stream, whose renewals also check that a client still holds its lock. It is
@@ -44,7 +46,8 @@ impl Engine {
     where
         Requests: Stream<Item = v1::LeaseRenewRequest> + Send + 'static,
     {
-        let responses = self.clone().keep_alive(KeepAliveApi::Native, requests.map(|request| request.lease)).boxed();
+        let responses =
+            self.clone().keep_alive(KeepAliveApi::NativeOnLeader, requests.map(|request| request.lease)).boxed();
         stream::try_unfold((self.clone(), responses), |(engine, mut responses)| async {
             let mut is_leading = engine.inner.consensus.leading_changes();
             let response = tokio::select! {
@@ -105,7 +108,8 @@ impl Engine {
         api: KeepAliveApi,
         renewals: impl Stream<Item = v1::Renewal> + Send + 'static,
     ) -> impl Stream<Item = (u64, Result<v1::RenewalResult, EngineError>)> + Send {
-        let on_follower = if api == KeepAliveApi::Native { OnFollower::Redirect } else { OnFollower::ForwardAndRetry };
+        let on_follower =
+            if api == KeepAliveApi::NativeOnLeader { OnFollower::Redirect } else { OnFollower::ForwardAndRetry };
         let renew = move |engine: Self, batch: Vec<v1::Renewal>, deadline| async move {
             if api == KeepAliveApi::Control {
                 // A follower waits for its next forwarding interval, so that the renewals of all its clients share a
@@ -142,7 +146,7 @@ impl Engine {
         let batches_in_flight_max = KEEP_ALIVES_PER_STREAM_MAX / KEEP_ALIVES_TOGETHER_MAX;
         let results = batches.buffered(batches_in_flight_max).flatten();
         // Only the native API promises responses in the order of the requests.
-        let results = if api == KeepAliveApi::Native {
+        let results = if matches!(api, KeepAliveApi::Native | KeepAliveApi::NativeOnLeader) {
             results.buffered(KEEP_ALIVES_PER_STREAM_MAX).boxed()
         } else {
             results.buffer_unordered(KEEP_ALIVES_PER_STREAM_MAX).boxed()

@@ -67,7 +67,7 @@ use super::operation::{OperationKind, Query, header_of, method_of};
 use super::write::admission::AdmittedWrite;
 use super::write::{commit_timeout_error, revision_of};
 use super::{Deadline, Engine, EngineError, WAITING_FOR_QUORUM, WAITING_IN_QUEUE, deadline_exceeded};
-use crate::consensus::{Answer as ProposalResult, CompletionQueue, OperationTag, Role};
+use crate::consensus::{Answer as ProposalResult, CompletionQueue, OperationTag};
 use crate::limits::PIPELINE_CALLS_MAX;
 pub(crate) use answers::{GRPC_ENVELOPE_BYTES, ResponseBatch, ResponseCount};
 use answers::{ReadResult, ResponseBuffer};
@@ -212,9 +212,8 @@ impl Pipeline {
         let deadline = self.now + timeout;
         let telemetry = Telemetry::new(method_of(&request), self.now, trace.as_ref());
         // A client sets `forward` if it cannot reach the leader, and wants this node to forward instead of redirecting.
-        let forward = forward && self.engine.consensus().role() != Role::Leader;
-        if forward && let Some(call) = SlowPathCall::forward_if_leader_only(&self.engine, &request) {
-            self.queue_call(id, telemetry, call, bytes, deadline);
+        if forward && self.engine.must_forward(&request) {
+            self.queue_call(id, telemetry, SlowPathCall::Forwarded(request), bytes, deadline);
             return Ok(());
         }
         pass_fault_point!(self, RECEIVED, id, telemetry, |this, telemetry| match OperationKind::of(request) {

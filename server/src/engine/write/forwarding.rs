@@ -14,7 +14,7 @@
 //! only if it was certainly not applied; if no response came, its outcome stays unknown. Renewals and reads of leases
 //! are always retried, because they are idempotent. d-engine's own clients retry by themselves, and ask for forwarding
 //! only if they cannot reach the leader. The client of an embedded engine always needs forwarding, because it can reach
-//! only its own node.
+//! only its own node. The unary requests of generated stubs are forwarded once.
 //!
 //! A `Call` is a forwarded request. `OnFollower` says what a follower does with a leader-only request: `Redirect`
 //! returns an error that names the leader, `Forward` forwards it once, and `ForwardAndRetry` also retries it. A *flow*

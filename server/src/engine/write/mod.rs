@@ -10,11 +10,12 @@
 //! A *pipeline* is one client's stream of concurrent operations. The *proposer* is the task that batches commands into
 //! log entries.
 //!
-//! Besides the modules in the diagram, `quota` enforces the storage quota, `pacing` slows down a connection whose
-//! forwarded writes make this follower fall behind, and `sessions` encodes a command with the client session that
-//! deduplicates its retries.
+//! Besides the modules in the diagram, `any_member` decides which operations a follower forwards, `quota` enforces the
+//! storage quota, `pacing` slows down a connection whose forwarded writes make this follower fall behind, and
+//! `sessions` encodes a command with the client session that deduplicates its retries.
 
 pub(super) mod admission;
+mod any_member;
 pub(super) mod forwarding;
 pub(super) mod pacing;
 mod proposal;

@@ -256,7 +256,7 @@ impl Token {
     }
 
     pub(crate) fn sign<T>(&self, message: T) -> Request<T> {
-        let mut request = Request::new(message);
+        let mut request = DirectNode::unforwarded(message);
         request.metadata_mut().insert("token", self.0.parse().expect("a token is ASCII"));
         request
     }

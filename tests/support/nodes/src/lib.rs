@@ -112,6 +112,8 @@ pub struct Script {
     pub timeout: Option<String>,
     /// The `traceparent` of the last put.
     pub traceparent: Option<String>,
+    /// The `d-engine-forward` header of the last put.
+    pub forward: Option<String>,
     /// Ranges read to their end.
     pub lists: usize,
     /// The minimum revision of each page that was read at the current revision.
@@ -476,8 +478,9 @@ impl Kv for Service {
         let behaviour = self.receive(|script| {
             script.puts += 1;
             script.timeout = timeout_of(&request);
-            let traceparent = request.metadata().get(d_engine_proto::TRACEPARENT);
-            script.traceparent = traceparent.map(|value| value.to_str().unwrap().to_owned());
+            let header = |name| request.metadata().get(name).map(|value| value.to_str().unwrap().to_owned());
+            script.traceparent = header(d_engine_proto::TRACEPARENT);
+            script.forward = header(d_engine_proto::FORWARD_HEADER);
         });
         self.behave_as(behaviour, |store, header| {
             let response = store.mutate(request.into_inner(), |put| &mut put.session, Store::put)?;
