@@ -67,13 +67,15 @@ export class Client implements AsyncDisposable {
   constructor(options?: ClientOptions);
   /** @internal */
   constructor(scope: Scope);
-  constructor(options: ClientOptions | Scope = {}) {
+  /** @internal `variables` replaces the environment variables. */
+  constructor(options: ClientOptions, variables: Record<string, string>);
+  constructor(options: ClientOptions | Scope = {}, variables?: Record<string, string>) {
     if (options instanceof Scope) {
       this.#scope = options;
       return;
     }
     checkOptions(options);
-    this.#scope = new Scope(new Queue(options));
+    this.#scope = new Scope(new Queue(options, variables));
     void logNotices(this.#scope.queue, options.logger);
   }
 

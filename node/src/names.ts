@@ -52,7 +52,7 @@ const NAMES = {
   "the operation deleteRange": ["range", "returnPrevious"],
   "the operation increment": ["key", "delta", ...INCREMENT],
   OnceCoordinator: ["logger", "getTasks", ...ONCE],
-  "a test cluster": ["nodes", "serverArguments"],
+  "a test cluster": ["nodes", "serverArguments", "clientOptions"],
 } satisfies Record<string, readonly string[]>;
 
 /** Returns `options`. It throws `InvalidArgument` for an option that `subject` lacks, or a wrong timeout or signal. */

@@ -1,6 +1,7 @@
 /** Loads the native addon, and declares what `bindings/node` exports and documents. */
 
 import type { Buffer } from "node:buffer";
+import { dirname, resolve } from "node:path";
 import type { LeaderHint } from "./generated/messages.js";
 import type { ClientOptions } from "./options.js";
 
@@ -69,33 +70,75 @@ interface Addon {
 }
 
 /**
- * The packages with the addon. The file tracers of Next.js and Vercel deploy only what they find without running the
- * code, so each name is spelled out.
+ * Loads the addon from beside `dist`, where a build from source puts it, or from the package for the platform.
+ *
+ * Bundlers and file tracers deploy only what they find without running the code, so each name is spelled out. They
+ * accept that the other platforms are missing only if the `try` is in the same function as the `require`.
  */
-const PACKAGES: Readonly<Record<string, readonly (() => Addon)[]>> = {
-  "darwin-arm64": [() => require("d-engine-darwin-arm64")],
-  "darwin-x64": [() => require("d-engine-darwin-x64")],
-  "linux-arm64": [() => require("d-engine-linux-arm64-gnu"), () => require("d-engine-linux-arm64-musl")],
-  "linux-x64": [() => require("d-engine-linux-x64-gnu"), () => require("d-engine-linux-x64-musl")],
-};
+function loadInstalled(platform: string, origin: "source" | "package", errors: unknown[]): Addon | undefined {
+  const isBuilt = origin === "source";
+  try {
+    switch (platform) {
+      case "darwin-arm64":
+        return isBuilt ? require("../d-engine.darwin-arm64.node") : require("d-engine-darwin-arm64");
+      case "darwin-x64":
+        return isBuilt ? require("../d-engine.darwin-x64.node") : require("d-engine-darwin-x64");
+      case "linux-arm64-gnu":
+        return isBuilt ? require("../d-engine.linux-arm64-gnu.node") : require("d-engine-linux-arm64-gnu");
+      case "linux-arm64-musl":
+        return isBuilt ? require("../d-engine.linux-arm64-musl.node") : require("d-engine-linux-arm64-musl");
+      case "linux-x64-gnu":
+        return isBuilt ? require("../d-engine.linux-x64-gnu.node") : require("d-engine-linux-x64-gnu");
+      case "linux-x64-musl":
+        return isBuilt ? require("../d-engine.linux-x64-musl.node") : require("d-engine-linux-x64-musl");
+    }
+  } catch (error) {
+    errors.push(error);
+  }
+  return undefined;
+}
 
-/** Looks beside `dist`, where a build from source puts the addon, and then in the package for the platform. */
+/** Loads a copy of the addon that was deployed with a bundle. A bundler would rewrite `require`. */
+function loadCopy(path: string, errors: unknown[]): Addon | undefined {
+  const loaded = { exports: {} };
+  try {
+    process.dlopen(loaded, path);
+    return loaded.exports as Addon;
+  } catch (error) {
+    errors.push(error);
+    return undefined;
+  }
+}
+
 function load(): Addon {
   const system = `${process.platform}-${process.arch}`;
-  const errors: unknown[] = [];
   // An addon for the other C library does not load.
   const platforms = process.platform === "linux" ? [`${system}-gnu`, `${system}-musl`] : [system];
-  // Tracers take a relative path for a pattern, as long as it is written inside `require`.
-  const built = platforms.map((platform) => (): Addon => require(`../d-engine.${platform}.node`));
-  for (const location of [...built, ...(PACKAGES[system] ?? [])]) {
-    try {
-      return location();
-    } catch (error) {
-      errors.push(error);
+  // A bundle that is an ES module has no `__dirname`.
+  const directory = typeof __dirname === "string" ? __dirname : dirname(process.argv[1] ?? "");
+  const errors: unknown[] = [];
+  for (const origin of ["source", "package", "copy"] as const) {
+    for (const platform of platforms) {
+      const found: Partial<Addon> | undefined =
+        origin === "copy"
+          ? loadCopy(resolve(directory, `d-engine.${platform}.node`), errors)
+          : loadInstalled(platform, origin, errors);
+      // A bundler that takes the addon for an asset returns its path.
+      if (found?.NativeClient !== undefined) return found as Addon;
     }
   }
-  const remedy = "install d-engine with its optional dependencies or from source, and do not bundle it";
-  throw new AggregateError(errors, `the native addon of d-engine for ${system} cannot be loaded: ${remedy}`);
+  const platform = process.platform === "linux" && !hasGlibc() ? platforms[1] : platforms[0];
+  throw new AggregateError(
+    errors,
+    `the native addon of d-engine for ${platform} cannot be loaded. If the application is bundled, copy ` +
+      `d-engine.${platform}.node from node_modules/d-engine-${platform} (node_modules/d-engine if built from source) ` +
+      `into ${directory}. Otherwise, install d-engine with its optional dependencies or from source`,
+  );
+}
+
+function hasGlibc(): boolean {
+  const report = process.report?.getReport() as { header?: { glibcVersionRuntime?: string } } | undefined;
+  return report?.header?.glibcVersionRuntime !== undefined;
 }
 
 export const addon: Addon = load();

@@ -18,8 +18,9 @@ import { Reader, Writer } from "./wire.js";
 /** The queues that keep the process alive. This also keeps them from being collected. */
 const alive = new Set<Queue>();
 /** Referenced while there are such queues. It is not a timer, because tests replace those with fakes. */
-const keepAlive = new MessageChannel().port1.on("message", () => alive);
-keepAlive.unref();
+const keepAlive = new MessageChannel();
+// Bun ignores a port once the other end was collected, so this keeps the whole channel.
+keepAlive.port1.on("message", () => alive).unref();
 
 /** A batch of this size is submitted without waiting for further requests. */
 const BATCH_BYTES = 256 << 10;
@@ -67,9 +68,9 @@ export class Queue {
   #closed: Promise<boolean> | undefined;
   #onClosed: ((finished: boolean) => void) | undefined;
 
-  constructor(options: ClientOptions) {
+  constructor(options: ClientOptions, variables: Record<string, string> = environment()) {
     try {
-      this.native = new addon.NativeClient(options, environment(), Queue.#receiver(new WeakRef(this)));
+      this.native = new addon.NativeClient(options, variables, Queue.#receiver(new WeakRef(this)));
     } catch (error) {
       throw rejected(error);
     }
@@ -138,7 +139,7 @@ export class Queue {
 
   /** Adds a reason to keep the process alive. */
   ref(): void {
-    if (this.#reasonsToLive++ === 0 && !this.isClosed && alive.add(this).size === 1) keepAlive.ref();
+    if (this.#reasonsToLive++ === 0 && !this.isClosed && alive.add(this).size === 1) keepAlive.port1.ref();
   }
 
   /** Removes one. */
@@ -160,7 +161,7 @@ export class Queue {
   }
 
   #letExit(): void {
-    if (alive.delete(this) && alive.size === 0) keepAlive.unref();
+    if (alive.delete(this) && alive.size === 0) keepAlive.port1.unref();
   }
 
   #begin(id: number): number {

@@ -27,12 +27,15 @@ export interface TestClusterOptions {
   readonly nodes?: number | undefined;
   /** Further arguments of `d-engine server`. */
   readonly serverArguments?: readonly string[] | undefined;
+  /** The default options of the cluster's clients, such as `tlsCaFile` if `serverArguments` enable TLS. */
+  readonly clientOptions?: ClientOptions | undefined;
 }
 
 /**
  * A local cluster on free ports. It needs the `d-engine` binary: at `D_ENGINE_PROGRAM`, in an installed package such as
  * `d-engine-server-linux-x64`, or on the `PATH`. Nodes are numbered from 0, like `endpoints`. They do not keep the test
- * process alive, and end with it.
+ * process alive, and end with it. The nodes and the clients ignore all other `D_ENGINE_*` variables, which describe
+ * another cluster.
  */
 export class TestCluster implements AsyncDisposable {
   readonly #directory = mkdtempSync(join(tmpdir(), "d-engine-testing-"));
@@ -43,13 +46,14 @@ export class TestCluster implements AsyncDisposable {
     /** The addresses of the nodes. */
     readonly endpoints: readonly string[],
     private readonly serverArguments: readonly string[],
+    private readonly clientOptions: ClientOptions,
   ) {}
 
   /** Starts a cluster, and returns once it is ready. An error contains the logs of the nodes. */
   static async start(options: TestClusterOptions = {}): Promise<TestCluster> {
-    const { nodes = 1, serverArguments = [] } = checked(options, "a test cluster");
+    const { nodes = 1, serverArguments = [], clientOptions = {} } = checked(options, "a test cluster");
     if (!Number.isInteger(nodes) || nodes < 1 || nodes > 9) throw invalid("nodes", "an integer from 1 to 9", nodes);
-    const cluster = new TestCluster(await freeAddresses(nodes), serverArguments);
+    const cluster = new TestCluster(await freeAddresses(nodes), serverArguments, clientOptions);
     for (const node of cluster.endpoints.keys()) cluster.restart(node);
     const exits = [...cluster.#running.values()].map(async ({ exited }) => {
       await exited;
@@ -69,7 +73,8 @@ export class TestCluster implements AsyncDisposable {
 
   /** A new client, which is closed with the cluster. Its default timeout is a minute, for busy machines. */
   client(options: ClientOptions = {}): Client {
-    const client = new Client({ endpoints: this.endpoints, callTimeoutMs: TIMEOUT_MS, ...options });
+    const defaults = { endpoints: this.endpoints, callTimeoutMs: TIMEOUT_MS, ...this.clientOptions };
+    const client = new Client({ ...defaults, ...options }, {});
     this.#clients.push(client);
     return client;
   }
@@ -101,7 +106,8 @@ export class TestCluster implements AsyncDisposable {
     command.push("--node-id", `${node + 1}`, "--listen-address", address, "--initial-cluster", members);
     command.push("--data-dir", join(this.#directory, `${node}`));
     const log = openSync(join(this.#directory, `${node}.log`), "a");
-    const child = spawn("/bin/sh", ["-c", SUPERVISOR, ...command], { stdio: ["pipe", log, log] });
+    const env = Object.fromEntries(Object.entries(process.env).filter(([name]) => !name.startsWith("D_ENGINE_")));
+    const child = spawn("/bin/sh", ["-c", SUPERVISOR, ...command], { env, stdio: ["pipe", log, log] });
     closeSync(log);
     child.unref();
     this.#running.set(node, { child, exited: once(child, "exit") });

@@ -117,7 +117,8 @@ testProgram("Install and connect", 2, async (file) => {
     writeFileSync(path("node.toml"), ["[tls]", 'peer_name = "peer.d-engine"', ...settings].join("\n"));
 
     process.env = { ...environment, D_ENGINE_TLS_CA: path("ca.pem"), D_ENGINE_TLS_SERVER_NAME: "localhost" };
-    await using cluster = await TestCluster.start({ serverArguments: ["--config", path("node.toml")] });
+    const clientOptions = { tlsCaFile: path("ca.pem"), tlsServerName: "localhost" };
+    await using cluster = await TestCluster.start({ serverArguments: ["--config", path("node.toml")], clientOptions });
     for (const user of ["root", "app"]) cli(cluster, `user add ${user} --new-password-file password --role root`);
     cli(cluster, "auth enable", "root");
 

@@ -1,13 +1,15 @@
-/** The client under the tools of JavaScript: worker threads, fake timers, file tracers and npm packages. */
+/** The client under the tools of JavaScript: worker threads, fake timers, bundlers, file tracers and npm packages. */
 
 import assert from "node:assert/strict";
-import { execSync } from "node:child_process";
+import { AsyncLocalStorage } from "node:async_hooks";
+import { execSync, spawnSync } from "node:child_process";
 import { once } from "node:events";
 import { cpSync, mkdirSync, mkdtempSync, readdirSync, readFileSync, rmSync, symlinkSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { dirname, join } from "node:path";
 import { describe, type TestContext, test } from "node:test";
 import { Worker } from "node:worker_threads";
+import { type BuildOptions, buildSync } from "esbuild";
 import { Program, sharedCluster } from "./support.js";
 
 const root = dirname(require.resolve("d-engine/package.json"));
@@ -67,6 +69,59 @@ describe("with one node", () => {
     assert.equal(await program.line(), "true");
   });
 
+  /** Bundles an application whose addon is in the package `owner`, and then deletes its `node_modules`. */
+  function bundle(t: TestContext, owner: string, options: BuildOptions & { outfile: string }): string {
+    const base = project(t, {
+      "main.js":
+        'new (require("d-engine").Client)({ callTimeoutMs: 60000 }).put("key", "").then(() => process.exit(7));',
+      [`node_modules/${owner}/package.json`]: JSON.stringify({ main: addon }),
+    });
+    for (const name of ["dist", "package.json"]) {
+      cpSync(join(root, name), join(base, "node_modules/d-engine", name), { recursive: true });
+    }
+    cpSync(join(root, addon), join(base, "node_modules", owner, addon));
+    const entry = { absWorkingDir: base, entryPoints: ["main.js"] };
+    assert.deepEqual(buildSync({ ...entry, bundle: true, platform: "node", ...options }).warnings, []);
+    rmSync(join(base, "node_modules"), { recursive: true });
+    return join(base, options.outfile);
+  }
+
+  const platformPackage = `d-engine-${addon.split(".")[1]}`;
+
+  for (const owner of ["d-engine", platformPackage]) {
+    test(`esbuild bundles the addon of the package ${owner}`, async (t) => {
+      const main = bundle(t, owner, { outfile: "out/main.cjs", loader: { ".node": "copy" } });
+      using program = new Program(cluster.endpoints(), main);
+      assert.equal(await program.exited, 7);
+    });
+  }
+
+  for (const format of ["cjs", "esm"] as const) {
+    test(`a bundle (${format}) without the addon says what to copy, and then works`, async (t) => {
+      const shim = 'import { createRequire } from "node:module"; const require = createRequire(import.meta.url);';
+      const [outfile, js] = format === "esm" ? ["out/main.mjs", shim] : ["out/main.cjs", ""];
+      const main = bundle(t, platformPackage, { outfile, format, banner: { js }, external: [platformPackage] });
+      const env = { D_ENGINE_ENDPOINTS: cluster.endpoints().join() };
+      const { stderr } = spawnSync(process.execPath, [main], { encoding: "utf8", env });
+      const [, file, from, to = ""] =
+        /copy ([\w.-]+) from node_modules\/(\S+) .* into (.+)\. Otherwise/.exec(stderr) ?? [];
+      assert.deepEqual([file, from], [addon, platformPackage], stderr);
+      symlinkSync(join(root, addon), join(to, addon));
+      using program = new Program(cluster.endpoints(), main);
+      assert.equal(await program.exited, 7);
+    });
+  }
+
+  test("blocks keep the AsyncLocalStorage of their caller", async () => {
+    const [client, storage] = [cluster.client(), new AsyncLocalStorage<string>()];
+    const work = (): Promise<string | undefined> => client.get("key").then(() => storage.getStore());
+    const seen = await Promise.all([
+      storage.run("lock", async () => [await client.withLock("job", work, { ttlMs: 600_000 }), storage.getStore()]),
+      storage.run("term", async () => [await client.election("boss").keepLeading("me", work), storage.getStore()]),
+    ]);
+    assert.deepEqual(seen.flat(), ["lock", "lock", "term", "term"]);
+  });
+
   test("a worker thread reads its own TLS settings", async (t) => {
     const env = { D_ENGINE_TLS_CA: join(project(t, {}), "missing.pem") };
     const script = `new (${load}.Client)(${JSON.stringify({ endpoints: cluster.endpoints() })})`;
@@ -119,4 +174,18 @@ test("a test cluster runs the server of an installed package", async (t) => {
     TestCluster.start().catch((error) => console.log(JSON.stringify(error.message)));`;
   using program = new Program([], "--eval", script);
   assert.match((await program.line()) ?? "", /the packaged server/);
+});
+
+test("a test cluster and its clients ignore the variables of the application", async () => {
+  const script = `
+    for (const name of ["TLS_CA", "USER", "PASSWORD_FILE", "ONLY_ENDPOINTS", "_TLS__CERT_FILE"]) {
+      process.env["D_ENGINE_" + name] = "/nowhere";
+    }
+    require("d-engine/testing").TestCluster.start().then(async (cluster) => {
+      await cluster.client().put("key", "");
+      await cluster.close();
+      console.log("written");
+    });`;
+  using program = new Program([], "--eval", script);
+  assert.equal(await program.line(), "written");
 });
