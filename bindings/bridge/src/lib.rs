@@ -46,5 +46,5 @@ pub use fork_guard::ForkGuard;
 pub use notices::Notices;
 pub use options::{OpenError, Options};
 pub use queue::{Drained, OPERATIONS_MAX, Queue, Submitter};
-pub use runtime::IoThread;
+pub use runtime::{IoThread, without_blocking};
 pub use trace::parse_traceparent;

@@ -26,6 +26,15 @@ pub enum Reply {
 }
 
 impl Reply {
+    /// The number of its keys or events, if it is of a kind whose size has no limit. Otherwise 0.
+    pub(crate) fn keys(&self) -> usize {
+        match self {
+            Self::Client(ClientReply::Update(update)) => update.events.len(),
+            Self::Client(ClientReply::Opened(opened)) => opened.kvs.len(),
+            _ => 0,
+        }
+    }
+
     pub(crate) fn encode(&self, answer: &mut Vec<u8>) {
         match self {
             Self::Protocol(reply) => reply.encode(answer),

@@ -29,7 +29,7 @@ use crate::core::{Core, Request, Submission};
 use crate::error::BridgeError;
 use crate::messages::{ClientRequest, Operation, Operations, Reply};
 use crate::ready::{self, Reader};
-use crate::runtime::IoThread;
+use crate::runtime::{IoThread, without_blocking};
 use crate::trace;
 
 /// Limit of the operations of one queue that are in flight or whose answers wait to be drained. Further ones are
@@ -534,7 +534,8 @@ async fn drive<C: Core>(core: Arc<C>, shared: Arc<Shared>) {
                 completions_left -= 1;
                 answered_slots.extend(tokens.remove(&id).and_then(|(_, slot)| slot));
                 let reply = reply.unwrap_or_else(|_| panicked());
-                put_answer(&mut answers, id, &reply);
+                let answers = &mut answers;
+                without_blocking(reply.keys(), move || put_answer(answers, id, &reply));
                 answered += 1;
             }
             if inbox.is_empty() && unpolled.load(Ordering::Relaxed) == 0 {

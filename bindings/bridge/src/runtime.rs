@@ -19,7 +19,7 @@ use std::task::Poll;
 use std::thread;
 use std::time::Duration;
 
-use tokio::runtime::{self, Handle, Runtime};
+use tokio::runtime::{self, Handle, Runtime, RuntimeFlavor};
 
 use crate::error::BridgeError;
 use crate::poll::poll_for;
@@ -27,6 +27,8 @@ use crate::process;
 
 /// The most I/O threads of a process. There are never more than cores.
 const THREADS_MAX: usize = 4;
+/// This many keys are converted or encoded in a few milliseconds.
+const INLINE_KEYS_MAX: usize = 4096;
 
 /// The thread that runs the tasks, timers and connections of a client. Other clients may share it, so nothing may block
 /// it.
@@ -99,6 +101,13 @@ impl IoThread {
     pub fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) {
         self.0.spawn(work);
     }
+}
+
+/// Runs `work` on so many keys. If that takes long, another thread takes over the other tasks of the I/O thread, which
+/// renew leases. Unlike a task of its own, this cannot be cancelled halfway, which would lose an update.
+pub fn without_blocking<T>(keys: usize, work: impl FnOnce() -> T) -> T {
+    let can_hand_over = || Handle::try_current().is_ok_and(|here| here.runtime_flavor() == RuntimeFlavor::MultiThread);
+    if keys > INLINE_KEYS_MAX && can_hand_over() { tokio::task::block_in_place(work) } else { work() }
 }
 
 #[derive(Default)]

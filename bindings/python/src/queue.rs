@@ -18,6 +18,9 @@ use crate::input::Seconds;
 use crate::requests::Request;
 use crate::trace::current_span;
 
+/// Larger batches of answers are decoded without the GIL. One update of a watch may have hundreds of megabytes.
+const INLINE_BYTES_MAX: usize = 4 << 20;
+
 #[pyclass(frozen, module = "d_engine._native")]
 pub(crate) struct Queue {
     inner: ForkGuard<Inner>,
@@ -99,6 +102,9 @@ impl Queue {
     fn drain<'py>(&self, py: Python<'py>, answers: &Bound<'py, PyAny>) -> PyResult<bool> {
         let Inner { queue, core, .. } = self.inner()?;
         let answered = match queue.drain(Duration::ZERO) {
+            Drained::Answers(encoded) if encoded.len() > INLINE_BYTES_MAX => {
+                py.detach(move || Answers::decode(&encoded[..])).map_err(unreadable)?.answers
+            }
             Drained::Answers(encoded) => Answers::decode(&encoded[..]).map_err(unreadable)?.answers,
             Drained::Nothing => Vec::new(),
             Drained::Ended => return Ok(false),

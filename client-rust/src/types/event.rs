@@ -79,7 +79,7 @@ pub struct WatchUpdate {
 
 /// The events of an update, as a shared slice: clones are cheap. Iterating by value yields clones of the events.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub struct WatchEvents(Arc<[WatchEvent]>);
+pub struct WatchEvents(Arc<Vec<WatchEvent>>);
 
 impl Deref for WatchEvents {
     type Target = [WatchEvent];
@@ -91,7 +91,8 @@ impl Deref for WatchEvents {
 
 impl From<Vec<WatchEvent>> for WatchEvents {
     fn from(events: Vec<WatchEvent>) -> Self {
-        Self(events.into())
+        // An `Arc<[_]>` would copy them, and one deletion may have millions.
+        Self(Arc::new(events))
     }
 }
 

@@ -2,33 +2,33 @@
 //!
 //! A task applies the updates of a watch. Each has one or more whole revisions and is applied in one step, so a reader
 //! never sees half a revision. When the history that the watch needs is compacted, the task lists again and publishes
-//! the differences as changes. Readers share the map with the task, so taking a view of it is nearly free.
+//! the differences as changes. The map is persistent, so taking a view of it is nearly free. The task builds the next view
+//! beside the current one and then swaps them, so no read waits for an update.
 
 use std::collections::VecDeque;
 use std::fmt;
-use std::future::IntoFuture;
+use std::future::{IntoFuture, poll_fn};
 use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use d_engine_common::exclusive::checkpoint;
+use d_engine_common::exclusive::{can_wait, checkpoint};
 use d_engine_proto::Revision;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{self, BoxStream};
 use futures_util::{FutureExt, Stream, StreamExt};
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use tokio::sync::{broadcast, watch};
 use tokio::task::AbortHandle;
-use tokio_util::sync::CancellationToken;
 
 use super::cache_view::{CacheChange, CacheView};
 use super::snapshot::{SnapshotWatch, SnapshotWatchCall};
 use super::stream::WatchStream;
 use crate::calls::{Generation, cooperative};
 use crate::client::Client;
-use crate::connection::FAILED_PERIOD;
-use crate::types::{Consistency, Error, ErrorKind, IntoBytes, KeyRange, KeyValue, Outcome, WatchUpdate};
+use crate::connection::{FAILED_PERIOD, Tasks};
+use crate::types::{Consistency, Error, ErrorKind, IntoBytes, KeyRange, KeyValue, Outcome, WatchEvent};
 
 /// How many updates a reader of changes may lag behind.
 const CHANGES_MAX: usize = 1024;
@@ -95,10 +95,10 @@ impl CacheCall {
         let (view, watch) = loaded.unzip();
         let (is_loaded, view) = (view.is_some(), view.unwrap_or_default());
         let status = watch::Sender::new(Status { revision: view.revision, is_loaded, live: is_loaded, error: None });
-        let content = RwLock::new(Content { view, changes: Some(OnceLock::new()) });
-        let inner = Arc::new(CacheInner { content, status, closed: self.client.shared().closed().clone() });
+        let tasks = self.client.shared().network.tasks.clone();
+        let (view, changes) = (RwLock::new(view), Mutex::new(Some(OnceLock::new())));
+        let inner = Arc::new(CacheInner { view, changes, status, tasks: tasks.clone() });
         let (client, list) = (self.client.uncancelled(), self.list.uncancelled());
-        let tasks = client.shared().network.tasks.clone();
         let task = tasks.spawn(run_cache(EndOnDrop(Arc::clone(&inner)), client, list, watch)).abort_handle();
         Cache { owner: Arc::new(Owner { inner, task }) }
     }
@@ -112,7 +112,8 @@ impl IntoFuture for CacheCall {
         async move {
             let SnapshotWatch { revision, kvs, watch } = self.list.clone().await?;
             let range = self.list.range.clone();
-            let view = without_blocking(&self.client, kvs.len(), move || CacheView::of(range, revision, kvs)).await?;
+            let tasks = &self.client.shared().network.tasks;
+            let view = without_blocking(tasks, kvs.len(), move || CacheView::of(range, revision, kvs)).await?;
             Ok(self.start(Some((view, watch))))
         }
         .boxed()
@@ -146,23 +147,21 @@ struct Owner {
 impl Drop for Owner {
     fn drop(&mut self) {
         self.task.abort();
-        self.inner.content.write().changes = None;
+        *self.inner.changes.lock() = None;
     }
 }
 
 /// The state that readers and the task share.
 struct CacheInner {
-    content: RwLock<Content>,
-    /// Its revision is updated after `content`, never before it.
+    /// Locked for writing only to swap in the next view.
+    view: RwLock<CacheView>,
+    /// `None` once the cache has ended for good. Created for the first reader, as it takes 32 KiB. It is locked while
+    /// `view` is swapped, so that a new reader misses no change after its view.
+    changes: Mutex<Option<OnceLock<broadcast::Sender<Arc<Batch>>>>>,
+    /// Its revision is updated after `view`, never before it.
     status: watch::Sender<Status>,
-    /// Cancelled when the client is closed, which the task sees only later.
-    closed: CancellationToken,
-}
-
-struct Content {
-    view: CacheView,
-    /// `None` once the cache has ended for good. Created for the first reader, as it takes 32 KiB.
-    changes: Option<OnceLock<broadcast::Sender<Arc<Batch>>>>,
+    /// They show at once that the client is closed, which the task sees only later.
+    tasks: Tasks,
 }
 
 struct Status {
@@ -191,8 +190,8 @@ impl Cache {
         }
     }
 
-    fn read<T>(&self, read: impl FnOnce(&Content) -> T) -> Result<T, Error> {
-        self.check().map(|()| read(&self.owner.inner.content.read()))
+    fn read<T>(&self, read: impl FnOnce(&CacheView) -> T) -> Result<T, Error> {
+        self.check().map(|()| read(&self.owner.inner.view.read()))
     }
 
     /// All keys at one revision. Several reads of one view are consistent with each other.
@@ -200,7 +199,7 @@ impl Cache {
     /// # Errors
     /// The same as for [`check`](Self::check).
     pub fn view(&self) -> Result<CacheView, Error> {
-        self.read(|content| content.view.clone())
+        self.read(CacheView::clone)
     }
 
     /// Returns the key-value pair, or `None` if the key does not exist.
@@ -208,7 +207,7 @@ impl Cache {
     /// # Errors
     /// The same as for [`check`](Self::check), and also `InvalidArgument` if the key is outside the cached range.
     pub fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<KeyValue>, Error> {
-        self.read(|content| Ok(content.view.get(key)?.cloned()))?
+        self.read(|view| Ok(view.get(key)?.cloned()))?
     }
 
     /// All keys at one revision, in byte order.
@@ -233,7 +232,7 @@ impl Cache {
     /// # Errors
     /// The same as for [`check`](Self::check).
     pub fn len(&self) -> Result<usize, Error> {
-        self.read(|content| content.view.len())
+        self.read(CacheView::len)
     }
 
     /// Whether there are no keys.
@@ -241,7 +240,7 @@ impl Cache {
     /// # Errors
     /// The same as for [`check`](Self::check).
     pub fn is_empty(&self) -> Result<bool, Error> {
-        self.read(|content| content.view.is_empty())
+        self.read(CacheView::is_empty)
     }
 
     /// Whether the cache has loaded, which only a [lazy](CacheCall::lazy) cache has yet to do. Once true, it stays true.
@@ -261,7 +260,7 @@ impl Cache {
     /// The revision up to which every change is included.
     #[must_use]
     pub fn revision(&self) -> Revision {
-        self.owner.inner.content.read().view.revision
+        self.owner.inner.view.read().revision
     }
 
     /// Whether the cache is up to date.
@@ -279,7 +278,7 @@ impl Cache {
     #[must_use]
     pub fn error(&self) -> Option<Error> {
         let inner = &self.owner.inner;
-        if inner.closed.is_cancelled() { Some(closed()) } else { inner.status.borrow().error.clone() }
+        if inner.tasks.closed.is_cancelled() { Some(closed()) } else { inner.status.borrow().error.clone() }
     }
 
     /// Waits until the cache includes every change up to `revision`. There is no timeout: this waits forever if there
@@ -301,7 +300,7 @@ impl Cache {
 
     /// Returns a stream of all changes from now on, in revision order.
     pub fn changes(&self) -> CacheChanges {
-        self.owner.inner.content.read().subscribe()
+        self.owner.inner.subscribe().1
     }
 
     /// Returns the current keys and a stream of all later changes.
@@ -309,8 +308,7 @@ impl Cache {
     /// # Errors
     /// The same as for [`check`](Self::check).
     pub fn view_and_changes(&self) -> Result<(CacheView, CacheChanges), Error> {
-        // Under one lock, so that no change is missed between the view and the first change.
-        self.read(|content| (content.view.clone(), content.subscribe()))
+        self.check().map(|()| self.owner.inner.subscribe())
     }
 
     /// Returns a receiver for changes of `revision` and `state`.
@@ -321,7 +319,7 @@ impl Cache {
 
 impl fmt::Debug for Cache {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let len = self.owner.inner.content.read().view.len();
+        let len = self.owner.inner.view.read().len();
         let (revision, state) = (self.revision(), self.state());
         f.debug_struct("Cache").field("len", &len).field("revision", &revision).field("state", &state).finish()
     }
@@ -372,6 +370,9 @@ impl CacheChanges {
             if is_last {
                 return Some(std::mem::take(&mut self.begun).into());
             }
+            if self.begun.len().is_multiple_of(INLINE_KEYS_MAX) {
+                yield_once().await;
+            }
         }
     }
 }
@@ -393,6 +394,19 @@ impl fmt::Debug for CacheChanges {
     }
 }
 
+/// Lets other tasks run. Tokio's `yield_now` would hang synchronous code in a task.
+async fn yield_once() {
+    let mut has_yielded = false;
+    poll_fn(|context| {
+        if std::mem::replace(&mut has_yielded, true) || !can_wait(context) {
+            return Poll::Ready(());
+        }
+        context.waker().wake_by_ref();
+        Poll::Pending
+    })
+    .await;
+}
+
 /// A reader of changes.
 struct ChangeReader {
     batches: broadcast::Receiver<Arc<Batch>>,
@@ -401,13 +415,10 @@ struct ChangeReader {
     /// Whether the channel has dropped batches after `seen`.
     behind: bool,
     pending: VecDeque<CacheChange>,
+    tasks: Tasks,
 }
 
 impl ChangeReader {
-    fn new(batches: broadcast::Receiver<Arc<Batch>>, view: &CacheView) -> Self {
-        Self { batches, seen: view.clone(), behind: false, pending: VecDeque::new() }
-    }
-
     fn changes(self) -> BoxStream<'static, (CacheChange, bool)> {
         stream::unfold(self, |mut reader| async move {
             loop {
@@ -415,7 +426,12 @@ impl ChangeReader {
                     return Some(((change, reader.pending.is_empty()), reader));
                 }
                 match reader.batches.recv().await {
-                    Ok(batch) => reader.take(&batch),
+                    Ok(batch) => {
+                        let keys =
+                            if reader.behind { reader.seen.len() + batch.view.len() } else { batch.changes.len() };
+                        let tasks = reader.tasks.clone();
+                        reader = without_blocking(&tasks, keys, move || reader.take(&batch)).await.ok()?;
+                    }
                     Err(broadcast::error::RecvError::Lagged(_)) => reader.behind = true,
                     Err(broadcast::error::RecvError::Closed) => return None,
                 }
@@ -425,40 +441,66 @@ impl ChangeReader {
         .boxed()
     }
 
-    fn take(&mut self, batch: &Batch) {
+    fn take(mut self, batch: &Batch) -> Self {
         if std::mem::take(&mut self.behind) {
             self.pending.extend(self.seen.changes_to(&batch.view));
         } else {
             self.pending.extend(batch.changes.iter().cloned());
         }
         self.seen = batch.view.clone();
+        self
     }
 }
 
 impl CacheInner {
     /// Applies an update in one step.
-    fn apply(&self, update: &WatchUpdate) {
-        {
-            let mut content = self.content.write();
-            let changes = update.events.iter().map(|event| content.view.apply(event)).collect();
-            content.view.revision = update.revision;
-            content.publish(changes);
-        }
-        self.status.send_modify(|status| status.revision = update.revision);
+    fn apply<'a>(&self, revision: Revision, events: impl Iterator<Item = &'a WatchEvent>) {
+        let before = self.view.read().clone();
+        let mut view = before.clone();
+        let changes = events.map(|event| view.apply(event)).collect();
+        view.revision = revision;
+        self.publish(Batch { changes, view });
+        self.status.send_modify(|status| status.revision = revision);
+        // Last, so that this thread frees the deleted keys, and not a reader that held the view for a moment.
+        drop(before);
     }
 
     /// Replaces the content by a new list, in one step.
     fn replace(&self, view: CacheView) {
-        let revision = view.revision;
-        {
-            let mut content = self.content.write();
-            let changes = content.view.changes_to(&view);
-            content.view = view;
-            content.publish(changes);
-        }
+        let (before, revision) = (self.view.read().clone(), view.revision);
+        self.publish(Batch { changes: before.changes_to(&view), view });
         self.status.send_modify(|status| {
             (status.revision, status.error, status.is_loaded, status.live) = (revision, None, true, true);
         });
+    }
+
+    /// Swaps in the view of `batch`, and sends its changes. Only the task calls this. It keeps the previous view meanwhile,
+    /// so that no keys are freed under the lock.
+    fn publish(&self, batch: Batch) {
+        let batch = Arc::new(batch);
+        let changes = self.changes.lock();
+        *self.view.write() = batch.view.clone();
+        if let Some(readers) = changes.as_ref().and_then(OnceLock::get)
+            && !batch.changes.is_empty()
+        {
+            // Fails only if there is no reader.
+            let _ = readers.send(Arc::clone(&batch));
+        }
+    }
+
+    /// Returns the current view, and all changes after it.
+    fn subscribe(&self) -> (CacheView, CacheChanges) {
+        let channel = self.changes.lock();
+        let view = self.view.read().clone();
+        let changes = match &*channel {
+            Some(channel) => {
+                let batches = channel.get_or_init(|| broadcast::Sender::new(CHANGES_MAX)).subscribe();
+                let (seen, tasks) = (view.clone(), self.tasks.clone());
+                ChangeReader { batches, seen, behind: false, pending: VecDeque::new(), tasks }.changes()
+            }
+            None => stream::empty().boxed(),
+        };
+        (view, CacheChanges { changes: cooperative(changes), begun: VecDeque::new() })
     }
 
     fn set_live(&self, live: bool) {
@@ -470,28 +512,6 @@ impl CacheInner {
     }
 }
 
-impl Content {
-    fn subscribe(&self) -> CacheChanges {
-        let changes = match &self.changes {
-            Some(changes) => {
-                let readers = changes.get_or_init(|| broadcast::Sender::new(CHANGES_MAX));
-                ChangeReader::new(readers.subscribe(), &self.view).changes()
-            }
-            None => stream::empty().boxed(),
-        };
-        CacheChanges { changes: cooperative(changes), begun: VecDeque::new() }
-    }
-
-    fn publish(&self, changes: Vec<CacheChange>) {
-        if let Some(readers) = self.changes.as_ref().and_then(OnceLock::get)
-            && !changes.is_empty()
-        {
-            // Fails only if there is no reader.
-            let _ = readers.send(Arc::new(Batch { changes, view: self.view.clone() }));
-        }
-    }
-}
-
 /// Ends the cache when dropped, so that it ends however its task does.
 struct EndOnDrop(Arc<CacheInner>);
 
@@ -499,7 +519,7 @@ impl Drop for EndOnDrop {
     fn drop(&mut self) {
         self.0.fail(closed());
         // Afterwards, so that a reader whose changes have ended finds the error.
-        self.0.content.write().changes = None;
+        *self.0.changes.lock() = None;
     }
 }
 
@@ -509,7 +529,7 @@ async fn run_cache(guard: EndOnDrop, client: Client, list: SnapshotWatchCall, mu
     loop {
         let generation = client.shared().generation();
         let first_attempt = match watch {
-            Some(watch) => Err(follow(inner, &client, watch).await),
+            Some(watch) => Err(follow(inner, watch).await),
             None => unless_closing(&client, list.clone()).await,
         };
         inner.set_live(false);
@@ -518,9 +538,12 @@ async fn run_cache(guard: EndOnDrop, client: Client, list: SnapshotWatchCall, mu
             Err(error) => relist(inner, &client, &list, error, generation).await,
         };
         let Some(SnapshotWatch { revision, kvs, watch: next }) = snapshot else { return };
-        let (keys, shared) = (kvs.len() + inner.content.read().view.len(), Arc::clone(inner));
+        let (keys, shared) = (kvs.len() + inner.view.read().len(), Arc::clone(inner));
         let range = list.range.clone();
-        if without_blocking(&client, keys, move || shared.replace(CacheView::of(range, revision, kvs))).await.is_err() {
+        if without_blocking(&inner.tasks, keys, move || shared.replace(CacheView::of(range, revision, kvs)))
+            .await
+            .is_err()
+        {
             return;
         }
         watch = Some(next);
@@ -530,7 +553,7 @@ async fn run_cache(guard: EndOnDrop, client: Client, list: SnapshotWatchCall, mu
 /// Runs `work` on so many keys. If that takes long, it gets a thread of its own: the client's runtime may have only one,
 /// which also renews leases.
 async fn without_blocking<T: Send + 'static>(
-    client: &Client,
+    tasks: &Tasks,
     keys: usize,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, Error> {
@@ -538,12 +561,12 @@ async fn without_blocking<T: Send + 'static>(
         return Ok(work());
     }
     // From a task, so that the thread inherits the signal mask of the runtime, and not that of the caller.
-    let task = client.shared().network.tasks.spawn(async { tokio::task::spawn_blocking(work).await });
+    let task = tasks.spawn(async { tokio::task::spawn_blocking(work).await });
     task.await.flatten().map_err(|_| closed())
 }
 
 /// Applies updates until the watch ends.
-async fn follow(inner: &Arc<CacheInner>, client: &Client, mut watch: WatchStream) -> Error {
+async fn follow(inner: &Arc<CacheInner>, mut watch: WatchStream) -> Error {
     let mut live = watch.live();
     loop {
         let now = *live.borrow_and_update();
@@ -553,8 +576,9 @@ async fn follow(inner: &Arc<CacheInner>, client: &Client, mut watch: WatchStream
                 Some(Ok(update)) => {
                     // First, so that a caller who waits for this update after a resume finds the cache fresh.
                     inner.set_live(*live.borrow());
-                    let inner = Arc::clone(inner);
-                    if let Err(error) = without_blocking(client, update.events.len(), move || inner.apply(&update)).await {
+                    let (keys, shared) = (update.events.len(), Arc::clone(inner));
+                    let apply = move || shared.apply(update.revision, update.events.iter());
+                    if let Err(error) = without_blocking(&inner.tasks, keys, apply).await {
                         return error;
                     }
                 }
@@ -663,55 +687,5 @@ impl Client {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::types::WatchEvent;
-    use crate::watch::cache_view::tests::{kv, view};
-
-    /// A cache that holds `k` at revision 1.
-    fn cache(changes: OnceLock<broadcast::Sender<Arc<Batch>>>) -> Cache {
-        let content = Content { view: view(1, &[("k", 1)]), changes: Some(changes) };
-        let status = Status { revision: Revision(1), is_loaded: true, live: true, error: None };
-        let (content, status) = (RwLock::new(content), watch::Sender::new(status));
-        let inner = Arc::new(CacheInner { content, status, closed: CancellationToken::new() });
-        Cache { owner: Arc::new(Owner { inner, task: tokio::spawn(async {}).abort_handle() }) }
-    }
-
-    fn put(cache: &Cache, revision: u64) {
-        let events = vec![WatchEvent::Put { kv: kv("k", revision), previous: None }].into();
-        cache.owner.inner.apply(&WatchUpdate { revision: Revision(revision), events });
-    }
-
-    /// The channel for changes takes 32 KiB, and the changes of most caches are never read.
-    #[tokio::test]
-    async fn the_channel_of_changes_is_created_for_the_first_reader_and_misses_none() {
-        let cache = cache(OnceLock::new());
-        let has_channel = || cache.owner.inner.content.read().changes.as_ref().unwrap().get().is_some();
-        put(&cache, 2);
-        assert!(!has_channel());
-        let mut changes = cache.changes();
-        assert!(has_channel());
-        put(&cache, 3);
-        let change = changes.next().await.unwrap();
-        assert_eq!((change.before, change.after), (Some(kv("k", 2)), Some(kv("k", 3))));
-    }
-
-    #[tokio::test]
-    async fn a_reader_that_is_too_slow_gets_changes_that_add_up() {
-        let cache = cache(broadcast::Sender::new(4).into());
-        let mut slow = cache.changes();
-        for revision in 2..=20 {
-            put(&cache, revision);
-        }
-        let mut held = Some(kv("k", 1));
-        let (mut told, mut merged) = (0, 0);
-        while held != Some(kv("k", 20)) {
-            let change = slow.next().await.unwrap();
-            assert_eq!(change.before, held, "a change does not begin where the one before it ended");
-            held = change.after;
-            told += 1;
-            merged += u32::from(change.merged);
-        }
-        assert_eq!((told, merged), (4, 1));
-    }
-}
+#[path = "cache_tests.rs"]
+mod tests;

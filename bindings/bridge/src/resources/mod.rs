@@ -30,6 +30,7 @@ use crate::messages::{
 };
 use crate::notices::Notices;
 use crate::replies::{cache_update, leads, message, status};
+use crate::runtime::without_blocking;
 use crate::{once, pages};
 
 /// The open resources of a client, by handle.
@@ -422,7 +423,7 @@ impl Handles {
             watch = watch.progress();
         }
         let SnapshotWatch { kvs, watch, .. } = watch.await?;
-        Ok(self.opened_watch(watch, kvs.into_iter().map(key_value).collect()))
+        Ok(self.opened_watch(watch, without_blocking(kvs.len(), || kvs.into_iter().map(key_value).collect())))
     }
 
     async fn fill_cache(&self, client: &Client, range: v1::KeyRange) -> Result<ClientReply, ResourceError> {
@@ -443,7 +444,7 @@ impl Handles {
             }
         };
         let (view, changes) = gone.run_until_cancelled(readable).await.ok_or(ResourceError::UnknownHandle)??;
-        let kvs = view.iter().cloned().map(key_value).collect();
+        let kvs = without_blocking(view.len(), || view.iter().cloned().map(key_value).collect());
         let opened = Opened { revision: view.revision().get(), kvs, ..Opened::default() };
         Ok(self.opened(Resource::CacheChanges(Arc::new(AsyncMutex::new(changes)), handle), opened))
     }
@@ -576,12 +577,14 @@ impl Handles {
         let (resource, gone) = self.find(handle)?;
         if let Resource::CacheChanges(changes, _) = resource {
             let batch = gone.run_until_cancelled(async { changes.lock().await.next_batch().await }).await.flatten();
-            return batch.map(cache_update).ok_or(ResourceError::UnknownHandle);
+            let batch = batch.ok_or(ResourceError::UnknownHandle)?;
+            return Ok(without_blocking(batch.len(), || cache_update(batch)));
         }
         let Resource::Watch(updates, _) = resource else { return Err(ResourceError::UnknownHandle) };
-        let update = gone.run_until_cancelled(updates.next()).await.ok_or(ResourceError::UnknownHandle)??;
-        let events = update.events.iter().map(message).collect();
-        Ok(ClientReply::Update(Update { revision: update.revision.get(), events }))
+        let WatchUpdate { revision, events } =
+            gone.run_until_cancelled(updates.next()).await.ok_or(ResourceError::UnknownHandle)??;
+        let events = without_blocking(events.len(), move || events.iter().map(message).collect());
+        Ok(ClientReply::Update(Update { revision: revision.get(), events }))
     }
 
     async fn next_leader(&self, handle: u64) -> Result<ClientReply, ResourceError> {

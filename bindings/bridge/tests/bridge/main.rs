@@ -4,3 +4,4 @@
 mod blocks;
 mod queue;
 mod resources;
+mod runtime;

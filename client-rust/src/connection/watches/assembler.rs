@@ -19,6 +19,11 @@ impl Assembler {
         Self { delivered: Revision(first.get().saturating_sub(1)), partial: Vec::new() }
     }
 
+    /// The number of events of the incomplete revision.
+    pub(super) fn buffered(&self) -> usize {
+        self.partial.len()
+    }
+
     /// Takes events, and returns the revisions that they complete.
     pub(super) fn events(&mut self, batch: EventBatch) -> Result<Option<WatchUpdate>, &'static str> {
         let first = batch.events.first().map(WatchEvent::revision);
@@ -46,7 +51,8 @@ impl Assembler {
         if batch.incomplete {
             let open = events.last().map(WatchEvent::revision);
             let begin = events.partition_point(|event| Some(event.revision()) < open);
-            self.partial = events.split_off(begin);
+            // `split_off` copies the tail, which would be the whole revision so far for each of its parts.
+            self.partial = if begin == 0 { std::mem::take(&mut events) } else { events.split_off(begin) };
         }
         Ok(events)
     }
@@ -113,6 +119,20 @@ mod tests {
             }
             assert_eq!(read, whole, "seed {seed}");
         }
+    }
+
+    #[test]
+    fn the_parts_of_a_revision_are_not_copied_again_and_again() {
+        const PARTS: usize = 1000;
+        let mut assembler = Assembler::starting_at(Revision(1));
+        let mut copied = 0;
+        for _ in 0..PARTS {
+            let (buffer, buffered) = (assembler.partial.as_ptr(), assembler.buffered());
+            assert!(assemble(&mut assembler, &[1; 10], true).unwrap().is_none());
+            copied += if assembler.partial.as_ptr() == buffer { 0 } else { buffered };
+        }
+        assert!(copied <= 3 * 10 * PARTS, "{copied} events were copied");
+        assert_eq!(assemble(&mut assembler, &[1], false).unwrap().unwrap().events.len(), 10 * PARTS + 1);
     }
 
     #[test]

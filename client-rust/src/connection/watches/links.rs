@@ -10,6 +10,7 @@ use std::future::poll_fn;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
+use d_engine_common::exclusive::can_wait;
 use d_engine_common::without;
 use d_engine_proto::v1::watch_response::Kind;
 use d_engine_proto::{ErrorCode, Revision, v1};
@@ -37,6 +38,8 @@ const PING: v1::WatchRequest = v1::WatchRequest { watch_id: 0, action: None };
 const SHARERS_MAX: usize = 256;
 /// How many messages are read at once, if they have arrived.
 const ANSWERS_AT_ONCE: usize = 16;
+/// A reader yields after it has assembled this many events of one revision. Its thread may also renew leases.
+const EVENTS_PER_POLL_MAX: usize = 4096;
 
 /// The links of a client, by the node they lead to.
 #[derive(Default)]
@@ -432,10 +435,16 @@ impl Subscription {
     }
 
     pub(crate) fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Delivery> {
+        let buffered = |assembler: Option<&Assembler>| assembler.map_or(0, Assembler::buffered);
+        let yield_at = buffered(self.assembler.as_ref()) + EVENTS_PER_POLL_MAX;
         loop {
             let message = ready!(self.mailbox.poll_take(context));
             if let Some(delivery) = self.open(message) {
                 return Poll::Ready(delivery);
+            }
+            if buffered(self.assembler.as_ref()) >= yield_at && can_wait(context) {
+                context.waker().wake_by_ref();
+                return Poll::Pending;
             }
         }
     }

@@ -79,13 +79,13 @@ impl WatchMessage {
 
 impl EventBatch {
     pub(super) fn read(answer: &v1::WatchEvents, namespace: &Namespace) -> Result<Self, &'static str> {
-        let events = answer.events.iter().map(|event| {
+        let mut events = Vec::with_capacity(answer.events.len());
+        for event in &answer.events {
             // Cloned, as watches of another namespace may need the original.
             let mut event = event.clone();
             event.strip_prefix(namespace);
-            WatchEvent::from_wire(event).ok_or("this client cannot read an event")
-        });
-        let events = events.collect::<Result<Vec<_>, _>>()?;
+            events.push(WatchEvent::from_wire(event).ok_or("this client cannot read an event")?);
+        }
         if !events.is_sorted_by_key(WatchEvent::revision) {
             return Err("the node sent events in the wrong order");
         }
