@@ -25,8 +25,8 @@ func (c *Client) Close() error {
 // passed.
 //
 // If work or a request has not finished, Shutdown returns the context's error, or else ErrClosed. Once the context has
-// ended, requests in flight fail with ErrClosed, work gets a second, and deregistrations and releases get five. A read of
-// several pages fails with ErrClosed at its next page.
+// ended, requests in flight fail with ErrClosed, work gets a second, and deregistrations and releases get five. A cache or
+// a snapshot that is loading counts as one request, but each page of an iterator is a new one.
 //
 // Work that shuts down its own client is not waited for. From another goroutine, it must pass its own context, or one
 // derived from it. Only the deadline of that context applies. On a namespace, Shutdown does nothing.

@@ -55,9 +55,9 @@ func TestCloseWaitsForARequest(t *testing.T) {
 	succeeds(t, <-read)
 }
 
-func TestShutdownInAnOutageTriesToReleaseOnlyForTheCallTimeout(t *testing.T) {
+func TestShutdownInAnOutageDoesNotTakeTheCallTimeout(t *testing.T) {
 	cluster := denginetest.Start(t)
-	client := open(t, dengine.Config{Endpoints: cluster.Endpoints, CallTimeout: 5 * time.Second})
+	client := open(t, dengine.Config{Endpoints: cluster.Endpoints, CallTimeout: time.Hour})
 	if _, err := client.Lock(t.Context(), "lock", dengine.WithHolderTTL(time.Hour)); err != nil {
 		t.Fatal(err)
 	}

@@ -19,6 +19,7 @@ use super::deadline::{Deadline, WaitError};
 use super::fast_path::FastAttempt;
 use super::late::{AttemptResult, LateReply, is_state_machine_error};
 use super::observed::ObservedCall;
+use super::obsolete::{Grace, SHORT_ATTEMPT};
 use super::restore::Generation;
 use super::retry::{Decision, decide};
 use super::scope::Scope;
@@ -33,8 +34,8 @@ use crate::types::{Error, ErrorKind, Outcome};
 /// An attempt that may be retried gets the call's timeout divided by this, which leaves time for other nodes if its
 /// node does not respond. If that was too short, the next attempt gets half of the remaining time. A leader-only call
 /// gives all the remaining time to its third attempt. A [late](super::late) response to any attempt still ends the
-/// call.
-const ATTEMPT_TIMEOUT_DIVISOR: u32 = 4;
+/// call. A long attempt ends early if it becomes [obsolete](super::obsolete).
+pub(super) const ATTEMPT_TIMEOUT_DIVISOR: u32 = 4;
 /// A larger request may take longer than one attempt to arrive over a slow link, and a retry would only queue up behind
 /// it. So the first attempt of a large leader-only call gets the whole timeout. That attempt ends early if another node
 /// becomes the leader. It also ends if its connection was dropped, but only after half of the time, and not before a
@@ -120,7 +121,10 @@ impl Shared {
             let mut attempt = self.begin_fast_attempt(request, policy, scope.cancel.as_ref(), &mut observed);
             let mut failure = None;
             if let Some(attempt) = &mut attempt {
-                let reply = if scope.cancel.is_none() && self.network.tasks.is_current_runtime() {
+                let reply = if attempt.may_become_obsolete(policy) {
+                    let reply = Box::pin(attempt.reply_unless_obsolete(policy, scope.cancel.as_ref()));
+                    self.network.tasks.with_runtime(reply).await
+                } else if scope.cancel.is_none() && self.network.tasks.is_current_runtime() {
                     attempt.submitted.reply().await
                 } else {
                     Box::pin(attempt.reply_or_interrupt(policy, scope.cancel.as_ref())).await
@@ -227,9 +231,14 @@ impl Shared {
             None if policy.timeout.is_zero() => return Err(Error::deadline_exceeded(R::OPERATION)),
             None => {
                 let bytes = self.prepare(request)?;
-                let permit = match self.in_flight.try_permit(R::OPERATION, bytes)? {
-                    Some(permit) => permit,
-                    None => self.in_flight.permit(R::OPERATION, bytes, &deadline).await?,
+                let permit = match self.in_flight.try_permit(R::OPERATION, bytes) {
+                    Ok(Some(permit)) => permit,
+                    Ok(None) | Err(_) => match self.in_flight.permit(R::OPERATION, bytes, &deadline).await {
+                        Err(error) if error.kind() == ErrorKind::Closed && self.continues_read(scope) => {
+                            self.in_flight.permit_while_closing()
+                        }
+                        permit => permit?,
+                    },
                 };
                 (permit, None)
             }
@@ -254,6 +263,16 @@ impl Shared {
                 Err(if is_runtime_stalled { error.with_message(RUNTIME_STALLED) } else { error })
             }
         }
+    }
+
+    /// Whether a call belongs to a read of several pages for which the closing client still waits.
+    fn continues_read(&self, scope: &Scope) -> bool {
+        scope.is_counted_read && !self.closed().is_cancelled()
+    }
+
+    /// How long a slow link needs for all requests in flight.
+    pub(super) fn time_to_send(&self) -> Duration {
+        Duration::from_millis(self.in_flight.bytes() / SLOW_LINK_BYTES_PER_MS)
     }
 
     /// Completes a request, and returns its size in bytes.
@@ -311,6 +330,8 @@ struct Attempts<'a> {
     in_doubt: bool,
     /// The number of attempts that may have failed only because their timeout was too short.
     short_attempts: u32,
+    /// The number of attempts that were sent and got no response in time.
+    timeouts: u32,
     /// The current time, read once for several steps, as reading the clock is a good part of the cost of an attempt.
     now: Instant,
 }
@@ -337,6 +358,7 @@ impl<'a> Attempts<'a> {
             last: None,
             in_doubt: false,
             short_attempts: 0,
+            timeouts: 0,
             now: Instant::now(),
         }
     }
@@ -440,18 +462,16 @@ impl<'a> Attempts<'a> {
             .shared
             .attempt(target, request, &deadline, self.now, &attempt, &mut late_reply)
             .instrument(attempt.span());
-        // During a long attempt, another node may become the leader. The target node may be partitioned, and never
-        // report that.
-        let can_abandon = self.needs_full_timeout() && idempotency != Idempotency::NotIdempotent;
-        let left = deadline.at.saturating_duration_since(self.now);
-        // Leaves some time for another attempt, however much is in flight, as the connection may be dead.
-        let sending = Duration::from_millis(self.shared.in_flight.bytes() / SLOW_LINK_BYTES_PER_MS).min(left * 7 / 8);
+        let obsolete = async {
+            match self.grace(idempotency, deadline.at.saturating_duration_since(self.now)) {
+                Some(grace) => self.shared.until_obsolete(route, self.now, grace).await,
+                None => std::future::pending().await,
+            }
+        };
         let result = tokio::select! {
             biased;
             result = response => result,
-            () = self.shared.until_obsolete(route, self.now + sending.max(left / 2)), if can_abandon => {
-                Err(Failure::TimedOut { sent: true, after: self.now.elapsed() })
-            }
+            failure = obsolete => Err(failure),
         };
         attempt.ends(&result, idempotency);
         *late = late_reply.map(|reply| self.shared.await_late::<R>(reply, Arc::clone(route), self.now, sent));
@@ -472,6 +492,21 @@ impl<'a> Attempts<'a> {
         self.policy.attempt_timeout(idempotency, can_retry && !self.needs_full_timeout())
     }
 
+    /// The grace of an attempt with this `timeout`, or `None` if it cannot end early.
+    fn grace(&self, idempotency: Idempotency, timeout: Duration) -> Option<Grace> {
+        if idempotency == Idempotency::NotIdempotent {
+            return None;
+        }
+        let grace = self.shared.grace(self.timeouts);
+        if !self.needs_full_timeout() {
+            return (timeout > SHORT_ATTEMPT).then_some(grace);
+        }
+        // Leaves some time for another attempt, however much is in flight, as the connection may be dead.
+        let longest = self.shared.time_to_send().clamp(timeout / 2, timeout * 7 / 8);
+        let dropped_connection = if self.is_large { longest } else { longest.min(grace.dropped_connection) };
+        Some(Grace { new_leader: Duration::ZERO, dropped_connection })
+    }
+
     /// Whether only the leader serves the call and needs all the remaining time: the request is large, or two attempts
     /// were too short. A single short attempt may have failed because of a connection that died while the answer was on
     /// its way.
@@ -487,6 +522,7 @@ impl<'a> Attempts<'a> {
         let redirected = shared.note_failure(address, &failure);
         self.in_doubt |= failure.outcome(idempotency) == Outcome::Unknown;
         self.short_attempts += u32::from(self.was_too_short(address, &failure));
+        self.timeouts += u32::from(matches!(failure, Failure::TimedOut { sent: true, .. }));
         let Decision::Retry { elsewhere, at_least } = self.decide(&failure, idempotency) else {
             return Err(failure.into_error(self.operation, idempotency, address.as_str()));
         };

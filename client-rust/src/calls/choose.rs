@@ -12,7 +12,7 @@ use super::shared::{Shared, State};
 use crate::connection::{Address, SUSPECT_AFTER};
 use crate::protocol::{Cause, Failure};
 use crate::topology::{Pick, Rejection, Route, ServedBy};
-use crate::types::{Error, ErrorKind, Leader, Outcome};
+use crate::types::{Error, ErrorKind, Leader, NO_LEADER, Outcome};
 
 /// Why no node could be chosen.
 pub(crate) enum NoRoute {
@@ -118,37 +118,11 @@ impl Shared {
         Arc::new(self.state.lock().topology.route_to(address, self.network.connections.ready(address)))
     }
 
-    /// Resolves when an attempt over `route` has become pointless: another node is known to be the leader, or the
-    /// connection was dropped. A dropped connection counts only from `grace_ends` on, because a slow link that is busy
-    /// with requests is also silent for a while.
-    pub(super) async fn until_obsolete(&self, route: &Route, grace_ends: Instant) {
-        loop {
-            // Created before the check, so that no change after it is missed. Each refresh ends with a notification.
-            let changed = self.changed.notified();
-            let leads_elsewhere = route.is_leader && self.state.lock().topology.leads_elsewhere(&route.address);
-            if leads_elsewhere || (Instant::now() >= grace_ends && self.was_discarded(route)) {
-                return;
-            }
-            if Instant::now() < grace_ends {
-                // Either way, the state has to be checked again.
-                let _ = tokio::time::timeout_at(grace_ends, changed).await;
-            } else {
-                changed.await;
-            }
-        }
-    }
-
     /// Records that a node has forwarded a call to the leader, which cannot be reached from here.
     pub(super) fn note_forwarded(&self, address: &Address) {
         if self.state.lock().topology.record_forwarded(address) {
             self.changed.notify_waiters();
         }
-    }
-
-    /// Whether the connection of a route has been discarded.
-    fn was_discarded(&self, route: &Route) -> bool {
-        let ready = self.network.connections.ready(&route.address);
-        route.connection.as_ref().is_some_and(|used| ready.is_none_or(|ready| !Arc::ptr_eq(&ready, used)))
     }
 
     /// Reports a failed attempt to the topology. Returns whether the node named a new leader.
@@ -238,22 +212,26 @@ impl Shared {
         }
     }
 
-    /// The error of a call for which no node was found in time.
+    /// The error of a call for which no node was found in time. It blames the lack of a leader only if a node has
+    /// responded, because a client that reaches none knows nothing about the cluster.
     pub(crate) fn no_node_error(&self, operation: &'static str, served_by: ServedBy, timeout: Duration) -> Error {
-        let what = match served_by {
-            ServedBy::Leader => "no leader was found",
-            ServedBy::PreferLeader | ServedBy::Any | ServedBy::Sticky => "no node was available",
-        };
-        let (mut problems, addresses) = {
+        let (mut problems, addresses, has_response, knows_leader) = {
             let topology = &self.state.lock().topology;
-            (topology.problems(), topology.addresses())
+            let addresses = topology.addresses();
+            let has_response = addresses.iter().any(|address| topology.has_answered(address));
+            (topology.problems(), addresses, has_response, topology.leader().is_some())
         };
         // The call may end before any attempt has.
         if problems.is_empty() {
             problems.extend(addresses.iter().filter_map(|address| self.network.connections.unresolved(address)));
         }
-        let why = if problems.is_empty() { String::new() } else { format!(": {}", problems.join("; ")) };
-        let message = format!("{what} within {timeout:?}{why}");
+        let is_leaderless = served_by == ServedBy::Leader && has_response && !knows_leader;
+        let message = match (is_leaderless, problems.is_empty()) {
+            (true, true) => format!("{NO_LEADER} within {timeout:?}"),
+            (true, false) => format!("{NO_LEADER} within {timeout:?}: {}", problems.join("; ")),
+            (false, true) => format!("no node was available within {timeout:?}"),
+            (false, false) => format!("{} (after {timeout:?})", problems.join("; ")),
+        };
         Error::new(operation, ErrorKind::Unavailable, Outcome::NotApplied, message)
     }
 

@@ -18,6 +18,7 @@ use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
 
 use super::call::CallPolicy;
+use super::closing::RELEASE_TIMEOUT;
 use super::hold::Hold;
 use super::holder_key::KeyState;
 use super::outage::UNREACHABLE_TIMEOUT;
@@ -202,8 +203,14 @@ impl Shared {
             entry.hold.give_up();
             ids.push(*id);
         }
-        let revoke = |id| self.time_release(None, true, move |timeout| self.revoke_claim(id, timeout)).map(drop);
+        let revoke = |id| self.revoke_briefly(id).map(drop);
         let _ = timeout_at(deadline, stream::iter(ids).for_each_concurrent(REVOCATIONS_MAX, revoke)).await;
+    }
+
+    /// A release for which closing the client waits. In an outage, a long call timeout must not delay the exit.
+    async fn revoke_briefly(self: &Arc<Self>, id: ClaimId) -> Result<(), Error> {
+        let budget = self.settings.call_timeout.min(RELEASE_TIMEOUT);
+        self.time_release(Some(budget), true, |timeout| self.revoke_claim(id, timeout)).await
     }
 
     /// Revokes the lease of a claim in the background, and retries through an outage: a cluster that comes back gives the
@@ -214,7 +221,7 @@ impl Shared {
         let keeps_open = (client, self.in_flight.reserve());
         self.network.tasks.spawn(async move {
             let (end, timeout) = (Instant::now() + CLEANUP_TIMEOUT, shared.settings.call_timeout);
-            let mut result = shared.time_release(None, true, |timeout| shared.revoke_claim(id, timeout)).await;
+            let mut result = shared.revoke_briefly(id).await;
             drop(keeps_open);
             if entry.is_retried.swap(true, Ordering::Relaxed) {
                 return;

@@ -12,16 +12,17 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::attempt::Target;
-use super::call::{CallPolicy, FailedAttempt, LARGE_REQUEST_BYTES};
+use super::call::{ATTEMPT_TIMEOUT_DIVISOR, CallPolicy, FailedAttempt, LARGE_REQUEST_BYTES};
 use super::deadline::Deadline;
 use super::in_flight::Permit;
 use super::late::late_reply;
 use super::observed::{ObservedCall, failed};
+use super::obsolete::SHORT_ATTEMPT;
 use super::session::SequenceNumber;
 use super::shared::Shared;
 use crate::connection::{Expiry, OperationHandle, Pipeline, Reply};
 use crate::observe::End;
-use crate::protocol::{Failure, Unary, frame};
+use crate::protocol::{Failure, Idempotency, Unary, frame};
 
 /// An attempt on the fast path.
 pub(super) struct FastAttempt<'a> {
@@ -74,10 +75,34 @@ impl Shared {
 }
 
 impl<'a> FastAttempt<'a> {
+    fn idempotency(&self, policy: CallPolicy) -> Idempotency {
+        policy.idempotency(self.number.as_ref().map(|(number, _)| number))
+    }
+
+    /// Whether the attempt is safe to repeat, and so long that it may end early.
+    pub(super) fn may_become_obsolete(&self, policy: CallPolicy) -> bool {
+        policy.timeout > SHORT_ATTEMPT * ATTEMPT_TIMEOUT_DIVISOR
+            && self.idempotency(policy) != Idempotency::NotIdempotent
+    }
+
+    /// Like [`reply_or_interrupt`](Self::reply_or_interrupt), for an attempt that may become obsolete.
+    pub(super) async fn reply_unless_obsolete(
+        &mut self,
+        policy: CallPolicy,
+        cancel: Option<&CancellationToken>,
+    ) -> Reply {
+        let (shared, route, begun) = (self.target.shared, Arc::clone(&self.target.route), self.begun);
+        tokio::select! {
+            biased;
+            reply = self.reply_or_interrupt(policy, cancel) => reply,
+            failure = shared.until_obsolete(&route, begun, shared.grace(0)) => Reply::Failed(failure),
+        }
+    }
+
     /// Waits for the reply of an attempt that the caller, or a timer of the caller's runtime, may end.
     pub(super) async fn reply_or_interrupt(&mut self, policy: CallPolicy, cancel: Option<&CancellationToken>) -> Reply {
         let shared = self.target.shared;
-        let idempotency = policy.idempotency(self.number.as_ref().map(|(number, _)| number));
+        let idempotency = self.idempotency(policy);
         let deadline = Deadline::new(self.begun + policy.timeout, cancel, shared.closed());
         let deadline = deadline.sooner(self.begun + policy.attempt_timeout(idempotency, true));
         shared.reply_or_interrupt(&mut self.submitted, &deadline).await

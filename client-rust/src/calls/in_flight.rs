@@ -43,6 +43,8 @@ pub(crate) struct InFlight {
     taken: AtomicU64,
     /// Number of [reservations](Reservation), which do not count towards the limits.
     reserved: AtomicU32,
+    /// Number of [reads of several pages](CountedRead).
+    reads: AtomicU32,
     /// Number of writes that are in flight or queued.
     writes: AtomicU32,
     /// Number of calls in the queues. As long as there are any, new calls have to queue, too.
@@ -132,6 +134,18 @@ impl Drop for Reservation {
     }
 }
 
+/// Counts a read of several pages as in flight, also between its pages, until dropped.
+pub(crate) struct CountedRead(Arc<InFlight>);
+
+impl Drop for CountedRead {
+    fn drop(&mut self) {
+        self.0.reads.fetch_sub(1, Ordering::SeqCst);
+        if self.0.is_closing() {
+            self.0.freed.notify_waiters();
+        }
+    }
+}
+
 /// Counts a write, until dropped.
 pub(super) struct CountedWrite<'a>(&'a AtomicU32);
 
@@ -161,6 +175,7 @@ impl InFlight {
             bytes_max,
             taken: AtomicU64::new(0),
             reserved: AtomicU32::new(0),
+            reads: AtomicU32::new(0),
             writes: AtomicU32::new(0),
             waiting: AtomicU32::new(0),
             queue: Mutex::new(WaitQueue::new()),
@@ -191,7 +206,7 @@ impl InFlight {
         let is_over = || {
             // `waiting` is read first, as a waiter gets its permit before it leaves the queue.
             let is_empty = self.waiting.load(Ordering::SeqCst) == 0 && self.taken.load(Ordering::SeqCst) == CLOSING;
-            is_empty && self.is_released()
+            is_empty && self.reads.load(Ordering::SeqCst) == 0 && self.is_released()
         };
         self.drain_until(is_over, timeout).await
     }
@@ -199,6 +214,19 @@ impl InFlight {
     /// Rejects new calls, and waits up to `timeout` for the leases that are being revoked.
     pub(crate) async fn wait_for_releases(&self, timeout: Duration) {
         self.drain_until(|| self.is_released(), timeout).await;
+    }
+
+    /// Counts a read of several pages, unless the client is closing.
+    pub(crate) fn count_read(self: &Arc<Self>) -> Option<CountedRead> {
+        self.reads.fetch_add(1, Ordering::SeqCst);
+        let read = CountedRead(Arc::clone(self));
+        // Checked after counting: if `CLOSING` is set later, this read will be waited for.
+        (!self.is_closing()).then_some(read)
+    }
+
+    /// A permit for the next page of a [`CountedRead`]. It needs no limit, because no further read can begin.
+    pub(super) fn permit_while_closing(&self) -> Permit<'_> {
+        Permit { of: self, taken: 0 }
     }
 
     /// Counts a call before it asks for its permit, unless it is a read or is going to be rejected.

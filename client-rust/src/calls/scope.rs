@@ -20,6 +20,8 @@ pub(crate) struct Scope {
     ends_at: Option<Instant>,
     /// The parent of the servers' spans.
     pub(crate) trace: Option<TraceContext>,
+    /// Whether the calls are the pages of a [`CountedRead`](super::CountedRead), which a closing client accepts.
+    pub(crate) is_counted_read: bool,
 }
 
 impl Scope {
@@ -49,7 +51,7 @@ impl Scope {
 
     /// This scope without cancellation, deadline and parent span.
     pub(crate) fn detached(self) -> Self {
-        Self { cancel: None, ends_at: None, trace: None, ..self }
+        Self { cancel: None, ends_at: None, trace: None, is_counted_read: false, ..self }
     }
 
     /// The part of `timeout` that a call may use if it starts now.

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::options::ClientBuilder;
-use crate::calls::{CallPolicy, CloseDeadlines, Deadline, Scope, Settings, Shared, bounded};
+use crate::calls::{CallPolicy, CloseDeadlines, CountedRead, Deadline, Scope, Settings, Shared, bounded};
 use crate::connection::{Address, Login};
 use crate::observe::{Stats, TraceContext};
 use crate::protocol::{Idempotency, Unary};
@@ -219,9 +219,9 @@ impl Client {
     /// 2. Work under [`while_held`](crate::LockGuard::while_held) or a [`WorkGuard`](crate::WorkGuard) sees its lock as
     ///    lost, and gets up to `timeout` to end. Meanwhile the lock is renewed, and requests are accepted.
     /// 3. New requests fail, and those in flight get the rest of `timeout`.
-    /// 4. Locks and leaderships are lost to their holders and released, within the remaining time or one second. A lock
-    ///    whose work is still running is no longer renewed, and that work can still release it. A lock expires instead if a
-    ///    write was interrupted and may still be applied.
+    /// 4. Locks and leaderships are lost to their holders and released, within the remaining time or one second. In an
+    ///    outage, the client gives up after 5 seconds. A lock whose work is still running is no longer renewed, and that
+    ///    work can still release it. A lock expires instead if a write was interrupted and may still be applied.
     ///
     /// Returns once all tasks of the client have ended. The result is true if all work and all requests have finished.
     /// If the future is dropped, closing continues in the background.
@@ -300,6 +300,13 @@ impl Client {
     /// The same client, with the cancellation and deadline of `other`.
     pub(crate) fn with_limits_of(&self, other: &Self) -> Self {
         self.scoped(|scope| scope.with_limits_of(&other.scope))
+    }
+
+    /// Makes the calls of this handle one read, which a graceful close lets finish while the result is kept.
+    pub(crate) fn begin_read(&mut self) -> Option<CountedRead> {
+        let read = self.shared().in_flight.count_read();
+        self.scope.is_counted_read |= read.is_some();
+        read
     }
 
     fn scoped(&self, change: impl FnOnce(Scope) -> Scope) -> Self {

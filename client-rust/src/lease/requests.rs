@@ -220,7 +220,8 @@ impl Leases {
     ///
     /// # Errors
     /// The same as for [`Client::get`].
-    pub async fn all(self) -> Result<Vec<LeaseSummary>, Error> {
+    pub async fn all(mut self) -> Result<Vec<LeaseSummary>, Error> {
+        let _read = self.client.begin_read();
         let mut pages = self.pages();
         let mut leases = Vec::new();
         while let Some(page) = pages.next().await? {

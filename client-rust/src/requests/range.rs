@@ -175,8 +175,9 @@ impl IntoFuture for Range {
     type Output = Result<RangeResponse, Error>;
     type IntoFuture = BoxFuture<'static, Self::Output>;
 
-    fn into_future(self) -> Self::IntoFuture {
+    fn into_future(mut self) -> Self::IntoFuture {
         async move {
+            let _read = self.client.begin_read();
             let (mut whole, mut cursor) = self.fetch("", self.paging()).await?;
             while let Some(next) = cursor.take() {
                 let page;

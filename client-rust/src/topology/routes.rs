@@ -117,6 +117,8 @@ pub(crate) struct Route {
     pub(crate) identity: Option<Identity>,
     /// Whether this is the leader's address, and always reaches the leader.
     pub(crate) is_leader: bool,
+    /// How many leader changes the client had seen when it chose this route.
+    pub(super) leader_changes: u64,
 }
 
 impl Route {

@@ -243,6 +243,12 @@ impl Topology {
         self.leader.is_some() && !self.leader_addresses().any(|known| known == address)
     }
 
+    /// Whether `route` led to a leader that has been replaced. If its node is not known to be the leader, it may forward
+    /// to the former leader, or be that leader behind a load balancer.
+    pub(crate) fn has_new_leader(&self, route: &Route) -> bool {
+        if route.is_leader { self.leads_elsewhere(&route.address) } else { self.leader_changes != route.leader_changes }
+    }
+
     /// Chooses the node for the next attempt of a call. `tried` lists the nodes that this call has already tried.
     pub(crate) fn pick(
         &mut self,
@@ -446,7 +452,8 @@ impl Topology {
         let identity = self.cluster_id.zip(self.epoch).zip(node.id);
         let identity = identity.map(|((cluster_id, epoch), id)| (cluster_id, epoch, id.get()));
         let stats = Arc::clone(&node.stats);
-        Route { address: address.clone(), connection, stats, identity, is_leader: self.is_leader_address(address) }
+        let (is_leader, leader_changes) = (self.is_leader_address(address), self.leader_changes);
+        Route { address: address.clone(), connection, stats, identity, is_leader, leader_changes }
     }
 
     /// Fills the cache with the routes for first attempts. Only nodes that have not failed are cached: they are

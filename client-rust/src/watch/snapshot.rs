@@ -102,8 +102,9 @@ impl IntoFuture for SnapshotWatchCall {
     type Output = Result<SnapshotWatch, Error>;
     type IntoFuture = BoxFuture<'static, Self::Output>;
 
-    fn into_future(self) -> Self::IntoFuture {
+    fn into_future(mut self) -> Self::IntoFuture {
         async move {
+            let _read = self.client.begin_read();
             let mut attempts = 1;
             let mut consistency = self.consistency.or(Some(Consistency::Linearizable));
             loop {

@@ -6,6 +6,7 @@ use d_engine_client::{
     Bytes, CacheChange, CacheState, CacheView, Consistency, ErrorKind, KeyRange, KeyValue, Revision,
 };
 use d_engine_proto::{ErrorCode, v1};
+use futures_util::FutureExt;
 
 use super::fake_store::{Break, FakeStore, How, client, delete, eventually, nodes, put, soon, start_at};
 use crate::seed::seed;
@@ -100,6 +101,21 @@ async fn a_list_takes_the_only_consistency_that_the_servers_allow_unless_another
     assert_eq!(client.watch_from_snapshot(below_k()).await.unwrap().revision, Revision(5));
     let chosen = client.watch_from_snapshot(below_k()).consistency(Consistency::Linearizable).await;
     assert_eq!(chosen.unwrap_err().kind(), ErrorKind::FailedPrecondition);
+}
+
+#[tokio::test]
+async fn closing_lets_reads_of_several_pages_finish() {
+    let store = filled();
+    let nodes = nodes(1, &store);
+    let client = client(&nodes);
+    let mut range = client.range(below_k()).into_future();
+    let mut snapshot = client.watch_from_snapshot(below_k()).into_future();
+    assert!(range.as_mut().now_or_never().is_none() && snapshot.as_mut().now_or_never().is_none());
+    let mut closed = Box::pin(client.close_within(super::support::TIMEOUT));
+    assert!(closed.as_mut().now_or_never().is_none());
+    assert_eq!(client.range(below_k()).await.unwrap_err().kind(), ErrorKind::Closed);
+    let (range, snapshot, is_finished) = tokio::join!(range, snapshot, closed);
+    assert_eq!((range.unwrap().kvs.len(), snapshot.unwrap().kvs.len(), is_finished), (5, 5, true));
 }
 
 /// Applies changes to a map as a subscriber would.

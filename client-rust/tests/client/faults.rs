@@ -350,6 +350,52 @@ async fn a_leader_that_takes_its_time_is_left_as_soon_as_another_one_is_known() 
     assert_eq!(nodes[0].store().lock().version("k"), 2);
 }
 
+/// Its first attempt would outlast the test.
+const VERY_LONG: Duration = Duration::from_secs(24 * 3600);
+
+#[tokio::test]
+async fn requests_with_a_long_timeout_leave_a_deposed_leader() {
+    virtual_time::start();
+    let nodes = cluster(3);
+    let client = client(&[&nodes[0]], VERY_LONG);
+    client.put("k", "1").await.unwrap();
+    nodes[0].behave(Behaviour::ApplyAndHang);
+    let write = tokio::spawn(client.put("k", "2").into_future());
+    let read = tokio::spawn(client.get("k").consistency(Consistency::Linearizable).into_future());
+    eventually("both have arrived", || (nodes[0].puts(), nodes[0].gets()) == (2, 1)).await;
+    elect(&nodes, 1, 2);
+    eventually("both have ended", || write.is_finished() && read.is_finished()).await;
+    assert_eq!(write.await.unwrap().unwrap().header.node_id, NodeId(2));
+    assert_eq!(read.await.unwrap().unwrap().header.node_id, NodeId(2));
+    assert_eq!((nodes[0].store().lock().version("k"), client.stats().retries), (2, 2));
+}
+
+/// The keep-alive of the connection would notice only later.
+#[tokio::test]
+async fn a_write_with_a_long_timeout_leaves_a_silent_connection_before_it_breaks() {
+    virtual_time::start();
+    let (nodes, muffler, client) = muffled_node(VERY_LONG).await;
+    muffler.muffle();
+    let (long, short) = (client.put("long", "v"), client.put("short", "v").timeout(Duration::from_millis(4800)));
+    let long = tokio::spawn(long.into_future());
+    short.await.unwrap();
+    tokio::time::timeout(Duration::from_secs(2), long).await.unwrap().unwrap().unwrap();
+    assert_eq!(nodes[0].store().lock().version("long"), 1);
+}
+
+#[tokio::test]
+async fn a_write_without_a_session_stays_with_a_deposed_leader() {
+    virtual_time::start();
+    let nodes = cluster(3);
+    let client = builder(&[&nodes[0]], Duration::from_secs(8)).sessions(false).build().unwrap();
+    client.put("k", "1").await.unwrap();
+    nodes[0].behave(Behaviour::Slow(Duration::from_secs(4)));
+    let write = tokio::spawn(client.put("k", "2").into_future());
+    eventually("the write has arrived", || nodes[0].puts() == 2).await;
+    elect(&nodes, 1, 2);
+    assert_eq!(write.await.unwrap().unwrap().header.node_id, NodeId(1));
+}
+
 /// The first attempt of a large write has the whole timeout.
 #[tokio::test]
 async fn a_large_write_leaves_a_silent_leader_as_soon_as_another_one_is_known() {

@@ -118,6 +118,18 @@ async fn close_releases_a_lock_although_the_client_is_dropped_at_once() {
 }
 
 #[tokio::test]
+async fn close_in_an_outage_does_not_take_the_call_timeout() {
+    let store = FakeStore::new();
+    let nodes = nodes(1, &store);
+    let day = Duration::from_secs(24 * 3600);
+    let client = super::support::client(&[&nodes[0]], day);
+    let (_held, dropped) = (acquire(&client, LONG).await, client.lock("other").acquire().await.unwrap());
+    drop(nodes);
+    drop(dropped);
+    assert!(tokio::time::timeout(super::support::TIMEOUT, client.close_within(day)).await.unwrap());
+}
+
+#[tokio::test]
 async fn close_keeps_a_lock_under_which_a_write_may_still_be_applied() {
     let store = FakeStore::new();
     let nodes = nodes(1, &store);

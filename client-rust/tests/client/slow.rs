@@ -74,6 +74,18 @@ async fn request_may_take_most_of_its_timeout() {
 }
 
 #[tokio::test]
+async fn slow_cluster_gets_no_repeats_of_requests_with_a_long_timeout() {
+    virtual_time::start();
+    let nodes = cluster(3);
+    let client = client(&[&nodes[0]], 80 * SECOND);
+    client.put("k", "1").await.unwrap();
+    nodes[0].behave(Behaviour::Slow(10 * SECOND));
+    let (write, read) = tokio::join!(client.put("k", "2").into_future(), client.get("k").into_future());
+    assert!(write.is_ok() && read.is_ok(), "{write:?}, {read:?}");
+    assert_eq!((nodes[0].puts(), client.stats().retries), (2, 0));
+}
+
+#[tokio::test]
 async fn timeout_of_a_few_round_trips_is_enough() {
     virtual_time::start();
     let (node, _) = distant_node(Duration::from_millis(70), |_| Duration::ZERO).await;
