@@ -44,7 +44,7 @@ pub fn remedy(error: &v1::OperationError) -> &'static str {
     }
     let detail = error.detail.clone().unwrap_or_default();
     let kind = ErrorKind::from_number(detail.code).unwrap_or(ErrorKind::Unrecognized);
-    kind.remedy_for(detail.outcome().into(), detail.permission_denied)
+    kind.remedy_for(detail.outcome().into(), detail.permission_denied, &error.message)
 }
 
 /// The error of a block whose hold was in this `state` before it `began` or `ended`.

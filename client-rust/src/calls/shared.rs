@@ -29,7 +29,7 @@ use super::settings::Settings;
 use crate::connection::{Address, Connections, Login, Network, Tasks, WatchLinks, backoff};
 use crate::observe::Counters;
 use crate::topology::{RouteCache, Topology};
-use crate::types::{Error, ErrorKind, Leader, Member, Outcome};
+use crate::types::{Error, ErrorKind, LOGIN_TIMED_OUT, Leader, Member, NO_LEADER, Outcome};
 
 /// The state that all calls and all clones of one client share.
 pub(crate) struct Shared {
@@ -184,7 +184,8 @@ impl Shared {
         }
     }
 
-    /// Adds the reason to an error if the client was closed because its embedded engine or its runtime ended.
+    /// Adds the reason to an error if the client was closed because its embedded engine or its runtime ended, or if
+    /// the request was waiting for a login.
     pub(crate) fn explain(&self, error: Error) -> Error {
         if error.kind() == ErrorKind::Closed
             && let Some(node) = self.settings.in_process.as_ref().filter(|node| node.stopped.is_cancelled())
@@ -195,6 +196,15 @@ impl Shared {
             return error.with_message(
                 "the Tokio runtime in which the client was built has shut down, which closed the client",
             );
+        }
+        // Every connection waits for a login, so no other failure has had the chance to show the cause.
+        if matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::DeadlineExceeded)
+            && error.outcome() == Outcome::NotApplied
+            && self.network.connections.is_logging_in()
+            && ![LOGIN_TIMED_OUT, NO_LEADER].iter().any(|cause| error.message().contains(cause))
+        {
+            let message = format!("{LOGIN_TIMED_OUT} before the node responded to the login: {}", error.message());
+            return error.with_message(&message);
         }
         error
     }

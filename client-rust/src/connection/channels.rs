@@ -325,6 +325,11 @@ impl Connections {
         self.login.is_some()
     }
 
+    /// Whether requests are waiting for a login.
+    pub(crate) fn is_logging_in(&self) -> bool {
+        self.login.as_ref().is_some_and(|login| login.is_under_way())
+    }
+
     /// Authenticates over a connection on which the node has rejected the client, because its token is missing or has
     /// expired. Requests to that node wait for the login, and get a new pipeline. Operations in flight are answered as
     /// before.

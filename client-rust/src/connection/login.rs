@@ -5,8 +5,8 @@
 //! same way. It logs in at the node that rejected it, and the call is retried. A token may be rejected any number of
 //! times: only a failed login ends a call.
 //!
-//! A token that expires is replaced in the background, about halfway through its lifetime. A node checks the expiry only
-//! when a stream begins, so no stream is opened again for that, and a failover finds every client with a valid token.
+//! A token is replaced in the background, about halfway through its lifetime. A node checks the expiry only when a
+//! stream begins, so no stream is opened again for that, and a failover finds every client with a valid token.
 
 use std::ffi::OsString;
 use std::fmt;
@@ -21,7 +21,7 @@ use tokio::sync::{Mutex, watch};
 use tokio::time::Instant;
 use tonic::client::Grpc;
 use tonic::codegen::Service;
-use tonic::codegen::http::header::AUTHORIZATION;
+use tonic::codegen::http::header::{AUTHORIZATION, InvalidHeaderValue};
 use tonic::codegen::http::uri::PathAndQuery;
 use tonic::codegen::http::{self, HeaderValue};
 use tonic::transport::Channel;
@@ -30,7 +30,7 @@ use tonic_prost::ProstCodec;
 use super::in_process::{InProcessNode, NodeChannel};
 use super::privacy::withheld;
 use crate::protocol::{Cause, Failure, Unary as _, stream_failure};
-use crate::types::ErrorKind;
+use crate::types::{ErrorKind, LOGIN_TIMED_OUT};
 
 /// How long a node may take for a login. The node hashes the password, which is slow on purpose, and delays rejections.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -39,6 +39,9 @@ const REJECTED_FOR: Duration = Duration::from_secs(3);
 /// The bounds of the pause after a failed attempt to replace a token early.
 const REFRESH_PAUSE_MIN: Duration = Duration::from_millis(100);
 const REFRESH_PAUSE_MAX: Duration = Duration::from_secs(60);
+/// The assumed lifetime of a token that comes without one. Members up to 0.8.0 report none, but their tokens expire when
+/// the last member is upgraded: all clients that had kept one would log in together at the next failover.
+const UNREPORTED_TTL: Duration = Duration::from_mins(5);
 /// Added to the error of a user whose name has a colon.
 const COLON_HINT: &str = " (name:password is split only if no separate password or password file is set)";
 
@@ -148,7 +151,7 @@ pub(crate) struct Login {
 
 struct Token {
     header: HeaderValue,
-    /// For how long every member accepts the token; `None` if it does not expire.
+    /// For how long every member accepts the token; `None` for the placeholder.
     ttl: Option<Duration>,
     is_provisional: bool,
 }
@@ -157,6 +160,14 @@ impl Token {
     /// The placeholder before the first login, and while authentication is disabled.
     fn none(user: &str) -> Self {
         Self { header: no_token(user), ttl: None, is_provisional: false }
+    }
+
+    fn issued(answer: v1::LoginResponse) -> Result<Self, InvalidHeaderValue> {
+        let mut header = HeaderValue::try_from(answer.token)?;
+        // Keeps the token out of `Debug`, and out of the tables with which HTTP/2 compresses headers.
+        header.set_sensitive(true);
+        let ttl = if answer.ttl_ms > 0 { Duration::from_millis(answer.ttl_ms) } else { UNREPORTED_TTL };
+        Ok(Self { header, ttl: Some(ttl), is_provisional: answer.provisional })
     }
 }
 
@@ -193,6 +204,11 @@ impl Login {
             (state.logins, state.rejected) = (state.logins + 1, None);
         }
         Ok(AuthChannel { logins: state.logins, ..rejected })
+    }
+
+    /// Whether a login is under way that connections wait for.
+    pub(super) fn is_under_way(&self) -> bool {
+        self.state.try_lock().is_err()
     }
 
     /// Replaces each token before it expires, over one of the client's `open_channels`. Never returns.
@@ -235,7 +251,7 @@ impl Login {
         state.check(&password)?;
         let response = tokio::time::timeout(LOGIN_TIMEOUT, request_token(channel, self.user.clone(), password.clone()));
         let Ok(answer) = response.await else {
-            return Err(Failure::NotSent(Cause::text(format!("authentication timed out after {LOGIN_TIMEOUT:?}"))));
+            return Err(Failure::NotSent(Cause::text(format!("{LOGIN_TIMED_OUT} after {LOGIN_TIMEOUT:?}"))));
         };
         match answer.map_err(|status| (code_of(&status), status)) {
             Ok(token) => Ok(token),
@@ -258,7 +274,9 @@ impl Login {
                     return Err(state.reject(password, Failure::LoginFailed(ErrorKind::ResourceExhausted, problem)));
                 }
                 // Whatever the outcome of the login, the call that needs it was not sent.
-                Err(Failure::NotSent(Cause::text(format!("could not authenticate: {problem}"))))
+                let is_late = code == Some(ErrorCode::DeadlineExceeded);
+                let what = if is_late { LOGIN_TIMED_OUT } else { "could not authenticate" };
+                Err(Failure::NotSent(Cause::text(format!("{what}: {problem}"))))
             }
         }
     }
@@ -309,11 +327,7 @@ async fn request_token(channel: NodeChannel, user: String, password: String) -> 
     request.set_timeout(LOGIN_TIMEOUT);
     let path = PathAndQuery::from_static(v1::LoginRequest::PATH);
     let answer = grpc.unary(request, path, ProstCodec::<_, v1::LoginResponse>::default()).await?.into_inner();
-    let mut header = HeaderValue::try_from(answer.token).map_err(|error| tonic::Status::internal(error.to_string()))?;
-    // Keeps the token out of `Debug`, and out of the tables with which HTTP/2 compresses headers.
-    header.set_sensitive(true);
-    let ttl = (answer.ttl_ms > 0).then(|| Duration::from_millis(answer.ttl_ms));
-    Ok(Token { header, ttl, is_provisional: answer.provisional })
+    Token::issued(answer).map_err(|error| tonic::Status::internal(error.to_string()))
 }
 
 fn unauthenticated(message: String) -> Failure {
@@ -394,6 +408,25 @@ mod tests {
         assert_eq!(password(&from_environment(root, &set[1..])).as_deref(), Some("secret"));
         let nothing = [("D_ENGINE_USER", ""), ("D_ENGINE_PASSWORD", ""), ("D_ENGINE_PASSWORD_FILE", "")];
         assert!(from_environment(Credentials::default(), &nothing).login().unwrap().is_none());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn token_without_ttl_is_replaced_too_but_the_placeholder_is_not() {
+        let login = from_environment(Credentials::default(), &[("D_ENGINE_USER", "app:secret")]);
+        let login = login.login().unwrap().unwrap();
+        let tries_to_renew = async || {
+            let has_tried = std::cell::Cell::new(false);
+            let renewing = login.keep_token_fresh(|| {
+                has_tried.set(true);
+                Vec::new()
+            });
+            tokio::time::timeout(UNREPORTED_TTL, renewing).await.unwrap_err();
+            has_tried.get()
+        };
+        assert!(!tries_to_renew().await);
+        let without_ttl = v1::LoginResponse { token: "3.07".to_owned(), ..Default::default() };
+        login.token.send_replace(Token::issued(without_ttl).unwrap());
+        assert!(tries_to_renew().await);
     }
 
     #[test]

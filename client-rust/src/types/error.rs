@@ -8,6 +8,7 @@ use d_engine_proto::{ErrorCode, RetryWhere, Revision, v1};
 
 use super::cluster::Leader;
 use super::error_kind::ErrorKind;
+use super::remedy;
 
 impl ErrorKind {
     /// Whether the cause may be temporary, so that a read is worth retrying.
@@ -57,12 +58,16 @@ impl ErrorKind {
         }
     }
 
-    /// Like [`remedy_after`](Self::remedy_after), for an error that may be a permission denial. Intended for language
-    /// bindings.
+    /// Like [`remedy_after`](Self::remedy_after), for an error that may be a permission denial, or whose `message`
+    /// names a cause with a remedy of its own. Intended for language bindings.
     #[doc(hidden)]
     #[must_use]
-    pub fn remedy_for(self, outcome: Outcome, permission_denied: bool) -> &'static str {
-        if permission_denied && outcome == Outcome::NotApplied {
+    pub fn remedy_for(self, outcome: Outcome, permission_denied: bool, message: &str) -> &'static str {
+        if outcome != Outcome::NotApplied {
+            self.remedy_after(outcome)
+        } else if let Some(remedy) = remedy::for_cause(self, message) {
+            remedy
+        } else if permission_denied {
             "Permission is denied: ask an administrator to grant it, or use credentials that have it."
         } else {
             self.remedy_after(outcome)
@@ -342,7 +347,7 @@ impl Error {
         if self.0.is_loss {
             return Self::LOSS_REMEDY;
         }
-        self.0.kind.remedy_for(self.0.outcome, self.0.permission_denied)
+        self.0.kind.remedy_for(self.0.outcome, self.0.permission_denied, &self.0.message)
     }
 }
 

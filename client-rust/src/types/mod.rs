@@ -9,6 +9,7 @@ mod error_kind;
 mod event;
 mod hold;
 mod kv;
+mod remedy;
 
 pub use cluster::{Header, Leader, Member, MemberRole, Members, NodeRole, NodeStatus};
 pub use consistency::Consistency;
@@ -17,3 +18,4 @@ pub use error_kind::ErrorKind;
 pub use event::{WatchEvent, WatchEvents, WatchUpdate};
 pub use hold::{HoldState, LeaseState, LossReason};
 pub use kv::{IntoBytes, KeyRange, KeyValue};
+pub(crate) use remedy::{LOGIN_TIMED_OUT, NO_LEADER};

@@ -76,6 +76,22 @@ async fn a_client_renews_its_token_before_any_member_rejects_it() {
     assert_eq!(count(&["refused"]), denials, "{}", std::fs::read_to_string(&audit).unwrap());
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_request_that_waits_for_its_login_blames_neither_the_leader_nor_the_quorum() {
+    let cluster = Cluster::start_with(Shape { nodes: 1, ..Shape::stable() }).await;
+    switch(&add_users(&cluster).await, AccessMode::On).await;
+    // The node delays its response to a wrong password, as a queue of logins would. The client keeps trying.
+    let app = Client::builder().endpoints(cluster.addresses()).call_timeout(Duration::from_millis(50));
+    let app = app.user("app").password("wrong").build().unwrap();
+    let error = wait::until("a request to end during a login", wait::TIMEOUT, || async {
+        let error = app.put("a/key", "value").await.unwrap_err();
+        assert!(!error.message().contains("no leader"), "{error}");
+        error.message().starts_with("authentication timed out").then_some(error)
+    })
+    .await;
+    assert!(error.outcome() == Outcome::NotApplied && error.remedy().contains("logins queue up"), "{error}");
+}
+
 fn assert_withheld<T>(result: Result<T, Error>) {
     let error = result.err().expect("the request fails");
     assert_eq!((error.kind(), error.outcome()), (ErrorKind::InvalidArgument, Outcome::NotApplied), "{error}");

@@ -1,0 +1,65 @@
+//! Remedies for the causes that the general remedy of their error's kind does not fit.
+//!
+//! The cause is recognized by the words of the message, because only the kind, the outcome and the message pass from a
+//! server to the client, and from the client to its language bindings.
+
+use super::error_kind::ErrorKind;
+
+/// Begins the message of a request whose login took too long.
+pub(crate) const LOGIN_TIMED_OUT: &str = "authentication timed out";
+/// Begins the message of a request for which nodes responded, but named no leader.
+pub(crate) const NO_LEADER: &str = "no leader was found";
+
+/// The words of a cause, and its remedy.
+type Cause = (&'static [&'static str], &'static str);
+
+/// The first match counts.
+const OF_UNAVAILABLE: [Cause; 4] = [
+    (
+        &[LOGIN_TIMED_OUT, "too many clients are authenticating"],
+        "Retry with backoff, or use a longer timeout: checking a password is slow, so logins queue up when many users \
+         log in at once.",
+    ),
+    (&["Tokio runtime"], "Keep the client's runtime running."),
+    (
+        &["the server's certificate", "client certificate", "TLS"],
+        "Correct the TLS options or the certificate, as the message says.",
+    ),
+    (&["the DNS lookup of"], "Check the host names of the endpoints and the members, and the name servers."),
+];
+const OF_DENIAL: [Cause; 1] = [(
+    &["this node serves other hosts only"],
+    "Connect with TLS and a certificate or a user, or from the node's own host.",
+)];
+
+/// The remedy for a request that was not applied; `None` if the general one fits.
+pub(super) fn for_cause(kind: ErrorKind, message: &str) -> Option<&'static str> {
+    let causes: &[Cause] = match kind {
+        // The problems of single nodes then only explain why there is no quorum.
+        _ if message.contains(NO_LEADER) => &[],
+        ErrorKind::Unavailable | ErrorKind::DeadlineExceeded => &OF_UNAVAILABLE,
+        ErrorKind::FailedPrecondition => &OF_DENIAL,
+        _ => &[],
+    };
+    causes.iter().find(|(words, _)| words.iter().any(|words| message.contains(words))).map(|(_, remedy)| *remedy)
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::types::{Error, ErrorKind, Outcome};
+
+    #[test]
+    fn remedy_fits_the_cause_unless_the_outcome_is_unknown() {
+        for (message, words) in [
+            ("n1:9081: authentication timed out after 5s", "logins queue up"),
+            ("n1:9081: the server asks for a client certificate", "TLS options"),
+            ("n1:9081: the DNS lookup of n1 failed: no such name", "name servers"),
+            ("n1:9081: connection refused", "quorum"),
+            ("no leader was found within 5s: n2:9081: the DNS lookup of n2 failed: no such name", "quorum"),
+        ] {
+            let error = Error::new("put", ErrorKind::Unavailable, Outcome::NotApplied, message);
+            assert!(error.remedy().contains(words), "{error}");
+            assert!(error.in_doubt().remedy().contains("read the key"));
+        }
+    }
+}
