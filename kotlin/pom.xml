@@ -46,7 +46,7 @@
       <artifactId>kotlinx-coroutines-core-jvm</artifactId>
       <version>${coroutines.version}</version>
     </dependency>
-    <!-- Loads the library. -->
+    <!-- Loads the library. An application may select any version from 5.8 on. -->
     <dependency>
       <groupId>net.java.dev.jna</groupId>
       <artifactId>jna</artifactId>
@@ -265,6 +265,25 @@
             <goals>
               <goal>copy-dependencies</goal>
             </goals>
+          </execution>
+          <execution>
+            <!-- For a test with the oldest JNA that the client supports. Quarkus selects this version. -->
+            <id>oldest-jna</id>
+            <phase>process-test-classes</phase>
+            <goals>
+              <goal>copy</goal>
+            </goals>
+            <configuration>
+              <artifactItems>
+                <artifactItem>
+                  <groupId>net.java.dev.jna</groupId>
+                  <artifactId>jna</artifactId>
+                  <version>5.8.0</version>
+                </artifactItem>
+              </artifactItems>
+              <outputDirectory>${project.build.directory}/oldest</outputDirectory>
+              <stripVersion>true</stripVersion>
+            </configuration>
           </execution>
         </executions>
       </plugin>

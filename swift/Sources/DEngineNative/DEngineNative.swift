@@ -1350,6 +1350,10 @@ public struct NativeOptions: Equatable, Hashable {
      * Whether the client continues on a cluster that was restored in place of its own.
      */
     public let followRestore: Bool
+    /**
+     * Whether no option is taken from the environment, which describes the application's cluster and not that of a test.
+     */
+    public let ignoreEnvironment: Bool
 
     // Default memberwise initializers are never public by default, so we
     // declare one manually.
@@ -1401,7 +1405,10 @@ public struct NativeOptions: Equatable, Hashable {
          */bytesInFlightMax: UInt32 = UInt32(0), 
         /**
          * Whether the client continues on a cluster that was restored in place of its own.
-         */followRestore: Bool = false) {
+         */followRestore: Bool = false, 
+        /**
+         * Whether no option is taken from the environment, which describes the application's cluster and not that of a test.
+         */ignoreEnvironment: Bool = false) {
         self.endpoints = endpoints
         self.onlyEndpoints = onlyEndpoints
         self.callTimeoutMs = callTimeoutMs
@@ -1418,6 +1425,7 @@ public struct NativeOptions: Equatable, Hashable {
         self.callsInFlightMax = callsInFlightMax
         self.bytesInFlightMax = bytesInFlightMax
         self.followRestore = followRestore
+        self.ignoreEnvironment = ignoreEnvironment
     }
 
     
@@ -1451,7 +1459,8 @@ public struct FfiConverterTypeNativeOptions: FfiConverterRustBuffer {
                 monotonicReads: FfiConverterBool.read(from: &buf), 
                 callsInFlightMax: FfiConverterUInt32.read(from: &buf), 
                 bytesInFlightMax: FfiConverterUInt32.read(from: &buf), 
-                followRestore: FfiConverterBool.read(from: &buf)
+                followRestore: FfiConverterBool.read(from: &buf), 
+                ignoreEnvironment: FfiConverterBool.read(from: &buf)
         )
     }
 
@@ -1472,6 +1481,7 @@ public struct FfiConverterTypeNativeOptions: FfiConverterRustBuffer {
         FfiConverterUInt32.write(value.callsInFlightMax, into: &buf)
         FfiConverterUInt32.write(value.bytesInFlightMax, into: &buf)
         FfiConverterBool.write(value.followRestore, into: &buf)
+        FfiConverterBool.write(value.ignoreEnvironment, into: &buf)
     }
 }
 

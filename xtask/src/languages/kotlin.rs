@@ -14,6 +14,7 @@ use crate::checkout::Checkout;
 use crate::package::{Release, central};
 use crate::platform;
 use crate::process::CmdExt as _;
+use crate::setup::install_jdk_21;
 
 /// A JVM that does little work starts faster with only the first compiler and one thread for garbage collection.
 const QUICK_JVM: [&str; 2] = ["-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC"];
@@ -119,7 +120,9 @@ pub fn check_generated(x: &Checkout) -> Result<()> {
 /// The stage `kotlin`.
 pub fn test(x: &Checkout) -> Result<()> {
     let x = &super::for_tests(x);
-    maven_for_tests(x, &["package"])?;
+    // Without the variable, the test of virtual threads reports that it has not run.
+    let java_21 = if x.has("micromamba") { Some(install_jdk_21(x)?.join("java")) } else { None };
+    maven_for_tests(&java_21.map_or_else(|| x.clone(), |java| x.with("JAVA_21", java)), &["package"])?;
     Language::Kotlin.check_program(x)?;
     check_guides(x)?;
     check_module(x)

@@ -12,7 +12,9 @@ use std::process::Command;
 use anyhow::{Context as _, Result};
 use xshell::cmd;
 
-pub use self::toolchains::{install_free_threaded_python, install_helm, install_kubernetes, virtual_environment};
+pub use self::toolchains::{
+    install_free_threaded_python, install_helm, install_jdk_21, install_kubernetes, virtual_environment,
+};
 pub use self::tools::Purpose;
 use self::tools::{MAVEN, PIP, Tool, VENV};
 use crate::checkout::Checkout;

@@ -15,6 +15,7 @@ const NODE_VERSION: &str = "22";
 const MDBOOK_VERSION: &str = "0.5.2";
 const HELM: &str = "helm.sh/helm/v4/cmd/helm@v4.3.2";
 const FREE_THREADED_PYTHON: &str = "python-freethreading=3.14 pytest";
+const JDK_21: &str = "openjdk=21";
 const KUBERNETES: &str = "kubernetes-server=1.34 kubernetes-client=1.34 kubernetes-helm=4 coredns";
 
 /// Whether a version, after any prefix such as `v` or `go`, is at least the needed one.
@@ -106,6 +107,11 @@ pub fn install_kubernetes(x: &Checkout) -> Result<PathBuf> {
 /// Installs a Python without the GIL, with pytest, and returns the directory of its programs.
 pub fn install_free_threaded_python(x: &Checkout) -> Result<PathBuf> {
     install_off_path(x, "python-free-threaded", FREE_THREADED_PYTHON)
+}
+
+/// Installs JDK 21, which Debian 12 lacks, and returns the directory of its programs.
+pub fn install_jdk_21(x: &Checkout) -> Result<PathBuf> {
+    install_off_path(x, "jdk-21", JDK_21)
 }
 
 fn install_off_path(x: &Checkout, directory: &str, packages: &str) -> Result<PathBuf> {

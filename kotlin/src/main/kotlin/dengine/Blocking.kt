@@ -7,7 +7,8 @@ import kotlinx.coroutines.CoroutineStart
 import kotlinx.coroutines.NonCancellable
 import kotlinx.coroutines.launch
 import kotlinx.coroutines.withContext
-import java.util.concurrent.LinkedBlockingQueue
+import java.util.concurrent.ConcurrentLinkedQueue
+import java.util.concurrent.locks.LockSupport
 import kotlin.coroutines.CoroutineContext
 
 // Every blocking method runs its coroutine on the caller's thread. It needs no thread of a pool, so it also works while all
@@ -28,7 +29,7 @@ internal fun <T> wait(work: suspend () -> T): T {
     val job = CoroutineScope(caller).launch(start = CoroutineStart.UNDISPATCHED) { result = runCatching { work() } }
     while (result == null) {
         try {
-            caller.steps.take().run()
+            caller.nextStep().run()
         } catch (interrupted: InterruptedException) {
             interrupt = interrupted
             job.cancel()
@@ -52,11 +53,23 @@ internal fun <T> waitInterruptibly(work: suspend () -> T): T = try {
     throw (failed.cause as? InterruptedException)?.also { Thread.interrupted() } ?: failed
 }
 
+/** It takes no lock, so that the thread that delivers all answers never waits for a caller. */
 private class CallerThread : CoroutineDispatcher() {
+    private val thread = Thread.currentThread()
+
     /** At most one for each coroutine of the work. */
-    val steps = LinkedBlockingQueue<Runnable>()
+    private val steps = ConcurrentLinkedQueue<Runnable>()
 
     override fun dispatch(context: CoroutineContext, block: Runnable) {
         steps.add(block)
+        LockSupport.unpark(thread)
+    }
+
+    fun nextStep(): Runnable {
+        while (!Thread.interrupted()) {
+            steps.poll()?.let { return it }
+            LockSupport.park(this)
+        }
+        throw InterruptedException()
     }
 }

@@ -3,28 +3,15 @@ package dengine
 import dengine.internal.generated.VerdictMessage
 import kotlinx.coroutines.CancellationException
 import kotlinx.coroutines.Job
-import kotlinx.coroutines.asContextElement
+import kotlinx.coroutines.coroutineScope
 import kotlinx.coroutines.currentCoroutineContext
 import kotlinx.coroutines.ensureActive
 import kotlinx.coroutines.isActive
 import kotlinx.coroutines.job
-import kotlinx.coroutines.withContext
-import kotlin.coroutines.AbstractCoroutineContextElement
-import kotlin.coroutines.CoroutineContext
 import dengine.internal.generated.WorkEndValue as WorkEnd
 
 // Runs work under a lock, a lease, a leadership or a run. This only stops the work, and tells the library how it has ended. The
 // library decides what the block reports.
-
-private class Blocks(val holds: List<Held>) : AbstractCoroutineContextElement(Blocks) {
-    companion object : CoroutineContext.Key<Blocks>
-}
-
-/** A copy of [Blocks] for `close` and for blocking code, which cannot see the coroutine. */
-private val blocksOfThread = ThreadLocal<List<Held>?>()
-
-/** The blocks that the caller is inside. Closing their client from there must not wait for them. */
-internal fun enclosingBlocks(caller: CoroutineContext): List<Held> = caller[Blocks]?.holds ?: blocksOfThread.get().orEmpty()
 
 /** Runs [work] as long as this is held, and releases it afterwards. */
 internal suspend fun <H : Held, T> H.during(work: suspend (H) -> T): T = runBlock { work(this) }.report()
@@ -51,10 +38,9 @@ internal suspend fun <T> Held.runBlock(candidate: Long = 0, work: suspend () -> 
     var how = WorkEnd.CANCELLED
     val scope = runCatching {
         beginWork()?.let { throw it }
-        val holds = enclosingBlocks(currentCoroutineContext()) + this
-        withContext(Blocks(holds) + blocksOfThread.asContextElement(holds)) {
+        coroutineScope {
             cancelAtLoss(coroutineContext.job)
-            val failure = runCatching { work() }.also { done = it }.exceptionOrNull()
+            val failure = runCatching { enclose(work) }.also { done = it }.exceptionOrNull()
             how = when {
                 // The work may have seen the state before its cancellation has arrived.
                 failure == null -> if (state == HoldState.LOST) WorkEnd.STOPPED else WorkEnd.RETURNED

@@ -69,6 +69,11 @@ public class ClientOptions {
      */
     public var logger: System.Logger? = null
 
+    /** For the clients of a test cluster: the environment describes the application's real one. */
+    @get:JvmSynthetic
+    @set:JvmSynthetic
+    internal var ignoresEnvironment: Boolean = false
+
     /** Sets [callTimeout], for Java. */
     public fun callTimeout(timeout: java.time.Duration): ClientOptions = apply { callTimeout = timeout.toKotlinDuration() }
 

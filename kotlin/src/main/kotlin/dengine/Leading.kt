@@ -3,6 +3,7 @@ package dengine
 import dengine.internal.generated.OperationField.CANDIDATE
 import dengine.internal.generated.OperationField.NEXT_TERM
 import dengine.internal.generated.handle
+import kotlinx.coroutines.CancellationException
 import kotlinx.coroutines.currentCoroutineContext
 import kotlinx.coroutines.ensureActive
 import kotlin.time.Duration
@@ -20,7 +21,7 @@ internal suspend fun <T> Client.keepLeading(
             val leadership = unlessClosed { candidate.nextTerm() } ?: break
             val term = leadership.runBlock(candidate.handle) { work(leadership) }
             val failure = term.result.exceptionOrNull()
-            if (failure is Error) throw failure
+            if (failure != null && (failure is Error || failure.endsFlow)) throw failure
             currentCoroutineContext().ensureActive()
             if (!term.verdict.campaignAgain) return term.result.getOrThrow()
             if (failure != null && term.verdict.workFailed) queue.library.log.warn(failureIn(election, failure), failure)
@@ -28,6 +29,11 @@ internal suspend fun <T> Client.keepLeading(
     }
     return null
 }
+
+/** Whether the work emits into a flow whose collector has enough, as with `first`, or has failed. No later term could emit. */
+private val Throwable.endsFlow: Boolean
+    get() = (this is CancellationException && belongsToFlows) ||
+        (this is IllegalStateException && message.orEmpty().startsWith("Flow exception transparency is violated"))
 
 private fun failureIn(election: ByteArray, error: Throwable): String =
     "the leader's work in the election \"${election.decodeToString()}\" has failed, so it resigns and campaigns again: $error"

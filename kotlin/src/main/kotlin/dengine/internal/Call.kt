@@ -9,7 +9,6 @@ import kotlinx.coroutines.suspendCancellableCoroutine
 import java.util.concurrent.atomic.AtomicReference
 import kotlin.coroutines.Continuation
 import kotlin.coroutines.ContinuationInterceptor
-import kotlin.coroutines.EmptyCoroutineContext
 import kotlin.coroutines.resume
 import kotlin.coroutines.suspendCoroutine
 
@@ -30,7 +29,7 @@ internal class Call {
         if (dispatcher?.isDispatchNeeded(waiting.context) == true && !mayRunHere(dispatcher)) {
             waiting.resume(Unit)
         } else {
-            Dispatchers.Default.dispatch(EmptyCoroutineContext) { waiting.resume(Unit) }
+            Callbacks.responses.execute { waiting.resume(Unit) }
         }
     }
 
@@ -64,7 +63,7 @@ internal sealed interface End {
     /** With an answer, whose field [reply] has the message. */
     class Answered(val reply: Int, val message: Reader) : End
 
-    /** Without an answer: the library has refused the call, or failed. */
+    /** Without an answer: the library has failed. */
     class Failed(val error: DEngineException) : End
 }
 

@@ -16,25 +16,12 @@ private const val FIXED_32 = 5
 /** The length from which a message's length needs more than four bytes. A request has to be far shorter. */
 private const val MESSAGE_BYTES_MAX = 1 shl 28
 
-private val NONE = ByteArray(0)
-
 /** Writes messages, one after the other. */
 internal class Writer {
-    var bytes = ByteArray(4096)
+    var bytes = ByteArray(256)
         private set
     var size = 0
         private set
-
-    /** Drops all bytes from [size] on. */
-    fun cut(size: Int) {
-        this.size = size
-    }
-
-    /** Drops all bytes, and the array if it has more than [kept]. */
-    fun clear(kept: Int) {
-        size = 0
-        if (bytes.size > kept) bytes = NONE
-    }
 
     /** Writes a number; nothing if it is 0, which is the value of a missing field. */
     fun number(field: Int, value: Long) {

@@ -7,6 +7,7 @@ import dengine.ErrorKind
 import dengine.Held
 import dengine.Leadership
 import dengine.Outcome
+import dengine.internal.Callbacks
 import kotlinx.coroutines.Job
 import kotlinx.coroutines.awaitCancellation
 import kotlinx.coroutines.coroutineScope
@@ -32,7 +33,7 @@ internal class Candidates {
     @JvmSynthetic
     fun join(client: Client, name: String, value: String, ttl: Duration?, listener: CandidateListener): Subscription {
         val subscriptions = client.queue.subscriptions
-        return subscriptions.start(listener) {
+        return subscriptions.start(listener, threads = Callbacks.holds) {
             // A term counts as finished if the application has released it. This candidate campaigns again then, too.
             do {
                 val hasFinished = serve(client.election(name), value, ttl) { it.serveTerm(listener, subscriptions) }

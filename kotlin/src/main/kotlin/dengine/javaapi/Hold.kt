@@ -9,6 +9,7 @@ import dengine.Leadership
 import dengine.Lock
 import dengine.LossReason
 import dengine.error
+import dengine.internal.Callbacks
 import dengine.internal.generated.WorkEndValue
 import dengine.wait
 import dengine.waitUninterruptibly
@@ -25,7 +26,8 @@ import java.util.concurrent.atomic.AtomicBoolean
  * may use and release it. An interrupt does not affect a release.
  */
 public sealed class Hold(@get:JvmSynthetic internal val held: Held) {
-    private val loss: CompletableFuture<Void?> by lazy { held.ended.asCompletableFuture().thenApply<Void?> { null } }
+    @get:JvmSynthetic
+    internal val loss: CompletableFuture<Void?> by lazy { held.ended.asCompletableFuture().thenApply<Void?> { null } }
 
     /** Whether the [state] is `HELD`. */
     public open val isHeld: Boolean get() = held.isHeld
@@ -37,7 +39,9 @@ public sealed class Hold(@get:JvmSynthetic internal val held: Held) {
     public val lossReason: Optional<LossReason> get() = Optional.ofNullable(held.lossReason)
 
     /** Completes once this is lost or released. Each future takes memory until then, so a loop should check [isHeld] instead. */
-    public open fun lost(): CompletableFuture<Void?> = if (held.isHeld) loss.copy() else CompletableFuture.completedFuture(null)
+    public open fun lost(): CompletableFuture<Void?> =
+        // A callback that blocks must not hold up the others, or the interrupt of the work.
+        if (held.isHeld) loss.thenApplyAsync({ it }, Callbacks.holds::execute) else CompletableFuture.completedFuture(null)
 
     /**
      * Releases this, and returns once other clients can acquire it. The [timeout] is 5 seconds by default. It fails with
@@ -84,13 +88,16 @@ public class HeldLock internal constructor(private val lock: Lock) : CloseableHo
 public class HeldLeadership internal constructor(private val leadership: Leadership, private val work: WorkThread? = null) :
     CloseableHold(leadership) {
     /** One for all sleeps, because each future takes memory until the leadership ends. */
-    private val ended: CompletableFuture<Void?> by lazy(::lost)
+    private val ended: CompletableFuture<Void?> by lazy { loss.copy().endingWithWork() }
 
     /** Whether this process leads. In [DEngineClient.lead], it is also false once the work was told to stop. */
     override val isHeld: Boolean get() = super.isHeld && work?.stopped?.isDone != true
 
     /** Completes once [isHeld] is false. Each future takes memory until then, so a loop should use [sleep] instead. */
-    override fun lost(): CompletableFuture<Void?> = super.lost().also { lost -> work?.stopped?.thenRun { lost.complete(null) } }
+    override fun lost(): CompletableFuture<Void?> = super.lost().endingWithWork()
+
+    private fun CompletableFuture<Void?>.endingWithWork(): CompletableFuture<Void?> =
+        apply { work?.stopped?.thenRun { complete(null) } }
 
     /**
      * Sleeps for [duration] between rounds of work, and returns true. It returns false as soon as [isHeld] is false.
@@ -100,7 +107,7 @@ public class HeldLeadership internal constructor(private val leadership: Leaders
      */
     public fun sleep(duration: Duration): Boolean {
         try {
-            ended.get(TimeUnit.NANOSECONDS.convert(duration), TimeUnit.NANOSECONDS)
+            if (isHeld) ended.get(TimeUnit.NANOSECONDS.convert(duration), TimeUnit.NANOSECONDS)
         } catch (_: TimeoutException) {
             // The whole time has passed.
         } catch (_: InterruptedException) {

@@ -1,8 +1,8 @@
 package dengine.javaapi
 
+import dengine.internal.Callbacks
 import kotlinx.coroutines.CoroutineScope
 import kotlinx.coroutines.CoroutineStart
-import kotlinx.coroutines.Dispatchers
 import kotlinx.coroutines.launch
 import java.time.Duration
 import java.util.concurrent.CompletableFuture
@@ -26,7 +26,7 @@ internal fun List<String>.encoded(): Array<ByteArray> = map(String::encodeToByte
 internal fun <T> future(discard: (T) -> Unit = {}, work: suspend () -> T): CompletableFuture<T> {
     val future = CompletableFuture<T>()
     // The request is encoded on the caller's thread, which has the current span and may reuse its arrays afterwards.
-    val job = CoroutineScope(Dispatchers.IO).launch(start = CoroutineStart.UNDISPATCHED) {
+    val job = CoroutineScope(Callbacks.responses).launch(start = CoroutineStart.UNDISPATCHED) {
         runCatching { work() }.onSuccess { if (!future.complete(it)) discard(it) }.onFailure(future::completeExceptionally)
     }
     future.whenComplete { _, _ -> job.cancel() }

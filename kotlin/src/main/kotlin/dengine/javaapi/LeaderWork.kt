@@ -1,6 +1,7 @@
 package dengine.javaapi
 
 import dengine.Leadership
+import dengine.internal.ownDispatcher
 import kotlinx.coroutines.CancellationException
 import kotlinx.coroutines.CompletableDeferred
 import kotlinx.coroutines.NonCancellable
@@ -34,6 +35,8 @@ internal class WorkThread(val leadership: Leadership, private val work: LeaderWo
     suspend fun runToEnd() {
         start()
         try {
+            // The caller may be a virtual thread that gets no carrier, and a loss must stop the work all the same.
+            withContext(ownDispatcher()) { runCatching { ended.join() }.onFailure { tellToStop(interrupts = true) } }
             ended.await().getOrThrow()
         } catch (cancelled: CancellationException) {
             tellToStop(interrupts = true)

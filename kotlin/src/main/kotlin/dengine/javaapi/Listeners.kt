@@ -11,7 +11,8 @@ import java.util.Optional
 
 /**
  * What all listeners have in common. The methods of a listener are called one at a time and in order, on daemon threads of the
- * client. They may block and use the client: a slow listener delays only its own events.
+ * client. They may block, use the client and wait for each other. Up to 64 calls run at once in a process. Further ones wait,
+ * and get one more thread for each 100 ms in which no call could begin. Candidates have 64 threads of their own.
  *
  * If a method throws, the client logs that and goes on with the next event. A listener that must not skip an event catches the
  * exception, and closes its [Subscription].

@@ -3,12 +3,14 @@ package dengine.javaapi
 import dengine.Client
 import dengine.ElectionObserver
 import dengine.Watch
+import dengine.internal.Callbacks
 import dengine.internal.Log
-import dengine.internal.ownDispatcher
+import dengine.waitUninterruptibly
 import kotlinx.coroutines.CancellationException
 import kotlinx.coroutines.CoroutineScope
 import kotlinx.coroutines.Job
 import kotlinx.coroutines.asContextElement
+import kotlinx.coroutines.future.await
 import kotlinx.coroutines.job
 import kotlinx.coroutines.joinAll
 import kotlinx.coroutines.launch
@@ -18,7 +20,7 @@ import java.time.Duration
 import java.util.Optional
 import java.util.concurrent.CompletableFuture
 import java.util.concurrent.ConcurrentHashMap
-import java.util.concurrent.TimeUnit.NANOSECONDS
+import kotlin.time.toKotlinDuration
 import kotlin.time.Duration as KotlinDuration
 
 /** Calls a [Listener] until it is closed, its client is closed, or an error ends it. */
@@ -35,7 +37,9 @@ public interface Subscription : AutoCloseable {
      */
     public fun shutdown(timeout: Duration): Boolean {
         close()
-        return ended().thenApply { true }.completeOnTimeout(false, NANOSECONDS.convert(timeout), NANOSECONDS).join()
+        // The timer of `completeOnTimeout` is one thread, which any callback in the process can block.
+        waitUninterruptibly { withTimeoutOrNull(timeout.toKotlinDuration()) { ended().await() } }
+        return ended().isDone
     }
 }
 
@@ -64,8 +68,13 @@ internal class Subscriptions(private val log: Log) {
 
     /** Runs [deliver], which calls [listener], in the background, and closes [source] afterwards. */
     @JvmSynthetic
-    fun start(listener: Listener, source: AutoCloseable? = null, deliver: suspend () -> Unit): Subscription {
-        val job = CoroutineScope(ownDispatcher()).launch {
+    fun start(
+        listener: Listener,
+        source: AutoCloseable? = null,
+        threads: Callbacks = Callbacks.events,
+        deliver: suspend () -> Unit,
+    ): Subscription {
+        val job = CoroutineScope(threads).launch {
             withContext(current.asContextElement(coroutineContext.job)) {
                 try {
                     deliver()

@@ -26,7 +26,8 @@ private const val WITH_US = "\"$0\" \"$@\" </dev/null & read _; kill -9 $!; wait
  * A local cluster on free ports, for tests. It is ready once this returns, and [close] removes it with its data.
  *
  * It needs the `d-engine` binary, and looks for it at `D_ENGINE_PROGRAM`, in the jar `d-engine-server` on the class path, and
- * on the `PATH`, in this order. [DEngineExtension] runs a cluster for JUnit.
+ * on the `PATH`, in this order. Its nodes and clients ignore all other `D_ENGINE_*` variables. [DEngineExtension] runs a cluster
+ * for JUnit.
  */
 public class DEngineCluster @JvmOverloads constructor(nodes: Int = 1) : AutoCloseable {
     private val directory: Path = Files.createTempDirectory("d-engine-testing-")
@@ -78,6 +79,7 @@ public class DEngineCluster @JvmOverloads constructor(nodes: Int = 1) : AutoClos
             "--data-dir", "${directory.resolve("${node + 1}")}",
         )
         processes[node] = ProcessBuilder(command)
+            .apply { environment().keys.removeIf { it.startsWith("D_ENGINE_") } }
             .redirectErrorStream(true)
             .redirectOutput(ProcessBuilder.Redirect.appendTo(file(node).toFile()))
             .start()
@@ -108,6 +110,7 @@ public class DEngineCluster @JvmOverloads constructor(nodes: Int = 1) : AutoClos
     private fun options() = ClientOptions().also {
         it.endpoints = endpoints
         it.callTimeout = PATIENCE
+        it.ignoresEnvironment = true
     }
 
     private fun file(node: Int): Path = directory.resolve("${node + 1}.log")

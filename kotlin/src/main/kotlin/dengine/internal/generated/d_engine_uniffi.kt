@@ -2410,6 +2410,11 @@ internal data class NativeOptions (
      * Whether the client continues on a cluster that was restored in place of its own.
      */
     val `followRestore`: kotlin.Boolean = false
+    ,
+    /**
+     * Whether no option is taken from the environment, which describes the application's cluster and not that of a test.
+     */
+    val `ignoreEnvironment`: kotlin.Boolean = false
 
 ){
 
@@ -2442,6 +2447,7 @@ internal object FfiConverterTypeNativeOptions: FfiConverterRustBuffer<NativeOpti
             FfiConverterUInt.read(buf),
             FfiConverterUInt.read(buf),
             FfiConverterBoolean.read(buf),
+            FfiConverterBoolean.read(buf),
         )
     }
 
@@ -2461,7 +2467,8 @@ internal object FfiConverterTypeNativeOptions: FfiConverterRustBuffer<NativeOpti
             FfiConverterBoolean.allocationSize(value.`monotonicReads`) +
             FfiConverterUInt.allocationSize(value.`callsInFlightMax`) +
             FfiConverterUInt.allocationSize(value.`bytesInFlightMax`) +
-            FfiConverterBoolean.allocationSize(value.`followRestore`)
+            FfiConverterBoolean.allocationSize(value.`followRestore`) +
+            FfiConverterBoolean.allocationSize(value.`ignoreEnvironment`)
     )
 
     override fun write(value: NativeOptions, buf: ByteBuffer) {
@@ -2481,6 +2488,7 @@ internal object FfiConverterTypeNativeOptions: FfiConverterRustBuffer<NativeOpti
             FfiConverterUInt.write(value.`callsInFlightMax`, buf)
             FfiConverterUInt.write(value.`bytesInFlightMax`, buf)
             FfiConverterBoolean.write(value.`followRestore`, buf)
+            FfiConverterBoolean.write(value.`ignoreEnvironment`, buf)
     }
 }
 

@@ -1,0 +1,139 @@
+package dengine
+
+import com.sun.jna.Native
+import dengine.javaapi.DEngineClient
+import dengine.testing.DEngineCluster
+import dengine.testing.DEngineExtension
+import java.io.File
+import java.time.Duration
+import java.util.concurrent.CompletableFuture
+import java.util.concurrent.CountDownLatch
+import java.util.concurrent.ExecutorService
+import java.util.concurrent.Executors
+import java.util.concurrent.TimeUnit
+import org.junit.jupiter.api.Assertions.assertEquals
+import org.junit.jupiter.api.Assertions.assertTrue
+import org.junit.jupiter.api.Assumptions.assumeTrue
+import org.junit.jupiter.api.Test
+import org.junit.jupiter.api.extension.ExtendWith
+import org.junit.jupiter.api.io.TempDir
+
+private const val CARRIERS = 4
+
+/** The client works with the JDK, the libraries and the variables that an application brings. Each test starts a JVM. */
+@ExtendWith(DEngineExtension::class)
+class SurroundingsTest {
+    @TempDir
+    lateinit var directory: File
+
+    private fun succeeds(command: List<String>, variables: Map<String, String> = emptyMap()) {
+        val output = directory.resolve("output")
+        val builder = ProcessBuilder(command).redirectErrorStream(true).redirectOutput(output)
+        val process = builder.apply { environment() += variables }.start()
+        try {
+            assertTrue(process.waitFor(3, TimeUnit.MINUTES)) { "it hangs: ${output.readText()}" }
+            assertEquals(0, process.exitValue(), output.readText())
+        } finally {
+            process.destroyForcibly()
+        }
+    }
+
+    /** Later JDKs no longer pin a virtual thread inside `synchronized`. `cargo xtask test kotlin` sets the variable. */
+    @Test
+    fun `pinned virtual threads hold up no request and no loss on JDK 21`(cluster: DEngineCluster) {
+        val java = System.getenv("JAVA_21")
+        if (java == null) println("virtual threads: not run: JAVA_21 is not set, as JDK 21 is installed only with micromamba")
+        assumeTrue(java != null)
+        val carriers = "-Djdk.virtualThreadScheduler.parallelism=$CARRIERS"
+        succeeds(listOf(java) + javaCommand(carriers, OnVirtualThreads::class.java.name, cluster.endpoints.single()).drop(1))
+    }
+
+    /** Maven copies that jar beside the classes. */
+    @Test
+    fun `large values work with JNA 5_8, which Quarkus selects`(cluster: DEngineCluster) {
+        val classes = File(javaClass.protectionDomain.codeSource.location.toURI())
+        val classPath = "${classes.resolveSibling("oldest/jna.jar")}${File.pathSeparator}$TEST_CLASS_PATH"
+        succeeds(javaCommand(WithOldJna::class.java.name, cluster.endpoints.single(), classPath = classPath))
+    }
+
+    @Test
+    fun `a test cluster ignores the variables of the application`() {
+        val files = listOf("TLS_CA", "TLS_CERT", "TLS_KEY", "PASSWORD_FILE", "CONFIG", "_TLS__CERT_FILE", "_TLS__KEY_FILE")
+        val others = mapOf("USER" to "app", "ENDPOINTS" to "no port", "ONLY_ENDPOINTS" to "perhaps")
+        val variables = files.associateWith { "${directory.resolve("missing")}" } + others
+        succeeds(javaCommand(WithTestCluster::class.java.name), variables.mapKeys { "D_ENGINE_${it.key}" })
+    }
+}
+
+private fun patientClient(endpoint: String): DEngineClient =
+    DEngineClient.builder().endpoints(endpoint).callTimeout(Duration.ofMinutes(1)).build()
+
+internal object OnVirtualThreads {
+    /** By reflection, because the tests are compiled for Java 17. */
+    private val threads = Executors::class.java.getMethod("newVirtualThreadPerTaskExecutor").invoke(null) as ExecutorService
+
+    @JvmStatic
+    fun main(arguments: Array<String>): Unit = patientClient(arguments.single()).use { client ->
+        check(Runtime.version().feature() == 21) { "this is JDK ${Runtime.version()}" }
+        readWhileSomeArePinned(client)
+        loseWhileAllArePinned(client)
+    }
+
+    private fun readWhileSomeArePinned(client: DEngineClient) {
+        val cache = client.cache(Keys.key("key"))
+        fun read() {
+            cache.get("key")
+            client.get("key")
+        }
+        val readers = List(200) { reader ->
+            threads.submit { repeat(50) { if ((reader + it) % 10 == 0) synchronized(Any(), ::read) else read() } }
+        }
+        readers.forEach { it.get() }
+    }
+
+    private fun loseWhileAllArePinned(client: DEngineClient) {
+        val lease = CompletableFuture<Long>()
+        val (pinned, stopped) = CountDownLatch(CARRIERS) to CountDownLatch(1)
+        threads.submit {
+            client.lead("pinned", "") { leadership ->
+                lease.complete(leadership.lease)
+                runCatching { Thread.sleep(Long.MAX_VALUE) }
+                stopped.countDown()
+            }
+        }
+        lease.join()
+        repeat(CARRIERS) {
+            threads.submit {
+                synchronized(Any()) {
+                    pinned.countDown()
+                    stopped.await()
+                }
+            }
+        }
+        pinned.await()
+        client.revokeLease(lease.join())
+        stopped.await()
+    }
+}
+
+internal object WithOldJna {
+    @JvmStatic
+    fun main(arguments: Array<String>): Unit = patientClient(arguments.single()).use { client ->
+        // `Native.VERSION` is a constant, which the compiler would inline.
+        check(Native::class.java.`package`.implementationVersion.startsWith("5.8.")) { "another JNA was loaded" }
+        client.withLock("kept") {
+            // Together, they exceed every buffer that the client keeps.
+            val value = "x".repeat(600_000)
+            repeat(2) { client.put("large/$it", value) }
+            check(client.get("large/0").value?.text == value)
+            check(client.cache(Keys.prefix("large/")).range().map { it.value.text } == listOf(value, value))
+        }
+    }
+}
+
+internal object WithTestCluster {
+    @JvmStatic
+    fun main(arguments: Array<String>) {
+        DEngineCluster().use { it.javaClient().put("key", "value") }
+    }
+}
