@@ -6,6 +6,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"d-engine.example/d-engine.git/go/internal/isolated"
 )
 
 // Client is a client for a d-engine cluster. It is safe for concurrent use. All requests share its connections and
@@ -22,11 +24,27 @@ type Client struct {
 // New creates a client without waiting for a connection; the first request waits. It fails if the configuration is
 // invalid. To fail early if the cluster cannot be reached, use [Connect].
 func New(config Config) (*Client, error) {
+	return newClient(config, readEnvironment)
+}
+
+func init() {
+	isolated.New = func(config Config) (*Client, error) { return newClient(config, ignoreEnvironment) }
+}
+
+// Whether the environment variables supply what a Config leaves unset.
+type environmentUse bool
+
+const (
+	readEnvironment   environmentUse = true
+	ignoreEnvironment environmentUse = false
+)
+
+func newClient(config Config, environment environmentUse) (*Client, error) {
 	// Such as from an unset variable. Once the endpoints are joined, it would count as none given.
 	if slices.ContainsFunc(config.Endpoints, func(one string) bool { return strings.TrimSpace(one) == "" }) {
 		return nil, notSent(ErrInvalidArgument, "an endpoint is empty: write host:port, or name no endpoint at all to use D_ENGINE_ENDPOINTS")
 	}
-	library, err := openLibrary(config)
+	library, err := openLibrary(config, environment)
 	if err != nil {
 		return nil, err
 	}

@@ -105,7 +105,7 @@ type library struct {
 	queue  *C.d_engine_queue
 }
 
-func openLibrary(config Config) (library, error) {
+func openLibrary(config Config, environment environmentUse) (library, error) {
 	var texts []*C.char
 	defer func() {
 		for _, text := range texts {
@@ -140,7 +140,12 @@ func openLibrary(config Config) (library, error) {
 	}
 	var opened library
 	var answer *C.d_engine_answer
-	code := C.d_engine_client_new(&options, &opened.client, &answer)
+	var code C.int32_t
+	if environment == readEnvironment {
+		code = C.d_engine_client_new(&options, &opened.client, &answer)
+	} else {
+		code = C.d_engine_client_new_isolated(&options, &opened.client, &answer)
+	}
 	defer C.d_engine_answer_free(answer)
 	if code != C.D_ENGINE_OK {
 		return library{}, notSent(Code(code), "%s", C.GoString(C.d_engine_answer_message(answer)))

@@ -12,8 +12,8 @@ import (
 // Carries the calls of a client into the library, and their answers back.
 //
 // Each caller appends its operation to the buffer. One of them submits the buffer to the library, with all that others
-// have appended meanwhile. One goroutine drains the answers, many at a time. In between it waits in the runtime's
-// poller, as for a socket, and blocks no thread.
+// have appended meanwhile, and leaves any further batch to a goroutine. One goroutine drains the answers, many at a
+// time. In between it waits in the runtime's poller, as for a socket, and blocks no thread.
 //
 // An application that makes one call at a time takes a shorter path: see sequence.
 type queue struct {
@@ -182,22 +182,32 @@ func (q *queue) send() {
 	q.mu.Unlock()
 	// Other goroutines that are ready to run may add their calls to the batch.
 	runtime.Gosched()
-	q.mu.Lock()
-	for len(q.buffer) > 0 {
-		operations := q.buffer
-		q.buffer = q.spare[:0]
-		q.mu.Unlock()
-		if code := q.submit(operations); code != 0 {
-			q.refused(operations, code)
-		}
-		q.mu.Lock()
-		if cap(operations) > bufferKept {
-			operations = nil
-		}
-		q.spare = operations
+	if q.sendBatch() {
+		// Under load the buffer may never be empty, and the caller has its own response and context to look after.
+		go func() {
+			for q.sendBatch() {
+			}
+		}()
 	}
-	q.sending = false
+}
+
+// Submits the buffer once, and returns whether it has filled again. If not, the next caller sends.
+func (q *queue) sendBatch() bool {
+	q.mu.Lock()
+	operations := q.buffer
+	q.buffer = q.spare[:0]
 	q.mu.Unlock()
+	if code := q.submit(operations); code != 0 {
+		q.refused(operations, code)
+	}
+	if cap(operations) > bufferKept {
+		operations = nil
+	}
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	q.spare = operations
+	q.sending = len(q.buffer) > 0
+	return q.sending
 }
 
 // Submits the buffer, which holds only the caller's operation, and waits briefly inside the library for the response.

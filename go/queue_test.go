@@ -1,6 +1,9 @@
 package dengine
 
-import "testing"
+import (
+	"runtime"
+	"testing"
+)
 
 // The goroutine that drains the queue then ends all calls. Otherwise some would wait forever.
 func TestAnswersThatCannotBeReadAreNoticed(t *testing.T) {
@@ -17,4 +20,30 @@ func TestAnswersThatCannotBeReadAreNoticed(t *testing.T) {
 			t.Errorf("after %d damaged bytes: %v", len(damage), err)
 		}
 	}
+}
+
+func TestACallerSubmitsNoBatchAfterItsOwn(t *testing.T) {
+	// Without a library, each call is rejected. That holds up its sender until the test takes the response.
+	own, later := &call{done: make(chan struct{})}, &call{done: make(chan struct{})}
+	q := &queue{freed: true, calls: map[uint64]*call{1: own, 2: later}}
+	enqueue := func(id uint64) {
+		q.mu.Lock()
+		encoded, begun := beginMessage(q.buffer, operationsOperations)
+		q.buffer = endMessage(appendNumber(encoded, operationId, id), begun)
+		q.send()
+	}
+	returned := make(chan struct{})
+	go func() {
+		enqueue(1)
+		close(returned)
+	}()
+	for isWaiting := true; isWaiting; runtime.Gosched() {
+		q.mu.Lock()
+		_, isWaiting = q.calls[1]
+		q.mu.Unlock()
+	}
+	enqueue(2)
+	<-own.done
+	<-returned
+	<-later.done
 }

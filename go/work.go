@@ -90,7 +90,7 @@ func (h *held) runBlock(ctx context.Context, candidate handle, work func(context
 // Waits for the verdict. Once ctx has ended, the release gets the call timeout, and then continues in the background.
 func (h *held) endBlock(ctx context.Context, request endBlockRequest) (decided verdict) {
 	defer h.ask()
-	waiting, stop := context.WithCancel(context.Background())
+	waiting, stop := context.WithCancel(context.WithoutCancel(ctx))
 	defer stop()
 	defer context.AfterFunc(ctx, func() {
 		select {

@@ -3,6 +3,7 @@ package dengine_test
 import (
 	"context"
 	"errors"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -46,5 +47,24 @@ func TestARunWithTakeoverStopsWaitingForAnOutageAfterItsContextHasEnded(t *testi
 		}
 	case <-time.After(30 * time.Second):
 		t.Fatal("Do is still waiting")
+	}
+}
+
+func TestTheWorkAndTheReleaseOfABlockGetTheValuesOfItsContext(t *testing.T) {
+	type key struct{}
+	var requests atomic.Int32
+	lock := acquire(t, open(t, dengine.Config{Span: func(ctx context.Context) dengine.Span {
+		if ctx.Value(key{}) != nil {
+			requests.Add(1)
+		}
+		return dengine.Span{}
+	}}))
+	var inside any
+	succeeds(t, lock.Do(context.WithValue(t.Context(), key{}, "caller"), func(ctx context.Context) error {
+		inside = ctx.Value(key{})
+		return nil
+	}))
+	if inside != "caller" || requests.Load() != 1 {
+		t.Errorf("the work has got %v, and %d requests have got the value", inside, requests.Load())
 	}
 }

@@ -8,7 +8,8 @@
 //		}
 //	}
 //
-// It needs the d-engine binary, at the path in D_ENGINE_PROGRAM or on the PATH.
+// It needs the d-engine binary, at the path in D_ENGINE_PROGRAM or on the PATH. The servers and their clients ignore
+// all other D_ENGINE_* variables, which describe another cluster.
 package denginetest
 
 import (
@@ -22,6 +23,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"runtime"
+	"slices"
 	"strings"
 	"sync"
 	"syscall"
@@ -29,10 +31,14 @@ import (
 	"time"
 
 	dengine "d-engine.example/d-engine.git/go"
+	"d-engine.example/d-engine.git/go/internal/isolated"
 )
 
 // Time that a cluster may take until it serves; generous, for busy machines.
 const patience = time.Minute
+
+// Like dengine.New, but the client ignores the environment variables.
+var newClient = isolated.New.(func(dengine.Config) (*dengine.Client, error))
 
 // Cluster is a cluster that runs for the duration of a test.
 type Cluster struct {
@@ -68,7 +74,7 @@ func StartNodes(t testing.TB, nodes int) *Cluster {
 }
 
 // Main runs the tests and examples of a package with a single-node cluster. Clients without a configuration use it,
-// through D_ENGINE_ENDPOINTS. For a TestMain:
+// through D_ENGINE_ENDPOINTS. It unsets the other D_ENGINE_* variables, except D_ENGINE_PROGRAM. For a TestMain:
 //
 //	func TestMain(m *testing.M) { os.Exit(denginetest.Main(m)) }
 func Main(m *testing.M) int {
@@ -78,14 +84,23 @@ func Main(m *testing.M) int {
 		return 1
 	}
 	defer cluster.remove()
+	for _, variable := range os.Environ() {
+		if name, _, _ := strings.Cut(variable, "="); isOurs(name) && name != "D_ENGINE_PROGRAM" {
+			os.Unsetenv(name)
+		}
+	}
 	os.Setenv("D_ENGINE_ENDPOINTS", strings.Join(cluster.Endpoints, ","))
 	return m.Run()
+}
+
+func isOurs(variable string) bool {
+	return strings.HasPrefix(variable, "D_ENGINE_")
 }
 
 // Client creates a client for the cluster, which is closed when the test ends.
 func (c *Cluster) Client(t testing.TB) *dengine.Client {
 	t.Helper()
-	client, err := dengine.New(dengine.Config{Endpoints: c.Endpoints})
+	client, err := newClient(dengine.Config{Endpoints: c.Endpoints})
 	if err != nil {
 		t.Fatalf("denginetest: %v", err)
 	}
@@ -172,7 +187,7 @@ func freeAddress() (string, error) {
 
 // Waits until a linearizable read succeeds.
 func (c *Cluster) serves() error {
-	client, err := dengine.New(dengine.Config{Endpoints: c.Endpoints, CallTimeout: patience})
+	client, err := newClient(dengine.Config{Endpoints: c.Endpoints, CallTimeout: patience})
 	if err != nil {
 		return err
 	}
@@ -190,6 +205,7 @@ func (c *Cluster) remove() {
 
 func (n *node) start() error {
 	n.process = exec.Command(n.arguments[0], n.arguments[1:]...)
+	n.process.Env = slices.DeleteFunc(os.Environ(), isOurs)
 	n.process.Stdout, n.process.Stderr = &n.log, &n.log
 	n.process.SysProcAttr = endsWithTest()
 	return n.process.Start()

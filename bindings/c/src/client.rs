@@ -1,12 +1,13 @@
 //! Clients.
 
+use std::convert::identity;
 use std::ffi::{c_char, c_void};
 use std::ops::Deref;
 use std::ptr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ::d_engine_client::CancellationToken;
+use ::d_engine_client::{CancellationToken, ClientBuilder};
 use d_engine_bridge::messages::Reply;
 use d_engine_bridge::{ClientCore, Core as _, ForkGuard, Options, Request, Submission};
 use d_engine_proto::v1::answer;
@@ -134,7 +135,7 @@ pub unsafe extern "C" fn d_engine_client_new(
     answer: *mut *mut d_engine_answer,
 ) -> i32 {
     // SAFETY: the options have the size that they say, their texts end with zeroes, and results have room.
-    unsafe { ffi_call(answer, || create(options, client, |_| Ok(()))) }
+    unsafe { ffi_call(answer, || create(options, client, identity, |_| Ok(()))) }
 }
 
 /// Like d_engine_client_new, but also waits up to the call timeout for a member to respond, so that a wrong address or
@@ -148,16 +149,17 @@ pub unsafe extern "C" fn d_engine_client_connect(
 ) -> i32 {
     let check = |core: &ClientCore| Ok(core.io_thread().run(core.client().check_connection())??);
     // SAFETY: as for `d_engine_client_new`.
-    unsafe { ffi_call(answer, || create(options, client, check)) }
+    unsafe { ffi_call(answer, || create(options, client, identity, check)) }
 }
 
-/// Creates a client, and hands it out if it passes `check`.
+/// Creates a client with the further options of `more`, and hands it out if it passes `check`.
 ///
 /// # Safety
 /// As for `d_engine_client_new`.
-unsafe fn create(
+pub(crate) unsafe fn create(
     options: *const d_engine_client_options,
     client: *mut *mut d_engine_client,
+    more: fn(ClientBuilder) -> ClientBuilder,
     check: impl FnOnce(&ClientCore) -> Result<(), Box<d_engine_answer>>,
 ) -> Result<Box<d_engine_answer>, Box<d_engine_answer>> {
     // SAFETY: as the caller promises.
@@ -165,7 +167,7 @@ unsafe fn create(
         let client = out_pointer(client)?;
         let given = self::options(options)?;
         let logger = Logger::new(given.log, given.log_context, given.quiet);
-        let core = read(given)?.open_with(|builder| builder.observer(logger.clone()))?;
+        let core = read(given)?.open_with(|builder| more(builder).observer(logger.clone()))?;
         let owner = Owner { core: Arc::new(core), logger };
         check(&owner)?;
         *client = Box::into_raw(Box::new(d_engine_client(ForkGuard::new(Arc::new(owner)))));

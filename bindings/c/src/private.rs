@@ -1,17 +1,18 @@
 //! What only the Go client and the conformance drivers call: access to resources that were opened through a queue. It
 //! has a header of its own, `include/d_engine_private.h`, and may change in any release.
 
+use std::collections::BTreeMap;
 use std::ptr;
 use std::sync::Arc;
 
-use ::d_engine_client::Revision;
+use ::d_engine_client::{ClientBuilder, Revision};
 use d_engine_bridge::ForkGuard;
 use d_engine_bridge::messages::{EndBlock, Opened};
 
 use crate::answer::d_engine_answer;
 use crate::bytes::d_engine_bytes;
 use crate::cache::d_engine_cache;
-use crate::client::{Owner, d_engine_client};
+use crate::client::{Owner, create, d_engine_client, d_engine_client_options};
 use crate::ffi::{deref, ffi_call};
 use crate::locks::d_engine_lock;
 use crate::registrations;
@@ -28,6 +29,18 @@ unsafe fn owner<'a>(client: *const d_engine_client) -> Option<&'a Arc<Owner>> {
 
 fn resource(owner: &Arc<Owner>, handle: u64) -> ForkGuard<Resource> {
     ForkGuard::new(Resource::new(owner, Opened { handle, ..Opened::default() }))
+}
+
+/// The same as d_engine_client_new, but it ignores the environment variables. For the clients of a test server.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn d_engine_client_new_isolated(
+    options: *const d_engine_client_options,
+    client: *mut *mut d_engine_client,
+    answer: *mut *mut d_engine_answer,
+) -> i32 {
+    let isolate = |builder: ClientBuilder| builder.environment_from(BTreeMap::new());
+    // SAFETY: as for `d_engine_client_new`.
+    unsafe { ffi_call(answer, || create(options, client, isolate, |_| Ok(()))) }
 }
 
 /// Whether a lease, a lock or a leadership is still held.
