@@ -1,6 +1,7 @@
 """Passes the library's log records to `logging`, in a daemon thread that ends with its client."""
 
 import atexit
+import inspect
 import logging
 import select
 import signal
@@ -30,18 +31,25 @@ def named_logger(name: str) -> logging.Logger:
 logger = named_logger("d_engine")
 
 
+def _signals_to_block() -> set[signal.Signals]:
+    """The signals that a new thread must leave to the application's threads, whose waits they have to end."""
+    # Windows has no signal masks. Under gevent the new thread is a greenlet, which shares its mask with all others.
+    if not hasattr(signal, "pthread_sigmask") or not inspect.isbuiltin(threading.get_ident):
+        return set()
+    return signal.valid_signals() - signal.pthread_sigmask(signal.SIG_BLOCK, ())
+
+
 @contextmanager
-def _signals_blocked() -> Generator[None, None, None]:
-    # Windows has no signal masks.
-    if not hasattr(signal, "pthread_sigmask"):
+def _masking(signals: set[signal.Signals], *, blocked: bool) -> Generator[None, None, None]:
+    """Blocks or unblocks signals in this thread, and does the opposite at the end."""
+    if not signals:
         yield
         return
-    before = signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
     try:
+        signal.pthread_sigmask(signal.SIG_BLOCK if blocked else signal.SIG_UNBLOCK, signals)
         yield
     finally:
-        # Not `SIG_SETMASK`: greenlets share one mask, and may leave this block in any order.
-        signal.pthread_sigmask(signal.SIG_UNBLOCK, signal.valid_signals() - before)
+        signal.pthread_sigmask(signal.SIG_UNBLOCK if blocked else signal.SIG_BLOCK, signals)
 
 
 def _wait_until_readable(descriptor: int) -> None:
@@ -55,31 +63,51 @@ def _wait_until_readable(descriptor: int) -> None:
 
 
 class _Forwarder(threading.Thread):
-    def __init__(self, log: _native.Log) -> None:
+    def __init__(self, log: _native.Log, blocked_signals: set[signal.Signals]) -> None:
         super().__init__(name="d-engine-log", daemon=True)
         self.log = log
-        self.is_logging = threading.Lock()
+        self._blocked_signals = blocked_signals
+        self._is_logging = threading.Lock()
+        self._is_stopped = False
 
     def run(self) -> None:
         # A greenlet, unlike a thread, goes on in a forked child.
         with suppress(UsedAfterFork):
             while True:
                 has_ended = self.log.has_ended()
-                with self.is_logging:
-                    self.flush()
+                with self._is_logging:
+                    self._flush(self._blocked_signals)
                 if has_ended:
                     break
                 _wait_until_readable(self.log.fileno())
-        # gevent changes the ID of a thread that is older than its patch. `threading` would fail to unlist the thread.
-        if threading.get_ident() != self.ident:
+        # gevent changes the ID of a thread that is older than its patch, and a fork unlists a greenlet that goes on.
+        # `threading` would fail to unlist the thread.
+        if threading.get_ident() != self.ident or self not in threading.enumerate():
             active = vars(threading)["_active"]
             active[threading.get_ident()] = active.pop(self.ident, self)
 
-    def flush(self) -> None:
+    def stop(self) -> None:
+        """Logs the pending records, and keeps the thread from ever logging again."""
+        if self._is_logging.acquire(timeout=1):
+            self._is_stopped = True
+            self._flush(set())
+
+    def finish(self) -> None:
+        """Returns once the last records of a closed client are logged."""
+        if self._is_stopped:
+            self._flush(set())
+        else:
+            self.join(_LAST_RECORDS_SECONDS)
+
+    def _flush(self, blocked_signals: set[signal.Signals]) -> None:
         for is_warning, text in self.log.take():
+            level = logging.WARNING if is_warning else logging.INFO
             # A failing filter or handler must not end all logging.
             with suppress(Exception):
-                logger.log(logging.WARNING if is_warning else logging.INFO, "%s", text)
+                if logger.isEnabledFor(level):
+                    # A process that a handler starts would keep the mask for its whole life.
+                    with _masking(blocked_signals, blocked=False):
+                        logger.log(level, "%s", text)
 
 
 def _forwarders() -> Iterator[tuple[_Forwarder, bool]]:
@@ -93,10 +121,10 @@ def _forwarders() -> Iterator[tuple[_Forwarder, bool]]:
 
 def forward(log: _native.Log) -> None:
     """Logs the records of a new client from now on."""
-    # The thread inherits the mask. A signal that it received would not wake the main thread.
-    # An interpreter that is exiting starts no thread.
-    with _signals_blocked(), suppress(RuntimeError):
-        _Forwarder(log).start()
+    signals = _signals_to_block()
+    # The thread inherits the mask. An interpreter that is exiting starts no thread.
+    with _masking(signals, blocked=True), suppress(RuntimeError):
+        _Forwarder(log, signals).start()
 
 
 def join_closed() -> None:
@@ -105,12 +133,11 @@ def join_closed() -> None:
         # Neither the thread itself nor gevent's hub can wait.
         with suppress(RuntimeError, AssertionError):
             if has_ended:
-                forwarder.join(_LAST_RECORDS_SECONDS)
+                forwarder.finish()
 
 
 @atexit.register
 def stop() -> None:
     """Stops the threads, because Python aborts at exit if a daemon thread is writing to standard error."""
     for forwarder, _ in _forwarders():
-        if forwarder.is_logging.acquire(timeout=1):
-            forwarder.flush()
+        forwarder.stop()

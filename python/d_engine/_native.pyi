@@ -63,6 +63,7 @@ class Client:
         tls: tuple[str, str, str, str],
         login: tuple[str, str],
         more: tuple[str | None, bool, bool, int | None, int | None, bool],
+        reads_environment: bool,
     ) -> Client: ...
     def call(
         self, request: Request[_T], timeout: Duration | None = None, late: Callable[[_T], None] | None = None

@@ -19,6 +19,7 @@ import socket
 import subprocess
 import sysconfig
 import tempfile
+from collections.abc import Mapping
 from contextlib import nullcontext
 from pathlib import Path
 from types import TracebackType
@@ -37,13 +38,28 @@ PATIENCE = 60
 _WITH_US = '"$0" "$@" </dev/null & read _; kill -9 $!; wait'
 
 
+class _Client(d_engine.Client):
+    _reads_environment = False
+
+
+class _AsyncClient(aio.Client):
+    _reads_environment = False
+
+
 class Server:
-    """A local cluster of `nodes` nodes on free ports. It is ready once this returns, and `close` removes it."""
+    """A local cluster of `nodes` nodes on free ports. It is ready once this returns, and `close` removes it.
+
+    Its nodes and its clients ignore the `D_ENGINE_*` variables of the process, which describe another cluster.
+    """
 
     endpoints: list[str]
     """The addresses of its nodes, for `d_engine.Client`."""
 
-    def __init__(self, nodes: int = 1) -> None:
+    environment: dict[str, str]
+    """Further variables for each node that starts from now on, such as `D_ENGINE_LOG` or configuration keys."""
+
+    def __init__(self, nodes: int = 1, *, environment: Mapping[str, str] | None = None) -> None:
+        self.environment = dict(environment or {})
         program = _program()
         self._directory = Path(tempfile.mkdtemp(prefix="d-engine-testing-"))
         self.endpoints = _free_addresses(nodes)
@@ -69,8 +85,12 @@ class Server:
             raise
 
     def client(self, *, call_timeout: d_engine.Duration | None = None) -> d_engine.Client:
-        """A client of the cluster. For asyncio: `d_engine.aio.Client(*server.endpoints)`."""
-        return d_engine.Client(*self.endpoints, call_timeout=call_timeout)
+        """A client of the cluster."""
+        return _Client(*self.endpoints, call_timeout=call_timeout)
+
+    def aio_client(self, *, call_timeout: d_engine.Duration | None = None) -> aio.Client:
+        """An asyncio client of the cluster."""
+        return _AsyncClient(*self.endpoints, call_timeout=call_timeout)
 
     def kill(self, node: int) -> None:
         """Kills a node (numbered from 0) to simulate a crash."""
@@ -82,9 +102,10 @@ class Server:
 
     def restart(self, node: int) -> None:
         """Restarts a killed node with its data."""
+        inherited = {name: value for name, value in os.environ.items() if not name.startswith("D_ENGINE_")}
         with self._log(node).open("ab") as log:
             self._processes[node] = subprocess.Popen(
-                self._commands[node], stdin=subprocess.PIPE, stdout=log, stderr=log
+                self._commands[node], stdin=subprocess.PIPE, stdout=log, stderr=log, env=inherited | self.environment
             )
 
     def log(self, node: int) -> str:

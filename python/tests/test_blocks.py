@@ -329,3 +329,46 @@ def test_release_or_a_loss_outside_a_block_cancels_nothing(prefix: str) -> None:
                 pytest.fail("the lock is lost")
 
     run(prefix, test)
+
+
+def test_loss_after_a_failed_task_group_is_no_cancellation(prefix: str) -> None:
+    async def test(client: aio.Client) -> None:
+        async def work() -> None:
+            async with client.lock("job", ttl=TTL) as guard:
+                with suppress(ExceptionGroup):
+                    async with asyncio.TaskGroup() as tasks:
+                        tasks.create_task(client.get("key", revision=2**40))
+                async with asyncio.TaskGroup() as tasks:
+                    tasks.create_task(client.revoke_lease(guard.lease))
+                    tasks.create_task(asyncio.Event().wait())
+
+        with pytest.raises(d_engine.LeaseNotFound):
+            await asyncio.create_task(work())
+
+    run(prefix, test)
+
+
+@pytest.mark.parametrize("in_group", [False, True])
+def test_loss_during_a_cleanup_keeps_the_cancellation(prefix: str, in_group: bool) -> None:
+    async def test(client: aio.Client) -> None:
+        async def clean_up(guard: aio.LockGuard) -> None:
+            try:
+                holder.cancel()
+                await asyncio.Event().wait()
+            finally:
+                await client.revoke_lease(guard.lease)
+                while holder.cancelling() < 2:
+                    await client.get("key")
+
+        async def work() -> None:
+            async with client.lock("job", ttl=TTL) as guard, asyncio.TaskGroup() as tasks:
+                if in_group:
+                    tasks.create_task(clean_up(guard))
+                else:
+                    await clean_up(guard)
+
+        holder = asyncio.create_task(work())
+        await asyncio.wait([holder])
+        assert holder.cancelled()
+
+    run(prefix, test)

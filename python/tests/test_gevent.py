@@ -110,3 +110,32 @@ def test_exit_in_a_signal_handler_abandons_a_run(client: d_engine.Client, prefix
     """
     under_gevent(prefix, program)
     assert client.once("job", 1).record.status == "abandoned"
+
+
+@pytest.mark.parametrize("patch", ["patch_all()", "patch_all(thread=False)"])
+def test_new_client_blocks_no_signal_for_other_greenlets(prefix: str, patch: str) -> None:
+    program = """
+        import signal
+
+        before, opening = signal.pthread_sigmask(signal.SIG_BLOCK, ()), gevent.spawn(d_engine.Client)
+        while not opening.ready():
+            gevent.sleep(0)
+            assert signal.pthread_sigmask(signal.SIG_BLOCK, ()) == before
+        opening.get().close()
+    """
+    under_gevent(prefix, program, patch)
+
+
+def test_log_greenlet_ends_quietly_in_a_forked_child(prefix: str) -> None:
+    program = """
+        other, (reading, writing) = d_engine.Client(), os.pipe()
+        if child := os.fork():
+            # This wakes the child's copy of the greenlet, and keeps it awake.
+            other.close()
+            os.write(writing, b"closed")
+            assert os.waitpid(child, 0)[1] == 0
+        else:
+            os.read(reading, 1)
+            client.get("key")
+    """
+    under_gevent(prefix, program)

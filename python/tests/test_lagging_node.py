@@ -20,13 +20,13 @@ def leave_only_the_last_node(server: Server) -> None:
         client.count(consistency="eventual")
 
 
-def test_enforced_eventual_read_does_not_lose_a_lock(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_enforced_eventual_read_does_not_lose_a_lock() -> None:
     with Server(3) as server, d_engine.Client(server.endpoints, only_endpoints=True, call_timeout=PATIENCE) as client:
         wait_for_the_last_node(server)
         server.kill(2)
         lock = client.lock("job", ttl=TTL)
-        monkeypatch.setenv("D_ENGINE__RAFT__READ_CONSISTENCY__DEFAULT_POLICY", "EventualConsistency")
-        monkeypatch.setenv("D_ENGINE__RAFT__READ_CONSISTENCY__ALLOW_CLIENT_OVERRIDE", "false")
+        server.environment["D_ENGINE__RAFT__READ_CONSISTENCY__DEFAULT_POLICY"] = "EventualConsistency"
+        server.environment["D_ENGINE__RAFT__READ_CONSISTENCY__ALLOW_CLIENT_OVERRIDE"] = "false"
         leave_only_the_last_node(server)
         with pytest.raises(UNSERVED):
             lock.release(timeout=3)

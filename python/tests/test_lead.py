@@ -138,3 +138,31 @@ def test_cancellation_inside_the_work_is_a_failure(prefix: str, failure: str) ->
         assert await client.election("boss").lead("me", work, ttl=TTL) == "finished"
 
     run(prefix, test)
+
+
+@pytest.mark.parametrize("fails_first", [False, True])
+def test_cancellation_is_raised_although_a_task_group_fails(prefix: str, fails_first: bool) -> None:
+    async def test(client: aio.Client) -> None:
+        async def cancel_and_fail() -> None:
+            try:
+                await asyncio.Event().wait()
+            finally:
+                leader.cancel()
+                await client.get("key", revision=2**40)
+
+        async def trigger() -> None:
+            if fails_first:
+                raise KeyError
+            leader.cancel()
+
+        async def work(_: aio.Leadership) -> None:
+            assert (await client.increment("terms")).value == 1
+            async with asyncio.TaskGroup() as tasks:
+                tasks.create_task(cancel_and_fail())
+                tasks.create_task(trigger())
+
+        leader = asyncio.create_task(client.election("boss").lead("me", work, ttl=TTL))
+        await asyncio.wait([leader])
+        assert leader.cancelled()
+
+    run(prefix, test)

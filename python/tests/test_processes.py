@@ -190,6 +190,50 @@ def test_default_warning_names_its_source_and_key(prefix: str) -> None:
     assert prefix in warning
 
 
+def test_log_handler_has_the_signal_mask_of_the_application() -> None:
+    """A process that the handler starts inherits it."""
+    process = python("""
+        import logging, queue, signal, d_engine
+
+        class Handler(logging.Handler):
+            def emit(self, record):
+                masks.put(signal.pthread_sigmask(signal.SIG_BLOCK, ()))
+
+        masks = queue.Queue()
+        logging.basicConfig(level=logging.INFO, handlers=[Handler()])
+        signal.pthread_sigmask(signal.SIG_SETMASK, [signal.SIGUSR1])
+        with d_engine.Client(call_timeout=60) as client:
+            client.put("mask", "")
+            assert masks.get() == {signal.SIGUSR1}
+    """)
+    ends_well(process)
+
+
+def test_log_thread_leaves_signals_to_the_application() -> None:
+    process = python("""
+        import os, signal, d_engine
+
+        with d_engine.Client():
+            signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])
+            os.kill(os.getpid(), signal.SIGTERM)
+            signal.sigwait([signal.SIGTERM])
+    """)
+    ends_well(process)
+
+
+@pytest.mark.parametrize("close", ["blocking.close()", "asyncio.run(awaiting.close())"])
+def test_close_in_an_exit_handler_does_not_wait_for_the_log_thread(close: str) -> None:
+    process = python(f"""
+        import asyncio, atexit
+        # It runs after the handler of d_engine.
+        atexit.register(lambda: ({close}, print("closed")))
+        import d_engine, d_engine.aio
+        d_engine._log._LAST_RECORDS_SECONDS = 3600
+        blocking, awaiting = d_engine.Client(), d_engine.aio.Client()
+    """)
+    assert ends_well(process) == "closed\n"
+
+
 def test_a_cell_of_a_notebook_can_be_interrupted() -> None:
     """A notebook keeps one loop, and runs each cell in it."""
     process = python("""

@@ -44,6 +44,7 @@ impl Client {
         tls: (String, String, String, String),
         login: (String, String),
         more: ExtraOptions,
+        reads_environment: bool,
     ) -> PyResult<Self> {
         let (consistency, sessions, monotonic_reads, calls_max, bytes_max, follow_restore) = more;
         let consistency = consistency.as_deref().map(requests::consistency).transpose()?;
@@ -72,7 +73,7 @@ impl Client {
             calls_in_flight_max,
             bytes_in_flight_max,
         };
-        let connector = Arc::new(Connector::new(options));
+        let connector = Arc::new(Connector::new(options, reads_environment));
         // Reports invalid options now.
         connector.core(py)?;
         Ok(Self { connector, namespace: None })

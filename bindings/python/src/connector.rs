@@ -1,10 +1,12 @@
 //! Opens a client once in each process that uses it.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use d_engine_bridge::{BridgeError, ClientCore, ForkGuard, OpenError, Options};
+use d_engine_client::ClientBuilder;
 use d_engine_proto::defaults;
 use pyo3::prelude::*;
 
@@ -19,6 +21,8 @@ from_python! {
 /// What a client and its namespaces share.
 pub(crate) struct Connector {
     options: Options,
+    /// False for the clients of a test server.
+    reads_environment: bool,
     /// The list has the client of each ancestor of this process that opened one, and then that of this process.
     cores: Link,
     /// A child inherits it.
@@ -34,8 +38,8 @@ struct Entry {
 }
 
 impl Connector {
-    pub(crate) fn new(options: Options) -> Self {
-        Self { options, cores: Link::new(), is_closed: AtomicBool::new(false) }
+    pub(crate) fn new(options: Options, reads_environment: bool) -> Self {
+        Self { options, reads_environment, cores: Link::new(), is_closed: AtomicBool::new(false) }
     }
 
     /// The client of this process, which is opened if necessary. That sends no request.
@@ -72,7 +76,10 @@ impl Connector {
     }
 
     fn open(&self) -> PyResult<ClientCore> {
-        self.options.clone().open().map_err(|failure| match failure {
+        let more = |builder: ClientBuilder| {
+            if self.reads_environment { builder } else { builder.environment_from(BTreeMap::new()) }
+        };
+        self.options.clone().open_with(more).map_err(|failure| match failure {
             OpenError::Refused(cause) => error(cause),
             OpenError::Options(cause) => answers::client_error(&cause),
         })

@@ -13,6 +13,7 @@ from d_engine import _native
 from d_engine._entered import callers, is_held_by
 from d_engine._log import logger
 from d_engine.aio._calls import AsyncCalls, closed_inside
+from d_engine.aio._task_groups import keep_count_exact
 from d_engine.errors import Error
 
 P = ParamSpec("P")
@@ -95,6 +96,7 @@ class LossCanceller:
     def start(self) -> None:
         """Begins the block, in the caller's task."""
         if self._is_armed and (task := asyncio.current_task()):
+            keep_count_exact(task)
             self._task, self._earlier_cancellations = task, task.cancelling()
             self._calls.notify(_native.lost(self._handle), self._check)
 

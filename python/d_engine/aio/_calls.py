@@ -87,8 +87,9 @@ class AsyncCalls:
         # Unshielded, a cancellation before the thread has started would leave the client open, and its locks held.
         thread, closing = self._start_closing(timeout, inside)
         ended = await asyncio.shield(asyncio.wrap_future(closing))
-        # Its last step was to set the result.
-        thread.join()
+        if thread.is_alive():
+            # Its last step was to set the result.
+            thread.join()
         _close(self._queues)
         return ended
 
@@ -106,7 +107,12 @@ class AsyncCalls:
         # Not the loop's executor: all of its threads may be waiting for requests that only closing ends. If the loop
         # stops, its blocks never end, so a wait without a limit must not keep the process from exiting.
         thread = Thread(target=close, name="d-engine-close", daemon=timeout is _NO_LIMIT)
-        thread.start()
+        try:
+            thread.start()
+        except RuntimeError:
+            # Some versions of Python 3.12 start no thread in an exit handler.
+            if timeout is not _NO_LIMIT:
+                close()
         return thread, closing
 
 

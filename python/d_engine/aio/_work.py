@@ -21,6 +21,7 @@ def check_work(work: object) -> None:
 async def run_work(work: Callable[["Leadership"], Awaitable[T]], leadership: "Leadership") -> T:
     """Runs the work as a block of the leadership, and cancels it at a loss.
 
+    The work runs in the caller's task, because anyio's cancel scopes and their shields belong to a task.
     It raises `CancelledError` if and only if the caller was cancelled, whatever the work has made of that.
     """
     caller = asyncio.current_task()
@@ -41,8 +42,7 @@ async def run_work(work: Callable[["Leadership"], Awaitable[T]], leadership: "Le
                 raise RuntimeError(_STRAY_CANCELLATION) from cancelled
 
     try:
-        # In the caller's task, the work could change the count: before Python 3.13, a failed `TaskGroup` does.
-        result = await asyncio.create_task(block())
+        result = await block()
     except asyncio.CancelledError as cancelled:
         if is_cancelled():
             raise

@@ -78,6 +78,8 @@ class Client:
     b'hello'
     """
 
+    _reads_environment = True
+
     def __init__(
         self,
         *endpoints: str | Iterable[str],
@@ -117,7 +119,10 @@ class Client:
         more = (consistency, sessions, monotonic_reads, calls_in_flight_max, bytes_in_flight_max, follow_restore)
         timeouts, login = (call_timeout, connect_timeout), (user, password)
         nodes = addresses(endpoints)
-        self._use(_native.Client(nodes, only_endpoints, *timeouts, tls_options(tls), login, more), nodes)
+        native = _native.Client(
+            nodes, only_endpoints, *timeouts, tls_options(tls), login, more, self._reads_environment
+        )
+        self._use(native, nodes)
         self._is_namespace = False
 
     def _use(self, native: _native.Client, endpoints: list[str]) -> None:

@@ -16,10 +16,10 @@ def stack() -> Iterator[ExitStack]:
 
 
 @pytest.fixture
-def cluster(stack: ExitStack, monkeypatch: pytest.MonkeyPatch) -> Server:
+def cluster(stack: ExitStack) -> Server:
     # Longer timeouts keep a busy machine from causing further elections. A killed leader is still replaced at once.
-    monkeypatch.setenv("D_ENGINE__RAFT__READ_CONSISTENCY__LEASE_DURATION_MS", "1500")
-    cluster = stack.enter_context(Server(3))
+    environment = {"D_ENGINE__RAFT__READ_CONSISTENCY__LEASE_DURATION_MS": "1500"}
+    cluster = stack.enter_context(Server(3, environment=environment))
     stack.callback(lambda: print(*map(cluster.log, range(3)), sep="\n"))
     return cluster
 
