@@ -30,6 +30,7 @@ use super::{NodeError, check, recovered};
 use crate::backup::{NewNode, RevisionJump, recover, reject_unfinished_restore};
 use crate::config::{LogEngine, RaftNodeConfig};
 use crate::consensus::{RESTORED_POSITION, StopRecord, restore_term_from_clock};
+use crate::metrics::Metrics;
 use crate::migration::{EtcdutlRestore, MigrationError};
 use crate::storage::layout::replacement::{self, REPLACED_DATA_DIRECTORY};
 use crate::storage::layout::{
@@ -41,7 +42,7 @@ use crate::storage::{
     Durability, StorageEngine, StorageError, StorageOperation, StorageState, Vote, create_dir_durably, durable_file,
     has_log, io_error,
 };
-use crate::tls::Tls;
+use crate::tls::{NodeTls, Tls};
 
 /// The *force record*, the file [`FORCED_NEW_CLUSTER_FILE`], says that the previous start had `--force-new-cluster`.
 /// It holds this text and then the node's peer address, so that the flag takes effect again on a copy of the data at
@@ -53,6 +54,15 @@ const FORCE_RECORD_PREFIX: &str = "--force-new-cluster is ignored for this data 
 pub(super) fn will_convert_etcd_data(config: &RaftNodeConfig) -> Result<bool, NodeError> {
     let is_unfinished = config.etcd.mode.is_some() && replacement::is_unfinished(&config.cluster.db_root_dir);
     Ok(is_unfinished || find_etcdutl_restore(config)?.is_some())
+}
+
+/// Reads the certificates of any node. Blocks. Auto-TLS writes certificates into the data directory, and replaces those
+/// of etcd, so a directory on which the node cannot start is rejected first: etcd may have to run on it again.
+pub(super) fn load_tls(config: &RaftNodeConfig, metrics: &Arc<Metrics>) -> Result<NodeTls, NodeError> {
+    if (config.tls.self_signed || config.peer.self_signed) && !will_convert_etcd_data(config)? {
+        check::data_directory_is_usable(&config.cluster.db_root_dir)?;
+    }
+    Ok(NodeTls::load(config, metrics)?)
 }
 
 /// Prepares the data directory of a node in etcd mode. Blocks, for as long as a restore takes.

@@ -4,17 +4,24 @@
 //! Every function here blocks.
 
 use std::net::{SocketAddr, ToSocketAddrs};
+use std::os::unix::fs::DirBuilderExt;
+use std::path::Path;
+use std::{env, fs, process};
 
 use d_engine_common::net::is_own_address;
 use d_engine_proto::v1::AccessMode;
 
 use super::NodeError;
+use crate::clock::unix_time;
 use crate::config::{ConfigError, RaftNodeConfig};
 use crate::consensus::{AddressBook, latest_membership};
-use crate::state_machine::StateMachine;
-use crate::state_machine::kv::KvStateMachine;
-use crate::storage::StorageEngine;
-use crate::storage::layout::{effective_data_directory, was_open_by_default};
+use crate::state_machine::kv::{KvStateMachine, read_without_opening};
+use crate::state_machine::{AppliedState, StateMachine};
+use crate::storage::layout::{
+    LOG_DIRECTORY, STATE_DIRECTORY, WorkingCopy, effective_data_directory, was_open_by_default,
+};
+use crate::storage::log_engine::open_existing_log;
+use crate::storage::{MemoryStorageEngine, StorageEngine};
 use crate::tls::{Exposure, SECURE_OR_INSECURE};
 
 /// Checks what the configuration decides. Opens no data.
@@ -28,28 +35,75 @@ pub(super) fn check_configuration(config: &RaftNodeConfig, known: Option<&Addres
     if config.tls.is_on() { Ok(()) } else { reject_if_upgrade_denies_clients(config, "has no TLS") }
 }
 
-/// Checks what only the opened data tells: the members that the configuration does not list, and whether authentication
-/// is enabled. Writes nothing.
+/// Checks the configuration and, if the node's log and store are the built-in ones, their files. Changes no file and no
+/// mode, as opening them would.
+pub(super) fn check_before_opening(
+    config: &RaftNodeConfig,
+    known: &AddressBook,
+    is_built_in: bool,
+) -> Result<(), NodeError> {
+    check_configuration(config, Some(known))?;
+    let root = effective_data_directory(&config.cluster.db_root_dir);
+    let may_reject = checks_stored_members(config) || was_open_by_default(&root);
+    let stored = (is_built_in && may_reject).then(|| read_without_opening(&root.join(STATE_DIRECTORY))).flatten();
+    let Some((applied, mode)) = stored else { return Ok(()) };
+    // The log may have a later membership, but can be read only through a copy. So it is read only before a rejection.
+    if check_stored_members(config, &MemoryStorageEngine::default(), &applied).is_err() {
+        with_copy_of_log(&root, |log| check_stored_members(config, log, &applied)).transpose()?;
+    }
+    check_authentication(config, mode)
+}
+
+/// Checks the opened data, for the cases that [`check_before_opening`] cannot decide: the application has supplied a
+/// component, or a crash has left a new member only in the log.
 pub(super) fn check_data(
     config: &RaftNodeConfig,
     log: &dyn StorageEngine,
     machine: &dyn StateMachine,
     kv: Option<&KvStateMachine>,
 ) -> Result<(), NodeError> {
+    check_stored_members(config, log, &machine.applied())?;
+    kv.map_or(Ok(()), |kv| check_authentication(config, kv.with_store(|store| store.auth_store().mode())))
+}
+
+/// Calls `read` with a temporary copy of the log in the data directory `root`; `None` if there can be no copy.
+fn with_copy_of_log<T>(root: &Path, read: impl FnOnce(&dyn StorageEngine) -> T) -> Option<T> {
+    let scratch = env::temp_dir().join(format!("d-engine-log-{}-{}", process::id(), unix_time().as_nanos()));
+    fs::DirBuilder::new().mode(0o700).create(&scratch).ok()?;
+    let log = WorkingCopy::copy_log(root, &scratch).and_then(|_| open_existing_log(&scratch.join(LOG_DIRECTORY)));
+    let result = log.ok().map(|log| read(&*log));
+    let _ = fs::remove_dir_all(&scratch);
+    result
+}
+
+fn checks_stored_members(config: &RaftNodeConfig) -> bool {
     // With `auto_node_id`, the configured IDs say nothing about the stored ones.
-    if Exposure::of_peers(config) != Exposure::AllHosts && !config.cluster.auto_node_id {
-        let stored = latest_membership(log, &machine.applied())?;
-        let started = stored.members.iter().filter(|(_, (member, _))| member.has_started());
-        let members = started.map(|(id, (member, _))| (id.get(), member.peer_address.as_str()));
-        // The configuration has the current address of a member that has moved.
-        let is_listed = |id: u32| config.cluster.initial_cluster.iter().any(|member| member.id == id);
-        // A directory without this node is another node's, which consensus reports.
-        if stored.members.keys().any(|id| id.get() == config.cluster.node_id) {
-            check_members(config, members.filter(|(id, _)| !is_listed(*id)), None)?;
-        }
+    Exposure::of_peers(config) != Exposure::AllHosts && !config.cluster.auto_node_id
+}
+
+/// Checks the members that the configuration does not list.
+fn check_stored_members(
+    config: &RaftNodeConfig,
+    log: &dyn StorageEngine,
+    applied: &AppliedState,
+) -> Result<(), NodeError> {
+    if !checks_stored_members(config) {
+        return Ok(());
     }
-    let has_no_users = kv.is_some_and(|kv| kv.with_store(|store| store.auth_store().mode() == AccessMode::Off));
-    if has_no_users && config.tls.client_ca_file.is_none() {
+    let stored = latest_membership(log, applied)?;
+    // A directory without this node is another node's, which consensus reports.
+    if !stored.members.keys().any(|id| id.get() == config.cluster.node_id) {
+        return Ok(());
+    }
+    let started = stored.members.iter().filter(|(_, (member, _))| member.has_started());
+    let members = started.map(|(id, (member, _))| (id.get(), member.peer_address.as_str()));
+    // The configuration has the current address of a member that has moved.
+    let is_listed = |id: u32| config.cluster.initial_cluster.iter().any(|member| member.id == id);
+    check_members(config, members.filter(|(id, _)| !is_listed(*id)), None)
+}
+
+fn check_authentication(config: &RaftNodeConfig, mode: AccessMode) -> Result<(), NodeError> {
+    if mode == AccessMode::Off && config.tls.client_ca_file.is_none() {
         return reject_if_upgrade_denies_clients(config, "has neither tls.client_ca_file nor authentication");
     }
     Ok(())

@@ -39,7 +39,8 @@ use super::store::Store;
 use crate::state_machine::{AppliedState, CommittedEntry, StateMachine, StoreTime, name};
 use crate::storage::memory_limit::{LoadMemoryGuard, MemoryLimit};
 use crate::storage::versions::{
-    Change, CorruptionFlag, StoreState, Submission, VersionStore, is_history_directory, verify_checkpoint,
+    Change, CorruptionFlag, RecordKey, StoreState, Submission, VersionStore, is_history_directory, read_summary,
+    verify_checkpoint,
 };
 use crate::storage::{LogPosition, StorageError};
 use crate::trace;
@@ -542,6 +543,14 @@ impl StateMachine for KvStateMachine {
 pub(crate) fn verify_snapshot(directory: &Path) -> Result<(), StorageError> {
     let history = directory.join(SNAPSHOT_HISTORY_DIRECTORY);
     if is_history_directory(&history) { verify_checkpoint(&history, &history) } else { Ok(()) }
+}
+
+/// The applied state and the authentication mode of the store in the directory `path`, which stays unchanged. `None` if
+/// there is no readable store. Blocks.
+pub(crate) fn read_without_opening(path: &Path) -> Option<(AppliedState, AccessMode)> {
+    let (state, record) = read_summary(path, RecordKey::Access(0))?;
+    let mode = Store::restore(state.clone(), record.as_slice()).ok()?.auth_store().mode();
+    Some((applied_state(state), mode))
 }
 
 fn applied_state(state: StoreState) -> AppliedState {

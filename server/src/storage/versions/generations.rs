@@ -72,13 +72,18 @@ pub(super) fn finish_install(path: &Path) -> Result<(), StorageError> {
 /// # Errors
 /// [`StorageError::Locked`] when it is open; [`StorageError::Io`].
 pub(crate) fn copy_current_generation(path: &Path, into: &Path) -> Result<(), StorageError> {
-    let (installed, _) = installed_and_others(path)?;
-    let newest = installed.last().map_or(path, |(_, newest)| newest.as_path());
+    let newest = current(path)?;
     if !newest.exists() {
         return Ok(());
     }
-    let _lock = lock_directory(newest)?;
-    copy_files(newest, into)
+    let _lock = lock_directory(&newest)?;
+    copy_files(&newest, into)
+}
+
+/// The directory that is in use for `path`. It may not exist.
+pub(super) fn current(path: &Path) -> Result<PathBuf, StorageError> {
+    let (mut installed, _) = installed_and_others(path)?;
+    Ok(installed.pop().map_or_else(|| path.to_owned(), |(_, newest)| newest))
 }
 
 /// The numbered directories that have replaced `path`, and those that are an operator's copies.

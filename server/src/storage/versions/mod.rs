@@ -33,6 +33,7 @@ mod ordered;
 mod sorter;
 mod store;
 mod submission;
+mod summary;
 mod table;
 #[cfg(test)]
 mod tests;
@@ -49,4 +50,5 @@ pub(crate) use ordered::CheckpointReader;
 pub(crate) use sorter::SortedRuns;
 pub use store::VersionStore;
 pub use submission::{Record, RecordKey, RecordValue, StoreState, Submission};
+pub(crate) use summary::read_summary;
 pub(crate) use verification::{is_history_directory, verify_checkpoint};

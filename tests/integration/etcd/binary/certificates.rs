@@ -230,3 +230,19 @@ async fn auto_tls_generates_certificates_once_and_warns() {
     })
     .await;
 }
+
+#[tokio::test]
+async fn auto_tls_keeps_etcds_certificate_if_the_data_directory_is_rejected() {
+    let members = Members::new("https");
+    for directory in ["fixtures/client", "member/snap", "member/wal"] {
+        std::fs::create_dir_all(members.directory.path().join("default.etcd").join(directory)).unwrap();
+    }
+    members.write("default.etcd/member/snap/db", "etcd's database");
+    let [certificate, key] = ["cert", "key"].map(|name| format!("default.etcd/fixtures/client/{name}.pem"));
+    members.openssl(&format!("req -x509 -newkey {P521} -nodes -keyout {key} -out {certificate} -subj /O=etcd"));
+    let files = || members.run("find", "default.etcd -type f -exec cksum {} +").1;
+    let before = files();
+    let (succeeded, printed) = members.run(d_engine(), &format!("etcd {}", members.alone("--auto-tls")));
+    assert!(!succeeded && printed.contains("is an etcd data directory"), "{printed}");
+    assert_eq!(files(), before);
+}
