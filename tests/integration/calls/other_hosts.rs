@@ -143,14 +143,21 @@ impl Hosts {
         self.succeeds(true, &format!("d-engine --endpoints {NODE} {flags} {add}"));
     }
 
-    /// The checksum of every file in the data directory of node 1.
-    fn checksums(&self) -> String {
-        self.run(false, &format!("find {} -type f -exec cksum {{}} + | sort", self.cluster.node(1).data().display())).1
+    /// As [`does_not_start`](Self::does_not_start), and no name, mode, time or content in the data directory changes.
+    async fn leaves_data_alone(&mut self, reason: &str) {
+        let data = self.cluster.node(1).data().display().to_string();
+        // The modes of 0.8.0, which opening the data would change.
+        self.succeeds(false, &format!("chmod -R g+rX {data}"));
+        let list = format!("find {data} -printf '%p %m %T@\\n' -type f -exec cksum {{}} + | sort");
+        let before = self.run(false, &list).1;
+        assert!(before.contains("state/CURRENT 6"), "{before}");
+        self.does_not_start(reason).await;
+        assert_eq!(self.run(false, &list).1, before);
     }
 }
 
 /// Reads, writes and a watch through d-engine's API, etcd's API and the gateway, and the metrics.
-fn requests(Caller([own, etcd, curl]): &Caller, address: &str) -> [String; 9] {
+fn requests(Caller([own, etcd, curl]): &Caller, address: &str) -> [String; 10] {
     let url = format!("{}://{address}", if own.is_empty() { "http" } else { "https" });
     let own = format!("d-engine --endpoints {address} --only-endpoints {own}");
     let etcd = format!("ETCDCTL_API=3 etcdctl --endpoints {url} --dial-timeout 60s --command-timeout 60s {etcd}");
@@ -164,6 +171,7 @@ fn requests(Caller([own, etcd, curl]): &Caller, address: &str) -> [String; 9] {
         format!("{etcd} get key"),
         format!("{etcd} member list"),
         format!("{curl}/v3/kv/range --data '{{\"key\": \"a2V5\"}}'"),
+        format!("{curl}/v3/auth/status --data '{{}}'"),
         format!("{curl}/metrics"),
     ]
 }
@@ -188,7 +196,8 @@ fn node_without_tls_serves_other_hosts_on_no_port_unless_it_is_insecure() {
         hosts.cluster.node(1).until_logged("denied a request").await;
         // The error is the denial itself, and not the timeout of retries.
         let client = Client::builder().endpoints([NODE]).call_timeout(wait::TIMEOUT).build().unwrap();
-        assert!(client.put("key", "value").await.unwrap_err().is_permission_denied());
+        let denial = client.put("key", "value").await.unwrap_err();
+        assert!(denial.is_permission_denied() && denial.remedy().starts_with("Connect with TLS"), "{denial}");
 
         let curl = "curl --silent --noproxy '*' --fail-with-body";
         for url in ["9080/health", "9080/livez", "9080/readyz/linearizable_read", "9180/metrics", "9180/ready"] {
@@ -239,6 +248,8 @@ fn node_with_tls_serves_other_hosts_only_with_a_certificate_or_a_user() {
 
         hosts.succeeds(false, &format!("{cli} {ROOT} auth enable"));
         hosts.fails(&format!("{cli} {} kv get key", ANONYMOUS.0[0]), &["Unauthenticated"]);
+        let curl = format!("curl --silent --noproxy '*' --fail-with-body {}", ANONYMOUS.0[2]);
+        hosts.fails(&format!("{curl} https://{NODE}/v3/auth/status --data '{{}}'"), &["user name is empty"]);
         hosts.fails(&format!("{cli} {ROOT} auth disable"), &["would lock this client out"]);
         let etcd = format!("ETCDCTL_API=3 etcdctl --endpoints https://{NODE} {}", ANONYMOUS.0[1]);
         hosts.fails(&format!("{etcd} --user 'root:open sesame' auth disable"), &["would lock this client out"]);
@@ -289,7 +300,7 @@ fn node_without_peer_tls_exchanges_nothing_with_a_node_on_another_host() {
         hosts.cluster.node_mut(2).ready().await;
         hosts.cluster.node_mut(1).stop().await;
         hosts.set_insecure(false);
-        hosts.does_not_start("member 2 at 10.77.0.2:9080").await;
+        hosts.leaves_data_alone("member 2 at 10.77.0.2:9080").await;
     });
 }
 
@@ -352,11 +363,9 @@ fn upgraded_node_does_not_start_if_it_would_deny_all_its_clients() {
             std::fs::remove_file(hosts.cluster.node(1).data().join("CLOSED_BY_DEFAULT")).unwrap();
         };
         downgrade(&mut hosts).await;
-        let before = hosts.checksums();
-        hosts.does_not_start("has no TLS").await;
-        assert_eq!(hosts.checksums(), before);
+        hosts.leaves_data_alone("has no TLS").await;
         hosts.enable_tls();
-        hosts.does_not_start("neither tls.client_ca_file nor authentication").await;
+        hosts.leaves_data_alone("neither tls.client_ca_file nor authentication").await;
 
         hosts.set_insecure(true);
         hosts.cluster.start_all().await;

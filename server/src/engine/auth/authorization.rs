@@ -234,6 +234,11 @@ impl Engine {
             .await
     }
 
+    /// As [`authenticate`](Self::authenticate), but only for a caller on another host that has no certificate.
+    pub(crate) async fn authenticate_other_host(&self) -> Result<(), EngineError> {
+        if self.caller.as_ref().is_some_and(|caller| caller.needs_user) { self.authenticate().await } else { Ok(()) }
+    }
+
     /// Authorizes a request that needs an administrator.
     pub(crate) fn authorize_admin(&self) -> Result<(), EngineError> {
         self.authorize_requirement(RequiredPermission::Admin).map(drop)

@@ -127,12 +127,14 @@ impl Auth for EtcdService {
         Ok(Response::new(etcd::AuthDisableResponse { header }))
     }
 
-    /// This request needs no credentials, because clients call it before they authenticate.
+    /// This request needs no credentials, except from another host. Clients do not need it to log in: etcd itself serves
+    /// it only to an administrator.
     async fn auth_status(
         &self,
         request: Request<etcd::AuthStatusRequest>,
     ) -> Result<Response<etcd::AuthStatusResponse>, Status> {
         let RequestContext { engine, deadline } = self.request_context(&request).await?;
+        engine.authenticate_other_host().await.map_err(to_status)?;
         let auth_state =
             engine.with_all_permissions().show_users_and_roles(v1::ShowAccessRequest::default(), deadline).await;
         let auth_state = auth_state.map_err(to_status)?;
