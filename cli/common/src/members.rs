@@ -184,7 +184,7 @@ pub enum NoStatus {
     Unreachable,
     /// It responded that the credentials are missing or wrong.
     Unauthenticated,
-    /// It rejected the request for another reason, such as a missing permission or a rate limit.
+    /// It rejected the request for another reason, such as a revoked certificate, a missing permission or a rate limit.
     Rejected,
 }
 
@@ -198,6 +198,10 @@ impl NoStatus {
             _ if says("the user name or password is wrong") => Self::Unauthenticated,
             // The member has asked for credentials, so it runs. It is throttling, or too busy to check the password.
             _ if says("could not authenticate") || says("authentication timed out") => Self::Rejected,
+            // The member runs, and has ended the TLS handshake.
+            _ if says("the server rejected the client certificate") || says("asks for a client certificate") => {
+                Self::Rejected
+            }
             ErrorKind::Unauthenticated => Self::Unauthenticated,
             ErrorKind::FailedPrecondition | ErrorKind::ResourceExhausted | ErrorKind::WrongCluster => Self::Rejected,
             _ => Self::Unreachable,

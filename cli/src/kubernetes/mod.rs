@@ -97,7 +97,7 @@ impl StatefulSet {
                 Ok(status) if status.header.cluster_id == 0 => PodState::Empty,
                 Ok(status) => PodState::NotReady(Some(status.header.cluster_id)),
                 Err(error) if NoStatus::of(&error) == NoStatus::Unreachable => PodState::Down(error.message().into()),
-                // Only a node with data has users, and can reject credentials.
+                // It has rejected this client, so it runs and may have data.
                 Err(_) => PodState::NotReady(None),
             };
             Ok::<_, Failure>((id, state))

@@ -143,6 +143,9 @@ async fn a_revoked_client_loses_its_connection_and_returns_with_a_new_key() {
         message.contains("it is revoked") && !message.contains("no leader") && !message.contains("--user"),
         "{message}"
     );
+    let status = deployment.run("admin", "status");
+    let table = String::from_utf8_lossy(&status.stdout);
+    assert!(table.contains(" rejected") && !table.contains("unreachable"), "{status:?}");
 
     deployment.succeeds("", "cert renew admin --new-key");
     wait::until("the new key", wait::TIMEOUT, || async { admin.put("key", "after").await.ok() }).await;
