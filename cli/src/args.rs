@@ -256,6 +256,13 @@ fn with_origin(value: &Path) -> String {
     format!("{}{}", text::path(value), variables::origin(&value.to_string_lossy()))
 }
 
+/// Whether a connection uses the client certificate.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Identity {
+    Presented,
+    Withheld,
+}
+
 impl ClientArgs {
     /// Builds the client that these arguments describe. Must be called within a runtime.
     pub(crate) fn client(&self) -> Result<Client, Failure> {
@@ -270,6 +277,15 @@ impl ClientArgs {
 
     /// The TLS options; `None` if no TLS flag was given.
     fn tls(&self) -> Result<Option<TlsOptions>, Failure> {
+        self.tls_options(Identity::Presented)
+    }
+
+    /// As [`tls`](Self::tls), without the client certificate.
+    pub(crate) fn anonymous_tls(&self) -> Result<Option<TlsOptions>, Failure> {
+        self.tls_options(Identity::Withheld)
+    }
+
+    fn tls_options(&self, identity: Identity) -> Result<Option<TlsOptions>, Failure> {
         let file = |path: &Option<PathBuf>| path.clone().filter(|path| !path.as_os_str().is_empty());
         let (ca, certificate, key) = (file(&self.tls_ca), file(&self.tls_cert), file(&self.tls_key));
         let server_name = self.tls_server_name.as_ref().filter(|name| !name.is_empty());
@@ -281,8 +297,10 @@ impl ClientArgs {
         };
         let mut tls = TlsOptions::new().ca_file(ca);
         match (certificate, key) {
-            (Some(certificate), Some(key)) => tls = tls.identity_files(certificate, key),
-            (None, None) => {}
+            (Some(certificate), Some(key)) if identity == Identity::Presented => {
+                tls = tls.identity_files(certificate, key);
+            }
+            (Some(_), Some(_)) | (None, None) => {}
             (Some(alone), None) | (None, Some(alone)) => {
                 let problem = format!(
                     "--tls-cert and --tls-key must be used together, but only {} is given",

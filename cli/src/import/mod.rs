@@ -13,6 +13,7 @@
 //! like a write of another client.
 
 mod access;
+mod certificates;
 mod copy;
 mod follow;
 mod leases;
@@ -63,7 +64,8 @@ reveal passwords, so supply them with --passwords-file.
 
 If authentication is enabled in etcd, the import enables it in d-engine before the first key, with root's password from \
 that file or from --etcd-user root. Without that password it fails, unless d-engine has authentication enabled already \
-or you pass --without-users.
+or you pass --without-users. It also fails if only client certificates protect etcd, and d-engine requires neither a \
+certificate nor a user.
 
 To finish an interrupted import, run it again with --replace, and with --user root if it has enabled authentication.";
 
@@ -103,7 +105,7 @@ pub(crate) struct ImportArgs {
     /// File with the passwords of the copied users, one USER:PASSWORD per line
     #[arg(long, value_name = "PATH", value_parser = path(), requires = "etcd_user")]
     passwords_file: Option<PathBuf>,
-    /// Do not copy users and roles, and do not enable authentication
+    /// Do not copy users and roles, and import the keys even if d-engine does not protect them
     #[arg(long, conflicts_with = "passwords_file")]
     without_users: bool,
     /// Exit as soon as everything is copied; use it if etcd's clients are already stopped
@@ -145,7 +147,7 @@ pub(crate) async fn run(import: ImportArgs, args: &ClientArgs) -> Result<(), Fai
     }
     let on_stop = || notify(&bar, "waiting until nothing is left to copy; press Ctrl-C again to abort");
     tokio::select! {
-        done = take_over(import, source, builder, args.output, &bar, &shutdown) => done,
+        done = take_over(import, source, builder, args, &bar, &shutdown) => done,
         signal = shutdown.aborted(&mut signals, on_stop) => {
             notify(&bar, "the import was aborted: the copy may be incomplete");
             Err(Failure::Interrupted { signal })
@@ -157,7 +159,7 @@ async fn take_over(
     import: ImportArgs,
     source: Rc<Source>,
     builder: ClientBuilder,
-    format: OutputFormat,
+    args: &ClientArgs,
     bar: &ProgressBar,
     shutdown: &Shutdown,
 ) -> Result<(), Failure> {
@@ -189,6 +191,10 @@ async fn take_over(
     if copies_users && let Some(password) = access::protect(&source, &target.client, &passwords).await? {
         notify(bar, "authentication is now enabled in d-engine, as in etcd: pass --user root to further commands");
         target = target_of(builder.user(ROOT).password(password).build()?);
+    }
+    if import.etcd_cert.is_some() && !import.without_users {
+        let anonymous = Source::new(import.etcd_endpoints(), import.anonymous_tls(), None, bar.clone());
+        certificates::check_not_exposed(&anonymous, &target.client, args).await?;
     }
     // An import that was begun earlier has already raised it.
     let begins = match found.revision.get() < revision + bump / 2 {
@@ -231,7 +237,7 @@ async fn take_over(
             notify(bar, warning);
         }
     }
-    import.summarize(&reached, copies_users.then_some(&passwords), format).await
+    import.summarize(&reached, copies_users.then_some(&passwords), args.output).await
 }
 
 struct Import<'a> {
@@ -312,21 +318,26 @@ impl ImportArgs {
         )))
     }
 
+    fn etcd_endpoints(&self) -> Vec<String> {
+        self.from_etcd.iter().flat_map(|text| text::list(text)).map(str::to_owned).collect()
+    }
+
+    /// The TLS options for etcd, without the client certificate.
+    fn anonymous_tls(&self) -> Option<TlsOptions> {
+        let tls = TlsOptions::new().ca_file(self.etcd_ca.as_ref()?);
+        Some(self.etcd_server_name.iter().fold(tls, |tls, name| tls.server_name(name)))
+    }
+
     fn source(&self, bar: ProgressBar) -> Result<Source, Failure> {
-        let endpoints: Vec<String> =
-            self.from_etcd.iter().flat_map(|text| text::list(text)).map(str::to_owned).collect();
+        let endpoints = self.etcd_endpoints();
         if endpoints.is_empty() {
             return Err(Failure::Usage(
                 "--from-etcd is empty: pass the address of an etcd member as HOST:PORT".to_owned(),
             ));
         }
-        let tls = self.etcd_ca.as_ref().map(|ca| {
-            let tls = TlsOptions::new().ca_file(ca);
-            let tls = match (&self.etcd_cert, &self.etcd_key) {
-                (Some(certificate), Some(key)) => tls.identity_files(certificate, key),
-                _ => tls,
-            };
-            self.etcd_server_name.iter().fold(tls, |tls, name| tls.server_name(name))
+        let tls = self.anonymous_tls().map(|tls| match (&self.etcd_cert, &self.etcd_key) {
+            (Some(certificate), Some(key)) => tls.identity_files(certificate, key),
+            _ => tls,
         });
         if let Some(endpoint) = endpoints.iter().find(|endpoint| endpoint.starts_with("https:") && tls.is_none()) {
             return Err(Failure::Usage(format!("{endpoint} uses TLS: pass its CA certificate as --etcd-ca")));

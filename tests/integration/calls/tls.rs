@@ -2,6 +2,7 @@
 //! refused ones are told, and certificates that are replaced while everything runs.
 
 mod access;
+mod import;
 mod init;
 mod issuers;
 mod own_certificate;
