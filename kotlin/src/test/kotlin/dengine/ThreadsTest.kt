@@ -1,5 +1,7 @@
 package dengine
 
+import dengine.internal.Request
+import dengine.internal.generated.OperationField
 import dengine.javaapi.DEngineClient
 import dengine.testing.DEngineExtension
 import java.time.Duration
@@ -8,6 +10,7 @@ import java.util.concurrent.CountDownLatch
 import java.util.concurrent.Executors
 import java.util.concurrent.TimeUnit
 import java.util.concurrent.atomic.AtomicInteger
+import kotlin.concurrent.thread
 import kotlinx.coroutines.CoroutineScope
 import kotlinx.coroutines.Dispatchers
 import kotlinx.coroutines.asCoroutineDispatcher
@@ -24,6 +27,21 @@ import org.junit.jupiter.api.extension.ExtendWith
 class ThreadsTest {
     /** More than the threads of a pool of callbacks. */
     private val many = 70
+
+    /** As a virtual thread does that gets no carrier. */
+    @Test
+    fun `a caller that stops while it sends holds up no other`(client: Client) {
+        val (stopped, proceed) = CountDownLatch(1) to CountDownLatch(1)
+        val stopping: Request = {
+            stopped.countDown()
+            proceed.await()
+        }
+        val caller = thread(isDaemon = true) { wait { client.ask(OperationField.MEMBERS, null, stopping, {}) } }
+        stopped.await()
+        wait { client.get("key") }
+        proceed.countDown()
+        caller.join()
+    }
 
     @Test
     fun `listeners that block share their threads`(client: DEngineClient) {
