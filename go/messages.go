@@ -34,12 +34,22 @@ const (
 	answerVerdict         = 107
 	answerPage            = 108
 	answerClosed          = 109
+	answerUpdated         = 110
+	answerReadiness       = 111
+	answerLockStatus      = 112
+	answerJobs            = 113
 )
 
 // The fields of Answers.
 const (
 	answersAnswers = 1
 )
+
+func appendBeginUpdate[T1 text](b []byte, key T1, ttlMs uint64) []byte {
+	b = appendBytes(b, 1, key)
+	b = appendNumber(b, 2, ttlMs)
+	return b
+}
 
 func appendClaim[T1 text, T2 text, T3 text](b []byte, name T1, value T2, ttlMs uint64, now bool, permits *uint64, label T3) []byte {
 	b = appendBytes(b, 1, name)
@@ -63,6 +73,45 @@ func appendClaimRun[T1 text, T2 text](b []byte, name T1, scheduledMs uint64, ttl
 	b = appendNumber(b, 7, nextMs)
 	b = appendNumber(b, 8, retentionMs)
 	b = appendBool(b, 9, manual)
+	return b
+}
+
+func appendClientOptions[T1 text, T2 text, T3 text, T4 text, T5 text, T6 text, T7 text, T8 text, T9 text, T10 text, T11 text](b []byte, endpoints []T1, onlyEndpoints bool, callTimeoutMs uint64, connectTimeoutMs uint64, tlsCaFile T2, tlsCertFile T3, tlsKeyFile T4, tlsCaPem *T5, tlsCertPem *T6, tlsKeyPem *T7, tlsServerName T8, user T9, password T10, passwordFile *T11, consistency uint64, withoutSession bool, monotonicReads bool, followRestore bool, callsInFlightMax *uint64, bytesInFlightMax *uint64, ignoreEnvironment bool) []byte {
+	for _, one := range endpoints {
+		b = appendField(b, 1, one)
+	}
+	b = appendBool(b, 2, onlyEndpoints)
+	b = appendNumber(b, 3, callTimeoutMs)
+	b = appendNumber(b, 4, connectTimeoutMs)
+	b = appendBytes(b, 5, tlsCaFile)
+	b = appendBytes(b, 6, tlsCertFile)
+	b = appendBytes(b, 7, tlsKeyFile)
+	if tlsCaPem != nil {
+		b = appendField(b, 8, *tlsCaPem)
+	}
+	if tlsCertPem != nil {
+		b = appendField(b, 9, *tlsCertPem)
+	}
+	if tlsKeyPem != nil {
+		b = appendField(b, 10, *tlsKeyPem)
+	}
+	b = appendBytes(b, 11, tlsServerName)
+	b = appendBytes(b, 12, user)
+	b = appendBytes(b, 13, password)
+	if passwordFile != nil {
+		b = appendField(b, 14, *passwordFile)
+	}
+	b = appendNumber(b, 15, consistency)
+	b = appendBool(b, 16, withoutSession)
+	b = appendBool(b, 17, monotonicReads)
+	b = appendBool(b, 18, followRestore)
+	if callsInFlightMax != nil {
+		b = appendZero(b, 19, *callsInFlightMax)
+	}
+	if bytesInFlightMax != nil {
+		b = appendZero(b, 20, *bytesInFlightMax)
+	}
+	b = appendBool(b, 21, ignoreEnvironment)
 	return b
 }
 
@@ -90,6 +139,13 @@ func readClosed(b []byte) (m closedMessage, err error) {
 		}
 	}
 	return m, all.err
+}
+
+func appendCommitUpdate[T1 text](b []byte, handle uint64, action uint64, value T1) []byte {
+	b = appendNumber(b, 1, handle)
+	b = appendNumber(b, 2, action)
+	b = appendBytes(b, 3, value)
+	return b
 }
 
 // The fields of Compare.
@@ -349,6 +405,47 @@ func readIncrementResponse(b []byte) (m incrementResponseMessage, err error) {
 			m.value = int64(part.number)
 		case 3:
 			m.remainingMs = part.number
+		}
+	}
+	return m, all.err
+}
+
+// Bytes are parts of what was read, and messages not read yet.
+type jobMessage struct {
+	name          []byte
+	lastRun       []byte
+	lastSuccessMs uint64
+	missed        [][]byte
+}
+
+func readJob(b []byte) (m jobMessage, err error) {
+	all := fields{rest: b}
+	for part, ok := all.next(); ok; part, ok = all.next() {
+		switch part.id {
+		case 1:
+			m.name = part.bytes
+		case 2:
+			m.lastRun = part.bytes
+		case 3:
+			m.lastSuccessMs = part.number
+		case 4:
+			m.missed = append(m.missed, part.bytes)
+		}
+	}
+	return m, all.err
+}
+
+// Bytes are parts of what was read, and messages not read yet.
+type jobsMessage struct {
+	jobs [][]byte
+}
+
+func readJobs(b []byte) (m jobsMessage, err error) {
+	all := fields{rest: b}
+	for part, ok := all.next(); ok; part, ok = all.next() {
+		switch part.id {
+		case 1:
+			m.jobs = append(m.jobs, part.bytes)
 		}
 	}
 	return m, all.err
@@ -670,6 +767,61 @@ func readLeaseTimeToLiveResponse(b []byte) (m leaseTimeToLiveResponseMessage, er
 	return m, all.err
 }
 
+func appendListJobs[T1 text](b []byte, prefix T1) []byte {
+	b = appendBytes(b, 1, prefix)
+	return b
+}
+
+// Bytes are parts of what was read, and messages not read yet.
+type lockClaimantMessage struct {
+	key         []byte
+	lease       uint64
+	epoch       uint64
+	revision    uint64
+	permits     uint64
+	description []byte
+}
+
+func readLockClaimant(b []byte) (m lockClaimantMessage, err error) {
+	all := fields{rest: b}
+	for part, ok := all.next(); ok; part, ok = all.next() {
+		switch part.id {
+		case 1:
+			m.key = part.bytes
+		case 2:
+			m.lease = part.number
+		case 3:
+			m.epoch = part.number
+		case 4:
+			m.revision = part.number
+		case 5:
+			m.permits = part.number
+		case 6:
+			m.description = part.bytes
+		}
+	}
+	return m, all.err
+}
+
+// Bytes are parts of what was read, and messages not read yet.
+type lockStatusMessage struct {
+	holders [][]byte
+	waiters [][]byte
+}
+
+func readLockStatus(b []byte) (m lockStatusMessage, err error) {
+	all := fields{rest: b}
+	for part, ok := all.next(); ok; part, ok = all.next() {
+		switch part.id {
+		case 1:
+			m.holders = append(m.holders, part.bytes)
+		case 2:
+			m.waiters = append(m.waiters, part.bytes)
+		}
+	}
+	return m, all.err
+}
+
 // Bytes are parts of what was read, and messages not read yet.
 type memberMessage struct {
 	id                 uint64
@@ -721,6 +873,25 @@ func readMembersResponse(b []byte) (m membersResponseMessage, err error) {
 			m.leader = part.bytes
 		case 4:
 			m.unixTimeMs = part.number
+		}
+	}
+	return m, all.err
+}
+
+// Bytes are parts of what was read, and messages not read yet.
+type missedRunMessage struct {
+	scheduledMs uint64
+	reason      []byte
+}
+
+func readMissedRun(b []byte) (m missedRunMessage, err error) {
+	all := fields{rest: b}
+	for part, ok := all.next(); ok; part, ok = all.next() {
+		switch part.id {
+		case 1:
+			m.scheduledMs = part.number
+		case 2:
+			m.reason = part.bytes
 		}
 	}
 	return m, all.err
@@ -873,6 +1044,12 @@ const (
 	operationRangePage         = 128
 	operationLeasePage         = 129
 	operationClose             = 130
+	operationBeginUpdate       = 131
+	operationCommitUpdate      = 132
+	operationWriteIf           = 133
+	operationReadiness         = 134
+	operationLockStatus        = 135
+	operationJobs              = 136
 )
 
 // Bytes are parts of what was read, and messages not read yet.
@@ -1024,6 +1201,25 @@ func appendReadOptions(b []byte, consistency uint64, minRevision uint64, revisio
 	b = appendNumber(b, 2, minRevision)
 	b = appendNumber(b, 3, revision)
 	return b
+}
+
+// Bytes are parts of what was read, and messages not read yet.
+type readinessMessage struct {
+	ready  bool
+	reason []byte
+}
+
+func readReadiness(b []byte) (m readinessMessage, err error) {
+	all := fields{rest: b}
+	for part, ok := all.next(); ok; part, ok = all.next() {
+		switch part.id {
+		case 1:
+			m.ready = part.number != 0
+		case 2:
+			m.reason = part.bytes
+		}
+	}
+	return m, all.err
 }
 
 func appendRegister[T1 text, T2 text](b []byte, key T1, value T2, ttlMs uint64) []byte {
@@ -1216,6 +1412,31 @@ func readUpdate(b []byte) (m updateMessage, err error) {
 }
 
 // Bytes are parts of what was read, and messages not read yet.
+type updatedMessage struct {
+	header  []byte
+	again   bool
+	changed bool
+	kv      []byte
+}
+
+func readUpdated(b []byte) (m updatedMessage, err error) {
+	all := fields{rest: b}
+	for part, ok := all.next(); ok; part, ok = all.next() {
+		switch part.id {
+		case 1:
+			m.header = part.bytes
+		case 2:
+			m.again = part.number != 0
+		case 3:
+			m.changed = part.number != 0
+		case 4:
+			m.kv = part.bytes
+		}
+	}
+	return m, all.err
+}
+
+// Bytes are parts of what was read, and messages not read yet.
 type valuesMessage struct {
 	header  []byte
 	entries [][]byte
@@ -1278,6 +1499,23 @@ func readWatchEvent(b []byte) (m watchEventMessage, err error) {
 	return m, all.err
 }
 
+func appendWriteIf[T1 text, T2 text, T3 text](b []byte, key T1, ifRevision *uint64, ifAbsent bool, ifValue *T2, value *T3, lease uint64, ttlMs uint64) []byte {
+	b = appendBytes(b, 1, key)
+	if ifRevision != nil {
+		b = appendZero(b, 2, *ifRevision)
+	}
+	b = appendBool(b, 3, ifAbsent)
+	if ifValue != nil {
+		b = appendField(b, 4, *ifValue)
+	}
+	if value != nil {
+		b = appendField(b, 5, *value)
+	}
+	b = appendNumber(b, 6, lease)
+	b = appendNumber(b, 7, ttlMs)
+	return b
+}
+
 // The values of CompareRelation.
 const (
 	compareRelationEqual    = 0
@@ -1327,6 +1565,13 @@ const (
 const (
 	rangeOrderAscending  = 0
 	rangeOrderDescending = 1
+)
+
+// The values of UpdateAction.
+const (
+	updateActionKeep   = 0
+	updateActionPut    = 1
+	updateActionDelete = 2
 )
 
 // The values of WatchEventKind.

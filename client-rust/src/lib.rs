@@ -20,7 +20,7 @@
 //! scope:
 //!
 //! ```text
-//!   recipes      locks, semaphores, elections, scheduled jobs and registrations
+//!   recipes      locks, semaphores, elections, scheduled jobs, registrations and updates
 //!   watch lease  streams of changes, caches; leases and their keeper
 //!   requests     put, get, range, txn, ...: builders that are awaited
 //!   client       the handle, and how it is built
@@ -82,11 +82,11 @@ pub use observe::{Attempt, Call, End, LogRecord, Notice, Observer, Stats, TraceC
 #[doc(hidden)]
 pub use protocol::explain_no_grpc;
 #[doc(hidden)]
-pub use recipes::Candidate;
+pub use recipes::{Candidate, Commit, UpdateSteps};
 pub use recipes::{
-    Election, ElectionLeader, ElectionObserver, FencingToken, InvalidFencingToken, JobRun, Leadership, Lock,
+    Change, Election, ElectionLeader, ElectionObserver, FencingToken, InvalidFencingToken, JobRun, Leadership, Lock,
     LockClaimant, LockGuard, LockStatus, MissReason, Once, OnceResult, Register, Registration, RegistrationState,
-    RunRecord, RunStatus, SkipReason,
+    RunRecord, RunStatus, SkipReason, Update, UpdateResponse,
 };
 #[doc(hidden)]
 pub use requests::Paging;
@@ -96,7 +96,7 @@ pub use requests::{
     GetResponse, MemberCheck, Op, Pages, Put, PutResponse, Range, RangeCutShort, RangePage, RangeResponse, Relation,
     Request, Snapshot, TransferLeadership, TransferLeadershipResponse, Txn, TxnCall, TxnResponse, TxnResult,
 };
-pub use requests::{Increment, IncrementResponse};
+pub use requests::{CheckReadiness, ConditionalWrite, Increment, IncrementResponse, Readiness};
 pub use types::{
     Consistency, Error, ErrorKind, Header, HoldState, IntoBytes, KeyRange, KeyValue, Leader, LeaseState, LossReason,
     Member, MemberRole, Members, NodeRole, NodeStatus, Outcome, WatchEvent, WatchEvents, WatchUpdate,

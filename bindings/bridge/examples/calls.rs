@@ -4,14 +4,15 @@
 
 use std::time::{Duration, Instant};
 
-use d_engine_bridge::{Core, Options};
+use d_engine_bridge::Core;
+use d_engine_bridge::messages::ClientOptions;
 use d_engine_client::Consistency;
 
 fn main() {
     let arguments: Vec<String> = std::env::args().collect();
     let number = |at: usize| arguments.get(at).and_then(|text| text.parse().ok()).expect("put|get IN_FLIGHT SECONDS");
     let (puts, in_flight, seconds) = (arguments.get(1).is_some_and(|what| what == "put"), number(2), number(3));
-    let core = Options::default().open().expect("a client");
+    let core = ClientOptions::default().open().expect("a client");
     let client = core.client();
     let measured = core.io_thread().run(async {
         client.put("calls/0", [7; 100]).await.expect("a put");

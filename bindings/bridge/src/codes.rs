@@ -20,7 +20,8 @@ pub fn message(error: &Error) -> v1::OperationError {
             leader: error.leader().map(leader),
             revision: error.revision().map_or(0, Revision::get),
             permission_denied: error.is_permission_denied(),
-            ..v1::ErrorDetail::default()
+            retry_safe: error.is_retryable(),
+            backoff_ms: error.retry_after().map_or(0, |delay| u64::try_from(delay.as_millis()).unwrap_or(u64::MAX)),
         }),
         message: error.to_string(),
     }
@@ -67,7 +68,9 @@ pub fn reply(kind: ErrorKind, outcome: v1::Outcome, message: &str) -> Reply {
 }
 
 pub(crate) fn local_error(kind: ErrorKind, outcome: v1::Outcome, message: String) -> v1::OperationError {
-    let detail = v1::ErrorDetail { code: kind.number(), outcome: outcome.into(), ..v1::ErrorDetail::default() };
+    let retry_safe = outcome == v1::Outcome::NotApplied && (kind.is_outage() || kind == ErrorKind::QueueFull);
+    let detail =
+        v1::ErrorDetail { code: kind.number(), outcome: outcome.into(), retry_safe, ..v1::ErrorDetail::default() };
     v1::OperationError { detail: Some(detail), message }
 }
 
@@ -90,7 +93,7 @@ impl BridgeError {
             Self::Forked { .. } => ErrorKind::UsedAfterFork,
             Self::Full { .. } => ErrorKind::QueueFull,
             Self::NoRuntime(_) => ErrorKind::ResourceExhausted,
-            Self::Malformed(_) => ErrorKind::InvalidArgument,
+            Self::Malformed(_) | Self::InvalidOptions(_) => ErrorKind::InvalidArgument,
         }
     }
 }

@@ -27,6 +27,9 @@ pub enum BridgeError {
     /// The bytes are not an encoded batch of operations.
     #[error("the operations cannot be decoded: {0}")]
     Malformed(String),
+    /// The options of a client are malformed, or contradict each other.
+    #[error("the client's options are invalid: {0}")]
+    InvalidOptions(String),
     /// The system has no threads, memory or descriptors left.
     #[error("the client's runtime cannot start: {0}")]
     NoRuntime(String),

@@ -22,9 +22,11 @@
 
 mod backlog;
 pub mod codes;
+mod conditional;
 mod core;
 mod error;
 mod fork_guard;
+mod inspection;
 pub mod messages;
 mod notices;
 mod once;
@@ -44,7 +46,7 @@ pub use core::{ClientCore, Core, Request, Submission};
 pub use error::BridgeError;
 pub use fork_guard::ForkGuard;
 pub use notices::Notices;
-pub use options::{OpenError, Options};
+pub use options::OpenError;
 pub use queue::{Drained, OPERATIONS_MAX, Queue, Submitter};
 pub use runtime::{IoThread, without_blocking};
 pub use trace::parse_traceparent;

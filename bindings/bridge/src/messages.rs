@@ -31,6 +31,8 @@ impl Reply {
         match self {
             Self::Client(ClientReply::Update(update)) => update.events.len(),
             Self::Client(ClientReply::Opened(opened)) => opened.kvs.len(),
+            Self::Client(ClientReply::LockStatus(status)) => status.holders.len() + status.waiters.len(),
+            Self::Client(ClientReply::Jobs(jobs)) => jobs.jobs.len(),
             _ => 0,
         }
     }

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use d_engine_client::{Client, Once, OnceResult};
+use d_engine_client::{Client, Once, OnceResult, RunRecord};
 
 use crate::messages::{ClaimRun, LastRun};
 
@@ -32,7 +32,12 @@ pub(crate) fn last_run(result: &OnceResult) -> Box<LastRun> {
         OnceResult::Won(run) => (run.record(), ""),
         OnceResult::Skipped { reason, record } => (record, reason.name()),
     };
-    Box::new(LastRun {
+    let (skip_reason, warning) = (skip_reason.to_owned(), result.warning().unwrap_or_default());
+    Box::new(LastRun { skip_reason, warning, ..run(record) })
+}
+
+pub(crate) fn run(record: &RunRecord) -> LastRun {
+    LastRun {
         scheduled_ms: unix_ms(record.scheduled),
         holder: record.holder.clone(),
         epoch: record.token.epoch.get(),
@@ -42,11 +47,10 @@ pub(crate) fn last_run(result: &OnceResult) -> Box<LastRun> {
         ended_ms: record.ended.map_or(0, unix_ms),
         status: record.status.name().to_owned(),
         error: record.error.clone(),
-        skip_reason: skip_reason.to_owned(),
-        warning: result.warning().unwrap_or_default(),
-    })
+        ..LastRun::default()
+    }
 }
 
-fn unix_ms(time: SystemTime) -> u64 {
+pub(crate) fn unix_ms(time: SystemTime) -> u64 {
     u64::try_from(time.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis()).unwrap_or(u64::MAX)
 }

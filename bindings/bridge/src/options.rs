@@ -1,69 +1,42 @@
-//! The options of a client.
+//! Validates the options of a client, and opens it.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
+use bytes::Bytes;
 use d_engine_client::{Client, ClientBuilder, Consistency, Error, TlsOptions};
-use d_engine_common::secret;
+use d_engine_common::text;
 use d_engine_proto::v1;
+use prost::Message;
 
 use crate::core::ClientCore;
+use crate::error::BridgeError;
+use crate::messages::ClientOptions;
 use crate::notices::Notices;
 use crate::runtime::IoThread;
 
-/// Options of a client. An empty or zero option is taken from the environment variables of the command line, or else is
-/// the client's default.
-#[derive(Clone, Default)]
-#[expect(clippy::struct_excessive_bools, reason = "independent options")]
-pub struct Options {
-    /// Nodes to connect to first, `host:port`; else `D_ENGINE_ENDPOINTS`, a list; else 127.0.0.1:9081.
-    pub endpoints: Vec<String>,
-    /// Whether to connect to these only, and not to others that they report; else `D_ENGINE_ONLY_ENDPOINTS`.
-    pub only_endpoints: bool,
-    /// Timeout of calls without one of their own.
-    pub call_timeout: Duration,
-    /// Timeout of one attempt to connect.
-    pub connect_timeout: Duration,
-    /// PEM file of the CA that issued the servers' certificates; else `D_ENGINE_TLS_CA`. Turns TLS on.
-    pub tls_ca_file: String,
-    /// PEM file of the client's certificate; else `D_ENGINE_TLS_CERT`.
-    pub tls_cert_file: String,
-    /// PEM file of its private key; else `D_ENGINE_TLS_KEY`.
-    pub tls_key_file: String,
-    /// Name expected in the servers' certificates; else `D_ENGINE_TLS_SERVER_NAME`, or the host.
-    pub tls_server_name: String,
-    /// User to authenticate as when authentication is enabled; else `D_ENGINE_USER`.
-    pub user: String,
-    /// Its password; else that in the file `D_ENGINE_PASSWORD_FILE`, or `D_ENGINE_PASSWORD`.
-    pub password: String,
-    /// Default consistency of reads; `None`: the server's.
-    pub consistency: Option<Consistency>,
-    /// Disables the session, which deduplicates retries.
-    pub without_session: bool,
-    /// Whether reads never return older state than the client has seen.
-    pub monotonic_reads: bool,
-    /// Whether the client continues on a cluster that was restored in place of its own.
-    pub follow_restore: bool,
-    /// Limit of the calls in flight, beyond which further calls wait.
-    pub calls_in_flight_max: Option<u32>,
-    /// Limit of the bytes of their requests.
-    pub bytes_in_flight_max: Option<u32>,
-}
-
-impl fmt::Debug for Options {
-    /// Without the password.
+impl fmt::Debug for ClientOptions {
+    /// Shows only the endpoints, because most other options may contain a secret.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let user = secret::user_name(&self.user);
-        f.debug_struct("Options").field("endpoints", &self.endpoints).field("user", &user).finish_non_exhaustive()
+        f.debug_struct("ClientOptions").field("endpoints", &self.endpoints).finish_non_exhaustive()
     }
 }
 
-impl Options {
+impl ClientOptions {
+    /// Decodes the options that a host has encoded.
+    ///
+    /// # Errors
+    /// They are malformed.
+    pub fn from_bytes(encoded: &[u8]) -> Result<Self, OpenError> {
+        Self::decode(encoded).map_err(|error| invalid(format!("they cannot be decoded: {error}")))
+    }
+
     /// Builds the client, without waiting for a node.
     ///
     /// # Errors
     /// Invalid options, or no runtime.
-    pub fn open(self) -> Result<ClientCore, OpenError> {
+    pub fn open(&self) -> Result<ClientCore, OpenError> {
         self.open_with(|builder| builder)
     }
 
@@ -71,18 +44,39 @@ impl Options {
     ///
     /// # Errors
     /// As [`open`](Self::open).
-    pub fn open_with(self, more: impl FnOnce(ClientBuilder) -> ClientBuilder + Send) -> Result<ClientCore, OpenError> {
+    pub fn open_with(&self, more: impl FnOnce(ClientBuilder) -> ClientBuilder + Send) -> Result<ClientCore, OpenError> {
         let notices = Notices::default();
+        let mut builder = more(self.builder()?.observer(notices.clone()));
+        if self.ignore_environment {
+            builder = builder.environment_from(BTreeMap::new());
+        }
+        let io_thread = IoThread::next()?;
+        let client = io_thread.enter(|| builder.build())??;
+        Ok(ClientCore::new(client, notices, io_thread))
+    }
+
+    fn builder(&self) -> Result<ClientBuilder, OpenError> {
         let mut builder = Client::builder()
             .environment()
-            .endpoints(self.endpoints)
-            .observer(notices.clone())
             .sessions(!self.without_session)
             .monotonic_reads(self.monotonic_reads)
             .follow_restore(self.follow_restore);
-        if let Some(consistency) = self.consistency {
-            builder = builder.default_consistency(consistency);
+        for list in &self.endpoints {
+            let list = utf8("an endpoint", list)?;
+            // An empty list is kept, so that the client rejects it instead of connecting to the default.
+            let is_empty = text::list(list).next().is_none();
+            builder = builder.endpoints(text::list(list).chain(is_empty.then_some(list)));
         }
+        builder = match v1::Consistency::try_from(self.consistency) {
+            Ok(v1::Consistency::Unspecified) => builder,
+            Ok(v1::Consistency::Linearizable) => builder.default_consistency(Consistency::Linearizable),
+            Ok(v1::Consistency::Lease) => builder.default_consistency(Consistency::Lease),
+            Ok(v1::Consistency::Eventual) => builder.default_consistency(Consistency::Eventual),
+            Err(_) => {
+                let number = self.consistency;
+                return Err(invalid(format!("{number} is not a consistency: use linearizable, lease or eventual")));
+            }
+        };
         if let Some(calls) = self.calls_in_flight_max {
             builder = builder.calls_in_flight_max(calls);
         }
@@ -92,48 +86,79 @@ impl Options {
         if self.only_endpoints {
             builder = builder.only_endpoints(true);
         }
-        if !self.call_timeout.is_zero() {
-            builder = builder.call_timeout(self.call_timeout);
+        if self.call_timeout_ms != 0 {
+            builder = builder.call_timeout(Duration::from_millis(self.call_timeout_ms));
         }
-        if !self.connect_timeout.is_zero() {
-            builder = builder.connect_timeout(self.connect_timeout);
+        if self.connect_timeout_ms != 0 {
+            builder = builder.connect_timeout(Duration::from_millis(self.connect_timeout_ms));
         }
-        if !self.user.is_empty() {
-            builder = builder.user(self.user);
-        }
-        if !self.password.is_empty() {
-            builder = builder.password(self.password);
-        }
-        let tls = [self.tls_ca_file, self.tls_cert_file, self.tls_key_file, self.tls_server_name];
-        if tls.iter().any(|option| !option.is_empty()) {
-            let [ca, certificate, key, server_name] = tls;
-            let tls = TlsOptions::new().ca_file(ca).identity_files(certificate, key).server_name(server_name);
+        if let Some(tls) = self.tls()? {
             builder = builder.tls(tls);
         }
-        let io_thread = IoThread::next()?;
-        let client = io_thread.enter(|| more(builder).build())??;
-        Ok(ClientCore::new(client, notices, io_thread))
+        if !self.user.is_empty() {
+            builder = builder.user(utf8("the user name", &self.user)?);
+        }
+        let file = alternative("the password file", self.password_file.as_ref(), "the password", &self.password)?;
+        Ok(match file {
+            Some(file) => builder.password_file(utf8("the path of the password file", &file)?),
+            None if self.password.is_empty() => builder,
+            None => builder.password(utf8("the password", &self.password)?),
+        })
     }
 
-    /// The value of [`consistency`](Self::consistency) for that of the protocol.
-    #[must_use]
-    pub fn consistency_of(consistency: v1::Consistency) -> Option<Consistency> {
-        match consistency {
-            v1::Consistency::Linearizable => Some(Consistency::Linearizable),
-            v1::Consistency::Lease => Some(Consistency::Lease),
-            v1::Consistency::Eventual => Some(Consistency::Eventual),
-            v1::Consistency::Unspecified => None,
+    /// `None` if no TLS option is set.
+    fn tls(&self) -> Result<Option<TlsOptions>, OpenError> {
+        let Self { tls_ca_file, tls_cert_file, tls_key_file, tls_server_name, .. } = self;
+        let ca = alternative("the PEM text of the CA", self.tls_ca_pem.as_ref(), "its file", tls_ca_file)?;
+        let certificate = alternative(
+            "the PEM text of the client certificate",
+            self.tls_cert_pem.as_ref(),
+            "its file",
+            tls_cert_file,
+        )?;
+        let key = alternative("the PEM text of the private key", self.tls_key_pem.as_ref(), "its file", tls_key_file)?;
+        let has_text = ca.is_some() || certificate.is_some() || key.is_some();
+        if !has_text && [tls_ca_file, tls_cert_file, tls_key_file, tls_server_name].into_iter().all(Bytes::is_empty) {
+            return Ok(None);
         }
+        let path = |path| utf8("the path of a TLS file", path);
+        let mut tls = TlsOptions::new()
+            .ca_file(path(tls_ca_file)?)
+            .identity_files(path(tls_cert_file)?, path(tls_key_file)?)
+            .server_name(utf8("the TLS server name", tls_server_name)?);
+        if let Some(ca) = ca {
+            tls = tls.ca_pem(ca);
+        }
+        Ok(Some(tls.identity_parts_pem(certificate, key)))
     }
+}
+
+/// Checks an option that takes the place of another. An empty one is a secret that was not found, and must not make the
+/// client connect without it.
+fn alternative(name: &str, given: Option<&Bytes>, other_name: &str, other: &Bytes) -> Result<Option<Bytes>, OpenError> {
+    match given {
+        Some(given) if given.is_empty() => Err(invalid(format!("{name} is empty: set it, or leave the option out"))),
+        Some(_) if !other.is_empty() => Err(invalid(format!("both {name} and {other_name} are set: remove one"))),
+        given => Ok(given.cloned()),
+    }
+}
+
+/// The error does not show the bytes, which may be a secret.
+fn utf8<'a>(name: &str, bytes: &'a Bytes) -> Result<&'a str, OpenError> {
+    str::from_utf8(bytes).map_err(|_| invalid(format!("{name} is not valid UTF-8")))
+}
+
+fn invalid(problem: String) -> OpenError {
+    BridgeError::InvalidOptions(problem).into()
 }
 
 /// Why a client could not be built.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
-    /// The bridge could not start its runtime.
+    /// The bridge has rejected the options, or could not start its runtime.
     #[error(transparent)]
-    Refused(#[from] crate::BridgeError),
-    /// The options are invalid.
+    Refused(#[from] BridgeError),
+    /// The client has rejected the options.
     #[error(transparent)]
     Options(#[from] Error),
 }

@@ -142,6 +142,8 @@ impl Slot {
             | Of::WaitRegistered(of)
             | Of::NextTerm(of) => of.handle,
             Of::Finish(of) => of.handle,
+            // The operations that fill the queue may be waiting for this update.
+            Of::CommitUpdate(of) => of.handle,
             Of::EndBlock(of) => of.handle,
             Of::NextState(of) => of.handle,
             Of::Reach(of) => of.handle,

@@ -16,6 +16,16 @@ pub(crate) fn leads(ElectionLeader { value, token }: ElectionLeader) -> Leader {
     Leader { present: true, value, epoch: token.epoch.get(), revision: token.revision.get() }
 }
 
+pub(crate) fn header(Header { cluster_id, epoch, revision, node_id, term }: Header) -> v1::ResponseHeader {
+    v1::ResponseHeader {
+        cluster_id,
+        epoch: epoch.get(),
+        revision: revision.get(),
+        node_id: node_id.get(),
+        term: term.get(),
+    }
+}
+
 pub(crate) fn status(status: NodeStatus) -> v1::StatusResponse {
     let role = match status.role {
         NodeRole::Leader => v1::NodeRole::Leader,
@@ -24,15 +34,8 @@ pub(crate) fn status(status: NodeStatus) -> v1::StatusResponse {
         NodeRole::Learner => v1::NodeRole::Learner,
         _ => v1::NodeRole::Unspecified,
     };
-    let Header { cluster_id, epoch, revision, node_id, term } = status.header;
     v1::StatusResponse {
-        header: Some(v1::ResponseHeader {
-            cluster_id,
-            epoch: epoch.get(),
-            revision: revision.get(),
-            node_id: node_id.get(),
-            term: term.get(),
-        }),
+        header: Some(header(status.header)),
         role: role.into(),
         leader: status.leader.as_ref().map(codes::leader),
         last_log_index: status.last_log_index.get(),

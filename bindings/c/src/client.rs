@@ -1,21 +1,19 @@
 //! Clients.
 
-use std::convert::identity;
 use std::ffi::{c_char, c_void};
 use std::ops::Deref;
 use std::ptr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ::d_engine_client::{CancellationToken, ClientBuilder};
-use d_engine_bridge::messages::Reply;
-use d_engine_bridge::{ClientCore, Core as _, ForkGuard, Options, Request, Submission};
+use ::d_engine_client::{Bytes, CancellationToken};
+use d_engine_bridge::messages::{ClientOptions, Reply};
+use d_engine_bridge::{ClientCore, Core as _, ForkGuard, Request, Submission};
 use d_engine_proto::v1::answer;
 
 use crate::answer::{D_ENGINE_UNKNOWN, d_engine_answer};
 use crate::code::D_ENGINE_DEADLINE_EXCEEDED;
 use crate::ffi::{deref, ffi_call, free, options, out_pointer, shared_size, text};
-use crate::keys::consistency;
 use crate::log::{Logger, d_engine_log};
 use crate::trace;
 
@@ -135,7 +133,7 @@ pub unsafe extern "C" fn d_engine_client_new(
     answer: *mut *mut d_engine_answer,
 ) -> i32 {
     // SAFETY: the options have the size that they say, their texts end with zeroes, and results have room.
-    unsafe { ffi_call(answer, || create(options, client, identity, |_| Ok(()))) }
+    unsafe { ffi_call(answer, || create(options, client, |_| Ok(()))) }
 }
 
 /// Like d_engine_client_new, but also waits up to the call timeout for a member to respond, so that a wrong address or
@@ -149,30 +147,37 @@ pub unsafe extern "C" fn d_engine_client_connect(
 ) -> i32 {
     let check = |core: &ClientCore| Ok(core.io_thread().run(core.client().check_connection())??);
     // SAFETY: as for `d_engine_client_new`.
-    unsafe { ffi_call(answer, || create(options, client, identity, check)) }
+    unsafe { ffi_call(answer, || create(options, client, check)) }
 }
 
-/// Creates a client with the further options of `more`, and hands it out if it passes `check`.
+/// Creates a client, and hands it out if it passes `check`.
 ///
 /// # Safety
 /// As for `d_engine_client_new`.
-pub(crate) unsafe fn create(
+unsafe fn create(
     options: *const d_engine_client_options,
     client: *mut *mut d_engine_client,
-    more: fn(ClientBuilder) -> ClientBuilder,
     check: impl FnOnce(&ClientCore) -> Result<(), Box<d_engine_answer>>,
 ) -> Result<Box<d_engine_answer>, Box<d_engine_answer>> {
     // SAFETY: as the caller promises.
     unsafe {
         let client = out_pointer(client)?;
         let given = self::options(options)?;
-        let logger = Logger::new(given.log, given.log_context, given.quiet);
-        let core = read(given)?.open_with(|builder| more(builder).observer(logger.clone()))?;
-        let owner = Owner { core: Arc::new(core), logger };
-        check(&owner)?;
-        *client = Box::into_raw(Box::new(d_engine_client(ForkGuard::new(Arc::new(owner)))));
+        *client = open(&read(given), Logger::new(given.log, given.log_context, given.quiet), check)?;
     }
     Ok(Box::default())
+}
+
+/// Opens a client for C to own, if it passes `check`.
+pub(crate) fn open(
+    options: &ClientOptions,
+    logger: Logger,
+    check: impl FnOnce(&ClientCore) -> Result<(), Box<d_engine_answer>>,
+) -> Result<*mut d_engine_client, Box<d_engine_answer>> {
+    let core = options.open_with(|builder| builder.observer(logger.clone()))?;
+    let owner = Owner { core: Arc::new(core), logger };
+    check(&owner)?;
+    Ok(Box::into_raw(Box::new(d_engine_client(ForkGuard::new(Arc::new(owner))))))
 }
 
 /// Makes a blocking call, with the same operations as a queue. Without a timeout, the client's call timeout applies,
@@ -196,29 +201,30 @@ pub(crate) fn timeout(timeout_ms: u64) -> Option<Duration> {
 
 /// # Safety
 /// Its strings are null or zero-terminated.
-unsafe fn read(given: d_engine_client_options) -> Result<Options, Box<d_engine_answer>> {
+unsafe fn read(given: d_engine_client_options) -> ClientOptions {
     // SAFETY: as the caller promises.
-    Ok(unsafe {
-        let endpoints = text(given.endpoints);
-        Options {
-            endpoints: endpoints.split(',').map(str::trim).filter(|one| !one.is_empty()).map(str::to_owned).collect(),
-            only_endpoints: given.only_endpoints,
-            call_timeout: Duration::from_millis(given.call_timeout_ms),
-            connect_timeout: Duration::from_millis(given.connect_timeout_ms),
-            tls_ca_file: text(given.tls_ca_file),
-            tls_cert_file: text(given.tls_cert_file),
-            tls_key_file: text(given.tls_key_file),
-            tls_server_name: text(given.tls_server_name),
-            user: text(given.user),
-            password: text(given.password),
-            consistency: consistency(given.consistency)?,
-            without_session: given.without_session,
-            monotonic_reads: given.monotonic_reads,
-            follow_restore: given.follow_restore,
-            calls_in_flight_max: Some(given.calls_in_flight_max).filter(|limit| *limit != 0),
-            bytes_in_flight_max: Some(given.bytes_in_flight_max).filter(|limit| *limit != 0),
-        }
-    })
+    let text = |given| unsafe { text(given) };
+    let endpoints = text(given.endpoints);
+    let endpoints = endpoints.split(',').map(str::trim).filter(|one| !one.is_empty());
+    ClientOptions {
+        endpoints: endpoints.map(|one| Bytes::copy_from_slice(one.as_bytes())).collect(),
+        only_endpoints: given.only_endpoints,
+        call_timeout_ms: given.call_timeout_ms,
+        connect_timeout_ms: given.connect_timeout_ms,
+        tls_ca_file: text(given.tls_ca_file).into(),
+        tls_cert_file: text(given.tls_cert_file).into(),
+        tls_key_file: text(given.tls_key_file).into(),
+        tls_server_name: text(given.tls_server_name).into(),
+        user: text(given.user).into(),
+        password: text(given.password).into(),
+        consistency: given.consistency,
+        without_session: given.without_session,
+        monotonic_reads: given.monotonic_reads,
+        follow_restore: given.follow_restore,
+        calls_in_flight_max: Some(given.calls_in_flight_max).filter(|limit| *limit != 0),
+        bytes_in_flight_max: Some(given.bytes_in_flight_max).filter(|limit| *limit != 0),
+        ..ClientOptions::default()
+    }
 }
 
 /// The counters of a client since it was created.

@@ -3,7 +3,6 @@
 use std::ffi::c_char;
 use std::time::Instant;
 
-use ::d_engine_client::Consistency;
 use d_engine_bridge::Request;
 use d_engine_bridge::messages::{ClientReply, ClientRequest, RangePage, Reply};
 use d_engine_proto::v1::{self, operation};
@@ -252,20 +251,6 @@ pub unsafe extern "C" fn d_engine_range_page(
             Ok(ask(core, Request::Client(ClientRequest::RangePage(request)), timeout(given.timeout_ms))?.into())
         })
     }
-}
-
-/// `None`: as the server is configured.
-pub(crate) fn consistency(number: i32) -> Result<Option<Consistency>, Box<d_engine_answer>> {
-    Ok(match number {
-        0 => None,
-        D_ENGINE_LINEARIZABLE => Some(Consistency::Linearizable),
-        D_ENGINE_LEASE => Some(Consistency::Lease),
-        D_ENGINE_EVENTUAL => Some(Consistency::Eventual),
-        _ => {
-            let message = format!("{number} is not a consistency: use linearizable, lease or eventual");
-            return Err(d_engine_answer::invalid(message));
-        }
-    })
 }
 
 /// Deletes a key; d_engine_answer_deleted says whether it existed. options and answer may be null; free the

@@ -1,20 +1,20 @@
 //! What only the Go client and the conformance drivers call: access to resources that were opened through a queue. It
 //! has a header of its own, `include/d_engine_private.h`, and may change in any release.
 
-use std::collections::BTreeMap;
 use std::ptr;
 use std::sync::Arc;
 
-use ::d_engine_client::{ClientBuilder, Revision};
+use ::d_engine_client::Revision;
 use d_engine_bridge::ForkGuard;
-use d_engine_bridge::messages::{EndBlock, Opened};
+use d_engine_bridge::messages::{ClientOptions, EndBlock, Opened};
 
 use crate::answer::d_engine_answer;
 use crate::bytes::d_engine_bytes;
 use crate::cache::d_engine_cache;
-use crate::client::{Owner, create, d_engine_client, d_engine_client_options};
-use crate::ffi::{deref, ffi_call};
+use crate::client::{Owner, d_engine_client, open};
+use crate::ffi::{deref, ffi_call, out_pointer};
 use crate::locks::d_engine_lock;
+use crate::log::Logger;
 use crate::registrations;
 use crate::resource::Resource;
 
@@ -31,16 +31,24 @@ fn resource(owner: &Arc<Owner>, handle: u64) -> ForkGuard<Resource> {
     ForkGuard::new(Resource::new(owner, Opened { handle, ..Opened::default() }))
 }
 
-/// The same as d_engine_client_new, but it ignores the environment variables. For the clients of a test server.
+/// The same as d_engine_client_new, with the encoded ClientOptions of bindings/bridge/messages.proto. The client's log comes
+/// only through a queue.
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn d_engine_client_new_isolated(
-    options: *const d_engine_client_options,
+pub unsafe extern "C" fn d_engine_client_open(
+    options: d_engine_bytes,
     client: *mut *mut d_engine_client,
     answer: *mut *mut d_engine_answer,
 ) -> i32 {
-    let isolate = |builder: ClientBuilder| builder.environment_from(BTreeMap::new());
-    // SAFETY: as for `d_engine_client_new`.
-    unsafe { ffi_call(answer, || create(options, client, isolate, |_| Ok(()))) }
+    // SAFETY: the options live until this returns, and results have room.
+    unsafe {
+        ffi_call(answer, || {
+            let client = out_pointer(client)?;
+            let options = ClientOptions::from_bytes(options.as_slice()?)?;
+            let quiet = true;
+            *client = open(&options, Logger::new(None, ptr::null_mut(), quiet), |_| Ok(()))?;
+            Ok(Box::default())
+        })
+    }
 }
 
 /// Whether a lease, a lock or a leadership is still held.

@@ -3,17 +3,16 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
-use d_engine_bridge::messages::{EndBlock, Opened, key_value};
-use d_engine_bridge::{BridgeError, ClientCore, Core as _, OpenError, Options, Submitter};
+use d_engine_bridge::messages::{ClientOptions, EndBlock, Opened, key_value};
+use d_engine_bridge::{BridgeError, ClientCore, Core as _, OpenError, Submitter};
 use d_engine_client::{CacheState, KeyRange, Revision};
 use napi::bindgen_prelude::{Buffer, BufferSlice, Function};
 use napi::threadsafe_function::{ThreadsafeCallContext, ThreadsafeFunctionCallMode};
 use napi::{Env, Error, Result, Status};
 use napi_derive::napi;
 use prost::Message;
-
-use crate::options::{NativeOptions, duration};
 
 /// A client of one cluster. It is closed when it is garbage-collected, or when its worker thread ends.
 #[napi]
@@ -32,14 +31,16 @@ struct Shared {
 
 #[napi]
 impl NativeClient {
-    /// Creates a client without waiting for a node. `receive` gets each encoded `AnswerBatch`, and `null` once the
+    /// Creates a client from its encoded `ClientOptions`, without waiting for a node.
+    ///
+    /// `receive` gets each encoded `AnswerBatch`, and `null` once the
     /// client is closed and all operations have their responses. `environment` replaces the variables of the process.
     ///
     /// # Errors
     /// Invalid options, or the system has no threads or descriptors left.
     #[napi(constructor)]
     pub fn new(
-        options: NativeOptions,
+        options: &[u8],
         environment: BTreeMap<String, String>,
         receive: Function<'_, Option<Buffer>, ()>,
     ) -> Result<Self, String> {
@@ -52,7 +53,8 @@ impl NativeClient {
                 call.value.map(copy).transpose()
             })
             .map_err(|error| rejected(&BridgeError::NoRuntime(error.to_string())))?;
-        let opened = Options::from(options).open_with(|builder| builder.environment_from(environment));
+        let opened = ClientOptions::from_bytes(options)
+            .and_then(|options| options.open_with(|builder| builder.environment_from(environment)));
         let core = opened.map(Arc::new).map_err(|error| match error {
             OpenError::Refused(error) => rejected(&error),
             OpenError::Options(error) => Error::new(error.kind().number().to_string(), error),
@@ -283,4 +285,9 @@ pub struct NativeStats {
 
 fn rejected(error: &BridgeError) -> Error<String> {
     Error::new(error.code().to_string(), error)
+}
+
+/// Converts milliseconds that JavaScript has checked not to be negative.
+fn duration(millis: f64) -> Duration {
+    Duration::try_from_secs_f64(millis / 1000.0).unwrap_or(Duration::MAX)
 }

@@ -6,10 +6,8 @@
 //! A function that fails throws an error whose `code` is the number of an error code, as text.
 
 mod client;
-mod options;
 
 pub use client::{NativeClient, NativeLeader, NativeStats};
-pub use options::NativeOptions;
 
 /// The version of the library, such as "0.4.0".
 #[must_use]

@@ -14,14 +14,12 @@ mod client;
 mod error;
 mod hold;
 mod log;
-mod options;
 
 pub use cache::NativeCacheState;
 pub use client::{NativeClient, NativeStats};
 pub use error::NativeError;
 pub use hold::NativeHoldState;
 pub use log::NativeLog;
-pub use options::NativeOptions;
 
 uniffi::setup_scaffolding!();
 

@@ -42,6 +42,7 @@ mod session;
 mod settings;
 mod shared;
 mod spare_leases;
+mod turns;
 
 pub(crate) use call::CallPolicy;
 pub(crate) use choose::NoRoute;
@@ -60,3 +61,4 @@ pub(crate) use scope::Scope;
 pub(crate) use settings::{Settings, bounded};
 pub(crate) use shared::Shared;
 pub(crate) use spare_leases::Granted;
+pub(crate) use turns::Turn;

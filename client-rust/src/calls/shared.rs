@@ -26,6 +26,7 @@ use super::retry::RetryBudget;
 use super::running_work::RunningWork;
 use super::session::Sessions;
 use super::settings::Settings;
+use super::turns::Turns;
 use crate::connection::{Address, Connections, Login, Network, Tasks, WatchLinks, backoff};
 use crate::observe::Counters;
 use crate::topology::{RouteCache, Topology};
@@ -40,6 +41,7 @@ pub(crate) struct Shared {
     pub(crate) routes: RouteCache,
     pub(crate) in_flight: Arc<InFlight>,
     pub(crate) claims: Claims,
+    pub(crate) update_turns: Turns,
     pub(super) work: RunningWork,
     /// Whether closing the client has given up on work or on a request.
     pub(super) has_interrupted: AtomicBool,
@@ -116,6 +118,7 @@ impl Shared {
                 tasks,
             }),
             in_flight: Arc::new(InFlight::new(settings.calls_in_flight_max, settings.bytes_in_flight_max)),
+            update_turns: Turns::default(),
             work: RunningWork::default(),
             has_interrupted: AtomicBool::new(false),
             has_interrupted_write: AtomicBool::new(false),

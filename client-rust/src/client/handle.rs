@@ -313,8 +313,10 @@ impl Client {
         Self { owner: Arc::clone(&self.owner), scope: change(self.scope.clone()), is_view: true }
     }
 
-    /// The timeout of a call that has no timeout of its own.
-    pub(crate) fn call_timeout(&self) -> Duration {
+    /// The timeout of a call that has no timeout of its own. Intended for language bindings.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn call_timeout(&self) -> Duration {
         self.scope.limit(None).unwrap_or(self.settings().call_timeout)
     }
 

@@ -1,6 +1,7 @@
 //! Locks, semaphores and elections. A claimant has a `queue_entry` in a `queue`: a key under a lease that is kept
 //! alive. It watches the keys of the claimants just before it. The winner of a scheduled `job` holds such a key too;
-//! see `once`. A `registration` keeps a key present for service discovery.
+//! see `once`. A `registration` keeps a key present for service discovery. An `update` changes one key with a
+//! function.
 //!
 //! The recipes use only requests, leases and watches, as any application could. Only `cluster_clock` queries particular
 //! nodes.
@@ -18,6 +19,8 @@ mod once;
 mod queue;
 mod queue_entry;
 mod registration;
+mod update;
+mod update_steps;
 
 pub use candidate::Candidate;
 pub use claimant::{LockClaimant, LockStatus};
@@ -29,3 +32,5 @@ pub use job_run::JobRun;
 pub use lock::{Lock, LockGuard};
 pub use once::{Once, OnceResult, SkipReason};
 pub use registration::{Register, Registration, RegistrationState};
+pub use update::{Change, Update, UpdateResponse};
+pub use update_steps::{Commit, UpdateSteps};

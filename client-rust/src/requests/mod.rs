@@ -5,6 +5,7 @@
 
 mod access;
 mod cluster;
+mod conditional;
 mod counter;
 mod maintenance;
 mod membership;
@@ -14,9 +15,11 @@ mod range;
 mod range_checks;
 mod raw;
 mod read;
+mod readiness;
 mod txn;
 mod write;
 
+pub use conditional::ConditionalWrite;
 pub use counter::{Increment, IncrementResponse};
 pub use maintenance::{Compact, CompactResponse};
 pub use membership::{ChangeMember, ChangeMemberResponse, TransferLeadership, TransferLeadershipResponse};
@@ -25,7 +28,8 @@ pub use page::Paging;
 pub use range::{Pages, Range, RangePage, RangeResponse};
 pub use raw::Request;
 pub use read::{Get, GetMany, GetManyResponse, GetResponse};
-pub(crate) use read::{ReadOptions, read_methods, rest_of_limit};
+pub(crate) use read::{ReadOptions, is_consistency_rejected, read_methods, rest_of_limit};
+pub use readiness::{CheckReadiness, Readiness};
 pub use txn::{Compare, Op, RangeCutShort, Relation, Txn, TxnCall, TxnResponse, TxnResult};
 pub use write::{
     CompareAndSwap, CompareAndSwapResponse, Delete, DeleteRange, DeleteRangeResponse, DeleteResponse, Put, PutResponse,

@@ -12,7 +12,7 @@ use crate::calls::CallPolicy;
 use crate::client::Client;
 use crate::protocol::Idempotency;
 use crate::topology::ServedBy;
-use crate::types::{Consistency, Error, Header, IntoBytes, KeyValue};
+use crate::types::{Consistency, Error, ErrorKind, Header, IntoBytes, KeyValue};
 
 /// The options that all reads share.
 #[derive(Clone, Debug)]
@@ -54,6 +54,11 @@ impl ReadOptions {
 pub(crate) fn rest_of_limit(limit: u64, read: usize) -> Option<u64> {
     let rest = limit.saturating_sub(read as u64);
     (limit == 0 || rest > 0).then_some(rest)
+}
+
+/// Whether a read may have failed because the servers enforce another consistency than the one that it asked for.
+pub(crate) fn is_consistency_rejected(error: &Error) -> bool {
+    error.kind() == ErrorKind::FailedPrecondition && !error.is_permission_denied()
 }
 
 /// The nodes that may serve a read.

@@ -6,9 +6,10 @@
 use std::future::IntoFuture;
 use std::time::Duration;
 
-use d_engine_proto::{LeaseId, v1};
+use d_engine_proto::{LeaseId, Revision, v1};
 use futures_util::future::BoxFuture;
 
+use super::conditional::{ConditionalWrite, write_or_read};
 use super::range_checks::prepare_deletion;
 use crate::calls::CallPolicy;
 use crate::client::Client;
@@ -100,6 +101,17 @@ write_request! {
             self.request.ttl_ms = ttl_ms(ttl);
             self
         }
+
+        /// Writes the key only if its [`mod_revision`](KeyValue::mod_revision) is `revision`, as with an HTTP `ETag`. With
+        /// revision 0, the key must not exist.
+        pub fn if_revision(self, revision: Revision) -> ConditionalWrite {
+            ConditionalWrite::put(self.client, self.request, revision, self.timeout)
+        }
+
+        /// Writes the key only if it does not exist.
+        pub fn if_absent(self) -> ConditionalWrite {
+            self.if_revision(Revision(0))
+        }
     }
 }
 
@@ -127,6 +139,11 @@ impl From<v1::PutResponse> for PutResponse {
 write_request! {
     /// A delete of one key; await it to send it.
     Delete(DeleteRequest) -> DeleteResponse {
+        /// Deletes the key only if its [`mod_revision`](KeyValue::mod_revision) is `revision`.
+        pub fn if_revision(self, revision: Revision) -> ConditionalWrite {
+            ConditionalWrite::delete(self.client, self.request, revision, self.timeout)
+        }
+
         /// Also returns the previous key and value.
         pub fn return_previous(mut self) -> Self {
             self.request.return_previous = true;
@@ -238,26 +255,20 @@ impl IntoFuture for CompareAndSwap {
 
 /// A transaction that does the same as the request. The request has no field for a TTL.
 fn swap_with_ttl(request: v1::CompareAndSwapRequest, ttl_ms: u64) -> v1::TxnRequest {
-    use v1::compare::{Relation, Target};
+    use v1::compare::Target;
     use v1::txn_operation::Operation;
     let v1::CompareAndSwapRequest { key, expected, value, lease, session: _ } = request;
     let target = expected.map_or(Target::Version(0), Target::Value);
     let put = v1::PutRequest { key: key.clone(), value, lease, ttl_ms, ..v1::PutRequest::default() };
-    let operation = |operation| vec![v1::TxnOperation { operation: Some(operation) }];
-    v1::TxnRequest {
-        compare: vec![v1::Compare { key: key.clone(), relation: Relation::Equal.into(), target: Some(target) }],
-        then: operation(Operation::Put(put)),
-        otherwise: operation(Operation::Get(v1::GetRequest { key, read: None })),
-        ..v1::TxnRequest::default()
-    }
+    write_or_read(key, target, Operation::Put(put))
 }
 
-/// The result of a compare-and-swap.
+/// The result of a compare-and-swap, or of another write with a condition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CompareAndSwapResponse {
     /// The responding node, and the revision of the write or, on failure, of the comparison.
     pub header: Header,
-    /// Whether the key held the expected value, and now holds the new one.
+    /// Whether the condition held, and the write was applied.
     pub succeeded: bool,
     /// On failure, the current key and value, or `None` if the key does not exist.
     pub current: Option<KeyValue>,
@@ -274,7 +285,7 @@ impl From<v1::CompareAndSwapResponse> for CompareAndSwapResponse {
 }
 
 impl From<v1::TxnResponse> for CompareAndSwapResponse {
-    /// Converts the response to a transaction that swaps a value and gives it a TTL.
+    /// Converts the response to a transaction that writes a key, or else reads it.
     fn from(mut response: v1::TxnResponse) -> Self {
         let current = match response.results.pop().and_then(|result| result.result) {
             Some(v1::txn_result::Result::Get(get)) => get.kv.map(KeyValue::from),

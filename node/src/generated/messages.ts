@@ -54,6 +54,13 @@ export const RangeOrder = {
   descending: 1,
 } as const;
 
+export type UpdateAction = "keep" | "put" | "delete";
+export const UpdateAction = {
+  keep: 0,
+  put: 1,
+  delete: 2,
+} as const;
+
 export type WatchEventKind = "put" | "delete";
 export const WatchEventKind = {
   put: 1,
@@ -77,6 +84,16 @@ export const AnswerField = {
 export const AnswersField = {
   answers: 1,
 } as const;
+
+export interface BeginUpdate {
+  readonly key: Bytes;
+  readonly ttlMs?: number | undefined;
+}
+
+export function writeBeginUpdate(w: Writer, m: BeginUpdate): void {
+  w.bytes(1, m.key, "key");
+  if (m.ttlMs !== undefined) w.number(2, m.ttlMs, "ttlMs");
+}
 
 export interface Claim {
   readonly name: Bytes;
@@ -120,6 +137,54 @@ export function writeClaimRun(w: Writer, m: ClaimRun): void {
   if (m.manual !== undefined) w.flag(9, m.manual, "manual");
 }
 
+export interface ClientOptions {
+  readonly endpoints?: readonly Bytes[] | undefined;
+  readonly onlyEndpoints?: boolean | undefined;
+  readonly callTimeoutMs?: number | undefined;
+  readonly connectTimeoutMs?: number | undefined;
+  readonly tlsCaFile: Bytes;
+  readonly tlsCertFile: Bytes;
+  readonly tlsKeyFile: Bytes;
+  readonly tlsCaPem?: Bytes | undefined;
+  readonly tlsCertPem?: Bytes | undefined;
+  readonly tlsKeyPem?: Bytes | undefined;
+  readonly tlsServerName: Bytes;
+  readonly user: Bytes;
+  readonly password: Bytes;
+  readonly passwordFile?: Bytes | undefined;
+  readonly consistency?: Consistency | undefined;
+  readonly withoutSession?: boolean | undefined;
+  readonly monotonicReads?: boolean | undefined;
+  readonly followRestore?: boolean | undefined;
+  readonly callsInFlightMax?: number | undefined;
+  readonly bytesInFlightMax?: number | undefined;
+  readonly ignoreEnvironment?: boolean | undefined;
+}
+
+export function writeClientOptions(w: Writer, m: ClientOptions): void {
+  for (const one of w.list(m.endpoints, "endpoints")) w.bytes(1, one, "endpoints");
+  if (m.onlyEndpoints !== undefined) w.flag(2, m.onlyEndpoints, "onlyEndpoints");
+  if (m.callTimeoutMs !== undefined) w.number(3, m.callTimeoutMs, "callTimeoutMs");
+  if (m.connectTimeoutMs !== undefined) w.number(4, m.connectTimeoutMs, "connectTimeoutMs");
+  w.bytes(5, m.tlsCaFile, "tlsCaFile");
+  w.bytes(6, m.tlsCertFile, "tlsCertFile");
+  w.bytes(7, m.tlsKeyFile, "tlsKeyFile");
+  if (m.tlsCaPem !== undefined) w.bytes(8, m.tlsCaPem, "tlsCaPem");
+  if (m.tlsCertPem !== undefined) w.bytes(9, m.tlsCertPem, "tlsCertPem");
+  if (m.tlsKeyPem !== undefined) w.bytes(10, m.tlsKeyPem, "tlsKeyPem");
+  w.bytes(11, m.tlsServerName, "tlsServerName");
+  w.bytes(12, m.user, "user");
+  w.bytes(13, m.password, "password");
+  if (m.passwordFile !== undefined) w.bytes(14, m.passwordFile, "passwordFile");
+  if (m.consistency !== undefined) w.choice(15, m.consistency, Consistency, "consistency");
+  if (m.withoutSession !== undefined) w.flag(16, m.withoutSession, "withoutSession");
+  if (m.monotonicReads !== undefined) w.flag(17, m.monotonicReads, "monotonicReads");
+  if (m.followRestore !== undefined) w.flag(18, m.followRestore, "followRestore");
+  if (m.callsInFlightMax !== undefined) w.number(19, m.callsInFlightMax, "callsInFlightMax");
+  if (m.bytesInFlightMax !== undefined) w.number(20, m.bytesInFlightMax, "bytesInFlightMax");
+  if (m.ignoreEnvironment !== undefined) w.flag(21, m.ignoreEnvironment, "ignoreEnvironment");
+}
+
 export interface Close {
   readonly timeoutMs?: number | undefined;
   readonly inside?: readonly Handle[] | undefined;
@@ -147,6 +212,18 @@ export function readClosed(r: Reader, end: number): Closed {
     }
   }
   return m;
+}
+
+export interface CommitUpdate {
+  readonly handle?: number | undefined;
+  readonly action?: UpdateAction | undefined;
+  readonly value: Bytes;
+}
+
+export function writeCommitUpdate(w: Writer, m: CommitUpdate): void {
+  if (m.handle !== undefined) w.number(1, m.handle, "handle");
+  if (m.action !== undefined) w.choice(2, m.action, UpdateAction, "action");
+  w.bytes(3, m.value, "value");
 }
 
 export interface Compare {
@@ -493,6 +570,56 @@ export function readIncrementResponse(r: Reader, end: number): IncrementResponse
     }
   }
   m.revision = m.header.revision;
+  return m;
+}
+
+/** A job that has run. */
+export interface Job {
+  /** Its name. */
+  name: string;
+  /** Its last run, without `skip_reason` and `warning`. */
+  lastRun: LastRun | undefined;
+  /** When a run last finished without an error; 0 if none has. */
+  lastSuccessMs: number;
+  /** Its latest ten scheduled times without a result, oldest first. */
+  missed: MissedRun[];
+}
+
+export function readJob(r: Reader, end: number): Job {
+  const m: Job = {
+    name: "",
+    lastRun: undefined,
+    lastSuccessMs: 0,
+    missed: [],
+  };
+  while (r.at < end) {
+    switch (r.tag()) {
+      case 10: m.name = r.text(); break;
+      case 18: m.lastRun = readLastRun(r, r.end()); break;
+      case 24: m.lastSuccessMs = r.number(); break;
+      case 34: m.missed.push(readMissedRun(r, r.end())); break;
+      default: r.skip();
+    }
+  }
+  return m;
+}
+
+/** The last runs of jobs. */
+export interface Jobs {
+  /** The jobs, ordered by name. */
+  jobs: Job[];
+}
+
+export function readJobs(r: Reader, end: number): Jobs {
+  const m: Jobs = {
+    jobs: [],
+  };
+  while (r.at < end) {
+    switch (r.tag()) {
+      case 10: m.jobs.push(readJob(r, r.end())); break;
+      default: r.skip();
+    }
+  }
   return m;
 }
 
@@ -895,6 +1022,76 @@ export function readLeaseTimeToLiveResponse(r: Reader, end: number): LeaseTimeTo
   return m;
 }
 
+export interface ListJobs {
+  readonly prefix: Bytes;
+}
+
+export function writeListJobs(w: Writer, m: ListJobs): void {
+  w.bytes(1, m.prefix, "prefix");
+}
+
+/** A holder or a waiter. */
+export interface LockClaimant {
+  /** Its key in the store. */
+  key: Buffer;
+  /** The lease of that key; 0 if none. */
+  lease: bigint;
+  /** The epoch of its fencing token. */
+  epoch: bigint;
+  /** The revision of its fencing token. */
+  revision: bigint;
+  /** The number of permits with which it asked: 1 for a lock or an election. */
+  permits: number;
+  /** How it identifies itself, or the value that it has set. Bytes that are not UTF-8 are replaced. */
+  description: string;
+}
+
+export function readLockClaimant(r: Reader, end: number): LockClaimant {
+  const m: LockClaimant = {
+    key: EMPTY,
+    lease: 0n,
+    epoch: 0n,
+    revision: 0n,
+    permits: 0,
+    description: "",
+  };
+  while (r.at < end) {
+    switch (r.tag()) {
+      case 10: m.key = r.bytes(); break;
+      case 16: m.lease = r.bigint(); break;
+      case 24: m.epoch = r.bigint(); break;
+      case 32: m.revision = r.bigint(); break;
+      case 40: m.permits = r.number(); break;
+      case 50: m.description = r.text(); break;
+      default: r.skip();
+    }
+  }
+  return m;
+}
+
+/** The holders and the waiters of a lock, a semaphore or an election. */
+export interface LockStatus {
+  /** The holders, in the order of their requests. */
+  holders: LockClaimant[];
+  /** The waiters, in the order in which they will acquire it. */
+  waiters: LockClaimant[];
+}
+
+export function readLockStatus(r: Reader, end: number): LockStatus {
+  const m: LockStatus = {
+    holders: [],
+    waiters: [],
+  };
+  while (r.at < end) {
+    switch (r.tag()) {
+      case 10: m.holders.push(readLockClaimant(r, r.end())); break;
+      case 18: m.waiters.push(readLockClaimant(r, r.end())); break;
+      default: r.skip();
+    }
+  }
+  return m;
+}
+
 export interface Member {
   id: number;
   role: MemberRole | "unknown";
@@ -960,6 +1157,29 @@ export function readMembersResponse(r: Reader, end: number): MembersResponse {
     }
   }
   m.revision = m.header.revision;
+  return m;
+}
+
+/** A scheduled time that has no result. */
+export interface MissedRun {
+  /** The time, as Unix time in milliseconds. */
+  scheduledMs: number;
+  /** `abandoned`, `blocked` or `unclaimed`. */
+  reason: string;
+}
+
+export function readMissedRun(r: Reader, end: number): MissedRun {
+  const m: MissedRun = {
+    scheduledMs: 0,
+    reason: "",
+  };
+  while (r.at < end) {
+    switch (r.tag()) {
+      case 8: m.scheduledMs = r.number(); break;
+      case 18: m.reason = r.text(); break;
+      default: r.skip();
+    }
+  }
   return m;
 }
 
@@ -1143,6 +1363,12 @@ export const requests = {
   rangePage: (w: Writer, m: RangePage): void => w.message(128, m, writeRangePage),
   leasePage: (w: Writer, m: LeasePage): void => w.message(129, m, writeLeasePage),
   close: (w: Writer, m: Close): void => w.message(130, m, writeClose),
+  beginUpdate: (w: Writer, m: BeginUpdate): void => w.message(131, m, writeBeginUpdate),
+  commitUpdate: (w: Writer, m: CommitUpdate): void => w.message(132, m, writeCommitUpdate),
+  writeIf: (w: Writer, m: WriteIf): void => w.message(133, m, writeWriteIf),
+  readiness: (w: Writer): void => w.bytes(134, EMPTY, "readiness"),
+  lockStatus: (w: Writer, m: Claim): void => w.message(135, m, writeClaim),
+  jobs: (w: Writer, m: ListJobs): void => w.message(136, m, writeListJobs),
 };
 
 /** The error of an operation, equivalent to the status of a unary request. */
@@ -1348,6 +1574,29 @@ export function writeReadOptions(w: Writer, m: ReadOptions): void {
   if (m.consistency !== undefined) w.choice(1, m.consistency, Consistency, "consistency");
   if (m.minRevision !== undefined) w.number(2, m.minRevision, "minRevision");
   if (m.revision !== undefined) w.number(3, m.revision, "revision");
+}
+
+/** Whether the cluster can serve a client. */
+export interface Readiness {
+  /** Whether a quorum has confirmed a read of this client within the timeout. */
+  ready: boolean;
+  /** Why not, in one line; empty if it is ready. */
+  reason: string;
+}
+
+export function readReadiness(r: Reader, end: number): Readiness {
+  const m: Readiness = {
+    ready: false,
+    reason: "",
+  };
+  while (r.at < end) {
+    switch (r.tag()) {
+      case 8: m.ready = r.number() !== 0; break;
+      case 18: m.reason = r.text(); break;
+      default: r.skip();
+    }
+  }
+  return m;
 }
 
 export interface Register {
@@ -1606,6 +1855,41 @@ export function readUpdate(r: Reader, end: number): Update {
   return m;
 }
 
+/** The result of one attempt of an update. */
+export interface Updated {
+  /** The responding node, and the revision of the write, or else of the read. */
+  header: ResponseHeader;
+  /** The revision of the header. */
+  revision: bigint;
+  /** The key has changed meanwhile: call the function with `kv`, and commit again. */
+  again: boolean;
+  /** Whether the update has written or deleted the key. */
+  changed: boolean;
+  /** The key as it is now; none if it does not exist. */
+  kv: KeyValue | undefined;
+}
+
+export function readUpdated(r: Reader, end: number): Updated {
+  const m: Updated = {
+    header: readResponseHeader(r, 0),
+    revision: 0n,
+    again: false,
+    changed: false,
+    kv: undefined,
+  };
+  while (r.at < end) {
+    switch (r.tag()) {
+      case 10: m.header = readResponseHeader(r, r.end()); break;
+      case 16: m.again = r.number() !== 0; break;
+      case 24: m.changed = r.number() !== 0; break;
+      case 34: m.kv = readKeyValue(r, r.end()); break;
+      default: r.skip();
+    }
+  }
+  m.revision = m.header.revision;
+  return m;
+}
+
 /** The keys asked for by `GetValues`, at one revision. */
 export interface Values {
   /** The responding node, and the revision. */
@@ -1683,4 +1967,24 @@ export function readWatchEvent(r: Reader, end: number): WatchEvent {
     }
   }
   return m;
+}
+
+export interface WriteIf {
+  readonly key: Bytes;
+  readonly ifRevision?: bigint | undefined;
+  readonly ifAbsent?: boolean | undefined;
+  readonly ifValue?: Bytes | undefined;
+  readonly value?: Bytes | undefined;
+  readonly lease?: bigint | undefined;
+  readonly ttlMs?: number | undefined;
+}
+
+export function writeWriteIf(w: Writer, m: WriteIf): void {
+  w.bytes(1, m.key, "key");
+  if (m.ifRevision !== undefined) w.number(2, m.ifRevision, "ifRevision");
+  if (m.ifAbsent !== undefined) w.flag(3, m.ifAbsent, "ifAbsent");
+  if (m.ifValue !== undefined) w.bytes(4, m.ifValue, "ifValue");
+  if (m.value !== undefined) w.bytes(5, m.value, "value");
+  if (m.lease !== undefined) w.number(6, m.lease, "lease");
+  if (m.ttlMs !== undefined) w.number(7, m.ttlMs, "ttlMs");
 }

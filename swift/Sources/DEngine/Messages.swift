@@ -33,11 +33,22 @@ enum AnswerField: Int {
     case verdict = 107
     case page = 108
     case closed = 109
+    case updated = 110
+    case readiness = 111
+    case lockStatus = 112
+    case jobs = 113
 }
 
 /// The fields of `Answers`.
 enum AnswersField: Int {
     case answers = 1
+}
+
+extension Writer {
+    mutating func beginUpdate(key: Data, ttlMs: UInt64) {
+        data(1, key)
+        number(2, ttlMs)
+    }
 }
 
 extension Writer {
@@ -66,6 +77,32 @@ extension Writer {
 }
 
 extension Writer {
+    mutating func clientOptions(endpoints: [Data], onlyEndpoints: Bool, callTimeoutMs: UInt64, connectTimeoutMs: UInt64, tlsCaFile: Data, tlsCertFile: Data, tlsKeyFile: Data, tlsCaPem: Data?, tlsCertPem: Data?, tlsKeyPem: Data?, tlsServerName: Data, user: Data, password: Data, passwordFile: Data?, consistency: UInt64, withoutSession: Bool, monotonicReads: Bool, followRestore: Bool, callsInFlightMax: UInt64?, bytesInFlightMax: UInt64?, ignoreEnvironment: Bool) {
+        for one in endpoints { dataOrEmpty(1, one) }
+        flag(2, onlyEndpoints)
+        number(3, callTimeoutMs)
+        number(4, connectTimeoutMs)
+        data(5, tlsCaFile)
+        data(6, tlsCertFile)
+        data(7, tlsKeyFile)
+        if let tlsCaPem { dataOrEmpty(8, tlsCaPem) }
+        if let tlsCertPem { dataOrEmpty(9, tlsCertPem) }
+        if let tlsKeyPem { dataOrEmpty(10, tlsKeyPem) }
+        data(11, tlsServerName)
+        data(12, user)
+        data(13, password)
+        if let passwordFile { dataOrEmpty(14, passwordFile) }
+        number(15, consistency)
+        flag(16, withoutSession)
+        flag(17, monotonicReads)
+        flag(18, followRestore)
+        if let callsInFlightMax { numberOrZero(19, callsInFlightMax) }
+        if let bytesInFlightMax { numberOrZero(20, bytesInFlightMax) }
+        flag(21, ignoreEnvironment)
+    }
+}
+
+extension Writer {
     mutating func close(timeoutMs: UInt64?, inside: [((inout Writer) -> Void)]) {
         if let timeoutMs { numberOrZero(1, timeoutMs) }
         for one in inside { message(2, one) }
@@ -83,6 +120,14 @@ struct ClosedMessage {
             default: break
             }
         }
+    }
+}
+
+extension Writer {
+    mutating func commitUpdate(handle: UInt64, action: UInt64, value: Data) {
+        number(1, handle)
+        number(2, action)
+        data(3, value)
     }
 }
 
@@ -305,6 +350,40 @@ struct IncrementResponseMessage {
             case 1: header = field.bytes
             case 2: value = field.signed
             case 3: remainingMs = field.number
+            default: break
+            }
+        }
+    }
+}
+
+struct JobMessage {
+    private(set) var name = ""
+    private(set) var lastRun: UnsafeRawBufferPointer?
+    private(set) var lastSuccessMs = 0 as UInt64
+    private(set) var missed: [UnsafeRawBufferPointer] = []
+
+    init(_ bytes: UnsafeRawBufferPointer) throws(DEngineError) {
+        var fields = Fields(bytes)
+        while let field = try fields.next() {
+            switch field.id {
+            case 1: name = field.text
+            case 2: lastRun = field.bytes
+            case 3: lastSuccessMs = field.number
+            case 4: missed.append(field.bytes)
+            default: break
+            }
+        }
+    }
+}
+
+struct JobsMessage {
+    private(set) var jobs: [UnsafeRawBufferPointer] = []
+
+    init(_ bytes: UnsafeRawBufferPointer) throws(DEngineError) {
+        var fields = Fields(bytes)
+        while let field = try fields.next() {
+            switch field.id {
+            case 1: jobs.append(field.bytes)
             default: break
             }
         }
@@ -572,6 +651,52 @@ struct LeaseTimeToLiveResponseMessage {
     }
 }
 
+extension Writer {
+    mutating func listJobs(prefix: Data) {
+        data(1, prefix)
+    }
+}
+
+struct LockClaimantMessage {
+    private(set) var key = Data()
+    private(set) var lease = 0 as UInt64
+    private(set) var epoch = 0 as UInt64
+    private(set) var revision = 0 as UInt64
+    private(set) var permits = 0 as UInt64
+    private(set) var description = ""
+
+    init(_ bytes: UnsafeRawBufferPointer) throws(DEngineError) {
+        var fields = Fields(bytes)
+        while let field = try fields.next() {
+            switch field.id {
+            case 1: key = field.data
+            case 2: lease = field.number
+            case 3: epoch = field.number
+            case 4: revision = field.number
+            case 5: permits = field.number
+            case 6: description = field.text
+            default: break
+            }
+        }
+    }
+}
+
+struct LockStatusMessage {
+    private(set) var holders: [UnsafeRawBufferPointer] = []
+    private(set) var waiters: [UnsafeRawBufferPointer] = []
+
+    init(_ bytes: UnsafeRawBufferPointer) throws(DEngineError) {
+        var fields = Fields(bytes)
+        while let field = try fields.next() {
+            switch field.id {
+            case 1: holders.append(field.bytes)
+            case 2: waiters.append(field.bytes)
+            default: break
+            }
+        }
+    }
+}
+
 struct MemberMessage {
     private(set) var id = 0 as UInt64
     private(set) var role = 0 as UInt64
@@ -610,6 +735,22 @@ struct MembersResponseMessage {
             case 2: members.append(field.bytes)
             case 3: leader = field.bytes
             case 4: unixTimeMs = field.number
+            default: break
+            }
+        }
+    }
+}
+
+struct MissedRunMessage {
+    private(set) var scheduledMs = 0 as UInt64
+    private(set) var reason = ""
+
+    init(_ bytes: UnsafeRawBufferPointer) throws(DEngineError) {
+        var fields = Fields(bytes)
+        while let field = try fields.next() {
+            switch field.id {
+            case 1: scheduledMs = field.number
+            case 2: reason = field.text
             default: break
             }
         }
@@ -745,6 +886,12 @@ enum OperationField: Int {
     case rangePage = 128
     case leasePage = 129
     case close = 130
+    case beginUpdate = 131
+    case commitUpdate = 132
+    case writeIf = 133
+    case readiness = 134
+    case lockStatus = 135
+    case jobs = 136
 }
 
 struct OperationErrorMessage {
@@ -877,6 +1024,22 @@ extension Writer {
         number(1, consistency)
         number(2, minRevision)
         number(3, revision)
+    }
+}
+
+struct ReadinessMessage {
+    private(set) var ready = false
+    private(set) var reason = ""
+
+    init(_ bytes: UnsafeRawBufferPointer) throws(DEngineError) {
+        var fields = Fields(bytes)
+        while let field = try fields.next() {
+            switch field.id {
+            case 1: ready = field.flag
+            case 2: reason = field.text
+            default: break
+            }
+        }
     }
 }
 
@@ -1035,6 +1198,26 @@ struct UpdateMessage {
     }
 }
 
+struct UpdatedMessage {
+    private(set) var header: UnsafeRawBufferPointer?
+    private(set) var again = false
+    private(set) var changed = false
+    private(set) var kv: UnsafeRawBufferPointer?
+
+    init(_ bytes: UnsafeRawBufferPointer) throws(DEngineError) {
+        var fields = Fields(bytes)
+        while let field = try fields.next() {
+            switch field.id {
+            case 1: header = field.bytes
+            case 2: again = field.flag
+            case 3: changed = field.flag
+            case 4: kv = field.bytes
+            default: break
+            }
+        }
+    }
+}
+
 struct ValuesMessage {
     private(set) var header: UnsafeRawBufferPointer?
     private(set) var entries: [UnsafeRawBufferPointer] = []
@@ -1087,6 +1270,18 @@ struct WatchEventMessage {
     }
 }
 
+extension Writer {
+    mutating func writeIf(key: Data, ifRevision: UInt64?, ifAbsent: Bool, ifValue: Data?, value: Data?, lease: UInt64, ttlMs: UInt64) {
+        data(1, key)
+        if let ifRevision { numberOrZero(2, ifRevision) }
+        flag(3, ifAbsent)
+        if let ifValue { dataOrEmpty(4, ifValue) }
+        if let value { dataOrEmpty(5, value) }
+        number(6, lease)
+        number(7, ttlMs)
+    }
+}
+
 /// The values of `CompareRelation`.
 enum CompareRelationValue: UInt64 {
     case equal = 0
@@ -1136,6 +1331,13 @@ enum OutcomeValue: UInt64 {
 enum RangeOrderValue: UInt64 {
     case ascending = 0
     case descending = 1
+}
+
+/// The values of `UpdateAction`.
+enum UpdateActionValue: UInt64 {
+    case keep = 0
+    case put = 1
+    case delete = 2
 }
 
 /// The values of `WatchEventKind`.

@@ -797,14 +797,14 @@ open class NativeClient: NativeClientProtocol, @unchecked Sendable {
         return try! rustCall { uniffi_d_engine_uniffi_fn_clone_nativeclient(self.handle, $0) }
     }
     /**
-     * Makes a client, without waiting for a node.
+     * Makes a client from its encoded `ClientOptions`, without waiting for a node.
      */
-public convenience init(options: NativeOptions)throws  {
+public convenience init(options: Data)throws  {
     let handle =
         try rustCallWithError(FfiConverterTypeNativeError_lift) {
         uniffiCallStatus in
     uniffi_d_engine_uniffi_fn_constructor_nativeclient_new(
-        FfiConverterTypeNativeOptions_lower(options),uniffiCallStatus
+        FfiConverterData.lower(options),uniffiCallStatus
     )
 }
     self.init(unsafeFromHandle: handle)
@@ -1280,225 +1280,6 @@ public func FfiConverterTypeNativeLog_lift(_ handle: UInt64) throws -> NativeLog
 }
 
 
-
-
-/**
- * Options of a client. Those that are empty or zero are taken from the environment, or else are the defaults.
- */
-public struct NativeOptions: Equatable, Hashable {
-    /**
-     * Nodes to connect to first, each `host:port` or a comma-separated list. Else `D_ENGINE_ENDPOINTS`.
-     */
-    public let endpoints: [String]
-    /**
-     * Connect to these only, and not to others that they report. Else `D_ENGINE_ONLY_ENDPOINTS`.
-     */
-    public let onlyEndpoints: Bool
-    /**
-     * Timeout of calls without one of their own; 0: 5 seconds.
-     */
-    public let callTimeoutMs: UInt64
-    /**
-     * Timeout of one attempt to connect to a node; 0: 1 second.
-     */
-    public let connectTimeoutMs: UInt64
-    /**
-     * PEM file of the CA that issued the servers' certificates; turns TLS on. Else `D_ENGINE_TLS_CA`.
-     */
-    public let tlsCaFile: String
-    /**
-     * PEM file of the client's certificate. Else `D_ENGINE_TLS_CERT`.
-     */
-    public let tlsCertFile: String
-    /**
-     * PEM file of its private key. Else `D_ENGINE_TLS_KEY`.
-     */
-    public let tlsKeyFile: String
-    /**
-     * Name expected in the servers' certificates. Else `D_ENGINE_TLS_SERVER_NAME`, else the host.
-     */
-    public let tlsServerName: String
-    /**
-     * User to log in as, once users are switched on. Else `D_ENGINE_USER`.
-     */
-    public let user: String
-    /**
-     * Its password. Else that in the file `D_ENGINE_PASSWORD_FILE`, else `D_ENGINE_PASSWORD`.
-     */
-    public let password: String
-    /**
-     * Default consistency of reads, as the protocol numbers it; 0: as the server is configured.
-     */
-    public let consistency: Int32
-    /**
-     * Whether a write that is repeated is applied once. It costs a session on the servers.
-     */
-    public let sessions: Bool
-    /**
-     * Whether reads never go back in time, whichever node answers.
-     */
-    public let monotonicReads: Bool
-    /**
-     * Limit of calls in flight, beyond which further calls wait; 0: 65536.
-     */
-    public let callsInFlightMax: UInt32
-    /**
-     * Limit of the bytes of their requests, beyond which further calls wait; 0: 64 MiB.
-     */
-    public let bytesInFlightMax: UInt32
-    /**
-     * Whether the client continues on a cluster that was restored in place of its own.
-     */
-    public let followRestore: Bool
-    /**
-     * Whether no option is taken from the environment, which describes the application's cluster and not that of a test.
-     */
-    public let ignoreEnvironment: Bool
-
-    // Default memberwise initializers are never public by default, so we
-    // declare one manually.
-    public init(
-        /**
-         * Nodes to connect to first, each `host:port` or a comma-separated list. Else `D_ENGINE_ENDPOINTS`.
-         */endpoints: [String], 
-        /**
-         * Connect to these only, and not to others that they report. Else `D_ENGINE_ONLY_ENDPOINTS`.
-         */onlyEndpoints: Bool = false, 
-        /**
-         * Timeout of calls without one of their own; 0: 5 seconds.
-         */callTimeoutMs: UInt64 = UInt64(0), 
-        /**
-         * Timeout of one attempt to connect to a node; 0: 1 second.
-         */connectTimeoutMs: UInt64 = UInt64(0), 
-        /**
-         * PEM file of the CA that issued the servers' certificates; turns TLS on. Else `D_ENGINE_TLS_CA`.
-         */tlsCaFile: String = "", 
-        /**
-         * PEM file of the client's certificate. Else `D_ENGINE_TLS_CERT`.
-         */tlsCertFile: String = "", 
-        /**
-         * PEM file of its private key. Else `D_ENGINE_TLS_KEY`.
-         */tlsKeyFile: String = "", 
-        /**
-         * Name expected in the servers' certificates. Else `D_ENGINE_TLS_SERVER_NAME`, else the host.
-         */tlsServerName: String = "", 
-        /**
-         * User to log in as, once users are switched on. Else `D_ENGINE_USER`.
-         */user: String = "", 
-        /**
-         * Its password. Else that in the file `D_ENGINE_PASSWORD_FILE`, else `D_ENGINE_PASSWORD`.
-         */password: String = "", 
-        /**
-         * Default consistency of reads, as the protocol numbers it; 0: as the server is configured.
-         */consistency: Int32 = 0, 
-        /**
-         * Whether a write that is repeated is applied once. It costs a session on the servers.
-         */sessions: Bool = true, 
-        /**
-         * Whether reads never go back in time, whichever node answers.
-         */monotonicReads: Bool = false, 
-        /**
-         * Limit of calls in flight, beyond which further calls wait; 0: 65536.
-         */callsInFlightMax: UInt32 = UInt32(0), 
-        /**
-         * Limit of the bytes of their requests, beyond which further calls wait; 0: 64 MiB.
-         */bytesInFlightMax: UInt32 = UInt32(0), 
-        /**
-         * Whether the client continues on a cluster that was restored in place of its own.
-         */followRestore: Bool = false, 
-        /**
-         * Whether no option is taken from the environment, which describes the application's cluster and not that of a test.
-         */ignoreEnvironment: Bool = false) {
-        self.endpoints = endpoints
-        self.onlyEndpoints = onlyEndpoints
-        self.callTimeoutMs = callTimeoutMs
-        self.connectTimeoutMs = connectTimeoutMs
-        self.tlsCaFile = tlsCaFile
-        self.tlsCertFile = tlsCertFile
-        self.tlsKeyFile = tlsKeyFile
-        self.tlsServerName = tlsServerName
-        self.user = user
-        self.password = password
-        self.consistency = consistency
-        self.sessions = sessions
-        self.monotonicReads = monotonicReads
-        self.callsInFlightMax = callsInFlightMax
-        self.bytesInFlightMax = bytesInFlightMax
-        self.followRestore = followRestore
-        self.ignoreEnvironment = ignoreEnvironment
-    }
-
-    
-
-    
-}
-
-#if compiler(>=6)
-extension NativeOptions: Sendable {}
-#endif
-
-#if swift(>=5.8)
-@_documentation(visibility: private)
-#endif
-public struct FfiConverterTypeNativeOptions: FfiConverterRustBuffer {
-    public static func read(from buf: inout (data: Data, offset: Data.Index)) throws -> NativeOptions {
-        return
-            try NativeOptions(
-                endpoints: FfiConverterSequenceString.read(from: &buf), 
-                onlyEndpoints: FfiConverterBool.read(from: &buf), 
-                callTimeoutMs: FfiConverterUInt64.read(from: &buf), 
-                connectTimeoutMs: FfiConverterUInt64.read(from: &buf), 
-                tlsCaFile: FfiConverterString.read(from: &buf), 
-                tlsCertFile: FfiConverterString.read(from: &buf), 
-                tlsKeyFile: FfiConverterString.read(from: &buf), 
-                tlsServerName: FfiConverterString.read(from: &buf), 
-                user: FfiConverterString.read(from: &buf), 
-                password: FfiConverterString.read(from: &buf), 
-                consistency: FfiConverterInt32.read(from: &buf), 
-                sessions: FfiConverterBool.read(from: &buf), 
-                monotonicReads: FfiConverterBool.read(from: &buf), 
-                callsInFlightMax: FfiConverterUInt32.read(from: &buf), 
-                bytesInFlightMax: FfiConverterUInt32.read(from: &buf), 
-                followRestore: FfiConverterBool.read(from: &buf), 
-                ignoreEnvironment: FfiConverterBool.read(from: &buf)
-        )
-    }
-
-    public static func write(_ value: NativeOptions, into buf: inout [UInt8]) {
-        FfiConverterSequenceString.write(value.endpoints, into: &buf)
-        FfiConverterBool.write(value.onlyEndpoints, into: &buf)
-        FfiConverterUInt64.write(value.callTimeoutMs, into: &buf)
-        FfiConverterUInt64.write(value.connectTimeoutMs, into: &buf)
-        FfiConverterString.write(value.tlsCaFile, into: &buf)
-        FfiConverterString.write(value.tlsCertFile, into: &buf)
-        FfiConverterString.write(value.tlsKeyFile, into: &buf)
-        FfiConverterString.write(value.tlsServerName, into: &buf)
-        FfiConverterString.write(value.user, into: &buf)
-        FfiConverterString.write(value.password, into: &buf)
-        FfiConverterInt32.write(value.consistency, into: &buf)
-        FfiConverterBool.write(value.sessions, into: &buf)
-        FfiConverterBool.write(value.monotonicReads, into: &buf)
-        FfiConverterUInt32.write(value.callsInFlightMax, into: &buf)
-        FfiConverterUInt32.write(value.bytesInFlightMax, into: &buf)
-        FfiConverterBool.write(value.followRestore, into: &buf)
-        FfiConverterBool.write(value.ignoreEnvironment, into: &buf)
-    }
-}
-
-
-#if swift(>=5.8)
-@_documentation(visibility: private)
-#endif
-public func FfiConverterTypeNativeOptions_lift(_ buf: RustBuffer) throws -> NativeOptions {
-    return try FfiConverterTypeNativeOptions.lift(buf)
-}
-
-#if swift(>=5.8)
-@_documentation(visibility: private)
-#endif
-@Sendable public func FfiConverterTypeNativeOptions_lower(_ value: NativeOptions) -> RustBuffer {
-    return FfiConverterTypeNativeOptions.lower(value)
-}
 
 
 /**
@@ -2006,31 +1787,6 @@ fileprivate struct FfiConverterSequenceUInt64: FfiConverterRustBuffer {
         seq.reserveCapacity(Int(len))
         for _ in 0 ..< len {
             seq.append(try FfiConverterUInt64.read(from: &buf))
-        }
-        return seq
-    }
-}
-
-#if swift(>=5.8)
-@_documentation(visibility: private)
-#endif
-fileprivate struct FfiConverterSequenceString: FfiConverterRustBuffer {
-    typealias SwiftType = [String]
-
-    public static func write(_ value: [String], into buf: inout [UInt8]) {
-        let len = Int32(value.count)
-        writeInt(&buf, len)
-        for item in value {
-            FfiConverterString.write(item, into: &buf)
-        }
-    }
-
-    public static func read(from buf: inout (data: Data, offset: Data.Index)) throws -> [String] {
-        let len: Int32 = try readInt(&buf)
-        var seq = [String]()
-        seq.reserveCapacity(Int(len))
-        for _ in 0 ..< len {
-            seq.append(try FfiConverterString.read(from: &buf))
         }
         return seq
     }

@@ -33,7 +33,7 @@ pub struct Operation {
     /// A request that only a client serves, most of them for resources behind handles.
     #[prost(
         oneof = "operation::ClientRequest",
-        tags = "100, 101, 102, 103, 104, 105, 106, 107, 108, 109, 110, 111, 112, 113, 114, 115, 116, 117, 118, 119, 120, 121, 122, 123, 124, 125, 126, 127, 128, 129, 130"
+        tags = "100, 101, 102, 103, 104, 105, 106, 107, 108, 109, 110, 111, 112, 113, 114, 115, 116, 117, 118, 119, 120, 121, 122, 123, 124, 125, 126, 127, 128, 129, 130, 131, 132, 133, 134, 135, 136"
     )]
     pub client_request: ::core::option::Option<operation::ClientRequest>,
 }
@@ -142,6 +142,27 @@ pub mod operation {
         /// Closes the client gracefully. Cancelling it ends the wait for blocks and requests. The response is `Closed`.
         #[prost(message, tag = "130")]
         Close(super::Close),
+        /// Starts a read-modify-write: waits for the key's turn among the updates of this client, and reads the key. The response
+        /// is `Opened`, whose `kvs` has the key if it exists. The timeout applies to the whole update.
+        #[prost(message, tag = "131")]
+        BeginUpdate(super::BeginUpdate),
+        /// Applies the result of the host's function if the key is unchanged. The response is `Updated`. An update that is done
+        /// or has failed forgets its handle. If the function throws, the host must forget it.
+        #[prost(message, tag = "132")]
+        CommitUpdate(super::CommitUpdate),
+        /// Writes or deletes a key under a condition. The response is the protocol's `CompareAndSwapResponse`.
+        #[prost(message, tag = "133")]
+        WriteIf(super::WriteIf),
+        /// Asks whether the cluster can serve this client now. The response is `Readiness`, and the only error is `Cancelled`.
+        #[prost(message, tag = "134")]
+        Readiness(super::Done),
+        /// Reads the holders and the waiters of a lock, a semaphore or an election. Only `name` applies. The response is
+        /// `LockStatus`.
+        #[prost(message, tag = "135")]
+        LockStatus(super::Claim),
+        /// Reads the last runs of jobs. The response is `Jobs`.
+        #[prost(message, tag = "136")]
+        Jobs(super::ListJobs),
     }
 }
 /// The watch to be opened: the fields of the protocol's `WatchCreate`, and what only a client knows.
@@ -437,7 +458,10 @@ pub struct Answer {
     #[prost(uint64, tag = "1")]
     pub id: u64,
     /// The reply to a client request.
-    #[prost(oneof = "answer::ClientReply", tags = "100, 101, 102, 103, 104, 105, 106, 107, 108, 109")]
+    #[prost(
+        oneof = "answer::ClientReply",
+        tags = "100, 101, 102, 103, 104, 105, 106, 107, 108, 109, 110, 111, 112, 113"
+    )]
     pub client_reply: ::core::option::Option<answer::ClientReply>,
 }
 /// Nested message and enum types in `Answer`.
@@ -475,6 +499,18 @@ pub mod answer {
         /// The client was closed.
         #[prost(message, tag = "109")]
         Closed(super::Closed),
+        /// The result of one attempt of an update.
+        #[prost(message, tag = "110")]
+        Updated(super::Updated),
+        /// Whether the cluster can serve this client.
+        #[prost(message, tag = "111")]
+        Readiness(super::Readiness),
+        /// The holders and the waiters of a lock.
+        #[prost(message, tag = "112")]
+        LockStatus(super::LockStatus),
+        /// The last runs of jobs.
+        #[prost(message, tag = "113")]
+        Jobs(super::Jobs),
     }
 }
 /// A resource that was opened.
@@ -577,6 +613,221 @@ pub struct Noticed {
     #[prost(bool, tag = "7")]
     pub warning: bool,
 }
+/// The options of a client. An option that is absent, empty or 0 is taken from the environment, or else is the default. But
+/// an `optional bytes` that is present must not be empty. Text is UTF-8.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct ClientOptions {
+    /// The nodes to connect to first, each `host:port` or a list of them with commas. Else `D_ENGINE_ENDPOINTS`.
+    #[prost(bytes = "bytes", repeated, tag = "1")]
+    pub endpoints: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    /// Connect only to the endpoints. Else `D_ENGINE_ONLY_ENDPOINTS`.
+    #[prost(bool, tag = "2")]
+    pub only_endpoints: bool,
+    /// The timeout of requests that have none of their own.
+    #[prost(uint64, tag = "3")]
+    pub call_timeout_ms: u64,
+    /// The timeout of one connection attempt.
+    #[prost(uint64, tag = "4")]
+    pub connect_timeout_ms: u64,
+    /// The PEM file of the CA that issued the server certificates. It enables TLS. Else `D_ENGINE_TLS_CA`.
+    #[prost(bytes = "bytes", tag = "5")]
+    pub tls_ca_file: ::prost::bytes::Bytes,
+    /// The PEM file of the client certificate. Else `D_ENGINE_TLS_CERT`.
+    #[prost(bytes = "bytes", tag = "6")]
+    pub tls_cert_file: ::prost::bytes::Bytes,
+    /// The PEM file of its private key. Else `D_ENGINE_TLS_KEY`.
+    #[prost(bytes = "bytes", tag = "7")]
+    pub tls_key_file: ::prost::bytes::Bytes,
+    /// The CA as PEM text, in place of `tls_ca_file`.
+    #[prost(bytes = "bytes", optional, tag = "8")]
+    pub tls_ca_pem: ::core::option::Option<::prost::bytes::Bytes>,
+    /// The client certificate as PEM text, in place of `tls_cert_file`.
+    #[prost(bytes = "bytes", optional, tag = "9")]
+    pub tls_cert_pem: ::core::option::Option<::prost::bytes::Bytes>,
+    /// Its private key as PEM text, in place of `tls_key_file`.
+    #[prost(bytes = "bytes", optional, tag = "10")]
+    pub tls_key_pem: ::core::option::Option<::prost::bytes::Bytes>,
+    /// The name expected in the server certificates. Else `D_ENGINE_TLS_SERVER_NAME`, or the server's host.
+    #[prost(bytes = "bytes", tag = "11")]
+    pub tls_server_name: ::prost::bytes::Bytes,
+    /// The user to authenticate as. Else `D_ENGINE_USER`.
+    #[prost(bytes = "bytes", tag = "12")]
+    pub user: ::prost::bytes::Bytes,
+    /// The user's password. Else the content of the file `D_ENGINE_PASSWORD_FILE`, or `D_ENGINE_PASSWORD`.
+    #[prost(bytes = "bytes", tag = "13")]
+    pub password: ::prost::bytes::Bytes,
+    /// The file with the password, in place of `password`. It is read each time that the client authenticates.
+    #[prost(bytes = "bytes", optional, tag = "14")]
+    pub password_file: ::core::option::Option<::prost::bytes::Bytes>,
+    /// The default consistency of reads.
+    #[prost(enumeration = "::d_engine_proto::v1::Consistency", tag = "15")]
+    pub consistency: i32,
+    /// Disables the session, which deduplicates retries.
+    #[prost(bool, tag = "16")]
+    pub without_session: bool,
+    /// Reads never return older state than the client has seen.
+    #[prost(bool, tag = "17")]
+    pub monotonic_reads: bool,
+    /// Continue on a cluster that was restored in place of the client's own.
+    #[prost(bool, tag = "18")]
+    pub follow_restore: bool,
+    /// The maximum number of requests in flight.
+    #[prost(uint32, optional, tag = "19")]
+    pub calls_in_flight_max: ::core::option::Option<u32>,
+    /// The maximum total size of the requests in flight.
+    #[prost(uint32, optional, tag = "20")]
+    pub bytes_in_flight_max: ::core::option::Option<u32>,
+    /// Take no option from the environment. For the clients of a test server.
+    #[prost(bool, tag = "21")]
+    pub ignore_environment: bool,
+}
+/// The start of a read-modify-write.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BeginUpdate {
+    /// The key.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub key: ::prost::bytes::Bytes,
+    /// The TTL of the key if the update creates it; 0 for none.
+    #[prost(uint64, tag = "2")]
+    pub ttl_ms: u64,
+}
+/// One attempt of an update. Its own timeout is ignored.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CommitUpdate {
+    /// The update.
+    #[prost(uint64, tag = "1")]
+    pub handle: u64,
+    /// What to do with the key.
+    #[prost(enumeration = "UpdateAction", tag = "2")]
+    pub action: i32,
+    /// The new value, for a put.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub value: ::prost::bytes::Bytes,
+}
+/// The result of one attempt of an update.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Updated {
+    /// The responding node, and the revision of the write, or else of the read.
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<::d_engine_proto::v1::ResponseHeader>,
+    /// The key has changed meanwhile: call the function with `kv`, and commit again.
+    #[prost(bool, tag = "2")]
+    pub again: bool,
+    /// Whether the update has written or deleted the key.
+    #[prost(bool, tag = "3")]
+    pub changed: bool,
+    /// The key as it is now; none if it does not exist.
+    #[prost(message, optional, tag = "4")]
+    pub kv: ::core::option::Option<::d_engine_proto::v1::KeyValue>,
+}
+/// A put or a deletion with exactly one condition.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct WriteIf {
+    /// The key.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub key: ::prost::bytes::Bytes,
+    /// The condition that the key has this `mod_revision`. 0 means that it does not exist.
+    #[prost(uint64, optional, tag = "2")]
+    pub if_revision: ::core::option::Option<u64>,
+    /// The condition that the key does not exist. Only for a put.
+    #[prost(bool, tag = "3")]
+    pub if_absent: bool,
+    /// The condition that the key has this value. Only for a put.
+    #[prost(bytes = "bytes", optional, tag = "4")]
+    pub if_value: ::core::option::Option<::prost::bytes::Bytes>,
+    /// The value to put. Absent for a deletion.
+    #[prost(bytes = "bytes", optional, tag = "5")]
+    pub value: ::core::option::Option<::prost::bytes::Bytes>,
+    /// For a put, the lease to attach the key to; 0 for none.
+    #[prost(uint64, tag = "6")]
+    pub lease: u64,
+    /// For a put, the TTL of the key; 0 for none.
+    #[prost(uint64, tag = "7")]
+    pub ttl_ms: u64,
+}
+/// Whether the cluster can serve a client.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Readiness {
+    /// Whether a quorum has confirmed a read of this client within the timeout.
+    #[prost(bool, tag = "1")]
+    pub ready: bool,
+    /// Why not, in one line; empty if it is ready.
+    #[prost(string, tag = "2")]
+    pub reason: ::prost::alloc::string::String,
+}
+/// The holders and the waiters of a lock, a semaphore or an election.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct LockStatus {
+    /// The holders, in the order of their requests.
+    #[prost(message, repeated, tag = "1")]
+    pub holders: ::prost::alloc::vec::Vec<LockClaimant>,
+    /// The waiters, in the order in which they will acquire it.
+    #[prost(message, repeated, tag = "2")]
+    pub waiters: ::prost::alloc::vec::Vec<LockClaimant>,
+}
+/// A holder or a waiter.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LockClaimant {
+    /// Its key in the store.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub key: ::prost::bytes::Bytes,
+    /// The lease of that key; 0 if none.
+    #[prost(uint64, tag = "2")]
+    pub lease: u64,
+    /// The epoch of its fencing token.
+    #[prost(uint64, tag = "3")]
+    pub epoch: u64,
+    /// The revision of its fencing token.
+    #[prost(uint64, tag = "4")]
+    pub revision: u64,
+    /// The number of permits with which it asked: 1 for a lock or an election.
+    #[prost(uint32, tag = "5")]
+    pub permits: u32,
+    /// How it identifies itself, or the value that it has set. Bytes that are not UTF-8 are replaced.
+    #[prost(string, tag = "6")]
+    pub description: ::prost::alloc::string::String,
+}
+/// A request for the last runs of jobs.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListJobs {
+    /// The beginning of their names, as UTF-8 text; empty for all jobs.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub prefix: ::prost::bytes::Bytes,
+}
+/// The last runs of jobs.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Jobs {
+    /// The jobs, ordered by name.
+    #[prost(message, repeated, tag = "1")]
+    pub jobs: ::prost::alloc::vec::Vec<Job>,
+}
+/// A job that has run. Its times are Unix times in milliseconds.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Job {
+    /// Its name.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// Its last run, without `skip_reason` and `warning`.
+    #[prost(message, optional, tag = "2")]
+    pub last_run: ::core::option::Option<LastRun>,
+    /// When a run last finished without an error; 0 if none has.
+    #[prost(uint64, tag = "3")]
+    pub last_success_ms: u64,
+    /// Its latest ten scheduled times without a result, oldest first.
+    #[prost(message, repeated, tag = "4")]
+    pub missed: ::prost::alloc::vec::Vec<MissedRun>,
+}
+/// A scheduled time that has no result.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct MissedRun {
+    /// The time, as Unix time in milliseconds.
+    #[prost(uint64, tag = "1")]
+    pub scheduled_ms: u64,
+    /// `abandoned`, `blocked` or `unclaimed`.
+    #[prost(string, tag = "2")]
+    pub reason: ::prost::alloc::string::String,
+}
 /// An empty message.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Done {}
@@ -659,6 +910,39 @@ impl NoticeKind {
             "NOTICE_KIND_WATCH_RESUMED" => Some(Self::WatchResumed),
             "NOTICE_KIND_LEASE_LOST" => Some(Self::LeaseLost),
             "NOTICE_KIND_REGISTRATION" => Some(Self::Registration),
+            _ => None,
+        }
+    }
+}
+/// What the function of an update has decided.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum UpdateAction {
+    /// Leave the key as it is.
+    Keep = 0,
+    /// Write the value.
+    Put = 1,
+    /// Delete the key.
+    Delete = 2,
+}
+impl UpdateAction {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Keep => "UPDATE_ACTION_KEEP",
+            Self::Put => "UPDATE_ACTION_PUT",
+            Self::Delete => "UPDATE_ACTION_DELETE",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "UPDATE_ACTION_KEEP" => Some(Self::Keep),
+            "UPDATE_ACTION_PUT" => Some(Self::Put),
+            "UPDATE_ACTION_DELETE" => Some(Self::Delete),
             _ => None,
         }
     }

@@ -1,9 +1,10 @@
 //! The resources that a host has opened and uses by handles: watches, leases that are kept alive, locks, leaderships,
-//! runs of jobs, candidates and observers of elections, caches and registrations.
+//! runs of jobs, candidates and observers of elections, caches, registrations and updates in progress.
 
 mod blocks;
 mod claims;
 mod lifetime;
+mod updates;
 
 use std::collections::HashMap;
 use std::pin::Pin;
@@ -15,7 +16,7 @@ use std::time::Duration;
 use d_engine_client::{
     Cache, CacheChanges, CancellationToken, Candidate, Client, ElectionObserver, Error, ErrorKind, HoldState, JobRun,
     KeyRange, Leadership, LeaseId, LeaseKeeper, LockGuard, LossReason, Registration, RegistrationState, Revision,
-    SnapshotWatch, WatchStream, WatchUpdate,
+    SnapshotWatch, UpdateSteps, WatchStream, WatchUpdate,
 };
 use d_engine_proto::v1::{self, answer, operation};
 use futures_util::{FutureExt, Stream, StreamExt, TryStream, TryStreamExt};
@@ -31,7 +32,7 @@ use crate::messages::{
 use crate::notices::Notices;
 use crate::replies::{cache_update, leads, message, status};
 use crate::runtime::without_blocking;
-use crate::{once, pages};
+use crate::{conditional, inspection, once, pages};
 
 /// The open resources of a client, by handle.
 #[derive(Debug)]
@@ -80,6 +81,7 @@ enum Resource {
     /// With the handle of the cache, which must be able to end before this.
     CacheChanges(Arc<AsyncMutex<CacheChanges>>, u64),
     Registration(Arc<Registration>),
+    Update(Arc<AsyncMutex<UpdateSteps>>),
 }
 
 impl Resource {
@@ -239,12 +241,23 @@ impl Handles {
     ) -> Reply {
         // For requests that take several calls, or whose calls have no timeout of their own.
         let timed_client = || timeout.map_or_else(|| client.clone(), |timeout| client.within(timeout));
+        // For reads of several pages, which share one timeout even if it is the default.
+        let paging_client = || client.within(timeout.unwrap_or_else(|| client.call_timeout()));
         let result = match request {
             ClientRequest::Status(address) => match timed_client().status(&address).await {
                 // The protocol has a reply for it.
                 Ok(status) => return v1::answer::Reply::Status(self::status(status)).into(),
                 Err(error) => Err(error.into()),
             },
+            ClientRequest::WriteIf(write) => match conditional::write_if(&timed_client(), write).await {
+                Ok(written) => return v1::answer::Reply::CompareAndSwap(written).into(),
+                Err(error) => Err(error),
+            },
+            ClientRequest::BeginUpdate(begin) => self.begin_update(client, begin, timeout).await,
+            ClientRequest::CommitUpdate(commit) => self.commit_update(commit, cancel).await,
+            ClientRequest::Readiness(_) => inspection::readiness(&timed_client()).await,
+            ClientRequest::LockStatus(claim) => inspection::lock_status(&paging_client(), claim).await,
+            ClientRequest::Jobs(list) => inspection::jobs(&paging_client(), list).await,
             ClientRequest::Watch(create) => self.watch(client, create, timeout).await,
             ClientRequest::WatchFromSnapshot(create) => self.watch_from_snapshot(&timed_client(), create).await,
             ClientRequest::Cache(range) => self.fill_cache(&timed_client(), range).await,

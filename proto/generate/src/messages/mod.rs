@@ -133,6 +133,8 @@ pub(super) fn files(proto: &Path, root: &Path) -> Vec<(PathBuf, Vec<u8>)> {
     let rust = stubs(PACKAGE, |builder| {
         // A large part of a rare answer: otherwise, every answer would take as much room.
         let builder = builder.boxed(".d_engine.bridge.Opened.last_run");
+        // The options contain secrets.
+        let builder = builder.skip_debug([".d_engine.bridge.ClientOptions"]);
         builder.extern_path(".d_engine.v1", "::d_engine_proto::v1").compile_fds(descriptors).unwrap();
     });
     [
@@ -146,11 +148,11 @@ pub(super) fn files(proto: &Path, root: &Path) -> Vec<(PathBuf, Vec<u8>)> {
     .into()
 }
 
-/// The messages that hosts use, by name: those that an operation or an answer can contain.
+/// The messages that hosts use, by name: the options of a client, and those that an operation or an answer can contain.
 fn messages(pool: &DescriptorPool) -> Messages {
     let mut found: Vec<Message> = Vec::new();
     let mut enums = BTreeMap::new();
-    for (root, use_) in [("Operations", Use::Write), ("Answers", Use::Read)] {
+    for (root, use_) in [("Operations", Use::Write), ("Answers", Use::Read), ("ClientOptions", Use::Write)] {
         let mut names = BTreeSet::new();
         let mut open_ends = vec![pool.get_message_by_name(&format!("{PACKAGE}.{root}")).unwrap()];
         while let Some(message) = open_ends.pop() {
@@ -161,7 +163,8 @@ fn messages(pool: &DescriptorPool) -> Messages {
             let inner = fields.iter().filter_map(|field| field.kind().as_message().cloned());
             open_ends.extend(inner);
             enums.extend(fields.iter().filter_map(|field| field.kind().as_enum().map(enumeration)));
-            let by_field = message.name() == root || message.oneofs().any(|oneof| !oneof.is_synthetic());
+            let is_batch = matches!(message.name(), "Operations" | "Answers");
+            let by_field = is_batch || message.oneofs().any(|oneof| !oneof.is_synthetic());
             found.push(Message {
                 name: message.name().to_owned(),
                 fields: fields.iter().map(field).collect(),

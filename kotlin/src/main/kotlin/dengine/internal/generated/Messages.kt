@@ -37,11 +37,23 @@ internal object AnswerField {
     const val VERDICT = 107
     const val PAGE = 108
     const val CLOSED = 109
+    const val UPDATED = 110
+    const val READINESS = 111
+    const val LOCK_STATUS = 112
+    const val JOBS = 113
 }
 
 /** The fields of `Answers`. */
 internal object AnswersField {
     const val ANSWERS = 1
+}
+
+internal fun Writer.beginUpdate(
+    key: ByteArray,
+    ttlMs: Long,
+) {
+    bytes(1, key)
+    number(2, ttlMs)
 }
 
 internal fun Writer.claim(
@@ -82,6 +94,52 @@ internal fun Writer.claimRun(
     flag(9, manual)
 }
 
+internal fun Writer.clientOptions(
+    endpoints: List<ByteArray>,
+    onlyEndpoints: Boolean,
+    callTimeoutMs: Long,
+    connectTimeoutMs: Long,
+    tlsCaFile: ByteArray,
+    tlsCertFile: ByteArray,
+    tlsKeyFile: ByteArray,
+    tlsCaPem: ByteArray?,
+    tlsCertPem: ByteArray?,
+    tlsKeyPem: ByteArray?,
+    tlsServerName: ByteArray,
+    user: ByteArray,
+    password: ByteArray,
+    passwordFile: ByteArray?,
+    consistency: Long,
+    withoutSession: Boolean,
+    monotonicReads: Boolean,
+    followRestore: Boolean,
+    callsInFlightMax: Long?,
+    bytesInFlightMax: Long?,
+    ignoreEnvironment: Boolean,
+) {
+    for (one in endpoints) element(1, one)
+    flag(2, onlyEndpoints)
+    number(3, callTimeoutMs)
+    number(4, connectTimeoutMs)
+    bytes(5, tlsCaFile)
+    bytes(6, tlsCertFile)
+    bytes(7, tlsKeyFile)
+    if (tlsCaPem != null) element(8, tlsCaPem)
+    if (tlsCertPem != null) element(9, tlsCertPem)
+    if (tlsKeyPem != null) element(10, tlsKeyPem)
+    bytes(11, tlsServerName)
+    bytes(12, user)
+    bytes(13, password)
+    if (passwordFile != null) element(14, passwordFile)
+    number(15, consistency)
+    flag(16, withoutSession)
+    flag(17, monotonicReads)
+    flag(18, followRestore)
+    if (callsInFlightMax != null) zero(19, callsInFlightMax)
+    if (bytesInFlightMax != null) zero(20, bytesInFlightMax)
+    flag(21, ignoreEnvironment)
+}
+
 internal fun Writer.close(
     timeoutMs: Long?,
     inside: List<Request>,
@@ -101,6 +159,16 @@ internal class ClosedMessage(reader: Reader) {
             }
         }
     }
+}
+
+internal fun Writer.commitUpdate(
+    handle: Long,
+    action: Long,
+    value: ByteArray,
+) {
+    number(1, handle)
+    number(2, action)
+    bytes(3, value)
 }
 
 /** The fields of `Compare`. */
@@ -345,6 +413,39 @@ internal class IncrementResponseMessage(reader: Reader) {
                 1 -> header = reader.message()
                 2 -> value = reader.number
                 3 -> remainingMs = reader.number
+            }
+        }
+    }
+}
+
+internal class JobMessage(reader: Reader) {
+    var name = ""
+        private set
+    var lastRun: Reader? = null
+        private set
+    var lastSuccessMs = 0L
+        private set
+    val missed = mutableListOf<Reader>()
+
+    init {
+        while (reader.next()) {
+            when (reader.field) {
+                1 -> name = reader.text()
+                2 -> lastRun = reader.message()
+                3 -> lastSuccessMs = reader.number
+                4 -> missed += reader.message()
+            }
+        }
+    }
+}
+
+internal class JobsMessage(reader: Reader) {
+    val jobs = mutableListOf<Reader>()
+
+    init {
+        while (reader.next()) {
+            when (reader.field) {
+                1 -> jobs += reader.message()
             }
         }
     }
@@ -642,6 +743,54 @@ internal class LeaseTimeToLiveResponseMessage(reader: Reader) {
     }
 }
 
+internal fun Writer.listJobs(
+    prefix: ByteArray,
+) {
+    bytes(1, prefix)
+}
+
+internal class LockClaimantMessage(reader: Reader) {
+    var key = Bytes.EMPTY
+        private set
+    var lease = 0L
+        private set
+    var epoch = 0L
+        private set
+    var revision = 0L
+        private set
+    var permits = 0L
+        private set
+    var description = ""
+        private set
+
+    init {
+        while (reader.next()) {
+            when (reader.field) {
+                1 -> key = reader.bytes()
+                2 -> lease = reader.number
+                3 -> epoch = reader.number
+                4 -> revision = reader.number
+                5 -> permits = reader.number
+                6 -> description = reader.text()
+            }
+        }
+    }
+}
+
+internal class LockStatusMessage(reader: Reader) {
+    val holders = mutableListOf<Reader>()
+    val waiters = mutableListOf<Reader>()
+
+    init {
+        while (reader.next()) {
+            when (reader.field) {
+                1 -> holders += reader.message()
+                2 -> waiters += reader.message()
+            }
+        }
+    }
+}
+
 internal class MemberMessage(reader: Reader) {
     var id = 0L
         private set
@@ -686,6 +835,22 @@ internal class MembersResponseMessage(reader: Reader) {
                 2 -> members += reader.message()
                 3 -> leader = reader.message()
                 4 -> unixTimeMs = reader.number
+            }
+        }
+    }
+}
+
+internal class MissedRunMessage(reader: Reader) {
+    var scheduledMs = 0L
+        private set
+    var reason = ""
+        private set
+
+    init {
+        while (reader.next()) {
+            when (reader.field) {
+                1 -> scheduledMs = reader.number
+                2 -> reason = reader.text()
             }
         }
     }
@@ -838,6 +1003,12 @@ internal object OperationField {
     const val RANGE_PAGE = 128
     const val LEASE_PAGE = 129
     const val CLOSE = 130
+    const val BEGIN_UPDATE = 131
+    const val COMMIT_UPDATE = 132
+    const val WRITE_IF = 133
+    const val READINESS = 134
+    const val LOCK_STATUS = 135
+    const val JOBS = 136
 }
 
 internal class OperationErrorMessage(reader: Reader) {
@@ -990,6 +1161,22 @@ internal fun Writer.readOptions(
     number(1, consistency)
     number(2, minRevision)
     number(3, revision)
+}
+
+internal class ReadinessMessage(reader: Reader) {
+    var ready = false
+        private set
+    var reason = ""
+        private set
+
+    init {
+        while (reader.next()) {
+            when (reader.field) {
+                1 -> ready = reader.flag
+                2 -> reason = reader.text()
+            }
+        }
+    }
 }
 
 internal fun Writer.register(
@@ -1166,6 +1353,28 @@ internal class UpdateMessage(reader: Reader) {
     }
 }
 
+internal class UpdatedMessage(reader: Reader) {
+    var header: Reader? = null
+        private set
+    var again = false
+        private set
+    var changed = false
+        private set
+    var kv: Reader? = null
+        private set
+
+    init {
+        while (reader.next()) {
+            when (reader.field) {
+                1 -> header = reader.message()
+                2 -> again = reader.flag
+                3 -> changed = reader.flag
+                4 -> kv = reader.message()
+            }
+        }
+    }
+}
+
 internal class ValuesMessage(reader: Reader) {
     var header: Reader? = null
         private set
@@ -1217,6 +1426,24 @@ internal class WatchEventMessage(reader: Reader) {
             }
         }
     }
+}
+
+internal fun Writer.writeIf(
+    key: ByteArray,
+    ifRevision: Long?,
+    ifAbsent: Boolean,
+    ifValue: ByteArray?,
+    value: ByteArray?,
+    lease: Long,
+    ttlMs: Long,
+) {
+    bytes(1, key)
+    if (ifRevision != null) zero(2, ifRevision)
+    flag(3, ifAbsent)
+    if (ifValue != null) element(4, ifValue)
+    if (value != null) element(5, value)
+    number(6, lease)
+    number(7, ttlMs)
 }
 
 /** The values of `CompareRelation`. */
@@ -1309,6 +1536,19 @@ internal enum class RangeOrderValue(val number: Long) {
     companion object {
         /** `null` for one from a newer version. */
         fun of(number: Long): RangeOrderValue? = entries.find { it.number == number }
+    }
+}
+
+/** The values of `UpdateAction`. */
+internal enum class UpdateActionValue(val number: Long) {
+    KEEP(0),
+    PUT(1),
+    DELETE(2),
+    ;
+
+    companion object {
+        /** `null` for one from a newer version. */
+        fun of(number: Long): UpdateActionValue? = entries.find { it.number == number }
     }
 }
 

@@ -1556,15 +1556,15 @@ internal open class NativeClient: Disposable, AutoCloseable, NativeClientInterfa
         this.cleanable = null
     }
     /**
-     * Makes a client, without waiting for a node.
+     * Makes a client from its encoded `ClientOptions`, without waiting for a node.
      */
-    constructor(`options`: NativeOptions) :
+    constructor(`options`: kotlin.ByteArray) :
         this(UniffiWithHandle,
     uniffiRustCallWithError(NativeException) { _status ->
     UniffiLib.uniffi_d_engine_uniffi_fn_constructor_nativeclient_new(
 
 
-        FfiConverterTypeNativeOptions.lower(`options`),_status)
+        FfiConverterByteArray.lower(`options`),_status)
 }
     )
 
@@ -2328,173 +2328,6 @@ internal object FfiConverterTypeNativeLog: FfiConverter<NativeLog, Long> {
 
 
 /**
- * Options of a client. Those that are empty or zero are taken from the environment, or else are the defaults.
- */
-internal data class NativeOptions (
-    /**
-     * Nodes to connect to first, each `host:port` or a comma-separated list. Else `D_ENGINE_ENDPOINTS`.
-     */
-    val `endpoints`: List<kotlin.String>
-    ,
-    /**
-     * Connect to these only, and not to others that they report. Else `D_ENGINE_ONLY_ENDPOINTS`.
-     */
-    val `onlyEndpoints`: kotlin.Boolean = false
-    ,
-    /**
-     * Timeout of calls without one of their own; 0: 5 seconds.
-     */
-    val `callTimeoutMs`: kotlin.ULong = 0UL
-    ,
-    /**
-     * Timeout of one attempt to connect to a node; 0: 1 second.
-     */
-    val `connectTimeoutMs`: kotlin.ULong = 0UL
-    ,
-    /**
-     * PEM file of the CA that issued the servers' certificates; turns TLS on. Else `D_ENGINE_TLS_CA`.
-     */
-    val `tlsCaFile`: kotlin.String = ""
-    ,
-    /**
-     * PEM file of the client's certificate. Else `D_ENGINE_TLS_CERT`.
-     */
-    val `tlsCertFile`: kotlin.String = ""
-    ,
-    /**
-     * PEM file of its private key. Else `D_ENGINE_TLS_KEY`.
-     */
-    val `tlsKeyFile`: kotlin.String = ""
-    ,
-    /**
-     * Name expected in the servers' certificates. Else `D_ENGINE_TLS_SERVER_NAME`, else the host.
-     */
-    val `tlsServerName`: kotlin.String = ""
-    ,
-    /**
-     * User to log in as, once users are switched on. Else `D_ENGINE_USER`.
-     */
-    val `user`: kotlin.String = ""
-    ,
-    /**
-     * Its password. Else that in the file `D_ENGINE_PASSWORD_FILE`, else `D_ENGINE_PASSWORD`.
-     */
-    val `password`: kotlin.String = ""
-    ,
-    /**
-     * Default consistency of reads, as the protocol numbers it; 0: as the server is configured.
-     */
-    val `consistency`: kotlin.Int = 0
-    ,
-    /**
-     * Whether a write that is repeated is applied once. It costs a session on the servers.
-     */
-    val `sessions`: kotlin.Boolean = true
-    ,
-    /**
-     * Whether reads never go back in time, whichever node answers.
-     */
-    val `monotonicReads`: kotlin.Boolean = false
-    ,
-    /**
-     * Limit of calls in flight, beyond which further calls wait; 0: 65536.
-     */
-    val `callsInFlightMax`: kotlin.UInt = 0U
-    ,
-    /**
-     * Limit of the bytes of their requests, beyond which further calls wait; 0: 64 MiB.
-     */
-    val `bytesInFlightMax`: kotlin.UInt = 0U
-    ,
-    /**
-     * Whether the client continues on a cluster that was restored in place of its own.
-     */
-    val `followRestore`: kotlin.Boolean = false
-    ,
-    /**
-     * Whether no option is taken from the environment, which describes the application's cluster and not that of a test.
-     */
-    val `ignoreEnvironment`: kotlin.Boolean = false
-
-){
-
-
-
-
-
-    companion object
-}
-
-/**
- * @suppress
- */
-internal object FfiConverterTypeNativeOptions: FfiConverterRustBuffer<NativeOptions> {
-    override fun read(buf: ByteBuffer): NativeOptions {
-        return NativeOptions(
-            FfiConverterSequenceString.read(buf),
-            FfiConverterBoolean.read(buf),
-            FfiConverterULong.read(buf),
-            FfiConverterULong.read(buf),
-            FfiConverterString.read(buf),
-            FfiConverterString.read(buf),
-            FfiConverterString.read(buf),
-            FfiConverterString.read(buf),
-            FfiConverterString.read(buf),
-            FfiConverterString.read(buf),
-            FfiConverterInt.read(buf),
-            FfiConverterBoolean.read(buf),
-            FfiConverterBoolean.read(buf),
-            FfiConverterUInt.read(buf),
-            FfiConverterUInt.read(buf),
-            FfiConverterBoolean.read(buf),
-            FfiConverterBoolean.read(buf),
-        )
-    }
-
-    override fun allocationSize(value: NativeOptions) = (
-            FfiConverterSequenceString.allocationSize(value.`endpoints`) +
-            FfiConverterBoolean.allocationSize(value.`onlyEndpoints`) +
-            FfiConverterULong.allocationSize(value.`callTimeoutMs`) +
-            FfiConverterULong.allocationSize(value.`connectTimeoutMs`) +
-            FfiConverterString.allocationSize(value.`tlsCaFile`) +
-            FfiConverterString.allocationSize(value.`tlsCertFile`) +
-            FfiConverterString.allocationSize(value.`tlsKeyFile`) +
-            FfiConverterString.allocationSize(value.`tlsServerName`) +
-            FfiConverterString.allocationSize(value.`user`) +
-            FfiConverterString.allocationSize(value.`password`) +
-            FfiConverterInt.allocationSize(value.`consistency`) +
-            FfiConverterBoolean.allocationSize(value.`sessions`) +
-            FfiConverterBoolean.allocationSize(value.`monotonicReads`) +
-            FfiConverterUInt.allocationSize(value.`callsInFlightMax`) +
-            FfiConverterUInt.allocationSize(value.`bytesInFlightMax`) +
-            FfiConverterBoolean.allocationSize(value.`followRestore`) +
-            FfiConverterBoolean.allocationSize(value.`ignoreEnvironment`)
-    )
-
-    override fun write(value: NativeOptions, buf: ByteBuffer) {
-            FfiConverterSequenceString.write(value.`endpoints`, buf)
-            FfiConverterBoolean.write(value.`onlyEndpoints`, buf)
-            FfiConverterULong.write(value.`callTimeoutMs`, buf)
-            FfiConverterULong.write(value.`connectTimeoutMs`, buf)
-            FfiConverterString.write(value.`tlsCaFile`, buf)
-            FfiConverterString.write(value.`tlsCertFile`, buf)
-            FfiConverterString.write(value.`tlsKeyFile`, buf)
-            FfiConverterString.write(value.`tlsServerName`, buf)
-            FfiConverterString.write(value.`user`, buf)
-            FfiConverterString.write(value.`password`, buf)
-            FfiConverterInt.write(value.`consistency`, buf)
-            FfiConverterBoolean.write(value.`sessions`, buf)
-            FfiConverterBoolean.write(value.`monotonicReads`, buf)
-            FfiConverterUInt.write(value.`callsInFlightMax`, buf)
-            FfiConverterUInt.write(value.`bytesInFlightMax`, buf)
-            FfiConverterBoolean.write(value.`followRestore`, buf)
-            FfiConverterBoolean.write(value.`ignoreEnvironment`, buf)
-    }
-}
-
-
-
-/**
  * Statistics of a client since it was made.
  */
 internal data class NativeStats (
@@ -2872,34 +2705,6 @@ internal object FfiConverterSequenceULong: FfiConverterRustBuffer<List<kotlin.UL
         buf.putInt(value.size)
         value.iterator().forEach {
             FfiConverterULong.write(it, buf)
-        }
-    }
-}
-
-
-
-
-/**
- * @suppress
- */
-internal object FfiConverterSequenceString: FfiConverterRustBuffer<List<kotlin.String>> {
-    override fun read(buf: ByteBuffer): List<kotlin.String> {
-        val len = buf.getInt()
-        return List<kotlin.String>(len) {
-            FfiConverterString.read(buf)
-        }
-    }
-
-    override fun allocationSize(value: List<kotlin.String>): ULong {
-        val sizeForLength = 4UL
-        val sizeForItems = value.map { FfiConverterString.allocationSize(it) }.sum()
-        return sizeForLength + sizeForItems
-    }
-
-    override fun write(value: List<kotlin.String>, buf: ByteBuffer) {
-        buf.putInt(value.size)
-        value.iterator().forEach {
-            FfiConverterString.write(it, buf)
         }
     }
 }
