@@ -185,6 +185,18 @@
 // The size of a buffer that has room for the text of any token, with its terminating zero.
 #define D_ENGINE_TOKEN_TEXT_SIZE 42
 
+// The condition holds if the key's value or number equals the given one.
+#define D_ENGINE_EQUAL 1
+
+// The condition holds if the key's value or number differs from the given one.
+#define D_ENGINE_NOT_EQUAL 2
+
+// The condition holds if the key's value or number is less than the given one.
+#define D_ENGINE_LESS 3
+
+// The condition holds if the key's value or number is greater than the given one.
+#define D_ENGINE_GREATER 4
+
 // The response to a request, or its error. Free it with d_engine_answer_free.
 typedef struct d_engine_answer d_engine_answer;
 
@@ -194,8 +206,12 @@ typedef struct d_engine_cache d_engine_cache;
 // A client for a d-engine cluster. It is thread-safe.
 typedef struct d_engine_client d_engine_client;
 
-// A lock, or a permit of a semaphore, that is held. It is renewed in the background, however busy the process is.
+// A lock that is held, or a permit of a semaphore, a leadership, a run of a job or a kept lease. It is renewed in the
+// background, however busy the process is.
 typedef struct d_engine_lock d_engine_lock;
+
+// Follows the leader of an election, also across failovers. It is thread-safe.
+typedef struct d_engine_observer d_engine_observer;
 
 // A completion queue, for operations that do not block. They are submitted, cancelled and completed as the messages
 // of proto/d_engine/v1/pipeline.proto. It is thread-safe.
@@ -204,6 +220,11 @@ typedef struct d_engine_queue d_engine_queue;
 // Keeps a key present, for service discovery. The key comes back after an outage, a revoked lease or a deletion. It is
 // thread-safe.
 typedef struct d_engine_registration d_engine_registration;
+
+// The conditions and the operations of a transaction: at most 128 in all, including nested ones. The functions that add
+// them copy their arguments, and send nothing. After an invalid argument, d_engine_txn_commit fails and writes nothing.
+// Only one thread at a time may add to a transaction.
+typedef struct d_engine_txn d_engine_txn;
 
 // A watch: it delivers each change of the watched keys exactly once, in order. It survives the loss of its node, of
 // the leader and of the whole cluster.
@@ -255,6 +276,30 @@ typedef struct {
   // Whether start is a prefix.
   bool prefix;
 } d_engine_keys;
+
+// A fencing token, which grows with every holder of a lock: compare tokens with d_engine_token_compare. Send it
+// along with writes to the resource that the lock protects, which has to remember the greatest token and to reject
+// smaller ones.
+typedef struct {
+  // The restore epoch of the cluster.
+  uint64_t epoch;
+  // The revision at which the holder joined the lock's queue.
+  uint64_t revision;
+} d_engine_token;
+
+// A holder or a waiter of a lock, a semaphore or an election.
+typedef struct {
+  // Its user, host, process and label, or the value that a candidate has set. UTF-8 without a terminating zero.
+  d_engine_bytes description;
+  // Its key in the store.
+  d_engine_bytes key;
+  // The lease of that key, or 0 if there is none. Revoking it removes the claimant.
+  uint64_t lease;
+  // Its fencing token.
+  d_engine_token token;
+  // The number of permits with which it asked: 1 for a lock or an election.
+  uint32_t permits;
+} d_engine_claimant;
 
 // Receives a line of a client's log, without a newline. The text is valid until it returns. It is called on any thread,
 // one line at a time, until the client and all its handles are freed. It must not block, or call this library.
@@ -345,6 +390,24 @@ typedef struct {
   const int64_t *max;
 } d_engine_increment_options;
 
+// Options of a campaign.
+typedef struct {
+  // sizeof(d_engine_campaign_options); 0 is rejected
+  size_t size;
+  // How long to wait for the leadership. 0 means no timeout.
+  uint64_t timeout_ms;
+  // The TTL after which the leadership ends if this process dies. 0 means 10 seconds.
+  uint64_t ttl_ms;
+} d_engine_campaign_options;
+
+// The leader of an election.
+typedef struct {
+  // The value that it has published, such as its address.
+  d_engine_bytes value;
+  // Its fencing token.
+  d_engine_token token;
+} d_engine_leader;
+
 // Options of a put.
 typedef struct {
   // sizeof(d_engine_put_options); 0 is rejected
@@ -391,6 +454,9 @@ typedef struct {
   bool descending;
   // Omit the values.
   bool keys_only;
+  // If true, a read whose revision is compacted between two pages continues at the current revision, so its keys are no
+  // longer one snapshot. It is not a bool, because that would lie in the padding of the struct of older programs.
+  uint64_t through_compaction;
 } d_engine_range_options;
 
 // Options of a deletion.
@@ -411,6 +477,8 @@ typedef struct {
   uint64_t timeout_ms;
   // Lease that the key is attached to, and deleted with, or 0 for none.
   uint64_t lease;
+  // The TTL after which the key is deleted, or 0 for none. It cannot be combined with a lease.
+  uint64_t ttl_ms;
 } d_engine_swap_options;
 
 // Options of a lock.
@@ -430,16 +498,6 @@ typedef struct {
   const char *label;
 } d_engine_lock_options;
 
-// A fencing token, which grows with every holder of a lock: compare tokens with d_engine_token_compare. Send it
-// along with writes to the resource that the lock protects, which has to remember the greatest token and to reject
-// smaller ones.
-typedef struct {
-  // The restore epoch of the cluster.
-  uint64_t epoch;
-  // The revision at which the holder joined the lock's queue.
-  uint64_t revision;
-} d_engine_token;
-
 // Options of d_engine_once.
 typedef struct {
   // sizeof(d_engine_once_options); 0 is rejected
@@ -454,6 +512,13 @@ typedef struct {
   bool takeover;
   // Text of up to 256 bytes that other clients see beside the winner's host and process ID, or null for none.
   const char *label;
+  // The job's next scheduled time, as Unix time in milliseconds, or 0. If no caller claims that time, the following
+  // winner records it as missed.
+  uint64_t next_ms;
+  // The TTL of the keys of a job that does not recur, after which its time can be won again. With 0, they stay.
+  uint64_t retention_ms;
+  // A user has started the run outside the schedule, so it waits for its turn instead of being skipped.
+  bool manual;
 } d_engine_once_options;
 
 // The last run of a job. Its times are Unix times in milliseconds, and its texts have no terminating zero.
@@ -499,6 +564,18 @@ typedef struct {
   uint64_t ttl_ms;
 } d_engine_register_options;
 
+// Options of d_engine_txn_commit. A transaction with writes takes only the timeout.
+typedef struct {
+  // sizeof(d_engine_txn_options); 0 is rejected
+  size_t size;
+  // The timeout of the request. 0 means the client's call timeout.
+  uint64_t timeout_ms;
+  // Read only from a node that has applied this revision. 0 means any node.
+  uint64_t min_revision;
+  // As in d_engine_get_options.
+  int32_t consistency;
+} d_engine_txn_options;
+
 // Options of a watch.
 typedef struct {
   // sizeof(d_engine_watch_options); 0 is rejected
@@ -533,6 +610,13 @@ int32_t d_engine_answer_outcome(const d_engine_answer *answer);
 // Whether the request was denied because the user's roles, or the client's certificate, lack a permission. The code is
 // then D_ENGINE_FAILED_PRECONDITION. Missing or invalid credentials are D_ENGINE_UNAUTHENTICATED instead.
 bool d_engine_answer_permission_denied(const d_engine_answer *answer);
+
+// Whether sending a failed request again may succeed later, and cannot take effect twice. The client has already retried
+// for as long as the request's timeout allowed.
+bool d_engine_answer_retryable(const d_engine_answer *answer);
+
+// The minimum delay before a retry, in milliseconds, or 0 if the server suggests none.
+uint64_t d_engine_answer_retry_after_ms(const d_engine_answer *answer);
 
 // The revision of a write, or the revision that a read reflects. After D_ENGINE_COMPACTED, it is the oldest
 // available revision.
@@ -650,6 +734,21 @@ int32_t d_engine_cache_watch(const d_engine_cache *cache, d_engine_watch **watch
 // Ends and frees a cache that no thread uses any more. Passing null has no effect.
 void d_engine_cache_free(d_engine_cache *cache);
 
+// Reads the holders and the waiters of a lock, a semaphore or an election, as of one revision; d_engine_answer_holders
+// and d_engine_answer_waiters return them. A free name has none. A timeout of 0 means the client's call timeout. Free the
+// answer.
+int32_t d_engine_lock_status(const d_engine_client *client,
+                             d_engine_bytes name,
+                             uint64_t timeout_ms,
+                             d_engine_answer **answer);
+
+// Returns a pointer to the first holder after d_engine_lock_status, and stores the number of holders in count. They are
+// in the order of their requests. Valid until the answer is freed.
+const d_engine_claimant *d_engine_answer_holders(const d_engine_answer *answer, size_t *count);
+
+// Like d_engine_answer_holders, for the waiters. They are in the order in which they will acquire the lock.
+const d_engine_claimant *d_engine_answer_waiters(const d_engine_answer *answer, size_t *count);
+
 // Creates a client without waiting for a connection. options may be null. The client is null unless this returns
 // D_ENGINE_OK; free it with d_engine_client_free. answer may be null; otherwise it is always set, and must be
 // freed.
@@ -687,6 +786,51 @@ int32_t d_engine_increment(const d_engine_client *client,
                            const d_engine_increment_options *options,
                            d_engine_answer **answer);
 
+// Waits until all earlier candidates are gone, becomes the leader, and publishes value. The leadership is a lock: ask
+// d_engine_lock_lost while working, resign with d_engine_lock_release, and free it with d_engine_lock_free. On failure the
+// candidate has withdrawn, and the leadership is null. options and answer may be null; free the answer.
+int32_t d_engine_election_campaign(const d_engine_client *client,
+                                   d_engine_bytes name,
+                                   d_engine_bytes value,
+                                   const d_engine_campaign_options *options,
+                                   d_engine_lock **leadership,
+                                   d_engine_answer **answer);
+
+// Publishes a new value of a leader. Returns D_ENGINE_LEASE_NOT_FOUND if the leadership was lost, and D_ENGINE_CLOSED if
+// it was released or is another kind of lock. A timeout of 0 means the client's call timeout. answer may be null;
+// otherwise free it.
+int32_t d_engine_election_proclaim(const d_engine_lock *leadership,
+                                   d_engine_bytes value,
+                                   uint64_t timeout_ms,
+                                   d_engine_answer **answer);
+
+// Reads the current leader, which d_engine_answer_leader returns. An election without a leader is not an error. A timeout
+// of 0 means the client's call timeout. Free the answer.
+int32_t d_engine_election_leader(const d_engine_client *client,
+                                 d_engine_bytes name,
+                                 uint64_t timeout_ms,
+                                 d_engine_answer **answer);
+
+// Opens an observer of an election. A timeout of 0 means the client's call timeout. answer may be null; otherwise free
+// it. On failure the observer is null; otherwise free it with d_engine_observer_free, before or after the client.
+int32_t d_engine_election_observe(const d_engine_client *client,
+                                  d_engine_bytes name,
+                                  uint64_t timeout_ms,
+                                  d_engine_observer **observer,
+                                  d_engine_answer **answer);
+
+// Responds first with the current leader, and then waits up to timeout_ms for each change of the leader or its value;
+// d_engine_answer_leader returns it. A slow reader may miss a state, but never the latest. D_ENGINE_DEADLINE_EXCEEDED
+// means that nothing has changed. Any other error ends the observer. Free the answer.
+int32_t d_engine_observer_next(const d_engine_observer *observer, uint64_t timeout_ms, d_engine_answer **answer);
+
+// Ends and frees an observer that no thread uses any more. Passing null has no effect.
+void d_engine_observer_free(d_engine_observer *observer);
+
+// The leader after d_engine_election_leader or d_engine_observer_next, or null if there is none. Valid until the answer
+// is freed, like the bytes that it points to.
+const d_engine_leader *d_engine_answer_leader(const d_engine_answer *answer);
+
 // Writes a key, and returns once the write is durable. options and answer may be null; free the response.
 int32_t d_engine_put(const d_engine_client *client,
                      d_engine_bytes key,
@@ -711,8 +855,8 @@ int32_t d_engine_get_many(const d_engine_client *client,
                           d_engine_answer **answer);
 
 // Reads all keys in a range, as of one revision; d_engine_answer_key_values returns them. If that takes longer than
-// servers keep the revision, usually ten minutes, it returns D_ENGINE_COMPACTED. options may be null. Free the
-// answer.
+// servers keep the revision, usually ten minutes, it returns D_ENGINE_COMPACTED, unless through_compaction is set.
+// options may be null. Free the answer.
 int32_t d_engine_range(const d_engine_client *client,
                        d_engine_keys keys,
                        const d_engine_range_options *options,
@@ -720,8 +864,9 @@ int32_t d_engine_range(const d_engine_client *client,
 
 // Reads one page of a range: up to the limit in the options, and at most 10000 keys and 1 MiB, or one larger key. cursor
 // is null for the first page. For the next, pass the same keys and options, and d_engine_answer_cursor of this page. All
-// pages are as of the revision of the first. Returns D_ENGINE_COMPACTED once the servers no longer keep that, and
-// D_ENGINE_INVALID_ARGUMENT for a cursor that is not of this range. options may be null. Free the answer.
+// pages are as of the revision of the first. Returns D_ENGINE_COMPACTED once the servers no longer keep that, unless
+// through_compaction is set, and D_ENGINE_INVALID_ARGUMENT for a cursor that is not of this range. options may be null.
+// Free the answer.
 int32_t d_engine_range_page(const d_engine_client *client,
                             d_engine_keys keys,
                             const char *cursor,
@@ -761,6 +906,15 @@ int32_t d_engine_lease_grant(const d_engine_client *client,
                              uint64_t timeout_ms,
                              d_engine_answer **answer);
 
+// Grants a lease as d_engine_lease_grant does, and renews it in the background. The kept lease is used like a lock:
+// d_engine_lock_lease returns its ID, d_engine_lock_lost says whether it has ended, and d_engine_lock_release revokes it.
+// Free it with d_engine_lock_free, which revokes it too. On failure it is null. answer may be null; otherwise free it.
+int32_t d_engine_lease_keep(const d_engine_client *client,
+                            uint64_t ttl_ms,
+                            uint64_t timeout_ms,
+                            d_engine_lock **kept,
+                            d_engine_answer **answer);
+
 // Renews a lease once, which resets its TTL. A timeout of 0 means the client's call timeout. answer may be null;
 // otherwise free it.
 int32_t d_engine_lease_renew(const d_engine_client *client,
@@ -791,8 +945,11 @@ int32_t d_engine_lock_now(const d_engine_client *client,
                           d_engine_lock **lock,
                           d_engine_answer **answer);
 
-// The fencing token of a lock; all zero if the lock is null.
+// The fencing token of a lock; all zero if the lock is null or a kept lease.
 d_engine_token d_engine_lock_token(const d_engine_lock *lock);
+
+// The lease of a lock; 0 if the lock is null. Keys that a put attaches to it are deleted when the lock is released or lost.
+uint64_t d_engine_lock_lease(const d_engine_lock *lock);
 
 // D_ENGINE_HELD, D_ENGINE_RELEASED, or one of the D_ENGINE_LOST constants, to which later versions may add. It never
 // waits. A lock that is null or was inherited by a fork is D_ENGINE_LOST_CLIENT_CLOSED.
@@ -855,6 +1012,11 @@ int32_t d_engine_once_finish(const d_engine_lock *run,
 // The job's last run after d_engine_once, whether or not the caller has won; all zero for any other answer. Its texts are
 // valid until the answer is freed.
 d_engine_run_record d_engine_answer_run_record(const d_engine_answer *answer);
+
+// The warning that the client has logged about a claim of d_engine_once, without a terminating zero: the missed times
+// that a winner has found, or a skip whose time is neither running nor has succeeded. Empty if there is none. Valid until
+// the answer is freed.
+d_engine_bytes d_engine_answer_run_warning(const d_engine_answer *answer);
 
 // Opens a queue for operations of a client, which may be freed before the queue. Free the queue with
 // d_engine_queue_free; on failure it is null.
@@ -953,6 +1115,79 @@ bool d_engine_token_parse(const char *text, d_engine_token *token);
 // operations have a trace field.
 int32_t d_engine_set_traceparent(const char *traceparent);
 
+// Creates an empty transaction. Add conditions and operations, call d_engine_txn_commit, and then d_engine_txn_free.
+d_engine_txn *d_engine_txn_new(void);
+
+// Adds a condition on the value of a key, in byte order. relation is D_ENGINE_EQUAL, D_ENGINE_NOT_EQUAL, D_ENGINE_LESS
+// or D_ENGINE_GREATER. For a missing key, only D_ENGINE_NOT_EQUAL holds.
+void d_engine_txn_if_value(d_engine_txn *txn, d_engine_bytes key, int32_t relation, d_engine_bytes value);
+
+// Adds a condition on the version of a key, which is 0 if the key does not exist.
+void d_engine_txn_if_version(d_engine_txn *txn, d_engine_bytes key, int32_t relation, uint64_t version);
+
+// Adds a condition on the revision that created a key, which is 0 if the key does not exist.
+void d_engine_txn_if_create_revision(d_engine_txn *txn, d_engine_bytes key, int32_t relation, uint64_t revision);
+
+// Adds a condition on the revision that last changed a key, which is 0 if the key does not exist.
+void d_engine_txn_if_mod_revision(d_engine_txn *txn, d_engine_bytes key, int32_t relation, uint64_t revision);
+
+// Adds a condition on the lease of a key, which is 0 if the key has none or does not exist.
+void d_engine_txn_if_lease(d_engine_txn *txn, d_engine_bytes key, int32_t relation, uint64_t lease);
+
+// Adds the condition that a lock, a permit, a leadership or a run is still held when the cluster applies the
+// transaction. A null lock and a kept lease are invalid arguments.
+void d_engine_txn_if_held(d_engine_txn *txn, const d_engine_lock *lock);
+
+// Begins the second branch: the operations that are added from now on run only if a condition is false. Those that were
+// added before run only if all conditions hold.
+void d_engine_txn_otherwise(d_engine_txn *txn);
+
+// Adds a put, as d_engine_put. options may be null, and must have no timeout.
+void d_engine_txn_put(d_engine_txn *txn, d_engine_bytes key, d_engine_bytes value, const d_engine_put_options *options);
+
+// Adds a read of a key, as d_engine_get. It sees the writes of earlier operations.
+void d_engine_txn_get(d_engine_txn *txn, d_engine_bytes key);
+
+// Adds a read of a range, as d_engine_range. All ranges together must fit into one page. A later deletion must not overlap
+// the range: use its return_previous instead. options may be null, and may set only limit, descending and keys_only.
+void d_engine_txn_range(d_engine_txn *txn,
+                        d_engine_keys keys,
+                        const d_engine_range_options *options);
+
+// Adds a deletion of a key, as d_engine_delete. options may be null, and must have no timeout.
+void d_engine_txn_delete(d_engine_txn *txn, d_engine_bytes key, const d_engine_delete_options *options);
+
+// Adds a deletion of a range, as d_engine_delete_range. options may be null, and must have no timeout.
+void d_engine_txn_delete_range(d_engine_txn *txn, d_engine_keys keys, const d_engine_delete_options *options);
+
+// Adds an increment, as d_engine_increment. If it fails, the whole transaction fails with its error and changes nothing.
+// options may be null, and must have no timeout.
+void d_engine_txn_increment(d_engine_txn *txn,
+                            d_engine_bytes key,
+                            int64_t delta,
+                            const d_engine_increment_options *options);
+
+// Adds a copy of another transaction as one operation, to a depth of 8. The caller still frees nested. Its result has
+// the code D_ENGINE_MISMATCH if one of its own conditions was false, which does not affect the outer transaction.
+void d_engine_txn_nest(d_engine_txn *txn, const d_engine_txn *nested);
+
+// Applies a transaction atomically. Returns D_ENGINE_OK if all conditions held, and D_ENGINE_MISMATCH if not: then only
+// the operations after d_engine_txn_otherwise were applied, and the outcome is D_ENGINE_APPLIED if they include a write.
+// If a range did not fit into the response, the transaction was applied, but this and that range's result are
+// D_ENGINE_INVALID_ARGUMENT. A transaction can be committed again. options and answer may be null; free the answer.
+int32_t d_engine_txn_commit(const d_engine_client *client,
+                            const d_engine_txn *txn,
+                            const d_engine_txn_options *options,
+                            d_engine_answer **answer);
+
+// The result of one operation of a transaction, which reads like the answer of the same call outside a transaction.
+// index counts the operations of both branches, from 0, in the order in which they were added. Returns null if that
+// operation has not run. The result is valid until the answer is freed; do not free it.
+const d_engine_answer *d_engine_answer_result(const d_engine_answer *answer, size_t index);
+
+// Frees a transaction. Passing null has no effect.
+void d_engine_txn_free(d_engine_txn *txn);
+
 // Opens a watch, which delivers every change from then on. options and answer may be null; free the response. On
 // failure the watch is null; otherwise free it with d_engine_watch_free, before or after the client.
 int32_t d_engine_watch_open(const d_engine_client *client,
@@ -960,6 +1195,15 @@ int32_t d_engine_watch_open(const d_engine_client *client,
                             const d_engine_watch_options *options,
                             d_engine_watch **watch,
                             d_engine_answer **answer);
+
+// Reads the keys of a range, and opens a watch that begins right after that snapshot, so no change is missed or seen twice.
+// d_engine_answer_key_values returns the keys. The options from_revision and keys_only are rejected. Otherwise as
+// d_engine_watch_open.
+int32_t d_engine_watch_from_snapshot(const d_engine_client *client,
+                                     d_engine_keys keys,
+                                     const d_engine_watch_options *options,
+                                     d_engine_watch **watch,
+                                     d_engine_answer **answer);
 
 // Waits up to timeout_ms for the next changes: d_engine_answer_events returns at least one, and
 // d_engine_answer_revision the revision up to which all changes were delivered. D_ENGINE_DEADLINE_EXCEEDED means

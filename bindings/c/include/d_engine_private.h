@@ -15,7 +15,9 @@ extern "C" {
 
 // The same as d_engine_client_new, with the encoded ClientOptions of bindings/bridge/messages.proto. The client's log comes
 // only through a queue.
-int32_t d_engine_client_open(d_engine_bytes options, d_engine_client **client, d_engine_answer **answer);
+int32_t d_engine_client_open(d_engine_bytes options,
+                             d_engine_client **client,
+                             d_engine_answer **answer);
 
 // Whether a lease, a lock or a leadership is still held.
 bool d_engine_client_holds(const d_engine_client *client, uint64_t handle);

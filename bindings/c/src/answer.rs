@@ -1,15 +1,18 @@
 //! The answers of blocking calls.
 
+use std::borrow::Cow;
 use std::ffi::{CStr, CString, c_char};
 use std::ptr;
 
-use d_engine_bridge::messages::{ClientReply, LastRun, Page, Reply, Update, Values};
+use d_engine_bridge::messages::{ClientReply, LastRun, Leader, LockStatus, Page, Reply, Update, Values};
 use d_engine_bridge::{BridgeError, OpenError, codes};
 use d_engine_client::Error;
 use d_engine_proto::v1::{self, answer};
 
 use crate::bytes::{InvalidBytes, d_engine_bytes};
+use crate::claimants::d_engine_claimant;
 use crate::code::{D_ENGINE_INTERNAL, D_ENGINE_INVALID_ARGUMENT, D_ENGINE_MISMATCH};
+use crate::elections::d_engine_leader;
 use crate::ffi::{NullPointer, deref, free};
 
 /// Success. Functions that fail return one of the codes below; D_ENGINE_INVALID_ARGUMENT also for a null pointer.
@@ -38,6 +41,8 @@ pub struct d_engine_answer {
     message: CString,
     outcome: i32,
     permission_denied: bool,
+    retryable: bool,
+    retry_after_ms: u64,
     pub(crate) revision: u64,
     lease: u64,
     deleted: u64,
@@ -46,6 +51,11 @@ pub struct d_engine_answer {
     pub(crate) cursor: Option<CString>,
     kvs: Vec<d_engine_key_value>,
     events: Vec<d_engine_event>,
+    pub(crate) leader: Option<d_engine_leader>,
+    pub(crate) holders: Vec<d_engine_claimant>,
+    pub(crate) waiters: Vec<d_engine_claimant>,
+    /// Those of a transaction, by the position of their operations. An operation that has not run has none.
+    pub(crate) results: Vec<Option<Box<Self>>>,
     /// Owns the bytes that they point to.
     _held: Held,
 }
@@ -55,6 +65,8 @@ struct Held {
     _kvs: Vec<v1::KeyValue>,
     _events: Vec<v1::WatchEvent>,
     _previous: Vec<d_engine_key_value>,
+    _leader: Leader,
+    _status: LockStatus,
 }
 
 /// A key and its value, as of one revision of the store.
@@ -114,6 +126,8 @@ impl Default for d_engine_answer {
             message: CString::default(),
             outcome: D_ENGINE_APPLIED,
             permission_denied: false,
+            retryable: false,
+            retry_after_ms: 0,
             revision: 0,
             lease: 0,
             deleted: 0,
@@ -122,6 +136,10 @@ impl Default for d_engine_answer {
             cursor: None,
             kvs: Vec::new(),
             events: Vec::new(),
+            leader: None,
+            holders: Vec::new(),
+            waiters: Vec::new(),
+            results: Vec::new(),
             _held: Held::default(),
         }
     }
@@ -130,6 +148,10 @@ impl Default for d_engine_answer {
 impl d_engine_answer {
     pub(crate) fn code(&self) -> i32 {
         self.code
+    }
+
+    pub(crate) fn message(&self) -> Cow<'_, str> {
+        self.message.to_string_lossy()
     }
 
     /// Adds the revision, and the keys that the call has returned.
@@ -151,6 +173,17 @@ impl d_engine_answer {
         let events_seen = views.collect();
         let held = Held { _events: events, _previous: previous, ..Held::default() };
         Box::new(Self { revision, events: events_seen, _held: held, ..Self::default() })
+    }
+
+    fn from_leader(leader: Leader) -> Box<Self> {
+        let view = d_engine_leader::of(&leader);
+        Box::new(Self { leader: view, _held: Held { _leader: leader, ..Held::default() }, ..Self::default() })
+    }
+
+    fn from_status(status: LockStatus) -> Box<Self> {
+        let [holders, waiters] =
+            [&status.holders, &status.waiters].map(|list| list.iter().map(d_engine_claimant::of).collect());
+        Box::new(Self { holders, waiters, _held: Held { _status: status, ..Held::default() }, ..Self::default() })
     }
 
     pub(crate) fn failed(code: i32, message: String, outcome: i32, revision: u64) -> Box<Self> {
@@ -180,6 +213,8 @@ impl From<Reply> for Box<d_engine_answer> {
         let reply = match reply {
             Reply::Protocol(reply) => reply,
             Reply::Client(ClientReply::Update(update)) => return d_engine_answer::from_update(update),
+            Reply::Client(ClientReply::Leader(leader)) => return d_engine_answer::from_leader(leader),
+            Reply::Client(ClientReply::LockStatus(status)) => return d_engine_answer::from_status(status),
             Reply::Client(ClientReply::Opened(opened)) => {
                 let answer = d_engine_answer { lease: opened.lease, last_run: opened.last_run, ..Default::default() };
                 return answer.at(opened.revision, opened.kvs);
@@ -225,7 +260,7 @@ impl From<Reply> for Box<d_engine_answer> {
 
 impl From<NullPointer> for Box<d_engine_answer> {
     fn from(_: NullPointer) -> Self {
-        let message = "a null pointer was given instead of a client, a queue or a place for the result";
+        let message = "a null pointer was given instead of a client, a handle or a place for the result";
         d_engine_answer::invalid(message.to_owned())
     }
 }
@@ -249,6 +284,7 @@ impl From<v1::OperationError> for Box<d_engine_answer> {
         let detail = detail.unwrap_or_default();
         let mut answer = d_engine_answer::failed(detail.code, message, detail.outcome, detail.revision);
         answer.permission_denied = detail.permission_denied;
+        (answer.retryable, answer.retry_after_ms) = (detail.retry_safe, detail.backoff_ms);
         answer
     }
 }
@@ -261,7 +297,7 @@ impl From<Error> for Box<d_engine_answer> {
 
 impl From<BridgeError> for Box<d_engine_answer> {
     fn from(error: BridgeError) -> Self {
-        d_engine_answer::failed(error.code(), error.to_string(), D_ENGINE_NOT_APPLIED, 0)
+        v1::OperationError::from(error).into()
     }
 }
 
@@ -311,6 +347,21 @@ pub unsafe extern "C" fn d_engine_answer_outcome(answer: *const d_engine_answer)
 pub unsafe extern "C" fn d_engine_answer_permission_denied(answer: *const d_engine_answer) -> bool {
     // SAFETY: the answer was not freed.
     unsafe { read(answer, false, |answer| answer.permission_denied) }
+}
+
+/// Whether sending a failed request again may succeed later, and cannot take effect twice. The client has already retried
+/// for as long as the request's timeout allowed.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn d_engine_answer_retryable(answer: *const d_engine_answer) -> bool {
+    // SAFETY: the answer was not freed.
+    unsafe { read(answer, false, |answer| answer.retryable) }
+}
+
+/// The minimum delay before a retry, in milliseconds, or 0 if the server suggests none.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn d_engine_answer_retry_after_ms(answer: *const d_engine_answer) -> u64 {
+    // SAFETY: the answer was not freed.
+    unsafe { read(answer, 0, |answer| answer.retry_after_ms) }
 }
 
 /// The revision of a write, or the revision that a read reflects. After D_ENGINE_COMPACTED, it is the oldest
@@ -391,7 +442,7 @@ pub unsafe extern "C" fn d_engine_answer_events(
 
 /// # Safety
 /// The count is null or has room.
-unsafe fn counted<T>(items: &[T], count: *mut usize) -> *const T {
+pub(crate) unsafe fn counted<T>(items: &[T], count: *mut usize) -> *const T {
     // SAFETY: as the caller promises.
     if let Some(count) = unsafe { count.as_mut() } {
         *count = items.len();

@@ -3,7 +3,7 @@
 use d_engine_proto::v1::{self, operation};
 
 use crate::answer::d_engine_answer;
-use crate::bytes::d_engine_bytes;
+use crate::bytes::{InvalidBytes, d_engine_bytes};
 use crate::client::d_engine_client;
 use crate::ffi::{ffi_call, options};
 use crate::keys::call;
@@ -24,6 +24,16 @@ pub struct d_engine_increment_options {
     pub max: *const i64,
 }
 
+impl d_engine_increment_options {
+    /// # Safety
+    /// As [`d_engine_bytes::as_slice`], and each bound is null or points to a number.
+    pub(crate) unsafe fn request(self, key: d_engine_bytes, delta: i64) -> Result<v1::IncrementRequest, InvalidBytes> {
+        // SAFETY: as the caller promises.
+        let (key, min, max) = unsafe { (key.to_bytes()?, self.min.as_ref().copied(), self.max.as_ref().copied()) };
+        Ok(v1::IncrementRequest { key, delta, min, max, ttl_ms: self.ttl_ms, session: None })
+    }
+}
+
 /// Atomically adds delta, which may be negative, to the counter at key; d_engine_answer_counter returns the new value.
 /// The increment is applied exactly once, even if the client retries it. A missing key counts as 0, and the value is
 /// stored as decimal text. Nothing changes if this returns D_ENGINE_OUT_OF_BOUNDS, D_ENGINE_NOT_A_NUMBER or
@@ -40,15 +50,7 @@ pub unsafe extern "C" fn d_engine_increment(
     unsafe {
         ffi_call(answer, || {
             let given = self::options(options)?;
-            let increment = v1::IncrementRequest {
-                key: key.to_bytes()?,
-                delta,
-                min: given.min.as_ref().copied(),
-                max: given.max.as_ref().copied(),
-                ttl_ms: given.ttl_ms,
-                session: None,
-            };
-            call(client, operation::Request::Increment(increment), given.timeout_ms)
+            call(client, operation::Request::Increment(given.request(key, delta)?), given.timeout_ms)
         })
     }
 }

@@ -19,14 +19,18 @@ pub(crate) unsafe fn ffi_call(
     place: *mut *mut d_engine_answer,
     call: impl FnOnce() -> Result<Box<d_engine_answer>, Box<d_engine_answer>>,
 ) -> i32 {
-    let answer = catch_unwind(AssertUnwindSafe(call)).unwrap_or_else(|_| Err(d_engine_answer::panicked()));
-    let answer = answer.unwrap_or_else(|error| error);
+    let answer = caught(call).unwrap_or_else(|error| error);
     let code = answer.code();
     if !place.is_null() {
         // SAFETY: as the caller promises.
         unsafe { place.write(Box::into_raw(answer)) };
     }
     code
+}
+
+/// Turns a panic into an error.
+pub(crate) fn caught<T>(call: impl FnOnce() -> Result<T, Box<d_engine_answer>>) -> Result<T, Box<d_engine_answer>> {
+    catch_unwind(AssertUnwindSafe(call)).unwrap_or_else(|_| Err(d_engine_answer::panicked()))
 }
 
 /// The value behind a handle.

@@ -4,7 +4,7 @@ use std::ffi::c_char;
 use std::time::Instant;
 
 use d_engine_bridge::Request;
-use d_engine_bridge::messages::{ClientReply, ClientRequest, RangePage, Reply};
+use d_engine_bridge::messages::{ClientReply, ClientRequest, RangePage, Reply, WriteIf};
 use d_engine_proto::v1::{self, operation};
 
 use crate::answer::d_engine_answer;
@@ -41,6 +41,21 @@ pub struct d_engine_put_options {
     pub ttl_ms: u64,
     /// Whether the response has the previous value.
     pub return_previous: bool,
+}
+
+impl d_engine_put_options {
+    /// # Safety
+    /// As [`d_engine_bytes::as_slice`].
+    pub(crate) unsafe fn request(
+        self,
+        key: d_engine_bytes,
+        value: d_engine_bytes,
+    ) -> Result<v1::PutRequest, InvalidBytes> {
+        let Self { lease, ttl_ms, return_previous, .. } = self;
+        // SAFETY: as the caller promises.
+        let (key, value) = unsafe { (key.to_bytes()?, value.to_bytes()?) };
+        Ok(v1::PutRequest { key, value, lease, ttl_ms, return_previous, session: None })
+    }
 }
 
 /// Options of a get.
@@ -86,17 +101,18 @@ pub struct d_engine_range_options {
     pub descending: bool,
     /// Omit the values.
     pub keys_only: bool,
+    /// If true, a read whose revision is compacted between two pages continues at the current revision, so its keys are no
+    /// longer one snapshot. It is not a bool, because that would lie in the padding of the struct of older programs.
+    pub through_compaction: u64,
 }
 
 impl d_engine_range_options {
-    /// The request for the first page.
-    ///
     /// # Safety
     /// As [`d_engine_keys::to_range`].
-    unsafe fn page(self, keys: d_engine_keys) -> Result<RangePage, InvalidBytes> {
+    pub(crate) unsafe fn request(self, keys: d_engine_keys) -> Result<v1::RangeRequest, InvalidBytes> {
         let Self { revision, min_revision, limit, consistency, descending, keys_only, .. } = self;
         let order = if descending { v1::RangeOrder::Descending } else { v1::RangeOrder::Ascending };
-        let request = v1::RangeRequest {
+        Ok(v1::RangeRequest {
             // SAFETY: as the caller promises.
             range: Some(unsafe { keys.to_range() }?.into()),
             read: Some(v1::ReadOptions { consistency, min_revision, revision }),
@@ -104,8 +120,17 @@ impl d_engine_range_options {
             order: order.into(),
             keys_only,
             count_only: false,
-        };
-        Ok(RangePage { request: Some(request), ..RangePage::default() })
+        })
+    }
+
+    /// The request for the first page.
+    ///
+    /// # Safety
+    /// As [`d_engine_keys::to_range`].
+    unsafe fn page(self, keys: d_engine_keys) -> Result<RangePage, InvalidBytes> {
+        // SAFETY: as the caller promises.
+        let request = Some(unsafe { self.request(keys) }?);
+        Ok(RangePage { request, through_compaction: self.through_compaction != 0, ..RangePage::default() })
     }
 }
 
@@ -131,6 +156,8 @@ pub struct d_engine_swap_options {
     pub timeout_ms: u64,
     /// Lease that the key is attached to, and deleted with, or 0 for none.
     pub lease: u64,
+    /// The TTL after which the key is deleted, or 0 for none. It cannot be combined with a lease.
+    pub ttl_ms: u64,
 }
 
 /// Writes a key, and returns once the write is durable. options and answer may be null; free the response.
@@ -146,15 +173,7 @@ pub unsafe extern "C" fn d_engine_put(
     unsafe {
         ffi_call(answer, || {
             let given = self::options(options)?;
-            let put = v1::PutRequest {
-                key: key.to_bytes()?,
-                value: value.to_bytes()?,
-                lease: given.lease,
-                ttl_ms: given.ttl_ms,
-                return_previous: given.return_previous,
-                session: None,
-            };
-            call(client, operation::Request::Put(put), given.timeout_ms)
+            call(client, operation::Request::Put(given.request(key, value)?), given.timeout_ms)
         })
     }
 }
@@ -201,8 +220,8 @@ pub unsafe extern "C" fn d_engine_get_many(
 }
 
 /// Reads all keys in a range, as of one revision; d_engine_answer_key_values returns them. If that takes longer than
-/// servers keep the revision, usually ten minutes, it returns D_ENGINE_COMPACTED. options may be null. Free the
-/// answer.
+/// servers keep the revision, usually ten minutes, it returns D_ENGINE_COMPACTED, unless through_compaction is set.
+/// options may be null. Free the answer.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn d_engine_range(
     client: *const d_engine_client,
@@ -233,8 +252,9 @@ pub unsafe extern "C" fn d_engine_range(
 
 /// Reads one page of a range: up to the limit in the options, and at most 10000 keys and 1 MiB, or one larger key. cursor
 /// is null for the first page. For the next, pass the same keys and options, and d_engine_answer_cursor of this page. All
-/// pages are as of the revision of the first. Returns D_ENGINE_COMPACTED once the servers no longer keep that, and
-/// D_ENGINE_INVALID_ARGUMENT for a cursor that is not of this range. options may be null. Free the answer.
+/// pages are as of the revision of the first. Returns D_ENGINE_COMPACTED once the servers no longer keep that, unless
+/// through_compaction is set, and D_ENGINE_INVALID_ARGUMENT for a cursor that is not of this range. options may be null.
+/// Free the answer.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn d_engine_range_page(
     client: *const d_engine_client,
@@ -309,15 +329,18 @@ pub unsafe extern "C" fn d_engine_compare_and_swap(
     // SAFETY: as for `d_engine_put`.
     unsafe {
         ffi_call(answer, || {
-            let given = self::options(options)?;
-            let swap = v1::CompareAndSwapRequest {
-                key: key.to_bytes()?,
-                expected: expected.as_ref().map(|expected| expected.to_bytes()).transpose()?,
-                value: value.to_bytes()?,
-                lease: given.lease,
-                session: None,
-            };
-            call(client, operation::Request::CompareAndSwap(swap), given.timeout_ms)
+            let d_engine_swap_options { timeout_ms, lease, ttl_ms, .. } = self::options(options)?;
+            let (key, value) = (key.to_bytes()?, value.to_bytes()?);
+            let expected = expected.as_ref().map(|expected| expected.to_bytes()).transpose()?;
+            if ttl_ms == 0 {
+                let swap = v1::CompareAndSwapRequest { key, expected, value, lease, session: None };
+                return call(client, operation::Request::CompareAndSwap(swap), timeout_ms);
+            }
+            // The protocol's compare-and-swap has no TTL.
+            let (if_absent, value) = (expected.is_none(), Some(value));
+            let write = WriteIf { key, if_revision: None, if_absent, if_value: expected, value, lease, ttl_ms };
+            let core = deref(client)?.0.get()?;
+            Ok(ask(core, Request::Client(ClientRequest::WriteIf(write)), timeout(timeout_ms))?.into())
         })
     }
 }

@@ -13,9 +13,11 @@
 pub mod answer;
 pub mod bytes;
 pub mod cache;
+pub mod claimants;
 pub mod client;
 pub mod code;
 pub mod counters;
+pub mod elections;
 mod ffi;
 pub mod keys;
 pub mod leases;
@@ -29,6 +31,7 @@ pub mod registrations;
 mod resource;
 pub mod tokens;
 pub mod trace;
+pub mod txn;
 pub mod watches;
 
 use std::ffi::{CStr, c_char};

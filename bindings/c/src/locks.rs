@@ -15,7 +15,8 @@ use crate::ffi::{deref, ffi_call, free, options, out_pointer, text};
 use crate::resource::{Resource, open};
 use crate::tokens::d_engine_token;
 
-/// A lock, or a permit of a semaphore, that is held. It is renewed in the background, however busy the process is.
+/// A lock that is held, or a permit of a semaphore, a leadership, a run of a job or a kept lease. It is renewed in the
+/// background, however busy the process is.
 #[derive(Debug)]
 pub struct d_engine_lock(pub(crate) ForkGuard<Resource>);
 
@@ -120,7 +121,7 @@ unsafe fn acquire(
     }
 }
 
-/// The fencing token of a lock; all zero if the lock is null.
+/// The fencing token of a lock; all zero if the lock is null or a kept lease.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn d_engine_lock_token(lock: *const d_engine_lock) -> d_engine_token {
     // SAFETY: the lock was not freed.
@@ -129,6 +130,13 @@ pub unsafe extern "C" fn d_engine_lock_token(lock: *const d_engine_lock) -> d_en
         epoch: resource.opened.epoch,
         revision: resource.opened.revision,
     })
+}
+
+/// The lease of a lock; 0 if the lock is null. Keys that a put attaches to it are deleted when the lock is released or lost.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn d_engine_lock_lease(lock: *const d_engine_lock) -> u64 {
+    // SAFETY: the lock was not freed.
+    unsafe { deref(lock) }.ok().and_then(|lock| lock.0.get().ok()).map_or(0, |resource| resource.opened.lease)
 }
 
 /// D_ENGINE_HELD, D_ENGINE_RELEASED, or one of the D_ENGINE_LOST constants, to which later versions may add. It never
@@ -224,8 +232,11 @@ pub unsafe extern "C" fn d_engine_lock_release(
 pub unsafe extern "C" fn d_engine_lock_free(lock: *mut d_engine_lock) {
     // SAFETY: it was made by `d_engine_lock_acquire`, and is used nowhere any more.
     unsafe {
-        // A client that is already closed would not wait for the release.
-        if d_engine_lock_state(lock) == D_ENGINE_LOST_CLIENT_CLOSED {
+        let opened = deref(lock).ok().and_then(|lock| lock.0.get().ok()).map(|resource| &resource.opened);
+        let is_kept_lease = opened.is_some_and(|opened| opened.lease != 0 && opened.key.is_empty());
+        // Forgetting a kept lease would only stop its renewals. A client that is already closed would not wait for the
+        // release.
+        if is_kept_lease || d_engine_lock_state(lock) == D_ENGINE_LOST_CLIENT_CLOSED {
             d_engine_lock_end_work(lock, std::ptr::null_mut());
         }
         free(lock);

@@ -31,6 +31,13 @@ pub struct d_engine_once_options {
     pub takeover: bool,
     /// Text of up to 256 bytes that other clients see beside the winner's host and process ID, or null for none.
     pub label: *const c_char,
+    /// The job's next scheduled time, as Unix time in milliseconds, or 0. If no caller claims that time, the following
+    /// winner records it as missed.
+    pub next_ms: u64,
+    /// The TTL of the keys of a job that does not recur, after which its time can be won again. With 0, they stay.
+    pub retention_ms: u64,
+    /// A user has started the run outside the schedule, so it waits for its turn instead of being skipped.
+    pub manual: bool,
 }
 
 /// The last run of a job. Its times are Unix times in milliseconds, and its texts have no terminating zero.
@@ -76,10 +83,12 @@ pub unsafe extern "C" fn d_engine_once(
     unsafe {
         ffi_call(answer, || {
             let run = out_pointer(run)?;
-            let d_engine_once_options { timeout_ms, ttl_ms, overlap, takeover, label, .. } = self::options(options)?;
-            let (name, label) = (name.to_bytes()?, text(label).into());
-            let claim = ClaimRun { name, scheduled_ms, ttl_ms, label, overlap, takeover, ..ClaimRun::default() };
-            let claimed = open(client, ClientRequest::Once(claim), timeout(timeout_ms), run, d_engine_lock)?;
+            let given = self::options(options)?;
+            let d_engine_once_options { ttl_ms, overlap, takeover, next_ms, retention_ms, manual, .. } = given;
+            let (name, label) = (name.to_bytes()?, text(given.label).into());
+            let claim =
+                ClaimRun { name, scheduled_ms, ttl_ms, label, overlap, takeover, next_ms, retention_ms, manual };
+            let claimed = open(client, ClientRequest::Once(claim), timeout(given.timeout_ms), run, d_engine_lock)?;
             let Some(last) = claimed.last_run.as_ref().filter(|_| run.is_null()) else { return Ok(claimed) };
             let message =
                 format!("this run of the job is skipped ({}): the last run is by {}", last.skip_reason, last.holder);
@@ -126,4 +135,14 @@ pub unsafe extern "C" fn d_engine_answer_run_record(answer: *const d_engine_answ
         status: d_engine_bytes::of(last.status.as_bytes()),
         error: d_engine_bytes::of(last.error.as_bytes()),
     }
+}
+
+/// The warning that the client has logged about a claim of d_engine_once, without a terminating zero: the missed times
+/// that a winner has found, or a skip whose time is neither running nor has succeeded. Empty if there is none. Valid until
+/// the answer is freed.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn d_engine_answer_run_warning(answer: *const d_engine_answer) -> d_engine_bytes {
+    // SAFETY: the answer was not freed.
+    let last = unsafe { deref(answer) }.ok().and_then(|answer| answer.last_run.as_ref());
+    last.map_or(d_engine_bytes::NONE, |last| d_engine_bytes::of(last.warning.as_bytes()))
 }

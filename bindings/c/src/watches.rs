@@ -55,19 +55,45 @@ pub unsafe extern "C" fn d_engine_watch_open(
     answer: *mut *mut d_engine_answer,
 ) -> i32 {
     // SAFETY: what is given lives until this returns, the options have the size that they say, and results have room.
+    unsafe { ffi_call(answer, || open_watch(client, keys, options, watch, ClientRequest::Watch)) }
+}
+
+/// Reads the keys of a range, and opens a watch that begins right after that snapshot, so no change is missed or seen twice.
+/// d_engine_answer_key_values returns the keys. The options from_revision and keys_only are rejected. Otherwise as
+/// d_engine_watch_open.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn d_engine_watch_from_snapshot(
+    client: *const d_engine_client,
+    keys: d_engine_keys,
+    options: *const d_engine_watch_options,
+    watch: *mut *mut d_engine_watch,
+    answer: *mut *mut d_engine_answer,
+) -> i32 {
+    // SAFETY: as for `d_engine_watch_open`.
+    unsafe { ffi_call(answer, || open_watch(client, keys, options, watch, ClientRequest::WatchFromSnapshot)) }
+}
+
+/// # Safety
+/// As for `d_engine_watch_open`.
+unsafe fn open_watch(
+    client: *const d_engine_client,
+    keys: d_engine_keys,
+    options: *const d_engine_watch_options,
+    watch: *mut *mut d_engine_watch,
+    request: fn(OpenWatch) -> ClientRequest,
+) -> Result<Box<d_engine_answer>, Box<d_engine_answer>> {
+    // SAFETY: as the caller promises.
     unsafe {
-        ffi_call(answer, || {
-            let watch = out_pointer(watch)?;
-            let given = self::options(options)?;
-            let create = OpenWatch {
-                range: Some(keys.to_range()?.into()),
-                from_revision: given.from_revision,
-                previous: given.return_previous,
-                keys_only: given.keys_only,
-                ..OpenWatch::default()
-            };
-            open(client, ClientRequest::Watch(create), timeout(given.timeout_ms), watch, d_engine_watch::new)
-        })
+        let watch = out_pointer(watch)?;
+        let given = self::options(options)?;
+        let create = OpenWatch {
+            range: Some(keys.to_range()?.into()),
+            from_revision: given.from_revision,
+            previous: given.return_previous,
+            keys_only: given.keys_only,
+            ..OpenWatch::default()
+        };
+        open(client, request(create), timeout(given.timeout_ms), watch, d_engine_watch::new)
     }
 }
 

@@ -80,6 +80,10 @@ static const struct field compare_and_swap[] = {
     {BYTES, 1, "key", 0, 0}, {BYTES, 2, "expected", 0, 0}, {BYTES, 3, "value", 0, 0}, {0}};
 static const struct field compare_and_swap_answer[] = {
     {INSIDE, 1, 0, header, 0}, {FLAG, 2, "succeeded", 0, 0}, {MESSAGE, 3, "current", key_value, 0}, {0}};
+// Also for a compare-and-swap with a TTL, whose argument `expected` is the condition on the value.
+static const struct field write_if[] = {
+    {BYTES, 1, "key", 0, 0},   {NUMBER, 2, "if_revision", 0, 0}, {FLAG, 3, "if_absent", 0, 0}, {BYTES, 4, "expected", 0, 0},
+    {BYTES, 5, "value", 0, 0}, {NUMBER, 6, "lease", 0, 0},       {NUMBER, 7, "ttl_ms", 0, 0},  {0}};
 static const struct field increment[] = {{BYTES, 1, "key", 0, 0},  {NUMBER, 2, "delta", 0, 0},  {NUMBER, 3, "min", 0, 0},
                                          {NUMBER, 4, "max", 0, 0}, {NUMBER, 5, "ttl_ms", 0, 0}, {0}};
 static const struct field increment_answer[] = {{INSIDE, 1, 0, header, 0}, {NUMBER, 2, "value", 0, 0}, {0}};
@@ -151,11 +155,25 @@ static const struct field leader[] = {{FLAG, 1, "present", 0, 0},
                                       {0}};
 static const struct field registration[] = {
     {BYTES, 1, "key", 0, 0}, {BYTES, 2, "value", 0, 0}, {NUMBER, 3, "ttl_ms", 0, 0}, {0}};
+static const struct field claimant[] = {
+    {BYTES, 1, "key", 0, 0},       {NUMBER, 2, "lease", 0, 0},   {NUMBER, 3, "epoch", 0, 0},
+    {NUMBER, 4, "revision", 0, 0}, {NUMBER, 5, "permits", 0, 0}, {BYTES, 6, "description", 0, 0},
+    {0}};
+static const struct field lock_status[] = {{MESSAGES, 1, "holders", claimant, 0}, {MESSAGES, 2, "waiters", claimant, 0}, {0}};
+static const struct field readiness[] = {{FLAG, 1, "ready", 0, 0}, {BYTES, 2, "reason", 0, 0}, {0}};
+static const struct field list_jobs[] = {{BYTES, 1, "name", 0, 0}, {0}};
+static const struct field missed_run[] = {{NUMBER, 1, "scheduled_ms", 0, 0}, {BYTES, 2, "reason", 0, 0}, {0}};
+static const struct field job[] = {{BYTES, 1, "name", 0, 0},
+                                   {MESSAGE, 2, "run", last_run, 0},
+                                   {NUMBER, 3, "last_success_ms", 0, 0},
+                                   {MESSAGES, 4, "missed", missed_run, 0},
+                                   {0}};
+static const struct field jobs[] = {{MESSAGES, 1, "jobs", job, 0}, {0}};
 static const struct field nothing[] = {{0}};
 
 static const struct field error_detail[] = {
     {NUMBER, 1, "code", 0, 0}, {NUMBER, 2, "outcome", 0, 0}, {NUMBER, 6, "revision", 0, 0},
-    {FLAG, 7, "permission_denied", 0, 0}, {0}};
+    {FLAG, 7, "permission_denied", 0, 0}, {FLAG, 3, "retryable", 0, 0}, {0}};
 static const struct field failure[] = {{INSIDE, 1, 0, error_detail, 0}, {BYTES, 2, "message", 0, 0}, {0}};
 
 // The operations of a queue: the field of the request, and that of the reply.
@@ -199,6 +217,11 @@ static const struct operation {
     {"lazy_cache", 124, interval, opened, 0},
     {"watch_cache", 118, of_handle, opened, 0},
     {"close", 130, nothing, nothing, 0},
+    {"put_if", 133, write_if, compare_and_swap_answer, 0},
+    {"delete_if", 133, write_if, compare_and_swap_answer, 0},
+    {"readiness", 134, nothing, readiness, 0},
+    {"lock_status", 135, claim, lock_status, 0},
+    {"jobs", 136, list_jobs, jobs, 0},
 };
 enum { OPERATIONS = sizeof operations / sizeof *operations };
 
@@ -372,12 +395,23 @@ void say(json_int_t id, const char *what, json_t *said) {
     json_decref(line);
 }
 
+void say_error(json_int_t id, const d_engine_answer *answer) {
+    say(id, "error", json_pack("{s:i, s:i, s:I, s:s, s:b, s:b}", "code", d_engine_answer_code(answer), "outcome",
+                               d_engine_answer_outcome(answer), "revision", (json_int_t)d_engine_answer_revision(answer),
+                               "message", d_engine_answer_message(answer), "permission_denied",
+                               d_engine_answer_permission_denied(answer), "retryable", d_engine_answer_retryable(answer)));
+}
+
+// Answers with an error for which the library has no answer.
+static void say_bare_error(json_int_t id, int32_t code, int32_t outcome, const char *message) {
+    say(id, "error", json_pack("{s:i, s:i, s:i, s:s, s:b}", "code", code, "outcome", outcome, "revision", 0, "message", message,
+                               "retryable", code == D_ENGINE_QUEUE_FULL));
+}
+
 // Answers with the code of a function that has no other result.
 static void say_code(json_int_t id, int32_t code) {
     if (code == D_ENGINE_OK) say(id, "answer", json_object());
-    else
-        say(id, "error", json_pack("{s:i, s:i, s:i, s:s}", "code", code, "outcome", D_ENGINE_NOT_APPLIED, "revision", 0,
-                                   "message", "the library refuses it"));
+    else say_bare_error(id, code, D_ENGINE_NOT_APPLIED, "the library refuses it");
 }
 
 enum { CLIENTS = 8 };
@@ -433,8 +467,7 @@ static void open_client(json_int_t id, const char *name, json_t *with) {
     int32_t code = (connects ? d_engine_client_connect : d_engine_client_new)(&options, &clients[i].client, &answer);
     free(endpoints.data);
     if (code != D_ENGINE_OK) {
-        say(id, "error", json_pack("{s:i, s:i, s:i, s:s}", "code", code, "outcome", d_engine_answer_outcome(answer),
-                                   "revision", 0, "message", d_engine_answer_message(answer)));
+        say_error(id, answer);
     } else {
         snprintf(clients[i].name, sizeof clients[i].name, "%s", name);
         say_code(id, d_engine_queue_new(clients[i].client, &clients[i].queue));
@@ -465,6 +498,10 @@ static bool blocking;
 static void call(json_int_t id, const char *name, size_t client, json_int_t timeout_ms, json_t *with) {
     if ((blocking || is_local(name)) && call_blocking(id, name, clients[client].client, timeout_ms, with)) return;
     if (json_is_true(json_object_get(with, "lazy"))) name = "lazy_cache";
+    if (!strcmp(name, "compare_and_swap") && json_object_get(with, "ttl_ms")) {
+        name = "put_if";
+        json_object_set_new(with, "if_absent", json_boolean(json_is_null(json_object_get(with, "expected"))));
+    }
     size_t i = 0;
     while (i < OPERATIONS && strcmp(operations[i].name, name)) i++;
     if (i == OPERATIONS) {
@@ -516,8 +553,7 @@ static void tell(size_t client) {
         if (asked[id].block) begin_block(clients[client].client, answer);
         if (is_cut_short(answer)) {
             json_decref(answer);
-            say(id, "error", json_pack("{s:i, s:i, s:i, s:s}", "code", D_ENGINE_INVALID_ARGUMENT, "outcome",
-                                       D_ENGINE_APPLIED, "revision", 0, "message", "a range was cut short"));
+            say_bare_error(id, D_ENGINE_INVALID_ARGUMENT, D_ENGINE_APPLIED, "a range was cut short");
         } else {
             say(id, failed ? "error" : "answer", answer);
         }
@@ -573,11 +609,8 @@ static void obey(const char *text, size_t len) {
     size_t client = client_of(name);
     json_int_t of = json_integer_value(json_object_get(with, "id"));
     if (!strcmp(verb, "hello")) {
-        json_t *can = json_pack("[s, s]", "fork", "without_session");
-        if (!blocking) {
-            json_array_append_new(can, json_string("cancel"));
-            json_array_append_new(can, json_string("lease_id"));
-        }
+        json_t *can = blocking ? json_pack("[ss]", "fork", "without_session")
+                               : json_pack("[sssssss]", "cancel", "fork", "jobs", "lease_id", "readiness", "without_session", "write_if");
         say(id, "answer", json_pack("{s:i, s:o}", "schema", 1, "can", can));
     } else if (!strcmp(verb, "open")) {
         open_client(id, name, with);

@@ -18,6 +18,9 @@ json_t *text_of(const uint8_t *data, size_t len);
 // Answers a line: `what` is "answer" or "error". Threads may call it.
 void say(json_int_t id, const char *what, json_t *said);
 
+// Answers a line with the error of a function.
+void say_error(json_int_t id, const d_engine_answer *answer);
+
 // Marks work as running under the handle of an answer, if it has one.
 void begin_block(const d_engine_client *client, const json_t *answer);
 

@@ -20,6 +20,8 @@ struct task {
     // The bytes of its arguments.
     uint8_t *held[8];
     size_t held_len;
+    // The bounds of an increment.
+    int64_t min, max;
 };
 
 static uint64_t number(const struct task *task, const char *name) {
@@ -67,12 +69,20 @@ static json_t *key_values(const d_engine_answer *answer) {
 
 static void give(json_t *said, const char *name, uint64_t number) { json_object_set_new(said, name, json_integer((json_int_t)number)); }
 
+static void free_held(struct task *task) {
+    while (task->held_len) free(task->held[--task->held_len]);
+}
+
+static d_engine_put_options putting(const struct task *task) {
+    return (d_engine_put_options){.size = sizeof(d_engine_put_options),
+                                  .timeout_ms = task->timeout_ms,
+                                  .lease = number(task, "lease"),
+                                  .ttl_ms = number(task, "ttl_ms"),
+                                  .return_previous = flag(task, "return_previous")};
+}
+
 static int32_t put(struct task *task, d_engine_answer **answer, json_t *said) {
-    d_engine_put_options options = {.size = sizeof options,
-                                    .timeout_ms = task->timeout_ms,
-                                    .lease = number(task, "lease"),
-                                    .ttl_ms = number(task, "ttl_ms"),
-                                    .return_previous = flag(task, "return_previous")};
+    d_engine_put_options options = putting(task);
     d_engine_bytes key = bytes(task, "key"), value = bytes(task, "value");
     int32_t code = d_engine_put(task->client, key, value, &options, answer);
     json_object_set_new(said, "previous", key_value(d_engine_answer_key_value(*answer)));
@@ -136,9 +146,13 @@ static int32_t range(struct task *task, d_engine_answer **answer, json_t *said) 
     return code;
 }
 
+static d_engine_delete_options deleting(const struct task *task) {
+    return (d_engine_delete_options){
+        .size = sizeof(d_engine_delete_options), .timeout_ms = task->timeout_ms, .return_previous = flag(task, "return_previous")};
+}
+
 static int32_t deletion(struct task *task, d_engine_answer **answer, json_t *said) {
-    d_engine_delete_options options = {
-        .size = sizeof options, .timeout_ms = task->timeout_ms, .return_previous = flag(task, "return_previous")};
+    d_engine_delete_options options = deleting(task);
     int32_t code = json_object_get(task->with, "key") ? d_engine_delete(task->client, bytes(task, "key"), &options, answer)
                                                       : d_engine_delete_range(task->client, interval(task), &options, answer);
     give(said, "deleted", d_engine_answer_deleted(*answer));
@@ -147,7 +161,7 @@ static int32_t deletion(struct task *task, d_engine_answer **answer, json_t *sai
 }
 
 static int32_t compare_and_swap(struct task *task, d_engine_answer **answer, json_t *said) {
-    d_engine_swap_options options = {.size = sizeof options, .timeout_ms = task->timeout_ms};
+    d_engine_swap_options options = {.size = sizeof options, .timeout_ms = task->timeout_ms, .ttl_ms = number(task, "ttl_ms")};
     d_engine_bytes key = bytes(task, "key"), value = bytes(task, "value"), expected = bytes(task, "expected");
     bool missing = json_is_null(json_object_get(task->with, "expected"));
     int32_t code = d_engine_compare_and_swap(task->client, key, missing ? NULL : &expected, value, &options, answer);
@@ -156,16 +170,134 @@ static int32_t compare_and_swap(struct task *task, d_engine_answer **answer, jso
     return code == D_ENGINE_MISMATCH ? D_ENGINE_OK : code;
 }
 
-static int32_t increment(struct task *task, d_engine_answer **answer, json_t *said) {
+static d_engine_increment_options counting(struct task *task) {
     json_t *min = json_object_get(task->with, "min"), *max = json_object_get(task->with, "max");
-    int64_t lowest = json_integer_value(min), highest = json_integer_value(max);
-    d_engine_increment_options options = {.size = sizeof options,
-                                          .timeout_ms = task->timeout_ms,
-                                          .ttl_ms = number(task, "ttl_ms"),
-                                          .min = min ? &lowest : NULL,
-                                          .max = max ? &highest : NULL};
+    task->min = json_integer_value(min);
+    task->max = json_integer_value(max);
+    return (d_engine_increment_options){.size = sizeof(d_engine_increment_options),
+                                        .timeout_ms = task->timeout_ms,
+                                        .ttl_ms = number(task, "ttl_ms"),
+                                        .min = min ? &task->min : NULL,
+                                        .max = max ? &task->max : NULL};
+}
+
+static int32_t increment(struct task *task, d_engine_answer **answer, json_t *said) {
+    d_engine_increment_options options = counting(task);
     int32_t code = d_engine_increment(task->client, bytes(task, "key"), (int64_t)number(task, "delta"), &options, answer);
     json_object_set_new(said, "value", json_integer(d_engine_answer_counter(*answer)));
+    return code;
+}
+
+static void add_condition(d_engine_txn *txn, json_t *with) {
+    struct task part = {.with = with};
+    const char *word = json_string_value(json_object_get(with, "relation"));
+    int32_t relation = !strcmp(word, "equal")       ? D_ENGINE_EQUAL
+                       : !strcmp(word, "not_equal") ? D_ENGINE_NOT_EQUAL
+                       : !strcmp(word, "less")      ? D_ENGINE_LESS
+                                                    : D_ENGINE_GREATER;
+    d_engine_bytes key = bytes(&part, "key");
+    if (json_object_get(with, "value")) d_engine_txn_if_value(txn, key, relation, bytes(&part, "value"));
+    if (json_object_get(with, "version")) d_engine_txn_if_version(txn, key, relation, number(&part, "version"));
+    if (json_object_get(with, "create_revision")) d_engine_txn_if_create_revision(txn, key, relation, number(&part, "create_revision"));
+    if (json_object_get(with, "mod_revision")) d_engine_txn_if_mod_revision(txn, key, relation, number(&part, "mod_revision"));
+    if (json_object_get(with, "lease")) d_engine_txn_if_lease(txn, key, relation, number(&part, "lease"));
+    free_held(&part);
+}
+
+static d_engine_txn *transaction(json_t *with);
+
+// An operation is an object with one field, whose name is its kind.
+static const char *kind_of(json_t *operation) { return json_object_iter_key(json_object_iter(operation)); }
+
+static void add_operation(d_engine_txn *txn, json_t *operation) {
+    const char *kind = kind_of(operation);
+    struct task part = {.with = json_object_get(operation, kind)};
+    d_engine_bytes key = bytes(&part, "key");
+    if (!strcmp(kind, "put")) {
+        d_engine_put_options options = putting(&part);
+        d_engine_txn_put(txn, key, bytes(&part, "value"), &options);
+    } else if (!strcmp(kind, "get")) {
+        d_engine_txn_get(txn, key);
+    } else if (!strcmp(kind, "range")) {
+        d_engine_range_options options = listing(&part);
+        d_engine_txn_range(txn, interval(&part), &options);
+    } else if (!strcmp(kind, "increment")) {
+        d_engine_increment_options options = counting(&part);
+        d_engine_txn_increment(txn, key, (int64_t)number(&part, "delta"), &options);
+    } else if (!strcmp(kind, "txn")) {
+        d_engine_txn *nested = transaction(part.with);
+        d_engine_txn_nest(txn, nested);
+        d_engine_txn_free(nested);
+    } else {
+        d_engine_delete_options options = deleting(&part);
+        if (!strcmp(kind, "delete")) d_engine_txn_delete(txn, key, &options);
+        else d_engine_txn_delete_range(txn, interval(&part), &options);
+    }
+    free_held(&part);
+}
+
+static d_engine_txn *transaction(json_t *with) {
+    d_engine_txn *txn = d_engine_txn_new();
+    json_t *part;
+    size_t i;
+    json_array_foreach(json_object_get(with, "compare"), i, part) add_condition(txn, part);
+    json_array_foreach(json_object_get(with, "then"), i, part) add_operation(txn, part);
+    d_engine_txn_otherwise(txn);
+    json_array_foreach(json_object_get(with, "otherwise"), i, part) add_operation(txn, part);
+    return txn;
+}
+
+static void give_results(json_t *said, json_t *with, const d_engine_answer *answer) {
+    bool succeeded = d_engine_answer_succeeded(answer);
+    json_t *results = json_array(), *then = json_object_get(with, "then"), *operation;
+    size_t i;
+    json_array_foreach(succeeded ? then : json_object_get(with, "otherwise"), i, operation) {
+        const d_engine_answer *result = d_engine_answer_result(answer, succeeded ? i : json_array_size(then) + i);
+        const char *kind = kind_of(operation);
+        json_t *one = json_object();
+        if (!strcmp(kind, "put")) {
+            json_object_set_new(one, "previous", key_value(d_engine_answer_key_value(result)));
+            give(one, "lease", d_engine_answer_lease(result));
+        } else if (!strcmp(kind, "get")) {
+            json_object_set_new(one, "kv", key_value(d_engine_answer_key_value(result)));
+        } else if (!strcmp(kind, "range")) {
+            json_object_set_new(one, "kvs", key_values(result));
+        } else if (!strcmp(kind, "increment")) {
+            json_object_set_new(one, "value", json_integer(d_engine_answer_counter(result)));
+        } else if (!strcmp(kind, "txn")) {
+            give_results(one, json_object_get(operation, kind), result);
+        } else {
+            kind = "delete";
+            give(one, "deleted", d_engine_answer_deleted(result));
+            json_object_set_new(one, "previous", key_values(result));
+        }
+        json_array_append_new(results, json_pack("{s:o}", kind, one));
+    }
+    json_object_set_new(said, "succeeded", json_boolean(succeeded));
+    json_object_set_new(said, "results", results);
+}
+
+static int32_t commit(struct task *task, d_engine_answer **answer, json_t *said) {
+    d_engine_txn_options options = {.size = sizeof options, .timeout_ms = task->timeout_ms};
+    d_engine_txn *txn = transaction(task->with);
+    int32_t code = d_engine_txn_commit(task->client, txn, &options, answer);
+    d_engine_txn_free(txn);
+    give_results(said, task->with, *answer);
+    return code == D_ENGINE_MISMATCH ? D_ENGINE_OK : code;
+}
+
+static void give_lock(json_t *said, const d_engine_lock *lock) {
+    give(said, "handle", (uintptr_t)lock);
+    give(said, "lease", d_engine_lock_lease(lock));
+    give(said, "epoch", d_engine_lock_token(lock).epoch);
+    give(said, "revision", d_engine_lock_token(lock).revision);
+}
+
+static int32_t keep_lease(struct task *task, d_engine_answer **answer, json_t *said) {
+    d_engine_lock *kept = NULL;
+    int32_t code = d_engine_lease_keep(task->client, number(task, "ttl_ms"), task->timeout_ms, &kept, answer);
+    give_lock(said, kept);
+    give(said, "ttl_ms", number(task, "ttl_ms"));
     return code;
 }
 
@@ -215,10 +347,51 @@ static int32_t lock(struct task *task, d_engine_answer **answer, json_t *said) {
                                      .label = json_string_value(json_object_get(task->with, "label"))};
     d_engine_lock *lock = NULL;
     int32_t code = (flag(task, "now") ? d_engine_lock_now : d_engine_lock_acquire)(task->client, bytes(task, "name"), &options, &lock, answer);
-    give(said, "handle", (uintptr_t)lock);
-    give(said, "lease", d_engine_answer_lease(*answer));
-    give(said, "epoch", d_engine_lock_token(lock).epoch);
-    give(said, "revision", d_engine_lock_token(lock).revision);
+    give_lock(said, lock);
+    return code;
+}
+
+static json_t *claimants(const d_engine_claimant *(*read)(const d_engine_answer *, size_t *), const d_engine_answer *answer) {
+    size_t count;
+    const d_engine_claimant *each = read(answer, &count);
+    json_t *list = json_array();
+    for (; count; count--, each++)
+        json_array_append_new(list, json_pack("{s:o, s:I, s:I, s:I, s:I, s:o}", "key", text_of(each->key.data, each->key.len), "lease",
+                                              (json_int_t)each->lease, "epoch", (json_int_t)each->token.epoch, "revision",
+                                              (json_int_t)each->token.revision, "permits", (json_int_t)each->permits, "description",
+                                              text_of(each->description.data, each->description.len)));
+    return list;
+}
+
+static int32_t lock_status(struct task *task, d_engine_answer **answer, json_t *said) {
+    int32_t code = d_engine_lock_status(task->client, bytes(task, "name"), task->timeout_ms, answer);
+    json_object_set_new(said, "holders", claimants(d_engine_answer_holders, *answer));
+    json_object_set_new(said, "waiters", claimants(d_engine_answer_waiters, *answer));
+    return code;
+}
+
+static int32_t campaign(struct task *task, d_engine_answer **answer, json_t *said) {
+    d_engine_campaign_options options = {.size = sizeof options, .timeout_ms = task->timeout_ms, .ttl_ms = number(task, "ttl_ms")};
+    d_engine_lock *leadership = NULL;
+    d_engine_bytes name = bytes(task, "name"), value = bytes(task, "value");
+    int32_t code = d_engine_election_campaign(task->client, name, value, &options, &leadership, answer);
+    give_lock(said, leadership);
+    return code;
+}
+
+static int32_t proclaim(struct task *task, d_engine_answer **answer, json_t *said) {
+    (void)said;
+    const d_engine_lock *leadership = (const d_engine_lock *)(uintptr_t)number(task, "handle");
+    return d_engine_election_proclaim(leadership, bytes(task, "value"), task->timeout_ms, answer);
+}
+
+static int32_t leader(struct task *task, d_engine_answer **answer, json_t *said) {
+    int32_t code = d_engine_election_leader(task->client, bytes(task, "name"), task->timeout_ms, answer);
+    const d_engine_leader *found = d_engine_answer_leader(*answer), current = found ? *found : (d_engine_leader){0};
+    json_object_set_new(said, "present", json_boolean(found));
+    json_object_set_new(said, "value", text_of(current.value.data, current.value.len));
+    give(said, "epoch", current.token.epoch);
+    give(said, "revision", current.token.revision);
     return code;
 }
 
@@ -349,8 +522,8 @@ static int32_t close_client(struct task *task, d_engine_answer **answer, json_t 
     return D_ENGINE_OK;
 }
 
-// Everything else goes through the queue: transactions, several keys with their revisions, elections, and renewals, whose answer has more
-// fields.
+// Everything else goes through the queue: counts, several keys with their revisions, and requests about leases whose answer has
+// more fields.
 static const struct {
     const char *name;
     int32_t (*does)(struct task *task, d_engine_answer **answer, json_t *said);
@@ -365,11 +538,17 @@ static const struct {
     {"delete_range", deletion},
     {"compare_and_swap", compare_and_swap},
     {"increment", increment},
+    {"txn", commit},
+    {"keep_lease", keep_lease},
     {"lease_grant", lease_grant},
     {"lease_revoke", lease_revoke},
     {"watch", watch},
     {"next", next},
     {"lock", lock},
+    {"lock_status", lock_status},
+    {"campaign", campaign},
+    {"proclaim", proclaim},
+    {"leader", leader},
     {"once", once},
     {"finish", finish},
     {"lost", lost},
@@ -397,12 +576,10 @@ static void *run(void *argument) {
         say(task->id, "answer", said);
     } else {
         json_decref(said);
-        say(task->id, "error", json_pack("{s:i, s:i, s:I, s:s, s:b}", "code", code, "outcome", d_engine_answer_outcome(answer), "revision",
-                                         revision, "message", d_engine_answer_message(answer), "permission_denied",
-                                         d_engine_answer_permission_denied(answer)));
+        say_error(task->id, answer);
     }
     d_engine_answer_free(answer);
-    while (task->held_len) free(task->held[--task->held_len]);
+    free_held(task);
     json_decref(task->with);
     free(task);
     return NULL;

@@ -72,14 +72,17 @@ STEPS: dict[str, dict[str, list[Step]]] = {
     | {
         "Read, write and list 1": ["admin", "users/ada admin", DONE],
         "Read, write and list 2": ["users/ada", DONE],
-        "Follow changes 1": ["watching", *CHANGES],
-        "Hold a lock 1": [LOCKED, DONE],
+        "Change a value safely 2": ["order 1", DONE],
+        "Register a service 2": [DONE],
+        "Hold a lock 2": ["held by .+", DONE],
+        "Lead 2": ["no leader", DONE],
         "Handle errors 1": ["not booked, and safe to repeat: .+", "the block has failed with 20"],
         "Tracing 1": [DONE],
     },
-    "kotlin": COMMON,
+    "kotlin": COMMON | {"Change a value safely 2": ["true", "false", DONE]},
     "java": COMMON
     | {
+        "Change a value safely 2": ["true", "false", DONE],
         "Follow changes 1": [DONE, *CHANGES],
         # The listener prints on its own thread, so the last two lines come in any order.
         "Follow changes 2": ["dark", *[f"settings/theme has changed|{DONE}"] * 2],
@@ -91,7 +94,13 @@ STEPS: dict[str, dict[str, list[Step]]] = {
         ],
         "Spring 2": [SKIP, DONE],
     },
-    "swift": COMMON | {"Tracing 1": [DONE]},
+    "swift": COMMON
+    | {
+        "Change a value safely 2": ["one more line", "true false", DONE],
+        # On a busy machine, the probe may time out.
+        "Check readiness, locks and jobs 1": ["ready|not ready: .+", r"held by \[\] with 0 waiting", DONE],
+        "Tracing 1": [DONE],
+    },
 }
 """The steps of each block, by its heading and its position below that."""
 

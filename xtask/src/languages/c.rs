@@ -200,6 +200,8 @@ fn compile_tests(x: &Checkout, library: &Path, work: &Path) -> Result<()> {
     compile("lifecycle", "tests/lifecycle.c", sanitized)?;
     compile("closing", "tests/closing.c", sanitized)?;
     compile("codes", "tests/codes.c", sanitized)?;
+    compile("transactions", "tests/transactions.c", sanitized)?;
+    compile("resources", "tests/resources.c", sanitized)?;
     compile("checked", "examples/coordination.c", sanitized)?;
     compile("coordination", "examples/coordination.c", &[])?;
 
@@ -225,6 +227,10 @@ fn check(x: &Checkout, library: &Path) -> Result<()> {
     println!("freeing all handles releases them, also while the process exits");
     run("codes")?;
     println!("the error code alone says whether a request was applied");
+    run("transactions")?;
+    println!("a transaction writes only under its conditions, and never after an invalid argument");
+    run("resources")?;
+    println!("observers, kept leases, snapshots, pages and the options of jobs work");
     run("second_library")?;
     println!("an application can use a second library that is written in Rust");
 
