@@ -1,7 +1,6 @@
 package dengine
 
 import kotlinx.coroutines.ThreadContextElement
-import kotlinx.coroutines.flow.Flow
 import kotlin.coroutines.Continuation
 import kotlin.coroutines.CoroutineContext
 import kotlin.coroutines.EmptyCoroutineContext
@@ -34,11 +33,6 @@ internal suspend fun <T> Held.enclose(work: suspend () -> T): T = suspendCorouti
         blocks.restoreThreadContext(context, before)
     }
 }
-
-/** Whether this is an object of the library's implementation of flows. */
-internal val Any.belongsToFlows: Boolean get() = javaClass.name.startsWith(FLOW_PACKAGE)
-
-private val FLOW_PACKAGE: String = Flow::class.java.name.substringBeforeLast('.')
 
 /** Each has its own key, so that a nested block leaves the elements of its caller as they are. The innermost comes last. */
 private class Blocks(val holds: List<Held>) : ThreadContextElement<List<Held>?>, CoroutineContext.Key<Blocks> {

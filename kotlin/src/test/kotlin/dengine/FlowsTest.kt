@@ -21,6 +21,7 @@ import kotlinx.coroutines.runBlocking
 import kotlinx.coroutines.withContext
 import kotlinx.coroutines.yield
 import org.junit.jupiter.api.Assertions.assertEquals
+import org.junit.jupiter.api.Assertions.assertFalse
 import org.junit.jupiter.api.Assertions.assertNull
 import org.junit.jupiter.api.Assertions.assertTrue
 import org.junit.jupiter.api.Test
@@ -45,6 +46,15 @@ class FlowsTest {
             (client.once("emitting job", Instant.now()) as JobRun).execute { emit(6) }
         }
         assertEquals((0..6).toList(), steps.onStart { client.withLock("emits first") { emit(0) } }.toList())
+    }
+
+    @Test
+    fun `only what a flow really uses belongs to flows`() = runBlocking<Unit> {
+        var end: Throwable? = null
+        flow<Int> { runCatching { emit(1) }.onFailure { end = it }.getOrThrow() }.first()
+        assertTrue(checkNotNull(end).belongsToFlows)
+        // An obfuscator moves unrelated classes into the same package.
+        assertFalse(flow<Int> {}.belongsToFlows)
     }
 
     @Test

@@ -2,6 +2,7 @@ package dengine
 
 import dengine.internal.Request
 import dengine.internal.generated.OperationField
+import dengine.internal.stallMillis
 import dengine.javaapi.DEngineClient
 import dengine.testing.DEngineExtension
 import java.time.Duration
@@ -62,6 +63,14 @@ class ThreadsTest {
         done.await()
         // The pool would have to stall for 20 seconds in all to grow this far.
         assertTrue(peak.get() <= 264, "$peak listeners ran at once")
+    }
+
+    @Test
+    fun `callbacks that block for good take hundreds of threads, not thousands`() {
+        fun timeToReach(threads: Int) = Duration.ofMillis((64 until threads).sumOf(::stallMillis))
+        assertTrue(timeToReach(128) < Duration.ofSeconds(10))
+        assertTrue(timeToReach(400) > Duration.ofHours(1))
+        assertTrue(timeToReach(1000) > Duration.ofDays(3650))
     }
 
     @Test

@@ -13,8 +13,14 @@ import kotlin.coroutines.EmptyCoroutineContext
 /** The number of threads that a pool uses while its tasks make progress. It is also the default of [Dispatchers.IO]. */
 private const val THREADS = 64
 
-/** A pool gets one more thread each time that tasks wait and none has begun for this long. */
-private const val STALL_MILLIS = 100L
+/** How often a pool whose tasks wait checks whether one has begun. */
+private const val CHECK_MILLIS = 100L
+
+/**
+ * How long a pool with so many [threads] must be stalled to get another one. The time doubles with every 32 threads, so callbacks
+ * that block for good take 200 threads in a minute, 400 in an hour, and fewer than 1000 in ten years.
+ */
+internal fun stallMillis(threads: Int): Long = CHECK_MILLIS shl ((threads - THREADS) / 32).coerceIn(0, 32)
 
 /** Threads that do not count towards the limit of [Dispatchers.IO], which the application may have used up. */
 @OptIn(ExperimentalCoroutinesApi::class)
@@ -22,7 +28,7 @@ private val threads: CoroutineDispatcher = Dispatchers.IO.limitedParallelism(Int
 
 /**
  * Runs code of the application, which may block. With a fixed number of threads, callbacks that wait for a queued one would
- * deadlock. So a pool grows beyond [THREADS], but only while it is stalled.
+ * deadlock. So a pool grows beyond [THREADS], but only while it is stalled, and ever more slowly: see [stallMillis].
  *
  * Unlike a `ThreadPoolExecutor`, it takes no lock: see [Queue].
  */
@@ -36,6 +42,9 @@ internal class Callbacks private constructor() : CoroutineDispatcher() {
     /** A lost update is harmless, because the next stall raises it again. */
     @Volatile
     private var workersMax = THREADS
+
+    /** Guarded by [isWatched]. */
+    private var stalledMillis = 0L
 
     override fun dispatch(context: CoroutineContext, block: Runnable): Unit = execute(block)
 
@@ -78,14 +87,25 @@ internal class Callbacks private constructor() : CoroutineDispatcher() {
         try {
             val before = begun.get()
             Thread.interrupted()
-            Thread.sleep(STALL_MILLIS)
-            if (begun.get() == before && tasks.isNotEmpty()) workersMax = maxOf(THREADS, workers.get() + 1)
+            Thread.sleep(CHECK_MILLIS)
+            stalledMillis = if (begun.get() == before && tasks.isNotEmpty()) stalledMillis + CHECK_MILLIS else 0
+            val blocked = workers.get()
+            if (stalledMillis >= stallMillis(blocked)) grow(blocked)
         } finally {
             isWatched.set(false)
             schedule()
             // A new worker may block at its first task, too.
             watch()
         }
+    }
+
+    private fun grow(blocked: Int) {
+        stalledMillis = 0
+        workersMax = maxOf(THREADS, blocked + 1)
+        if (blocked <= THREADS || blocked % THREADS != 0) return
+        val text = "$blocked listeners or callbacks are blocked, and others wait for a thread: move long work to an executor"
+        // The logger may block, too.
+        threads.dispatch(EmptyCoroutineContext) { defaultLogger.log(System.Logger.Level.WARNING, text) }
     }
 
     /** The pools are separate, so that a backlog of events delays neither a response nor the news of a loss. */
