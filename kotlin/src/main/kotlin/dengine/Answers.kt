@@ -128,15 +128,21 @@ public data class DeleteResponse internal constructor(
     val previous: List<KeyValue>,
 ) : Response
 
-/** The result of a compare-and-swap. */
+/** The result of a compare-and-swap, or of a put or a deletion with a [WriteCondition]. */
 public sealed interface SwapResponse {
     /** The responding node, and the revision of the write or, on a mismatch, of the comparison. */
     public val header: Header
 
-    /** The key held the expected value, and now holds the new one. */
+    /** The revision of the header. */
+    public val revision: Long get() = header.revision
+
+    /** Whether this is [Swapped]. */
+    public val succeeded: Boolean get() = this is Swapped
+
+    /** The key was as expected, and the write was applied. */
     public data class Swapped internal constructor(override val header: Header) : SwapResponse
 
-    /** The key did not hold the expected value, and was not changed. */
+    /** The key was not as expected, and was not changed. */
     public data class Different internal constructor(
         override val header: Header,
         /** The key with its current value, or `null` if it does not exist. */

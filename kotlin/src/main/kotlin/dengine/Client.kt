@@ -11,6 +11,7 @@ import dengine.internal.generated.OperationField.DELETE_RANGE
 import dengine.internal.generated.OperationField.GET
 import dengine.internal.generated.OperationField.GET_VALUES
 import dengine.internal.generated.OperationField.INCREMENT
+import dengine.internal.generated.OperationField.JOBS
 import dengine.internal.generated.OperationField.KEEP_LEASE
 import dengine.internal.generated.OperationField.LAZY_CACHE
 import dengine.internal.generated.OperationField.LEASE_GRANT
@@ -19,16 +20,19 @@ import dengine.internal.generated.OperationField.LEASE_RENEW
 import dengine.internal.generated.OperationField.LEASE_REVOKE
 import dengine.internal.generated.OperationField.LEASE_TIME_TO_LIVE
 import dengine.internal.generated.OperationField.LOCK
+import dengine.internal.generated.OperationField.LOCK_STATUS
 import dengine.internal.generated.OperationField.MEMBERS
 import dengine.internal.generated.OperationField.ONCE
 import dengine.internal.generated.OperationField.PUT
 import dengine.internal.generated.OperationField.RANGE
 import dengine.internal.generated.OperationField.RANGE_PAGE
+import dengine.internal.generated.OperationField.READINESS
 import dengine.internal.generated.OperationField.REGISTER
 import dengine.internal.generated.OperationField.STATUS
 import dengine.internal.generated.OperationField.TXN
 import dengine.internal.generated.OperationField.WATCH
 import dengine.internal.generated.OperationField.WATCH_FROM_SNAPSHOT
+import dengine.internal.generated.OperationField.WRITE_IF
 import dengine.internal.generated.PageMessage
 import dengine.internal.generated.RangeResponseMessage
 import dengine.internal.generated.compareAndSwapRequest
@@ -40,8 +44,10 @@ import dengine.internal.generated.leasePage
 import dengine.internal.generated.leaseRenewRequest
 import dengine.internal.generated.leaseRevokeRequest
 import dengine.internal.generated.leaseTimeToLiveRequest
+import dengine.internal.generated.listJobs
 import dengine.internal.generated.openWatch
 import dengine.internal.generated.register
+import dengine.internal.generated.writeIf
 import dengine.internal.nativeVersion
 import dengine.internal.ownDispatcher
 import kotlinx.coroutines.CancellationException
@@ -128,6 +134,39 @@ public class Client private constructor(
         returnPrevious: Boolean = false,
         timeout: Duration? = null,
     ): PutResponse = ask(PUT, timeout, putting(key, value, lease, ttl, returnPrevious), Reader::put)
+
+    /** Writes a key if [condition] holds. A mismatch is a result. */
+    public suspend fun put(
+        key: String,
+        value: String,
+        condition: WriteCondition,
+        lease: Long = 0,
+        ttl: Duration? = null,
+        timeout: Duration? = null,
+    ): SwapResponse = put(key.encodeToByteArray(), value.encodeToByteArray(), condition, lease, ttl, timeout)
+
+    /** Writes a key if [condition] holds. A mismatch is a result. */
+    public suspend fun put(
+        key: String,
+        value: ByteArray,
+        condition: WriteCondition,
+        lease: Long = 0,
+        ttl: Duration? = null,
+        timeout: Duration? = null,
+    ): SwapResponse = put(key.encodeToByteArray(), value, condition, lease, ttl, timeout)
+
+    /**
+     * Writes a key if [condition] holds, with a [lease] or a [ttl] as in a plain put. A mismatch is a result. After a success,
+     * the revision of the response is the key's new [KeyValue.modRevision]. It needs the permission to read and write the key.
+     */
+    public suspend fun put(
+        key: ByteArray,
+        value: ByteArray,
+        condition: WriteCondition,
+        lease: Long = 0,
+        ttl: Duration? = null,
+        timeout: Duration? = null,
+    ): SwapResponse = ask(WRITE_IF, timeout, condition.request(key, value, lease, ttl), Reader::swap)
 
     /** Reads a key. */
     public suspend fun get(
@@ -246,28 +285,72 @@ public class Client private constructor(
     public suspend fun delete(key: ByteArray, returnPrevious: Boolean = false, timeout: Duration? = null): DeleteResponse =
         ask(DELETE, timeout, deleting(key, returnPrevious), Reader::delete)
 
+    /** Deletes a key if [condition], a [WriteCondition.ifRevision], holds. A mismatch is a result. */
+    public suspend fun delete(key: String, condition: WriteCondition, timeout: Duration? = null): SwapResponse =
+        delete(key.encodeToByteArray(), condition, timeout)
+
+    /** Like the other overload, with arbitrary bytes as the key. */
+    public suspend fun delete(key: ByteArray, condition: WriteCondition, timeout: Duration? = null): SwapResponse =
+        ask(WRITE_IF, timeout, condition.request(key, value = null), Reader::swap)
+
     /** Atomically deletes a range of keys. It rejects an empty prefix, start or end: to delete every key, pass [Keys.all]. */
     public suspend fun deleteRange(keys: Keys, returnPrevious: Boolean = false, timeout: Duration? = null): DeleteResponse =
         ask(DELETE_RANGE, timeout, deleting(keys, returnPrevious), Reader::delete)
 
-    /** Sets [key] to [value] if its current value is [expected]. An [expected] of `null` requires that the key does not exist. */
+    /**
+     * Sets [key] to [value] if its current value is [expected]. An [expected] of `null` requires that the key does not exist. The
+     * new value has a [lease] or a [ttl] as in [put].
+     */
     public suspend fun compareAndSwap(
         key: String,
         expected: String?,
         value: String,
         lease: Long = 0,
         timeout: Duration? = null,
+        ttl: Duration? = null,
     ): SwapResponse =
-        compareAndSwap(key.encodeToByteArray(), expected?.encodeToByteArray(), value.encodeToByteArray(), lease, timeout)
+        compareAndSwap(key.encodeToByteArray(), expected?.encodeToByteArray(), value.encodeToByteArray(), lease, timeout, ttl)
 
-    /** Sets [key] to [value] if its current value is [expected]. An [expected] of `null` requires that the key does not exist. */
+    /** Like the other overload, with arbitrary bytes. */
     public suspend fun compareAndSwap(
         key: ByteArray,
         expected: ByteArray?,
         value: ByteArray,
         lease: Long = 0,
         timeout: Duration? = null,
-    ): SwapResponse = ask(COMPARE_AND_SWAP, timeout, { compareAndSwapRequest(key, expected, value, lease) }, Reader::swap)
+        ttl: Duration? = null,
+    ): SwapResponse = if (ttl == null) {
+        ask(COMPARE_AND_SWAP, timeout, { compareAndSwapRequest(key, expected, value, lease) }, Reader::swap)
+    } else {
+        ask(WRITE_IF, timeout, { writeIf(key, null, expected == null, expected, value, lease, ttl.asTtlMillis) }, Reader::swap)
+    }
+
+    /**
+     * Reads [key], passes it to [function] (`null` if it does not exist), and applies the result if the key is unchanged.
+     * Otherwise it calls the function again, which must therefore have no side effects. If that throws, nothing is written.
+     *
+     * ```
+     * client.update("team") { kv -> Change.put(if (kv == null) "ada" else "${kv.value},ada") }
+     * ```
+     *
+     * A key keeps its lease, or the rest of its TTL. [ttl] applies only if this update creates the key. The [timeout] covers all
+     * attempts, but does not interrupt the function. After an unknown outcome, this fails and does not call the function again.
+     * The updates of one client to one key take turns, so a function that updates its own key waits until that times out.
+     */
+    public suspend fun update(
+        key: String,
+        ttl: Duration? = null,
+        timeout: Duration? = null,
+        function: suspend (KeyValue?) -> Change,
+    ): UpdateResponse = update(key.encodeToByteArray(), ttl, timeout, function)
+
+    /** Like the other overload, with arbitrary bytes as the key. */
+    public suspend fun update(
+        key: ByteArray,
+        ttl: Duration? = null,
+        timeout: Duration? = null,
+        function: suspend (KeyValue?) -> Change,
+    ): UpdateResponse = runUpdate(key, ttl, timeout, function)
 
     /**
      * Atomically adds [delta], which may be negative, to the counter at [key]. The increment is applied exactly once, even if the
@@ -463,12 +546,20 @@ public class Client private constructor(
         return held(opened(LOCK, timeout, request))
     }
 
+    /** Reads who holds the lock, the semaphore or the election [name], and who waits. Both lists are empty if it is free. */
+    public suspend fun lockStatus(name: String, timeout: Duration? = null): LockStatus =
+        ask(LOCK_STATUS, timeout, claiming(name.encodeToByteArray()), Reader::lockStatus)
+
     /**
      * Claims a job for the time for which it was [scheduled]. One caller wins that time, and no caller wins an earlier one
      * afterwards. All replicas must pass the same time, to the millisecond: take it from the schedule, not from the clock.
      *
      * [ttl] and [label] are those of [lock]. With [overlap], the run starts even while one for an earlier time is in progress.
      * With [takeover], this waits while the winner of this time is running, and takes over if it ends without a result.
+     *
+     * - [nextTime] announces the job's next scheduled time, which counts as [missed][JobStatus.missed] if no caller claims it.
+     * - [manual] is for a run that a user has started outside the schedule. It waits for its turn instead of being skipped.
+     * - [retention] (100 ms to one year) is the TTL of the keys of a job that does not recur. Its time can then be won again.
      *
      * It fails with [ErrorKind.FAILED_PRECONDITION] if the time is more than a minute ahead of the cluster's clock. After a
      * cancellation or an unknown outcome, the time may have been won, and that run is abandoned.
@@ -481,7 +572,17 @@ public class Client private constructor(
         label: String = "",
         overlap: Boolean = false,
         takeover: Boolean = false,
-    ): OnceResult = opened(ONCE, timeout, claimingRun(name, scheduled, ttl, label, overlap, takeover)).onceResult(this)
+        nextTime: Instant? = null,
+        manual: Boolean = false,
+        retention: Duration? = null,
+    ): OnceResult {
+        val request = claimingRun(name, scheduled, ttl, label, overlap, takeover, nextTime, manual, retention)
+        return opened(ONCE, timeout, request).onceResult(this)
+    }
+
+    /** Reads the last runs of the jobs whose names begin with [prefix], ordered by name and as of one revision. */
+    public suspend fun jobs(prefix: String = "", timeout: Duration? = null): List<JobStatus> =
+        ask(JOBS, timeout, { listJobs(prefix.encodeToByteArray()) }, Reader::jobs)
 
     /**
      * Runs [work] under a lock, with the options of [lock]. If the lock is lost meanwhile, the work is cancelled, and this fails
@@ -502,6 +603,16 @@ public class Client private constructor(
 
     /** The election with this name. Sends no request. */
     public fun election(name: String): Election = Election(this, name.encodeToByteArray())
+
+    /**
+     * Asks whether the cluster can serve this client now, for a readiness probe. It needs no permission, and throws no
+     * [DEngineException]. [timeout] is 800 ms unless set, which is less than the second that a Kubernetes probe has.
+     */
+    public suspend fun readiness(timeout: Duration? = null): Readiness = try {
+        ask(READINESS, timeout, {}, Reader::readiness)
+    } catch (rejected: DEngineException) {
+        Readiness(isReady = false, if (rejected.kind == ErrorKind.CLOSED) "the client was closed" else rejected.message.orEmpty())
+    }
 
     /** The members of the cluster, as one of its nodes knows them. */
     public suspend fun members(timeout: Duration? = null): Members = ask(MEMBERS, timeout, {}, Reader::members)

@@ -1,10 +1,16 @@
 package dengine
 
+import dengine.internal.Writer
+import dengine.internal.generated.clientOptions
 import kotlin.time.Duration
+import kotlin.time.Duration.Companion.nanoseconds
 import kotlin.time.toKotlinDuration
 
 /** Options of a [Client]. An unset option is read from the environment variable that it names, or else takes its default. */
 public class ClientOptions {
+    /** The options that are rejected if they are set to an empty text, which usually is a secret that was not found. */
+    private val secrets = mutableMapOf<String, String>().withDefault { "" }
+
     /**
      * The nodes for the initial connection, each `host:port` or a comma-separated list. One reachable node is enough. Default:
      * `D_ENGINE_ENDPOINTS`, or else 127.0.0.1:9081.
@@ -32,6 +38,15 @@ public class ClientOptions {
     /** The PEM file of the client certificate's private key. Default: `D_ENGINE_TLS_KEY`. */
     public var tlsKeyFile: String = ""
 
+    /** The CA as PEM text, in place of [tlsCaFile]. Setting it enables TLS. It must not be set to an empty text. */
+    public var tlsCaPem: String by secrets
+
+    /** The client certificate as PEM text, in place of [tlsCertFile]. It must not be set to an empty text. */
+    public var tlsCertPem: String by secrets
+
+    /** The client certificate's private key as PEM text, in place of [tlsKeyFile]. It must not be set to an empty text. */
+    public var tlsKeyPem: String by secrets
+
     /** The name expected in the server certificates. Default: `D_ENGINE_TLS_SERVER_NAME`, or else the server's host. */
     public var tlsServerName: String = ""
 
@@ -40,6 +55,9 @@ public class ClientOptions {
 
     /** The user's password. By default, it is read from the file `D_ENGINE_PASSWORD_FILE` or from `D_ENGINE_PASSWORD`. */
     public var password: String = ""
+
+    /** The file with the password, in place of [password]. It is read each time that the client authenticates. */
+    public var passwordFile: String by secrets
 
     /** The default consistency of reads. If unset, the server's configuration applies. */
     public var consistency: Consistency? = null
@@ -80,4 +98,36 @@ public class ClientOptions {
     /** Sets [connectTimeout], for Java. */
     public fun connectTimeout(timeout: java.time.Duration): ClientOptions =
         apply { connectTimeout = timeout.toKotlinDuration() }
+
+    /** The options for the library, which validates them. */
+    @JvmSynthetic
+    internal fun write(to: Writer): Unit = to.clientOptions(
+        endpoints = endpoints.map(String::encodeToByteArray),
+        onlyEndpoints = onlyEndpoints,
+        callTimeoutMs = callTimeout.asOptionMillis,
+        connectTimeoutMs = connectTimeout.asOptionMillis,
+        tlsCaFile = tlsCaFile.encodeToByteArray(),
+        tlsCertFile = tlsCertFile.encodeToByteArray(),
+        tlsKeyFile = tlsKeyFile.encodeToByteArray(),
+        tlsCaPem = secrets[::tlsCaPem.name]?.encodeToByteArray(),
+        tlsCertPem = secrets[::tlsCertPem.name]?.encodeToByteArray(),
+        tlsKeyPem = secrets[::tlsKeyPem.name]?.encodeToByteArray(),
+        tlsServerName = tlsServerName.encodeToByteArray(),
+        user = user.encodeToByteArray(),
+        password = password.encodeToByteArray(),
+        passwordFile = secrets[::passwordFile.name]?.encodeToByteArray(),
+        consistency = consistency.number,
+        withoutSession = !sessions,
+        monotonicReads = monotonicReads,
+        followRestore = followRestore,
+        callsInFlightMax = callsInFlightMax.asLimit,
+        bytesInFlightMax = bytesInFlightMax.asLimit,
+        ignoreEnvironment = ignoresEnvironment,
+    )
 }
+
+/** Rounded up, because 0 is the default. */
+private val Duration?.asOptionMillis: Long get() = this?.plus(999_999.nanoseconds)?.inWholeMilliseconds?.coerceAtLeast(1) ?: 0
+
+/** 0 is the default. */
+private val Int.asLimit: Long? get() = takeIf { it != 0 }?.let(Integer::toUnsignedLong)

@@ -5,6 +5,8 @@ import dengine.internal.generated.ErrorDetailMessage
 import dengine.internal.generated.OperationErrorMessage
 import dengine.internal.generated.OutcomeValue
 import kotlinx.coroutines.CancellationException
+import kotlin.time.Duration
+import kotlin.time.Duration.Companion.milliseconds
 
 /** Whether a failed request took effect. */
 public enum class Outcome {
@@ -40,6 +42,20 @@ public class DEngineException internal constructor(
     public var code: Int = kind.number
         internal set
 
+    /**
+     * Whether repeating the request may succeed later, and cannot take effect twice. The client has already retried for as long
+     * as the request's timeout allowed.
+     */
+    public var isRetryable: Boolean = kind == ErrorKind.QUEUE_FULL
+        internal set
+
+    /** The minimum delay before a retry in milliseconds, or 0 if the server suggests none. */
+    public var retryAfterMillis: Long = 0
+        internal set
+
+    /** The minimum delay before a retry, or `null` if the server suggests none. */
+    public val retryAfter: Duration? get() = retryAfterMillis.takeIf { it > 0 }?.milliseconds
+
     internal constructor(code: Int, outcome: Outcome, message: String) : this(ErrorKind.of(code), outcome, message) {
         this.code = code
     }
@@ -66,5 +82,9 @@ internal fun Reader.error(): DEngineException {
     }
     val code = (detail?.code ?: 0L).toInt()
     return DEngineException(ErrorKind.of(code), outcome, error.message, detail?.revision ?: 0, detail?.permissionDenied == true)
-        .also { it.code = code }
+        .also {
+            it.code = code
+            it.isRetryable = detail?.retrySafe == true
+            it.retryAfterMillis = detail?.backoffMs ?: 0
+        }
 }

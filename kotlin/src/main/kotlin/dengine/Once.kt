@@ -12,6 +12,9 @@ import kotlin.time.Duration
 public sealed interface OnceResult {
     /** The job's last run. For the winner, that is its own run as it started. */
     public val record: RunRecord
+
+    /** The warning that the client has logged about a skipped run or missed times, or `null` if it has logged none. */
+    public val warning: String?
 }
 
 /** The caller must not run the job. */
@@ -19,12 +22,16 @@ public data class Skipped internal constructor(
     /** Why it has not won. */
     val reason: SkipReason,
     override val record: RunRecord,
+    override val warning: String?,
 ) : OnceResult
 
 /** A run that this process has won. It is held like a lock until it finishes. Releasing it first abandons it. */
-public class JobRun internal constructor(resource: Resource, opened: Opened, override val record: RunRecord) :
-    Held(resource),
-    OnceResult {
+public class JobRun internal constructor(
+    resource: Resource,
+    opened: Opened,
+    override val record: RunRecord,
+    override val warning: String?,
+) : Held(resource), OnceResult {
     /** The fencing token, which is greater than that of every earlier run of the job. */
     public val token: FencingToken = opened.token
 
@@ -120,20 +127,29 @@ internal fun claimingRun(
     label: String,
     overlap: Boolean,
     takeover: Boolean,
+    nextTime: Instant?,
+    manual: Boolean,
+    retention: Duration?,
 ): Request = {
-    // The library rejects a time of 0, and takes a TTL of 0 for the default.
-    val scheduledMillis = runCatching { scheduled.toEpochMilli() }.getOrDefault(0).coerceAtLeast(0)
-    val ttlMillis = ttl?.inWholeMilliseconds?.coerceAtLeast(1) ?: 0
-    claimRun(name.encodeToByteArray(), scheduledMillis, ttlMillis, label.encodeToByteArray(), overlap, takeover, 0, 0, false)
+    // 0 would mean no next time.
+    val nextMillis = nextTime?.unixMillis?.coerceAtLeast(1) ?: 0
+    claimRun(
+        name.encodeToByteArray(), scheduled.unixMillis, ttl.asTtlMillis, label.encodeToByteArray(), overlap, takeover,
+        nextMillis, retention.asTtlMillis, manual,
+    )
 }
+
+/** A time out of range is 0, which the library rejects. */
+private val Instant.unixMillis: Long get() = runCatching { toEpochMilli() }.getOrDefault(0).coerceAtLeast(0)
 
 internal fun Opened.onceResult(client: Client): OnceResult {
     val last = checkNotNull(lastRun)
-    if (handle == 0L) return Skipped(SkipReason.valueOf(last.skipReason.uppercase()), last.record())
-    return JobRun(Resource(client, handle), this, last.record())
+    val warning = last.warning.ifEmpty { null }
+    if (handle == 0L) return Skipped(SkipReason.valueOf(last.skipReason.uppercase()), last.record(), warning)
+    return JobRun(Resource(client, handle), this, last.record(), warning)
 }
 
-private fun LastRunMessage.record(): RunRecord = RunRecord(
+internal fun LastRunMessage.record(): RunRecord = RunRecord(
     Instant.ofEpochMilli(scheduledMs),
     holder,
     FencingToken(epoch, revision),

@@ -1,5 +1,6 @@
 package dengine.javaapi
 
+import dengine.Change
 import dengine.Client
 import dengine.DEngineException
 import dengine.DeleteResponse
@@ -7,22 +8,28 @@ import dengine.ElectionLeader
 import dengine.GetManyResponse
 import dengine.GetResponse
 import dengine.IncrementResponse
+import dengine.JobStatus
 import dengine.KeyValue
 import dengine.Keys
 import dengine.Lease
 import dengine.LeaseStatus
+import dengine.LockStatus
 import dengine.Members
 import dengine.NodeStatus
 import dengine.PutResponse
 import dengine.RangePage
+import dengine.Readiness
 import dengine.SwapResponse
 import dengine.TxnResponse
+import dengine.UpdateResponse
+import dengine.WriteCondition
 import dengine.internal.Proxyable
 import kotlinx.coroutines.flow.toList
 import java.time.Duration
 import java.time.Instant
 import java.util.Optional
 import java.util.concurrent.CompletableFuture
+import java.util.function.Function
 import kotlin.time.toKotlinDuration
 
 /**
@@ -60,6 +67,33 @@ public class DEngineAsyncClient internal constructor(private val client: Client,
         value: ByteArray,
         options: PutOptions = PutOptions.builder().build(),
     ): CompletableFuture<PutResponse> = future { options.put(client, key, value, timeout) }
+
+    /** See [DEngineClient.put]. */
+    @JvmOverloads
+    public fun put(
+        key: String,
+        value: String,
+        condition: WriteCondition,
+        options: PutOptions = PutOptions.builder().build(),
+    ): CompletableFuture<SwapResponse> = put(key.encodeToByteArray(), value.encodeToByteArray(), condition, options)
+
+    /** See [DEngineClient.put]. */
+    @JvmOverloads
+    public fun put(
+        key: String,
+        value: ByteArray,
+        condition: WriteCondition,
+        options: PutOptions = PutOptions.builder().build(),
+    ): CompletableFuture<SwapResponse> = put(key.encodeToByteArray(), value, condition, options)
+
+    /** See [DEngineClient.put]. */
+    @JvmOverloads
+    public fun put(
+        key: ByteArray,
+        value: ByteArray,
+        condition: WriteCondition,
+        options: PutOptions = PutOptions.builder().build(),
+    ): CompletableFuture<SwapResponse> = future { options.put(client, key, value, condition, timeout) }
 
     /** See [DEngineClient.get]. */
     @JvmOverloads
@@ -116,6 +150,14 @@ public class DEngineAsyncClient internal constructor(private val client: Client,
         options: DeleteOptions = DeleteOptions.builder().build(),
     ): CompletableFuture<DeleteResponse> = future { options.delete(client, key, timeout) }
 
+    /** See [DEngineClient.delete]. */
+    public fun delete(key: String, condition: WriteCondition): CompletableFuture<SwapResponse> =
+        delete(key.encodeToByteArray(), condition)
+
+    /** See [DEngineClient.delete]. */
+    public fun delete(key: ByteArray, condition: WriteCondition): CompletableFuture<SwapResponse> =
+        future { client.delete(key, condition, timeout.kotlin) }
+
     /** See [DEngineClient.deleteRange]. */
     @JvmOverloads
     public fun deleteRange(
@@ -136,6 +178,34 @@ public class DEngineAsyncClient internal constructor(private val client: Client,
         value: ByteArray,
         lease: Long = 0,
     ): CompletableFuture<SwapResponse> = future { client.compareAndSwap(key, expected, value, lease, timeout.kotlin) }
+
+    /** See [DEngineClient.compareAndSwap]. */
+    public fun compareAndSwap(key: String, expected: String?, value: String, ttl: Duration): CompletableFuture<SwapResponse> =
+        future { client.compareAndSwap(key, expected, value, 0, timeout.kotlin, ttl.kotlin) }
+
+    /** See [DEngineClient.compareAndSwap]. */
+    public fun compareAndSwap(
+        key: ByteArray,
+        expected: ByteArray?,
+        value: ByteArray,
+        ttl: Duration,
+    ): CompletableFuture<SwapResponse> = future { client.compareAndSwap(key, expected, value, 0, timeout.kotlin, ttl.kotlin) }
+
+    /** See [DEngineClient.update]. The function runs on the caller's thread, or on the pool that completes futures. */
+    @JvmOverloads
+    public fun update(
+        key: String,
+        ttl: Duration? = null,
+        function: Function<Optional<KeyValue>, Change>,
+    ): CompletableFuture<UpdateResponse> = update(key.encodeToByteArray(), ttl, function)
+
+    /** See [DEngineClient.update]. */
+    @JvmOverloads
+    public fun update(
+        key: ByteArray,
+        ttl: Duration? = null,
+        function: Function<Optional<KeyValue>, Change>,
+    ): CompletableFuture<UpdateResponse> = future { client.update(key, ttl.kotlin, timeout.kotlin) { function.changeOf(it) } }
 
     /** See [DEngineClient.increment]. */
     @JvmOverloads
@@ -164,6 +234,16 @@ public class DEngineAsyncClient internal constructor(private val client: Client,
         listener: WatchListener,
     ): CompletableFuture<WatchSubscription> =
         future(discard = Subscription::close) { options.watch(client, keys, timeout).deliverTo(client, listener) }
+
+    /** See [DEngineClient.watchFromSnapshot]. */
+    @JvmOverloads
+    public fun watchFromSnapshot(
+        keys: Keys,
+        previous: Boolean = false,
+        listener: SnapshotListener,
+    ): CompletableFuture<WatchSubscription> = future(discard = Subscription::close) {
+        client.watchFromSnapshot(keys, previous, timeout.kotlin).deliverTo(client, listener)
+    }
 
     /** See [DEngineClient.cache]. */
     @JvmOverloads
@@ -215,6 +295,15 @@ public class DEngineAsyncClient internal constructor(private val client: Client,
     public fun lock(name: String, options: LockOptions = LockOptions.builder().build()): CompletableFuture<HeldLock> =
         future(discard = Hold::discard) { options.lock(client, name, timeout) }
 
+    /** See [DEngineClient.semaphore]. */
+    @JvmOverloads
+    public fun semaphore(
+        name: String,
+        permits: Int,
+        options: LockOptions = LockOptions.builder().build(),
+    ): CompletableFuture<HeldLock> =
+        future(discard = Hold::discard) { options.ofSemaphore(name, permits).lock(client, name, timeout) }
+
     /** See [DEngineClient.lockNow]. */
     @JvmOverloads
     public fun lockNow(name: String, options: LockOptions = LockOptions.builder().build()): CompletableFuture<HeldLock> =
@@ -236,6 +325,13 @@ public class DEngineAsyncClient internal constructor(private val client: Client,
     ): CompletableFuture<Optional<HeldLock>> = future(discard = { it.ifPresent(Hold::discard) }) {
         Optional.ofNullable(options.tryLock(client, name, waitTime, timeout))
     }
+
+    /** See [DEngineClient.lockStatus]. */
+    public fun lockStatus(name: String): CompletableFuture<LockStatus> = future { client.lockStatus(name, timeout.kotlin) }
+
+    /** See [DEngineClient.jobs]. */
+    @JvmOverloads
+    public fun jobs(prefix: String = ""): CompletableFuture<List<JobStatus>> = future { client.jobs(prefix, timeout.kotlin) }
 
     /** See [DEngineClient.once]. */
     @JvmOverloads
@@ -269,6 +365,9 @@ public class DEngineAsyncClient internal constructor(private val client: Client,
     /** See [DEngineClient.leader]. */
     public fun leader(election: String): CompletableFuture<Optional<ElectionLeader>> =
         future { Optional.ofNullable(client.election(election).leader(timeout.kotlin)) }
+
+    /** See [DEngineClient.readiness]. */
+    public fun readiness(): CompletableFuture<Readiness> = future { client.readiness(timeout.kotlin) }
 
     /** See [DEngineClient.members]. */
     public fun members(): CompletableFuture<Members> = future { client.members(timeout.kotlin) }

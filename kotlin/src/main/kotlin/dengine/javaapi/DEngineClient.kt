@@ -1,23 +1,30 @@
 package dengine.javaapi
 
+import dengine.Change
 import dengine.Client
+import dengine.ClientOptions
 import dengine.DEngineException
 import dengine.DeleteResponse
 import dengine.ElectionLeader
 import dengine.GetManyResponse
 import dengine.GetResponse
 import dengine.IncrementResponse
+import dengine.JobStatus
 import dengine.KeyValue
 import dengine.Keys
 import dengine.Lease
 import dengine.LeaseStatus
+import dengine.LockStatus
 import dengine.Members
 import dengine.NodeStatus
 import dengine.PutResponse
 import dengine.RangePage
+import dengine.Readiness
 import dengine.Stats
 import dengine.SwapResponse
 import dengine.TxnResponse
+import dengine.UpdateResponse
+import dengine.WriteCondition
 import dengine.during
 import dengine.internal.Proxyable
 import dengine.wait
@@ -27,6 +34,7 @@ import kotlinx.coroutines.flow.toList
 import java.time.Duration
 import java.time.Instant
 import java.util.Optional
+import java.util.function.Function
 import java.util.stream.Stream
 import kotlin.streams.asStream
 import kotlin.time.Duration.Companion.seconds
@@ -87,6 +95,36 @@ public class DEngineClient internal constructor(
     public fun put(key: ByteArray, value: ByteArray, options: PutOptions = PutOptions.builder().build()): PutResponse =
         wait { options.put(client, key, value, timeout) }
 
+    /**
+     * Writes a key if [condition] holds. A mismatch is a result. After a success, the revision of the response is the key's new
+     * `modRevision`. It needs the permission to read and write the key, and rejects the option `returnPrevious`.
+     */
+    @JvmOverloads
+    public fun put(
+        key: String,
+        value: String,
+        condition: WriteCondition,
+        options: PutOptions = PutOptions.builder().build(),
+    ): SwapResponse = put(key.encodeToByteArray(), value.encodeToByteArray(), condition, options)
+
+    /** Like the other overload, with arbitrary bytes. */
+    @JvmOverloads
+    public fun put(
+        key: String,
+        value: ByteArray,
+        condition: WriteCondition,
+        options: PutOptions = PutOptions.builder().build(),
+    ): SwapResponse = put(key.encodeToByteArray(), value, condition, options)
+
+    /** Like the other overload, with arbitrary bytes. */
+    @JvmOverloads
+    public fun put(
+        key: ByteArray,
+        value: ByteArray,
+        condition: WriteCondition,
+        options: PutOptions = PutOptions.builder().build(),
+    ): SwapResponse = wait { options.put(client, key, value, condition, timeout) }
+
     /** Reads a key. If it does not exist, the value of the response is `null`. */
     @JvmOverloads
     public fun get(key: String, options: GetOptions = GetOptions.builder().build()): GetResponse =
@@ -143,6 +181,13 @@ public class DEngineClient internal constructor(
     public fun delete(key: ByteArray, options: DeleteOptions = DeleteOptions.builder().build()): DeleteResponse =
         wait { options.delete(client, key, timeout) }
 
+    /** Deletes a key if [condition], a [WriteCondition.ifRevision], holds. A mismatch is a result. */
+    public fun delete(key: String, condition: WriteCondition): SwapResponse = delete(key.encodeToByteArray(), condition)
+
+    /** Like the other overload, with arbitrary bytes. */
+    public fun delete(key: ByteArray, condition: WriteCondition): SwapResponse =
+        wait { client.delete(key, condition, timeout.kotlin) }
+
     /** Atomically deletes a range of keys. It rejects an empty prefix, start or end: to delete every key, pass [Keys.all]. */
     @JvmOverloads
     public fun deleteRange(keys: Keys, options: DeleteOptions = DeleteOptions.builder().build()): DeleteResponse =
@@ -160,6 +205,35 @@ public class DEngineClient internal constructor(
     @JvmOverloads
     public fun compareAndSwap(key: ByteArray, expected: ByteArray?, value: ByteArray, lease: Long = 0): SwapResponse =
         wait { client.compareAndSwap(key, expected, value, lease, timeout.kotlin) }
+
+    /** Like the overload with a lease, but the new value is deleted after [ttl] (100 ms to one year). */
+    public fun compareAndSwap(key: String, expected: String?, value: String, ttl: Duration): SwapResponse =
+        wait { client.compareAndSwap(key, expected, value, 0, timeout.kotlin, ttl.kotlin) }
+
+    /** Like the other overload, with arbitrary bytes. */
+    public fun compareAndSwap(key: ByteArray, expected: ByteArray?, value: ByteArray, ttl: Duration): SwapResponse =
+        wait { client.compareAndSwap(key, expected, value, 0, timeout.kotlin, ttl.kotlin) }
+
+    /**
+     * Reads [key], passes it to [function] on this thread, and applies the result if the key is unchanged. Otherwise it calls
+     * the function again, which must therefore have no side effects. If the function throws, nothing is written.
+     *
+     * ```java
+     * client.update("team", kv -> Change.put(kv.map(it -> it.getValue() + ",ada").orElse("ada")));
+     * ```
+     *
+     * A key keeps its lease, or the rest of its TTL. [ttl] applies only if this update creates the key. The timeout covers all
+     * attempts, but does not interrupt the function. After an unknown outcome, this fails and does not call the function again.
+     * The updates of one client to one key take turns, so a function that updates its own key waits until that times out.
+     */
+    @JvmOverloads
+    public fun update(key: String, ttl: Duration? = null, function: Function<Optional<KeyValue>, Change>): UpdateResponse =
+        update(key.encodeToByteArray(), ttl, function)
+
+    /** Like the other overload, with arbitrary bytes. */
+    @JvmOverloads
+    public fun update(key: ByteArray, ttl: Duration? = null, function: Function<Optional<KeyValue>, Change>): UpdateResponse =
+        wait { client.update(key, ttl.kotlin, timeout.kotlin) { function.changeOf(it) } }
 
     /**
      * Atomically adds [delta], which may be negative, to a counter, exactly once. A missing key counts as 0. Nothing changes if
@@ -196,6 +270,14 @@ public class DEngineClient internal constructor(
         options: WatchOptions = WatchOptions.builder().build(),
         listener: WatchListener,
     ): WatchSubscription = wait { options.watch(client, keys, timeout) }.deliverTo(client, listener)
+
+    /**
+     * Reads keys at one revision, and passes them to [listener], followed by every later change as in [watch]. With [previous],
+     * events have the previous value. To keep a plain copy of the keys, use [cache].
+     */
+    @JvmOverloads
+    public fun watchFromSnapshot(keys: Keys, previous: Boolean = false, listener: SnapshotListener): WatchSubscription =
+        wait { client.watchFromSnapshot(keys, previous, timeout.kotlin) }.deliverTo(client, listener)
 
     /** Opens a local copy of keys, and returns once it is loaded, unless it is [lazy][CacheOptions.Builder.lazy]. */
     @JvmOverloads
@@ -283,6 +365,14 @@ public class DEngineClient internal constructor(
     public fun reentrantLock(name: String, options: LockOptions = LockOptions.builder().build()): DEngineLock =
         DEngineLock(client, name, options)
 
+    /**
+     * Acquires one of the [permits] (1 to 1000) of a semaphore, and waits for it as [lock] does. It fails with
+     * `FAILED_PRECONDITION` if the current holders use another number of permits.
+     */
+    @JvmOverloads
+    public fun semaphore(name: String, permits: Int, options: LockOptions = LockOptions.builder().build()): HeldLock =
+        lock(name, options.ofSemaphore(name, permits))
+
     /** Acquires a lock if it is free, and otherwise fails with `LOCKED` and a message that names the holder. */
     @JvmOverloads
     public fun lockNow(name: String, options: LockOptions = LockOptions.builder().build()): HeldLock =
@@ -303,6 +393,13 @@ public class DEngineClient internal constructor(
         val lock = wait { options.tryLock(client, name, waitTime, timeout) }
         return Optional.ofNullable(lock?.also { it.held.assignToThread(client.holder(name)) })
     }
+
+    /** Reads who holds the lock, the semaphore or the election [name], and who waits. Both lists are empty if it is free. */
+    public fun lockStatus(name: String): LockStatus = wait { client.lockStatus(name, timeout.kotlin) }
+
+    /** Reads the last runs of the jobs whose names begin with [prefix], ordered by name and as of one revision. */
+    @JvmOverloads
+    public fun jobs(prefix: String = ""): List<JobStatus> = wait { client.jobs(prefix, timeout.kotlin) }
 
     /**
      * Claims a job for the time for which it was [scheduled]. One caller wins that time, and no caller wins an earlier one
@@ -375,6 +472,12 @@ public class DEngineClient internal constructor(
     public fun leader(election: String): Optional<ElectionLeader> =
         wait { Optional.ofNullable(client.election(election).leader(timeout.kotlin)) }
 
+    /**
+     * Asks whether the cluster can serve this client now, for a readiness probe. It needs no permission, and fails only after an
+     * interrupt. It waits for up to 800 ms, unless [withTimeout] sets another time.
+     */
+    public fun readiness(): Readiness = wait { client.readiness(timeout.kotlin) }
+
     /** The members of the cluster, as one of its nodes knows them. */
     public fun members(): Members = wait { client.members(timeout.kotlin) }
 
@@ -436,6 +539,6 @@ public class DEngineClient internal constructor(
 
         /** Returns a builder for a client with other options. */
         @JvmStatic
-        public fun builder(): DEngineClientBuilder = DEngineClientBuilder()
+        public fun builder(): DEngineClientBuilder = DEngineClientBuilder(ClientOptions())
     }
 }

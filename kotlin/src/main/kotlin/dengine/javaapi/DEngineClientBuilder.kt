@@ -8,9 +8,7 @@ import java.nio.file.Path
 import java.time.Duration
 
 /** Builds a [DEngineClient]. [ClientOptions] describes the default and the environment variable of each option. */
-public class DEngineClientBuilder internal constructor() {
-    private val options = ClientOptions()
-
+public class DEngineClientBuilder internal constructor(private val options: ClientOptions) {
     /** The nodes for the initial connection, `host:port`. One reachable node is enough. Default: `D_ENGINE_ENDPOINTS`. */
     public fun endpoints(vararg endpoints: String): DEngineClientBuilder = endpoints(endpoints.asList())
 
@@ -35,6 +33,15 @@ public class DEngineClientBuilder internal constructor() {
         options.tlsKeyFile = key.toString()
     }
 
+    /** Like [tlsCa], with PEM text, which must not be empty. */
+    public fun tlsCaPem(pem: String): DEngineClientBuilder = apply { options.tlsCaPem = pem }
+
+    /** Like [tlsIdentity], with PEM text, which must not be empty. */
+    public fun tlsIdentityPem(certificate: String, key: String): DEngineClientBuilder = apply {
+        options.tlsCertPem = certificate
+        options.tlsKeyPem = key
+    }
+
     /** The name expected in the server certificates. */
     public fun tlsServerName(name: String): DEngineClientBuilder = apply { options.tlsServerName = name }
 
@@ -43,6 +50,9 @@ public class DEngineClientBuilder internal constructor() {
 
     /** The user's password. */
     public fun password(password: String): DEngineClientBuilder = apply { options.password = password }
+
+    /** The file with the password, in place of [password]. It is read each time that the client authenticates. */
+    public fun passwordFile(file: Path): DEngineClientBuilder = apply { options.passwordFile = file.toString() }
 
     /** The default consistency of reads. */
     public fun consistency(consistency: Consistency): DEngineClientBuilder = apply { options.consistency = consistency }

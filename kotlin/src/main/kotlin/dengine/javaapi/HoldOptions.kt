@@ -3,6 +3,7 @@ package dengine.javaapi
 import dengine.Client
 import dengine.DEngineException
 import dengine.ErrorKind
+import dengine.Outcome
 import java.time.Duration
 
 /** The options of a lock or a semaphore. */
@@ -28,6 +29,13 @@ public data class LockOptions private constructor(
 
         /** Returns the options. */
         public fun build(): LockOptions = LockOptions(ttl, permits, label)
+    }
+
+    @JvmSynthetic
+    internal fun ofSemaphore(name: String, permits: Int): LockOptions {
+        if (this.permits == 1 || this.permits == permits) return copy(permits = permits)
+        val text = "the semaphore \"$name\" has $permits permits, but its options have ${this.permits}: remove them there"
+        throw DEngineException(ErrorKind.INVALID_ARGUMENT, Outcome.NOT_APPLIED, text)
     }
 
     @JvmSynthetic

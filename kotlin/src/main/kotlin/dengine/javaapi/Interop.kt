@@ -1,11 +1,15 @@
 package dengine.javaapi
 
+import dengine.Change
+import dengine.KeyValue
 import dengine.internal.Callbacks
 import kotlinx.coroutines.CoroutineScope
 import kotlinx.coroutines.CoroutineStart
 import kotlinx.coroutines.launch
 import java.time.Duration
+import java.util.Optional
 import java.util.concurrent.CompletableFuture
+import java.util.function.Function
 import kotlin.time.toKotlinDuration
 import kotlin.time.Duration as KotlinDuration
 
@@ -16,6 +20,13 @@ internal val Duration?.kotlin: KotlinDuration? get() = this?.toKotlinDuration()
 
 @JvmSynthetic
 internal fun List<String>.encoded(): Array<ByteArray> = map(String::encodeToByteArray).toTypedArray()
+
+/** Java does not enforce the type of the result, and `null` must not be taken for a deletion. */
+@JvmSynthetic
+internal fun Function<Optional<KeyValue>, Change>.changeOf(current: KeyValue?): Change {
+    val change: Change? = apply(Optional.ofNullable(current))
+    return change ?: throw NullPointerException("the function of an update returned null: return Change.put, delete or keep")
+}
 
 /**
  * Runs [work] for a future. If the caller completes the future first, as `cancel` and `orTimeout` do, the work is cancelled,

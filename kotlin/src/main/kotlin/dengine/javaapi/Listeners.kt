@@ -4,6 +4,7 @@ import dengine.DEngineException
 import dengine.ElectionLeader
 import dengine.ErrorKind
 import dengine.Event
+import dengine.KeyValue
 import dengine.RegistrationState
 import dengine.Update
 import dengine.internal.defaultLogger
@@ -12,7 +13,7 @@ import java.util.Optional
 /**
  * What all listeners have in common. The methods of a listener are called one at a time and in order, on daemon threads of the
  * client. They may block, use the client and wait for each other. Up to 64 calls run at once in a process. Further ones wait,
- * and get one more thread for each 100 ms in which no call could begin. Candidates have 64 threads of their own.
+ * and get more threads, ever more slowly, while no call can begin. Candidates have 64 threads of their own.
  *
  * If a method throws, the client logs that and goes on with the next event. A listener that must not skip an event catches the
  * exception, and closes its [Subscription].
@@ -34,6 +35,12 @@ public interface Listener {
 public fun interface WatchListener : Listener {
     /** Called with the changes of one or more complete revisions. */
     public fun onUpdate(update: Update)
+}
+
+/** Receives the watched keys as of one revision, and then every later change. */
+public interface SnapshotListener : WatchListener {
+    /** Called once, before any update, with the keys as of [revision]. */
+    public fun onSnapshot(revision: Long, kvs: List<KeyValue>)
 }
 
 /** Receives the contents of a [LocalCache], and then its changes. */

@@ -26,6 +26,9 @@ public class RunClaim internal constructor(result: OnceResult) {
 
     /** The job's last run. For the winner, that is its own run as it started. */
     public val record: RunRecord = result.record
+
+    /** The warning that the client has logged about a skipped run or missed times, if any. */
+    public val warning: Optional<String> = Optional.ofNullable(result.warning)
 }
 
 /** A run that this process has won. It is held like a lock until it finishes. Releasing it first abandons it. */
@@ -71,6 +74,9 @@ public data class OnceOptions private constructor(
     private val label: String,
     private val overlap: Boolean,
     private val takeover: Boolean,
+    private val nextTime: Instant?,
+    private val manual: Boolean,
+    private val retention: Duration?,
 ) {
     /** Builds immutable [OnceOptions]. */
     public class Builder internal constructor() {
@@ -78,6 +84,9 @@ public data class OnceOptions private constructor(
         private var label: String = ""
         private var overlap: Boolean = false
         private var takeover: Boolean = false
+        private var nextTime: Instant? = null
+        private var manual: Boolean = false
+        private var retention: Duration? = null
 
         /** The time after which the run counts as abandoned if this process dies. Default: 10 seconds. */
         public fun ttl(ttl: Duration): Builder = apply { this.ttl = ttl }
@@ -91,13 +100,23 @@ public data class OnceOptions private constructor(
         /** Whether to wait while the winner of this time is running, and take over if it ends without a result. Default: false. */
         public fun takeover(takeover: Boolean): Builder = apply { this.takeover = takeover }
 
+        /** Announces the job's next scheduled time, which counts as missed if no caller claims it. */
+        public fun nextTime(nextTime: Instant): Builder = apply { this.nextTime = nextTime }
+
+        /** Whether a user has started the run outside the schedule. It then waits instead of being skipped. Default: false. */
+        public fun manual(manual: Boolean): Builder = apply { this.manual = manual }
+
+        /** The TTL (100 ms to one year) of the keys of a job that does not recur. Its time can then be won again. */
+        public fun retention(retention: Duration): Builder = apply { this.retention = retention }
+
         /** Returns the options. */
-        public fun build(): OnceOptions = OnceOptions(ttl, label, overlap, takeover)
+        public fun build(): OnceOptions = OnceOptions(ttl, label, overlap, takeover, nextTime, manual, retention)
     }
 
     @JvmSynthetic
-    internal suspend fun claim(client: Client, name: String, scheduled: Instant, timeout: Duration?): RunClaim =
-        RunClaim(client.once(name, scheduled, ttl.kotlin, timeout.kotlin, label, overlap, takeover))
+    internal suspend fun claim(client: Client, name: String, scheduled: Instant, timeout: Duration?): RunClaim = RunClaim(
+        client.once(name, scheduled, ttl.kotlin, timeout.kotlin, label, overlap, takeover, nextTime, manual, retention.kotlin),
+    )
 
     /** Creates options. */
     public companion object {

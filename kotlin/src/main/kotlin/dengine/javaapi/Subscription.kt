@@ -2,6 +2,7 @@ package dengine.javaapi
 
 import dengine.Client
 import dengine.ElectionObserver
+import dengine.SnapshotWatch
 import dengine.Watch
 import dengine.internal.Callbacks
 import dengine.internal.Log
@@ -20,6 +21,7 @@ import java.time.Duration
 import java.util.Optional
 import java.util.concurrent.CompletableFuture
 import java.util.concurrent.ConcurrentHashMap
+import java.util.concurrent.atomic.AtomicReference
 import kotlin.time.toKotlinDuration
 import kotlin.time.Duration as KotlinDuration
 
@@ -107,10 +109,19 @@ internal class Subscriptions(private val log: Log) {
 }
 
 @JvmSynthetic
-internal fun Watch.deliverTo(client: Client, listener: WatchListener): WatchSubscription {
+internal fun SnapshotWatch.deliverTo(client: Client, listener: SnapshotListener): WatchSubscription {
+    // The subscription must not retain the keys.
+    val pending = AtomicReference(this)
+    return watch.deliverTo(client, listener) { pending.getAndSet(null).run { listener.onSnapshot(revision, kvs) } }
+}
+
+/** Calls [first] like a method of the listener, and then passes it the updates. */
+@JvmSynthetic
+internal fun Watch.deliverTo(client: Client, listener: WatchListener, first: () -> Unit = {}): WatchSubscription {
     val start = cursor
     val subscriptions = client.queue.subscriptions
     val subscription = subscriptions.start(listener, this) {
+        subscriptions.call("revision $start", first)
         while (true) {
             val update = next()
             subscriptions.call("revision ${update.revision}") { listener.onUpdate(update) }

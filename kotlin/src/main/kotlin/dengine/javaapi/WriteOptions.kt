@@ -1,11 +1,16 @@
 package dengine.javaapi
 
 import dengine.Client
+import dengine.DEngineException
 import dengine.DeleteResponse
+import dengine.ErrorKind
 import dengine.IncrementResponse
 import dengine.Keys
 import dengine.Operation
+import dengine.Outcome
 import dengine.PutResponse
+import dengine.SwapResponse
+import dengine.WriteCondition
 import java.time.Duration
 
 /** The options of a put. */
@@ -36,6 +41,21 @@ public data class PutOptions private constructor(
     @JvmSynthetic
     internal suspend fun put(client: Client, key: ByteArray, value: ByteArray, timeout: Duration?): PutResponse =
         client.put(key, value, lease, ttl.kotlin, returnPrevious, timeout.kotlin)
+
+    @JvmSynthetic
+    internal suspend fun put(
+        client: Client,
+        key: ByteArray,
+        value: ByteArray,
+        condition: WriteCondition,
+        timeout: Duration?,
+    ): SwapResponse {
+        if (returnPrevious) {
+            val text = "a put with a condition cannot return the previous value: remove returnPrevious, or use a transaction"
+            throw DEngineException(ErrorKind.INVALID_ARGUMENT, Outcome.NOT_APPLIED, text)
+        }
+        return client.put(key, value, condition, lease, ttl.kotlin, timeout.kotlin)
+    }
 
     @JvmSynthetic
     internal fun operation(key: ByteArray, value: ByteArray): Operation =

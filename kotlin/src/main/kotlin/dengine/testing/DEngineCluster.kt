@@ -4,23 +4,29 @@ import dengine.Client
 import dengine.ClientOptions
 import dengine.Consistency
 import dengine.javaapi.DEngineClient
-import kotlinx.coroutines.runBlocking
+import dengine.javaapi.DEngineClientBuilder
+import dengine.wait
+import kotlinx.coroutines.coroutineScope
+import kotlinx.coroutines.future.await
+import kotlinx.coroutines.launch
 import java.net.InetAddress
 import java.net.ServerSocket
 import java.nio.file.Files
 import java.nio.file.Path
+import java.util.concurrent.CompletableFuture
 import java.util.concurrent.ConcurrentLinkedQueue
+import java.util.function.Consumer
 import kotlin.io.path.ExperimentalPathApi
 import kotlin.io.path.deleteRecursively
 import kotlin.io.path.exists
 import kotlin.io.path.readText
 import kotlin.time.Duration.Companion.minutes
+import kotlin.time.TimeSource
 
-/** Time that a cluster may take until it serves; generous, for busy machines. */
-private val PATIENCE = 1.minutes
+/** For a cluster to start, a node to stop and a request to end; generous, for busy machines. */
+private val TIMEOUT = 1.minutes
 
-/** Kills the node when its standard input ends, which also happens if the test process is killed. */
-private const val WITH_US = "\"$0\" \"$@\" </dev/null & read _; kill -9 $!; wait"
+private const val PROBED_KEY = "dengine.testing"
 
 /**
  * A local cluster on free ports, for tests. It is ready once this returns, and [close] removes it with its data.
@@ -28,25 +34,34 @@ private const val WITH_US = "\"$0\" \"$@\" </dev/null & read _; kill -9 $!; wait
  * It needs the `d-engine` binary, and looks for it at `D_ENGINE_PROGRAM`, in the jar `d-engine-server` on the class path, and
  * on the `PATH`, in this order. Its nodes and clients ignore all other `D_ENGINE_*` variables. [DEngineExtension] runs a cluster
  * for JUnit.
+ *
+ * Nodes are numbered from 0, like [endpoints]. Another number is an [IllegalArgumentException].
+ *
+ * @param settings configuration keys of every node with their values, such as `raft.watch.enabled` with `false`
+ * @param clientOptions sets options of all its clients, such as the CA if [settings] enable TLS
+ * @throws IllegalStateException with the logs of the nodes, if one exits or the cluster is not ready within a minute
  */
-public class DEngineCluster @JvmOverloads constructor(nodes: Int = 1) : AutoCloseable {
+public class DEngineCluster @JvmOverloads constructor(
+    nodes: Int = 1,
+    settings: Map<String, String> = emptyMap(),
+    private val clientOptions: Consumer<ClientOptions> = Consumer {},
+) : AutoCloseable {
+    /** The addresses of its nodes. */
+    public val endpoints: List<String> = freeAddresses(nodes)
+
     private val directory: Path = Files.createTempDirectory("d-engine-testing-")
     private val binary: String by lazy { serverBinary(directory) }
+    private val variables = settings.mapKeys { "D_ENGINE__${it.key.uppercase().replace(".", "__")}" }
     private val clients = ConcurrentLinkedQueue<AutoCloseable>()
-    private val processes = arrayOfNulls<Process>(nodes)
+    private val processes = arrayOfNulls<NodeProcess>(nodes)
 
     /** Referenced only so that its standard input stays open. */
     private var janitor: Process? = null
 
-    /** The addresses of its nodes. */
-    public val endpoints: List<String> = freeAddresses(nodes)
-
     init {
         try {
             repeat(nodes, ::restart)
-            Client(options()).use { client ->
-                runBlocking { client.get("dengine.testing", Consistency.LINEARIZABLE) }
-            }
+            Client(options()).use { client -> wait { unlessOneExits { client.get(PROBED_KEY, Consistency.LINEARIZABLE) } } }
         } catch (failed: Exception) {
             val said = List(nodes) { "log of node $it:\n${log(it)}" }.joinToString("\n")
             close()
@@ -54,35 +69,61 @@ public class DEngineCluster @JvmOverloads constructor(nodes: Int = 1) : AutoClos
         }
     }
 
-    /** A client of the cluster, which is closed with it. Its requests have a timeout of a minute, for busy machines. */
-    public fun client(): Client = Client(options()).also(clients::add)
+    /** A client of the cluster, which is closed with it. By default, its requests have a minute, for busy machines. */
+    @JvmOverloads
+    public fun client(configure: ClientOptions.() -> Unit = {}): Client = Client(options().apply(configure)).also(clients::add)
 
     /** A client of the cluster for Java. It is otherwise the same as [client]. */
-    public fun javaClient(): DEngineClient = DEngineClient(client(), timeout = null)
+    @JvmOverloads
+    public fun javaClient(configure: Consumer<DEngineClientBuilder> = Consumer {}): DEngineClient =
+        DEngineClient(client { configure.accept(DEngineClientBuilder(this)) }, timeout = null)
 
-    /** Kills a node (numbered from 0) to simulate a crash. */
-    public fun kill(node: Int) {
-        val process = processes[node] ?: return
-        process.outputStream.close()
-        process.waitFor()
-        processes[node] = null
+    /** Waits up to a minute for a leader among the nodes that are neither stopped nor paused, and returns its number. */
+    public fun leader(): Int {
+        val running = processes.indices.filter { processes[it]?.isRunning == true }
+        check(running.isNotEmpty()) { "the cluster has no leader, because every node is stopped or paused" }
+        val deadline = TimeSource.Monotonic.markNow() + TIMEOUT
+        val options = options().also { it.endpoints = running.map(endpoints::get) }
+        return Client(options).use { client ->
+            // Only the leader serves a lease read. A node that was just paused may still respond.
+            generateSequence { wait { client.get(PROBED_KEY, Consistency.LEASE, timeout = -deadline.elapsedNow()) } }
+                .map { it.header.nodeId - 1 }
+                .first { it in running }
+        }
     }
 
-    /** Restarts a killed node with its data. */
+    /** Kills a node with SIGKILL to simulate a crash, and waits for its exit. It does nothing to a stopped node. */
+    public fun kill(node: Int) {
+        process(node)?.kill()
+    }
+
+    /** Shuts a node down gracefully with SIGTERM, and waits up to a minute for its exit. It does nothing to a stopped node. */
+    public fun stop(node: Int) {
+        check(process(node)?.stop(TIMEOUT.inWholeSeconds) != false) { "node $node has not shut down:\n${log(node)}" }
+    }
+
+    /** Pauses a node with SIGSTOP. Its connections stay open, as those of a hung machine do. */
+    public fun pause(node: Int) {
+        process(node)?.pause()
+    }
+
+    /** Lets a paused node continue. */
+    public fun resume(node: Int) {
+        process(node)?.resume()
+    }
+
+    /** Starts a node with its data, without waiting until it is ready. A node that still runs is killed first. */
     public fun restart(node: Int) {
+        kill(node)
         val members = endpoints.withIndex().joinToString(",") { (other, address) -> "${other + 1}=$address" }
         val command = listOf(
-            "sh", "-c", WITH_US, binary, "server",
+            binary, "server",
             "--node-id", "${node + 1}",
             "--listen-address", endpoints[node],
             "--initial-cluster", members,
             "--data-dir", "${directory.resolve("${node + 1}")}",
         )
-        processes[node] = ProcessBuilder(command)
-            .apply { environment().keys.removeIf { it.startsWith("D_ENGINE_") } }
-            .redirectErrorStream(true)
-            .redirectOutput(ProcessBuilder.Redirect.appendTo(file(node).toFile()))
-            .start()
+        processes[node] = NodeProcess(command, variables, file(node))
     }
 
     /** The log output of a node. */
@@ -107,13 +148,30 @@ public class DEngineCluster @JvmOverloads constructor(nodes: Int = 1) : AutoClos
             .start()
     }
 
-    private fun options() = ClientOptions().also {
-        it.endpoints = endpoints
-        it.callTimeout = PATIENCE
-        it.ignoresEnvironment = true
+    private suspend fun unlessOneExits(work: suspend () -> Unit): Unit = coroutineScope {
+        val watcher = launch {
+            CompletableFuture.anyOf(*processes.mapNotNull { it?.exit() }.toTypedArray()).await()
+            error("a node has exited")
+        }
+        work()
+        watcher.cancel()
     }
 
-    private fun file(node: Int): Path = directory.resolve("${node + 1}.log")
+    private fun options() = ClientOptions().also {
+        it.endpoints = endpoints
+        it.callTimeout = TIMEOUT
+        it.ignoresEnvironment = true
+        clientOptions.accept(it)
+    }
+
+    private fun process(node: Int): NodeProcess? = processes[checked(node)]
+
+    private fun file(node: Int): Path = directory.resolve("${checked(node) + 1}.log")
+
+    private fun checked(node: Int): Int {
+        require(node in endpoints.indices) { "the cluster has no node $node: its nodes are 0 to ${endpoints.lastIndex}" }
+        return node
+    }
 }
 
 /**
@@ -121,6 +179,7 @@ public class DEngineCluster @JvmOverloads constructor(nodes: Int = 1) : AutoClos
  * that no other process takes the port of a node before it starts, or while it is stopped.
  */
 private fun freeAddresses(count: Int): List<String> {
+    require(count > 0) { "a cluster needs at least one node, not $count" }
     val own = "127.${(1..254).random()}.${(0..255).random()}.${(1..254).random()}"
     val host = if (System.getProperty("os.name") == "Linux") own else "127.0.0.1"
     val sockets = List(count) { ServerSocket(0, 1, InetAddress.getByName(host)) }

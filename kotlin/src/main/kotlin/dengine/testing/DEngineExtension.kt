@@ -1,6 +1,7 @@
 package dengine.testing
 
 import dengine.Client
+import dengine.ClientOptions
 import dengine.javaapi.DEngineClient
 import org.junit.jupiter.api.extension.AfterAllCallback
 import org.junit.jupiter.api.extension.AfterEachCallback
@@ -10,6 +11,7 @@ import org.junit.jupiter.api.extension.ExtensionContext
 import org.junit.jupiter.api.extension.ParameterContext
 import org.junit.jupiter.api.extension.ParameterResolver
 import java.util.concurrent.ConcurrentHashMap
+import java.util.function.Consumer
 
 /**
  * Runs a [DEngineCluster] for tests with JUnit 5, and removes it afterwards: one for all tests of a class or, as a
@@ -27,9 +29,13 @@ import java.util.concurrent.ConcurrentHashMap
  * ```
  *
  * For a cluster of three nodes: `@JvmField @RegisterExtension val cluster = DEngineExtension(3)`. For Spring's tests, use [shared].
+ * The arguments are those of [DEngineCluster].
  */
-public class DEngineExtension @JvmOverloads constructor(private val nodes: Int = 1) :
-    BeforeAllCallback, BeforeEachCallback, AfterEachCallback, AfterAllCallback, ParameterResolver {
+public class DEngineExtension @JvmOverloads constructor(
+    private val nodes: Int = 1,
+    private val settings: Map<String, String> = emptyMap(),
+    private val clientOptions: Consumer<ClientOptions> = Consumer {},
+) : BeforeAllCallback, BeforeEachCallback, AfterEachCallback, AfterAllCallback, ParameterResolver {
     private var isShared = false
     private var running: DEngineCluster? = null
 
@@ -64,7 +70,7 @@ public class DEngineExtension @JvmOverloads constructor(private val nodes: Int =
 
     private fun start(context: ExtensionContext) {
         if (running != null || isShared) return
-        running = DEngineCluster(nodes)
+        running = DEngineCluster(nodes, settings, clientOptions)
         owner = context.uniqueId
     }
 

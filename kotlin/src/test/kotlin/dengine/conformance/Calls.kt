@@ -1,10 +1,14 @@
 package dengine.conformance
 
+import dengine.Change
 import dengine.Condition
 import dengine.Consistency
+import dengine.KeyValue
 import dengine.Keys
 import dengine.Operation
 import dengine.RegistrationState
+import dengine.UpdateResponse
+import dengine.WriteCondition
 import io.opentelemetry.api.trace.Span
 import io.opentelemetry.api.trace.SpanContext
 import io.opentelemetry.api.trace.TraceFlags
@@ -65,6 +69,28 @@ internal class Terms(private val with: Args) {
     fun answer(finished: Boolean): JsonObject = answer("terms" to begun.get(), "finished" to finished)
 }
 
+/** The function of an `update_key` command. */
+internal class Attempts(val with: Args) {
+    val failure = IOException("planned failure")
+    var calls = 0L
+
+    /** Runs the function once. [interfere] overwrites the key. */
+    inline fun change(current: KeyValue?, interfere: (key: ByteArray, value: ByteArray) -> Unit): Change {
+        if (calls++ < with.number("interfere")) interfere(with.bytes("key"), "x".encodeToByteArray())
+        return when (with.text("work")) {
+            "append" -> Change.put((current?.value?.toByteArray() ?: ByteArray(0)) + with.bytes("value"))
+            "delete" -> Change.delete()
+            "keep" -> Change.keep()
+            else -> throw failure
+        }
+    }
+
+    inline fun answerOf(update: Attempts.() -> UpdateResponse): JsonObject {
+        val done = runCatching { update() }.onFailure { if (it !== failure) throw it }.getOrNull()
+        return answer("revision" to (done?.revision ?: 0L), "changed" to (done?.changed == true), "kv" to done?.kv, "calls" to calls)
+    }
+}
+
 /** The body of a block. It runs the work of commands, and ends only at [leave]. */
 internal class Block {
     private val steps = Channel<suspend () -> Unit>(Channel.UNLIMITED)
@@ -123,6 +149,9 @@ internal fun Args.cursor(): String? = text("cursor").ifEmpty { null }
 internal fun Args.manyKeys(): Array<ByteArray> = texts("keys").map { it.toByteArray(Charsets.ISO_8859_1) }.toTypedArray()
 
 internal fun Args.expected(): ByteArray? = if (has("expected")) bytes("expected") else null
+
+internal fun Args.writeCondition(): WriteCondition =
+    if (has("if_revision")) WriteCondition.ifRevision(number("if_revision")) else WriteCondition.ifAbsent()
 
 internal fun Args.consistency(): Consistency? = Consistency.entries.find { it.name.lowercase() == text("consistency") }
 

@@ -95,7 +95,10 @@ internal class Driver(private val isJava: Boolean) {
     }
 }
 
-private val FEATURES = listOf("cancel", "lead", "lease_id", "namespace", "stop", "without_session")
+private val FEATURES = listOf(
+    "cancel", "jobs", "lead", "lease_id", "namespace", "readiness", "secrets", "stop",
+    "update_key", "without_session", "write_if",
+)
 
 private fun token(with: Args): JsonObject = try {
     val (token, other) = FencingToken.parse(with.text("text")) to FencingToken.parse(with.text("other"))
@@ -110,4 +113,5 @@ private fun failure(error: DEngineException) = buildJsonObject {
     put("revision", error.revision)
     put("message", error.message)
     put("permission_denied", error.isPermissionDenied)
+    put("retryable", error.isRetryable)
 }

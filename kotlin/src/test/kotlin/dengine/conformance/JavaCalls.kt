@@ -77,10 +77,14 @@ internal class JavaCalls(private val driver: Driver, private val client: DEngine
             val block = if (with.has("inside")) (driver.find(with.number("inside")) as Kept).block else null
             if (block == null) stop() else runBlocking { block.inside { stop() } }
         }
-        "put" -> {
+        "put", "put_if" -> {
             val options = PutOptions.builder().lease(with.number("lease")).returnPrevious(with.flag("return_previous"))
             with.time("ttl_ms")?.let(options::ttl)
-            response(put(with.bytes("key"), with.bytes("value"), options.build()))
+            if (operation == "put") {
+                response(put(with.bytes("key"), with.bytes("value"), options.build()))
+            } else {
+                swap(put(with.bytes("key"), with.bytes("value"), with.writeCondition(), options.build()))
+            }
         }
         "get" -> response(get(with.bytes("key"), with.getOptions()))
         "get_many", "get_values" -> many(operation, getMany(with.manyKeys(), with.getOptions()))
@@ -97,7 +101,17 @@ internal class JavaCalls(private val driver: Driver, private val client: DEngine
         "count" -> answer("count" to count(with.keys(), with.getOptions()))
         "delete" -> response(delete(with.bytes("key"), with.deleteOptions()))
         "delete_range" -> response(deleteRange(with.deletedKeys(), with.deleteOptions()))
-        "compare_and_swap" -> swap(compareAndSwap(with.bytes("key"), with.expected(), with.bytes("value")))
+        "compare_and_swap" -> when (val ttl = with.time("ttl_ms")) {
+            null -> swap(compareAndSwap(with.bytes("key"), with.expected(), with.bytes("value")))
+            else -> swap(compareAndSwap(with.bytes("key"), with.expected(), with.bytes("value"), ttl))
+        }
+        "delete_if" -> swap(delete(with.bytes("key"), with.writeCondition()))
+        "update_key" -> Attempts(with).answerOf {
+            update(with.bytes("key"), with.time("ttl_ms")) { change(it.getOrNull()) { key, value -> client.put(key, value) } }
+        }
+        "readiness" -> ready(readiness())
+        "lock_status" -> claimants(lockStatus(with.text("name")))
+        "jobs" -> listed(jobs(with.text("name")))
         "increment" -> {
             val options = IncrementOptions.builder()
             with.signed("min")?.let(options::min)
@@ -221,7 +235,10 @@ internal class JavaCalls(private val driver: Driver, private val client: DEngine
                     val tls = options.args("tls")
                     val (ca, certificate, key) = listOf("ca_file", "cert_file", "key_file").map { Path.of(tls.text(it)) }
                     tlsCa(ca).tlsIdentity(certificate, key)
+                    if (tls.has("ca_pem")) tlsCaPem(tls.text("ca_pem"))
+                    if (tls.has("cert_pem")) tlsIdentityPem(tls.text("cert_pem"), tls.text("key_pem"))
                 }
+                if (options.has("password_file")) passwordFile(Path.of(options.text("password_file")))
             }
             JavaCalls(driver, if (options.flag("connect")) builder.connect() else builder.build())
         }

@@ -10,13 +10,17 @@ import dengine.GetManyResponse
 import dengine.GetResponse
 import dengine.HoldState
 import dengine.IncrementResponse
+import dengine.JobStatus
 import dengine.KeyValue
 import dengine.Lease
 import dengine.LeaseStatus
+import dengine.LockClaimant
+import dengine.LockStatus
 import dengine.LossReason
 import dengine.PutResponse
 import dengine.RangePage
 import dengine.RangeResponse
+import dengine.Readiness
 import dengine.RegistrationState
 import dengine.Response
 import dengine.RunRecord
@@ -99,15 +103,31 @@ internal fun elected(leader: ElectionLeader?): JsonObject = answer(
     "epoch" to (leader?.token?.epoch ?: 0L), "revision" to (leader?.token?.revision ?: 0L),
 )
 
-internal fun claimed(handle: Long?, lease: Long?, reason: SkipReason?, last: RunRecord): JsonObject = answer(
-    "handle" to (handle ?: 0L),
-    "lease" to (lease ?: 0L),
-    "run" to answer(
-        "skip_reason" to reason?.name.orEmpty().lowercase(), "scheduled_ms" to last.scheduled.toEpochMilli(),
-        "holder" to last.holder, "revision" to last.token.revision, "attempt" to last.attempt.toLong(),
-        "started_ms" to last.started.toEpochMilli(), "ended_ms" to (last.ended?.toEpochMilli() ?: 0L),
-        "status" to last.status.name.lowercase(), "error" to last.error,
-    ),
+internal fun claimed(handle: Long?, lease: Long?, reason: SkipReason?, last: RunRecord): JsonObject =
+    answer("handle" to (handle ?: 0L), "lease" to (lease ?: 0L), "run" to record(last, reason))
+
+private fun record(last: RunRecord, reason: SkipReason? = null): JsonObject = answer(
+    "skip_reason" to reason?.name.orEmpty().lowercase(), "scheduled_ms" to last.scheduled.toEpochMilli(),
+    "holder" to last.holder, "revision" to last.token.revision, "attempt" to last.attempt.toLong(),
+    "started_ms" to last.started.toEpochMilli(), "ended_ms" to (last.ended?.toEpochMilli() ?: 0L),
+    "status" to last.status.name.lowercase(), "error" to last.error,
+)
+
+internal fun listed(jobs: List<JobStatus>): JsonObject = answer("jobs" to jobs.map(::job))
+
+private fun job(job: JobStatus): JsonObject = answer(
+    "name" to job.name, "run" to record(job.lastRun), "last_success_ms" to (job.lastSuccess?.toEpochMilli() ?: 0L),
+    "missed" to job.missed.map { answer("scheduled_ms" to it.scheduled.toEpochMilli(), "reason" to it.reason.name.lowercase()) },
+)
+
+internal fun ready(readiness: Readiness): JsonObject = answer("ready" to readiness.isReady, "reason" to readiness.reason)
+
+internal fun claimants(status: LockStatus): JsonObject =
+    answer("holders" to status.holders.map(::claimant), "waiters" to status.waiters.map(::claimant))
+
+private fun claimant(claimant: LockClaimant): JsonObject = answer(
+    "key" to claimant.key, "lease" to claimant.lease, "epoch" to claimant.token.epoch, "revision" to claimant.token.revision,
+    "permits" to claimant.permits.toLong(), "description" to claimant.description,
 )
 
 internal fun granted(lease: Lease): JsonObject = answer("lease" to lease.id, "ttl_ms" to lease.ttlMillis)
@@ -127,8 +147,8 @@ internal fun many(operation: String, found: GetManyResponse): JsonObject = when 
 internal fun page(page: RangePage): JsonObject = answer("kvs" to page.kvs, "cursor" to page.cursor.orEmpty())
 
 internal fun swap(response: SwapResponse): JsonObject = answer(
-    "revision" to response.header.revision,
-    "succeeded" to (response is SwapResponse.Swapped),
+    "revision" to response.revision,
+    "succeeded" to response.succeeded,
     "current" to (response as? SwapResponse.Different)?.current,
 )
 

@@ -51,7 +51,15 @@ internal class KotlinCalls(private val driver: Driver, private val client: Clien
             "delete" -> response(client.delete(with.bytes("key"), with.flag("return_previous"), timeout))
             "delete_range" -> response(client.deleteRange(with.deletedKeys(), with.flag("return_previous"), timeout))
             "compare_and_swap" ->
-                swap(client.compareAndSwap(with.bytes("key"), with.expected(), with.bytes("value"), timeout = timeout))
+                swap(client.compareAndSwap(with.bytes("key"), with.expected(), with.bytes("value"), lease, timeout, ttl))
+            "put_if" -> swap(client.put(with.bytes("key"), with.bytes("value"), with.writeCondition(), lease, ttl, timeout))
+            "delete_if" -> swap(client.delete(with.bytes("key"), with.writeCondition(), timeout))
+            "update_key" -> Attempts(with).answerOf {
+                client.update(with.bytes("key"), ttl, timeout) { change(it) { key, value -> client.put(key, value) } }
+            }
+            "readiness" -> ready(client.readiness(timeout))
+            "lock_status" -> claimants(client.lockStatus(with.text("name"), timeout))
+            "jobs" -> listed(client.jobs(with.text("name"), timeout))
             "increment" -> {
                 val delta = checkNotNull(with.signed("delta"))
                 response(client.increment(with.bytes("key"), delta, with.signed("min"), with.signed("max"), ttl, timeout))
@@ -185,7 +193,11 @@ internal class KotlinCalls(private val driver: Driver, private val client: Clien
                     tlsCaFile = tls.text("ca_file")
                     tlsCertFile = tls.text("cert_file")
                     tlsKeyFile = tls.text("key_file")
+                    if (tls.has("ca_pem")) tlsCaPem = tls.text("ca_pem")
+                    if (tls.has("cert_pem")) tlsCertPem = tls.text("cert_pem")
+                    if (tls.has("key_pem")) tlsKeyPem = tls.text("key_pem")
                 }
+                if (options.has("password_file")) passwordFile = options.text("password_file")
             }
             return KotlinCalls(driver, if (options.flag("connect")) Client.connect(configured) else Client(configured))
         }
