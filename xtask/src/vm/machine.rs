@@ -66,10 +66,9 @@ impl Machine {
     }
 
     pub fn boot(&self) -> Result<()> {
-        let has_kvm = File::options().read(true).write(true).open("/dev/kvm").is_ok();
         // With -icount, the guest's clock counts instructions, so probes and elections do not time out on a busy host.
         let processor =
-            if has_kvm { "-accel kvm -cpu host -smp 2" } else { "-accel tcg -cpu Westmere -icount shift=0" };
+            if has_kvm()? { "-accel kvm -cpu host -smp 2" } else { "-accel tcg -cpu Westmere -icount shift=0" };
         println!("booting with {processor}");
         self.host.run(&format!(
             "qemu-system-x86_64 {processor} -m 3072 -nodefaults -display none -daemonize -pidfile qemu.pid \
@@ -87,4 +86,12 @@ impl Machine {
         // QEMU holds a lock on its disks until it has exited.
         self.host.until("qemu-img info root.qcow2")
     }
+}
+
+/// /dev/kvm alone does not tell. Without the processor's extensions, a module such as `kvm_pvm` may provide it. QEMU then
+/// starts without an error, so it would not try a second `-accel`, but Debian's kernel does not boot.
+fn has_kvm() -> Result<bool> {
+    let has_extensions =
+        fs::read_to_string("/proc/cpuinfo")?.split_whitespace().any(|flag| ["vmx", "svm"].contains(&flag));
+    Ok(has_extensions && File::options().read(true).write(true).open("/dev/kvm").is_ok())
 }
