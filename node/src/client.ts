@@ -2,10 +2,19 @@
 
 import { Buffer } from "node:buffer";
 import { Cache, type CacheOptions } from "./cache.js";
+import {
+  compareAndSwap,
+  type IfAbsent,
+  type IfRevision,
+  isConditional,
+  type SwapOptions,
+  writeIf,
+} from "./conditional.js";
 import { Election } from "./election.js";
 import { invalid, removed } from "./error.js";
 import * as pb from "./generated/messages.js";
 import { checkWork, claim, KeptLease, Lock, type LockOptions, type Work } from "./held.js";
+import { type Job, jobs, type LockStatus, lockStatus, readiness } from "./inspect.js";
 import { bounds, followedBounds, type Keys } from "./keys.js";
 import { checked } from "./names.js";
 import type { Stats } from "./native.js";
@@ -26,6 +35,7 @@ import {
   requestFor,
   type Txn,
 } from "./txn.js";
+import { type UpdateOptions, type UpdateResponse, type Updater, update } from "./update.js";
 import { SnapshotWatch, type SnapshotWatchOptions, Watch, type WatchOptions } from "./watch.js";
 import { type Bytes, EMPTY, toBuffer } from "./wire.js";
 
@@ -91,9 +101,19 @@ export class Client implements AsyncDisposable {
     }
   }
 
+  /**
+   * Writes a key if it is unchanged since `ifRevision`, or with `ifAbsent` if it does not exist. A mismatch is no error:
+   * check `succeeded`. After a success, `revision` is the key's new `modRevision`. It needs read and write permission.
+   */
+  put(key: Bytes, value: Bytes, options: (IfRevision | IfAbsent) & SwapOptions): Promise<pb.CompareAndSwapResponse>;
   /** Writes a key, and returns once the write is durable. */
-  async put(key: Bytes, value: Bytes, options: PutOptions & CallOptions = {}): Promise<pb.PutResponse> {
-    checked(options, "put");
+  put(key: Bytes, value: Bytes, options?: PutOptions & CallOptions): Promise<pb.PutResponse>;
+  async put(
+    key: Bytes,
+    value: Bytes,
+    options: PutOptions & CallOptions = {},
+  ): Promise<pb.PutResponse | pb.CompareAndSwapResponse> {
+    if (isConditional(checked(options, "put"))) return await writeIf(this.#scope, key, { value }, options);
     return await this.#scope.call(pb.requests.put, requestFor.put(key, value, options), pb.readPutResponse, options);
   }
 
@@ -150,9 +170,15 @@ export class Client implements AsyncDisposable {
     return (await this.#scope.call(pb.requests.range, request, pb.readRangeResponse, options)).count ?? 0;
   }
 
+  /** Deletes a key if it is unchanged since `ifRevision`. A mismatch is no error: check `succeeded`. */
+  delete(key: Bytes, options: IfRevision & CallOptions): Promise<pb.CompareAndSwapResponse>;
   /** Deletes a key. */
-  async delete(key: Bytes, options: DeleteOptions & CallOptions = {}): Promise<pb.DeleteResponse> {
-    checked(options, "a deletion");
+  delete(key: Bytes, options?: DeleteOptions & CallOptions): Promise<pb.DeleteResponse>;
+  async delete(
+    key: Bytes,
+    options: DeleteOptions & CallOptions = {},
+  ): Promise<pb.DeleteResponse | pb.CompareAndSwapResponse> {
+    if (isConditional(checked(options, "delete"))) return await writeIf(this.#scope, key, undefined, options);
     const request = requestFor.delete(key, options);
     return await this.#scope.call(pb.requests.delete, request, pb.readDeleteResponse, options);
   }
@@ -162,7 +188,7 @@ export class Client implements AsyncDisposable {
    * from an unset variable. To delete every key, pass `{ all: true }`.
    */
   async deleteRange(keys: Keys, options: DeleteOptions & CallOptions = {}): Promise<pb.DeleteRangeResponse> {
-    checked(options, "a deletion");
+    checked(options, "deleteRange");
     const request = requestFor.deleteRange(keys, options);
     return await this.#scope.call(pb.requests.deleteRange, request, pb.readDeleteRangeResponse, options);
   }
@@ -172,11 +198,21 @@ export class Client implements AsyncDisposable {
     key: Bytes,
     expected: Bytes | null | undefined,
     value: Bytes,
-    options: Pick<PutOptions, "lease"> & CallOptions = {},
+    options: SwapOptions = {},
   ): Promise<pb.CompareAndSwapResponse> {
-    checked(options, "compareAndSwap");
-    const request = { key, expected: expected ?? undefined, value, lease: options.lease };
-    return await this.#scope.call(pb.requests.compareAndSwap, request, pb.readCompareAndSwapResponse, options);
+    return await compareAndSwap(this.#scope, key, expected ?? undefined, value, options);
+  }
+
+  /**
+   * Reads a key, and applies the result of `updater` if the key is still unchanged. Otherwise it calls `updater` again, so
+   * that function must have no side effects. If it throws, this fails with that error, and nothing is written. The key keeps
+   * its lease, or the rest of its TTL. After an error with an unknown outcome, nothing is retried.
+   *
+   * The timeout covers all attempts, but never interrupts `updater`. A client's updates of one key take turns, so
+   * `updater` must not update its own key.
+   */
+  async update(key: Bytes, updater: Updater, options: UpdateOptions = {}): Promise<UpdateResponse> {
+    return await update(this.#scope, key, updater, options);
   }
 
   /**
@@ -329,6 +365,11 @@ export class Client implements AsyncDisposable {
     return await (await this.lock(name, options)).runBlock(work);
   }
 
+  /** Reads who holds a lock, a semaphore or an election, and who waits. Both lists are empty if the name is free. */
+  async lockStatus(name: Bytes, options: CallOptions = {}): Promise<LockStatus> {
+    return await lockStatus(this.#scope, name, options);
+  }
+
   /**
    * Claims a job for the time for which it was `scheduled`. One caller wins that time, and no caller wins an earlier one
    * afterwards. All replicas must pass the same time: take it from the schedule, not from the clock.
@@ -340,11 +381,24 @@ export class Client implements AsyncDisposable {
     return await once(this.#scope, name, scheduled, options);
   }
 
+  /** Reads the last runs of the jobs whose names begin with `prefix`, ordered by name and as of one revision. */
+  async jobs(prefix = "", options: CallOptions = {}): Promise<Job[]> {
+    return await jobs(this.#scope, prefix, options);
+  }
+
   /** The election with this name. It sends no request. */
   election(name: Bytes): Election;
   election(name: Bytes, options: object = {}): Election {
     checked(options, "this method");
     return new Election(this.#scope, toBuffer(name, "name"));
+  }
+
+  /**
+   * Asks whether the cluster can serve this client now, and if not, why: a quorum must confirm a read with its credentials.
+   * The default timeout is 800 ms, which fits a Kubernetes probe. It needs no permission, and fails only if it is cancelled.
+   */
+  async readiness(options: CallOptions = {}): Promise<pb.Readiness> {
+    return await readiness(this.#scope, options);
   }
 
   /** The members of the cluster, as one of its nodes knows them. */

@@ -22,6 +22,10 @@ export class DEngineError extends Error {
   readonly leader: LeaderHint | undefined;
   /** Whether the user's roles or the client's certificate lack a permission. The code is then `FailedPrecondition`. */
   readonly isPermissionDenied: boolean;
+  /** Whether the same request may succeed later, and cannot take effect twice. */
+  readonly isRetryable: boolean;
+  /** How long the server has asked to wait before a retry, if it has. */
+  readonly retryAfterMs: number | undefined;
 
   /** Creates an error, for example in a mock. */
   constructor(code: ErrorCode, outcome: Outcome, message: string, more: ErrorOptions & Partial<ErrorDetail> = {}) {
@@ -32,6 +36,8 @@ export class DEngineError extends Error {
     this.revision = more.revision || undefined;
     this.leader = more.leader;
     this.isPermissionDenied = more.permissionDenied ?? false;
+    this.isRetryable = code === "QueueFull" || (more.retrySafe ?? false);
+    this.retryAfterMs = more.backoffMs || undefined;
   }
 
   /** The properties and the message, for `JSON.stringify`. The revision and the leader's term become decimal strings. */

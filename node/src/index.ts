@@ -16,6 +16,7 @@ export {
   type LeaseGrantResponse,
   type LeaseOptions,
 } from "./client.js";
+export type { IfAbsent, IfRevision, SwapOptions } from "./conditional.js";
 export { Election, type ElectionLeader, type KeepLeadingOptions, Leadership } from "./election.js";
 export { DEngineError, type ErrorCode } from "./error.js";
 export { ERROR_NUMBERS } from "./generated/codes.js";
@@ -36,6 +37,7 @@ export type {
   Outcome,
   PutResponse,
   RangeResponse,
+  Readiness,
   ResponseHeader,
   StatusResponse,
   TxnResponse,
@@ -53,6 +55,7 @@ export {
   type LockOptions,
   type Work,
 } from "./held.js";
+export type { Job, LockClaimant, LockStatus, MissedRun } from "./inspect.js";
 export type { Keys } from "./keys.js";
 export type { CacheState, HoldState, LossReason, Stats } from "./native.js";
 export { JobRun, type OnceOptions, type RunRecord, type Skipped } from "./once.js";
@@ -61,6 +64,7 @@ export { RangePage, type RangePageOptions } from "./page.js";
 export { type RegisterOptions, Registration, type RegistrationState } from "./registration.js";
 export type { DeleteOptions, IncrementOptions, PutOptions, RangeOptions, Relation, Txn } from "./txn.js";
 export { Condition, Operation } from "./txn.js";
+export { type Change, DELETE, KEEP, type UpdateOptions, type UpdateResponse, type Updater } from "./update.js";
 export { SnapshotWatch, type SnapshotWatchOptions, Watch, type WatchOptions } from "./watch.js";
 export type { Bytes } from "./wire.js";
 

@@ -17,7 +17,7 @@ const NAMES = {
   "this method": [],
   "this request": CALL,
   "a read": READ,
-  "a deletion": ["returnPrevious", ...CALL],
+  deleteRange: ["returnPrevious", ...CALL],
   "a new lease": ["id", ...CALL],
   "a lock": ["permits", ...LOCK],
   semaphore: LOCK,
@@ -26,9 +26,13 @@ const NAMES = {
   once: ONCE,
   finish: CALL,
   register: ["ttlMs", ...CALL],
-  put: [...PUT, ...CALL],
+  put: [...PUT, "ifRevision", "ifAbsent", ...CALL],
+  delete: ["returnPrevious", "ifRevision", ...CALL],
+  "a conditional put": ["ifRevision", "ifAbsent", "lease", "ttlMs", ...CALL],
+  "a conditional deletion": ["ifRevision", ...CALL],
+  update: ["ttlMs", ...CALL],
   increment: [...INCREMENT, ...CALL],
-  compareAndSwap: ["lease", ...CALL],
+  compareAndSwap: ["lease", "ttlMs", ...CALL],
   range: [...RANGE, "throughCompaction", ...READ],
   rangePage: [...RANGE, "cursor", ...READ],
   watch: ["fromRevision", "noPuts", "noDeletes", "keysOnly", ...WATCH],
@@ -52,7 +56,7 @@ const NAMES = {
   "the operation deleteRange": ["range", "returnPrevious"],
   "the operation increment": ["key", "delta", ...INCREMENT],
   OnceCoordinator: ["logger", "getTasks", ...ONCE],
-  "a test cluster": ["nodes", "serverArguments", "clientOptions"],
+  "a test cluster": ["nodes", "settings", "serverArguments", "clientOptions"],
 } satisfies Record<string, readonly string[]>;
 
 /** Returns `options`. It throws `InvalidArgument` for an option that `subject` lacks, or a wrong timeout or signal. */

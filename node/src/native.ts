@@ -3,7 +3,6 @@
 import type { Buffer } from "node:buffer";
 import { dirname, resolve } from "node:path";
 import type { LeaderHint } from "./generated/messages.js";
-import type { ClientOptions } from "./options.js";
 
 /** The counters of a client since it was created. */
 export interface Stats {
@@ -62,40 +61,11 @@ export interface NativeClient {
 
 interface Addon {
   NativeClient: new (
-    options: ClientOptions,
+    options: Uint8Array,
     environment: Record<string, string>,
     receive: (answers: Buffer | null) => void,
   ) => NativeClient;
   version(): string;
-}
-
-/**
- * Loads the addon from beside `dist`, where a build from source puts it, or from the package for the platform.
- *
- * Bundlers and file tracers deploy only what they find without running the code, so each name is spelled out. They
- * accept that the other platforms are missing only if the `try` is in the same function as the `require`.
- */
-function loadInstalled(platform: string, origin: "source" | "package", errors: unknown[]): Addon | undefined {
-  const isBuilt = origin === "source";
-  try {
-    switch (platform) {
-      case "darwin-arm64":
-        return isBuilt ? require("../d-engine.darwin-arm64.node") : require("d-engine-darwin-arm64");
-      case "darwin-x64":
-        return isBuilt ? require("../d-engine.darwin-x64.node") : require("d-engine-darwin-x64");
-      case "linux-arm64-gnu":
-        return isBuilt ? require("../d-engine.linux-arm64-gnu.node") : require("d-engine-linux-arm64-gnu");
-      case "linux-arm64-musl":
-        return isBuilt ? require("../d-engine.linux-arm64-musl.node") : require("d-engine-linux-arm64-musl");
-      case "linux-x64-gnu":
-        return isBuilt ? require("../d-engine.linux-x64-gnu.node") : require("d-engine-linux-x64-gnu");
-      case "linux-x64-musl":
-        return isBuilt ? require("../d-engine.linux-x64-musl.node") : require("d-engine-linux-x64-musl");
-    }
-  } catch (error) {
-    errors.push(error);
-  }
-  return undefined;
 }
 
 /** Loads a copy of the addon that was deployed with a bundle. A bundler would rewrite `require`. */
@@ -111,6 +81,7 @@ function loadCopy(path: string, errors: unknown[]): Addon | undefined {
 }
 
 function load(): Addon {
+  const { loadInstalled }: typeof import("./installed.js") = require("#installed");
   const system = `${process.platform}-${process.arch}`;
   // An addon for the other C library does not load.
   const platforms = process.platform === "linux" ? [`${system}-gnu`, `${system}-musl`] : [system];
@@ -122,7 +93,7 @@ function load(): Addon {
       const found: Partial<Addon> | undefined =
         origin === "copy"
           ? loadCopy(resolve(directory, `d-engine.${platform}.node`), errors)
-          : loadInstalled(platform, origin, errors);
+          : (loadInstalled(platform, origin, errors) as Addon | undefined);
       // A bundler that takes the addon for an asset returns its path.
       if (found?.NativeClient !== undefined) return found as Addon;
     }

@@ -175,7 +175,14 @@ export async function once(scope: Scope, name: string, time: Date, options: Once
   const request = { name, ...times, ...durations, label, overlap, takeover, manual };
   const [resource, opened] = await scope.open(pb.requests.once, request, options);
   const last = opened.lastRun as pb.LastRun;
-  const record: RunRecord = {
+  const record = runRecord(last);
+  if (opened.handle === 0) return { won: false, reason: last.skipReason as Skipped["reason"], record };
+  return new JobRun(resource, opened, record);
+}
+
+/** Converts the bridge's record of a run. */
+export function runRecord(last: pb.LastRun): RunRecord {
+  return {
     scheduled: new Date(last.scheduledMs),
     holder: last.holder,
     token: new FencingToken(last.epoch, last.revision),
@@ -186,8 +193,6 @@ export async function once(scope: Scope, name: string, time: Date, options: Once
     error: last.error,
     warning: last.warning || undefined,
   };
-  if (opened.handle === 0) return { won: false, reason: last.skipReason as Skipped["reason"], record };
-  return new JobRun(resource, opened, record);
 }
 
 function unixMs(time: Date, name: string): number {

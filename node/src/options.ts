@@ -1,8 +1,9 @@
 /** The options of a client and of its requests. All durations are in milliseconds. */
 
+import { isUint8Array } from "node:util/types";
 import { DEngineError, invalid } from "./error.js";
-import { Consistency } from "./generated/messages.js";
-import { choose } from "./wire.js";
+import { type Consistency, writeClientOptions } from "./generated/messages.js";
+import { type Bytes, Writer } from "./wire.js";
 
 /** Receives the events of a client. `console` and the usual logging libraries fit. */
 export interface Logger {
@@ -26,12 +27,20 @@ export interface ClientOptions {
   readonly tlsCertFile?: string | undefined;
   /** The PEM file of the client certificate's private key. Default: `D_ENGINE_TLS_KEY`. */
   readonly tlsKeyFile?: string | undefined;
+  /** The CA as PEM text, in place of `tlsCaFile`. */
+  readonly tlsCaPem?: Bytes | undefined;
+  /** The client certificate as PEM text, in place of `tlsCertFile`. */
+  readonly tlsCertPem?: Bytes | undefined;
+  /** Its private key as PEM text, in place of `tlsKeyFile`. */
+  readonly tlsKeyPem?: Bytes | undefined;
   /** The name expected in the server certificates. Default: `D_ENGINE_TLS_SERVER_NAME`, or the server's host. */
   readonly tlsServerName?: string | undefined;
   /** The user to authenticate as. Default: `D_ENGINE_USER`. */
   readonly user?: string | undefined;
   /** The user's password. Default: the content of the file `D_ENGINE_PASSWORD_FILE`, or `D_ENGINE_PASSWORD`. */
   readonly password?: string | undefined;
+  /** The file with the password, in place of `password`. It is read each time that the client authenticates. */
+  readonly passwordFile?: string | undefined;
   /** The default consistency of reads. If unset, the server's configuration applies. */
   readonly consistency?: Consistency | undefined;
   /** Whether a session deduplicates retries, so that a write is never applied twice. Default: true. */
@@ -91,6 +100,7 @@ export function whole(millis: number | undefined, name: string, unitsPerMs = 1):
 
 type Check = readonly [expected: string, isValid: (value: unknown) => boolean];
 const text: Check = ["a well-formed string", (value) => typeof value === "string" && value.isWellFormed()];
+const pem: Check = ["a string or a Uint8Array", (value) => typeof value === "string" || isUint8Array(value)];
 const flag: Check = ["true or false", (value) => typeof value === "boolean"];
 const timeout: Check = ["a positive number of milliseconds", (value) => typeof value === "number" && value > 0];
 const limit: Check = ["an integer from 1 to 2^32 - 1", (value) => value !== 0 && value === Number(value) >>> 0];
@@ -102,9 +112,13 @@ const CHECKS: Readonly<Record<keyof ClientOptions, Check>> = {
   tlsCaFile: text,
   tlsCertFile: text,
   tlsKeyFile: text,
+  tlsCaPem: pem,
+  tlsCertPem: pem,
+  tlsKeyPem: pem,
   tlsServerName: text,
   user: text,
   password: text,
+  passwordFile: text,
   consistency: text,
   sessions: flag,
   monotonicReads: flag,
@@ -127,5 +141,34 @@ export function checkOptions(options: ClientOptions): void {
     const [expected, isValid] = CHECKS[name as keyof ClientOptions];
     if (value !== undefined && !isValid(value)) throw invalid(name, expected, value);
   }
-  if (options.consistency !== undefined) choose(options.consistency, Consistency, "consistency");
+}
+
+/** Encodes the options for the Rust client, which validates their values. */
+export function encodeOptions(options: ClientOptions): Uint8Array {
+  const { tlsCaFile = "", tlsCertFile = "", tlsKeyFile = "", tlsServerName = "", user = "", password = "" } = options;
+  const writer = new Writer();
+  // A spread would miss inherited options, such as the getters of a class.
+  writeClientOptions(writer, {
+    endpoints: options.endpoints,
+    onlyEndpoints: options.onlyEndpoints,
+    callTimeoutMs: whole(options.callTimeoutMs, "callTimeoutMs"),
+    connectTimeoutMs: whole(options.connectTimeoutMs, "connectTimeoutMs"),
+    tlsCaFile,
+    tlsCertFile,
+    tlsKeyFile,
+    tlsCaPem: options.tlsCaPem,
+    tlsCertPem: options.tlsCertPem,
+    tlsKeyPem: options.tlsKeyPem,
+    tlsServerName,
+    user,
+    password,
+    passwordFile: options.passwordFile,
+    consistency: options.consistency,
+    withoutSession: options.sessions === false,
+    monotonicReads: options.monotonicReads,
+    followRestore: options.followRestore,
+    callsInFlightMax: options.callsInFlightMax,
+    bytesInFlightMax: options.bytesInFlightMax,
+  });
+  return writer.buffer.subarray(0, writer.size);
 }

@@ -10,7 +10,7 @@ import { cancelled, DEngineError, failed, rejected } from "./error.js";
 import { ERROR_NUMBERS } from "./generated/codes.js";
 import * as pb from "./generated/messages.js";
 import { addon, type NativeClient } from "./native.js";
-import { type CallOptions, type ClientOptions, whole } from "./options.js";
+import { type CallOptions, type ClientOptions, encodeOptions, whole } from "./options.js";
 import { onAbort } from "./signals.js";
 import { activeSpan } from "./trace.js";
 import { Reader, Writer } from "./wire.js";
@@ -69,8 +69,9 @@ export class Queue {
   #onClosed: ((finished: boolean) => void) | undefined;
 
   constructor(options: ClientOptions, variables: Record<string, string> = environment()) {
+    const encoded = encodeOptions(options);
     try {
-      this.native = new addon.NativeClient(options, variables, Queue.#receiver(new WeakRef(this)));
+      this.native = new addon.NativeClient(encoded, variables, Queue.#receiver(new WeakRef(this)));
     } catch (error) {
       throw rejected(error);
     }

@@ -78,7 +78,7 @@ test("the rate limiter fails at once until the cluster is back", { timeout: 120_
   await own.kill(0);
   await assert.rejects(limiter.consume("a"));
   await assert.rejects(limiter.consume("a"), /has not responded since/);
-  own.restart(0);
+  await own.restart(0);
   while (await limiter.get("a").catch(() => true)) await pause(10);
 });
 

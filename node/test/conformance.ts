@@ -10,6 +10,8 @@ import * as d from "d-engine";
 // biome-ignore lint/suspicious/noExplicitAny: JSON from the runner, whose schema the runner checks
 type Json = any;
 
+const ABILITIES = "cancel jobs lead lease_id namespace readiness secrets stop update_key without_session write_if";
+
 const clients = new Map<string, d.Client>();
 const calls = new Map<number, AbortController>();
 const opened: Json[] = [undefined];
@@ -87,6 +89,29 @@ async function lead(client: d.Client, args: Json, signal: AbortSignal | undefine
   }
 }
 
+async function updateKey(client: d.Client, args: Json, call: d.CallOptions): Promise<Json> {
+  const [key, failure] = [bytes(args.key), new Error("planned failure")];
+  let calls = 0;
+  async function work(current: d.KeyValue | undefined): Promise<d.Change> {
+    if (++calls <= (args.interfere ?? 0)) await client.put(key, "x");
+    if (args.work === "fail") throw failure;
+    if (args.work === "append") return Buffer.concat([current?.value ?? bytes(), bytes(args.value)]);
+    return args.work === "delete" ? d.DELETE : d.KEEP;
+  }
+  try {
+    const { revision, changed, kv } = await client.update(key, work, { ...call, ttlMs: args.ttl_ms || undefined });
+    return { revision, changed, kv, calls };
+  } catch (error) {
+    if (error !== failure) throw error;
+    return { revision: 0, changed: false, kv: undefined, calls };
+  }
+}
+
+function runOf({ scheduled, started, ended, token, ...rest }: d.RunRecord, skipReason = ""): Json {
+  const times = { scheduledMs: Number(scheduled), startedMs: Number(started), endedMs: Number(ended ?? 0) };
+  return { ...rest, ...times, revision: token.revision, skipReason };
+}
+
 function tokens(args: Json): Json {
   try {
     const [token, other] = [d.FencingToken.parse(args.text), d.FencingToken.parse(args.other)];
@@ -104,11 +129,16 @@ const POSITIONAL = "key keys value start end prefix all expected delta name now 
 /** The arguments as options of the client. */
 function optionsOf(args: Json): Json {
   const options = Object.fromEntries(Object.entries(args).map(([name, value]) => [camel(name), value]));
-  for (const name of ["lease", "revision", "minRevision", "fromRevision", "min", "max"])
+  for (const name of ["lease", "revision", "minRevision", "fromRevision", "ifRevision", "min", "max"])
     options[name] = big(options[name]);
   for (const name of POSITIONAL) delete options[name];
   // The client rejects an option that the method lacks, even without a value.
-  const all = { ...options, ttlMs: args.ttl_ms || undefined, consistency: args.consistency || undefined };
+  const all = {
+    ...options,
+    ttlMs: args.ttl_ms || undefined,
+    consistency: args.consistency || undefined,
+    ifAbsent: args.if_absent || undefined,
+  };
   return Object.fromEntries(Object.entries(all).filter(([, value]) => value !== undefined));
 }
 
@@ -171,6 +201,9 @@ async function request(client: d.Client, name: string, args: Json, call: d.CallO
       const expected = typeof args.expected === "string" ? bytes(args.expected) : null;
       return pick(await client.compareAndSwap(key, expected, value, options), "revision", "succeeded", "current");
     },
+    put_if: async () => pick(await client.put(key, value, options), "revision", "succeeded", "current"),
+    delete_if: async () => pick(await client.delete(key, options), "revision", "succeeded", "current"),
+    update_key: () => updateKey(client, args, call),
     increment: async () => revised(await client.increment(key, big(args.delta), options)),
     txn: async () => revised(await client.txn(txnOf(args), call)),
     lease_grant: async () =>
@@ -218,11 +251,23 @@ async function request(client: d.Client, name: string, args: Json, call: d.CallO
     once: async () => {
       const result = await client.once(args.name, new Date(args.scheduled_ms), options);
       if (result.won && args.block) await enter<d.JobRun>((work) => result.execute(work));
-      const { scheduled, started, ended = 0, token, ...rest } = result.record;
-      const times = { scheduledMs: Number(scheduled), startedMs: Number(started), endedMs: Number(ended) };
-      const run = { ...rest, ...times, revision: token.revision, skipReason: result.won ? "" : result.reason };
+      const run = runOf(result.record, result.won ? "" : result.reason);
       return { ...(result.won ? held(result) : { handle: 0, lease: 0 }), run };
     },
+    jobs: async () => ({
+      jobs: (await client.jobs(args.name, call)).map((job) => ({
+        name: job.name,
+        run: runOf(job.lastRun),
+        lastSuccessMs: Number(job.lastSuccess ?? 0),
+        missed: job.missed.map(({ scheduled, reason }) => ({ scheduledMs: Number(scheduled), reason })),
+      })),
+    }),
+    lock_status: async () => {
+      const { holders, waiters } = await client.lockStatus(bytes(args.name), call);
+      const flat = ({ token, ...rest }: d.LockClaimant): Json => ({ ...rest, ...token });
+      return { holders: holders.map(flat), waiters: waiters.map(flat) };
+    },
+    readiness: () => client.readiness(call),
     finish: async () => {
       const failure = args.failed ? new Error(args.error) : undefined;
       const leave = blocks.get(resource);
@@ -273,15 +318,15 @@ async function request(client: d.Client, name: string, args: Json, call: d.CallO
 
 async function execute({ id, do: name, client: clientName, timeout_ms, with: args = {} }: Json): Promise<Json> {
   const client = clients.get(clientName) as d.Client;
-  if (name === "hello")
-    return { schema: 1, can: ["cancel", "lead", "lease_id", "namespace", "stop", "without_session"] };
+  if (name === "hello") return { schema: 1, can: ABILITIES.split(" ") };
   if (name === "exit") process.exit(0);
   if (name === "open") {
     const { endpoints, call_timeout_ms, only_endpoints, without_session, tls, user, password } = args;
     const files = { tlsCaFile: tls?.ca_file, tlsCertFile: tls?.cert_file, tlsKeyFile: tls?.key_file };
     const options = { endpoints, onlyEndpoints: only_endpoints, sessions: !without_session, user, password, ...files };
     const [callTimeoutMs, followRestore] = [call_timeout_ms || undefined, args.follow_restore];
-    const all = { ...options, callTimeoutMs, followRestore };
+    const pems = { tlsCaPem: tls?.ca_pem, tlsCertPem: tls?.cert_pem, tlsKeyPem: tls?.key_pem };
+    const all = { ...options, ...pems, callTimeoutMs, followRestore, passwordFile: args.password_file };
     clients.set(clientName, args.connect ? await d.Client.connect(all) : new d.Client(all));
   } else if (name === "close" && args.namespace !== undefined) {
     await using _ = client.namespace(bytes(args.namespace));
@@ -317,9 +362,9 @@ async function respond(line: string): Promise<void> {
     console.log(encode({ id: command.id, answer: (await execute(command)) ?? {} }));
   } catch (error) {
     if (!(error instanceof d.DEngineError)) throw error;
-    const { message, revision = 0, isPermissionDenied: permissionDenied } = error;
+    const { message, revision = 0, isPermissionDenied: permissionDenied, isRetryable: retryable } = error;
     const [code, outcome] = [error.number, { notApplied: 1, applied: 2, unknown: 3 }[error.outcome]];
-    console.log(encode({ id: command.id, error: { code, outcome, revision, permissionDenied, message } }));
+    console.log(encode({ id: command.id, error: { code, outcome, revision, permissionDenied, retryable, message } }));
   }
   calls.delete(command.id);
 }

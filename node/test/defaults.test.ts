@@ -272,7 +272,7 @@ describe("with one node", () => {
       () => client.put("key", "", untyped({ ttl: undefined })),
       () => client.put("key", "", untyped({ consistency: "linearizable" })),
       () => client.increment("key", 1, untyped({ maximum: 0 })),
-      () => client.compareAndSwap("key", null, "", untyped({ ttlMs })),
+      () => client.compareAndSwap("key", null, "", untyped({ ifAbsent: true })),
       () => client.get("key", untyped({ rev: 1n })),
       () => collect(client.range({ all: true }, untyped({ cursor: "" }))),
       () => client.watchFromSnapshot("key", untyped({ noPuts: true })),
@@ -344,7 +344,7 @@ test("a lock waits for a cluster that starts later, and connect does not", async
   const { endpoints } = cluster;
   const locked = cluster.client({ callTimeoutMs: 500 }).lock("job", { ttlMs });
   await assert.rejects(Client.connect({ endpoints, callTimeoutMs: 1500 }), DEngineError);
-  cluster.restart(0);
+  await cluster.restart(0);
   assert.ok((await locked).isHeld);
 });
 

@@ -60,6 +60,8 @@ describe("with one node", () => {
     assert.equal((await client.get("notes")).value?.toString(), "one more line\n".repeat(2));
   });
 
+  testProgram("Change a value safely", 2, prints(["true false second"]));
+
   testProgram("Follow changes", 1, async (file) => {
     await using client = connect();
     await client.put("orders/1", "tea");
@@ -96,6 +98,15 @@ describe("with one node", () => {
   testProgram("Lead", 2, async (file) => {
     await prints(["sending the invoices"])(file);
     await prints(["skipped: taken"])(file);
+  });
+
+  testProgram("Check readiness, locks and jobs", 1, async (file) => {
+    await using client = connect();
+    await using _ = await client.lock("locks/report", { value: "ada", ttlMs: 600_000 });
+    const [probe = "", ...rest] = await output(start(file));
+    // On a busy machine, the probe may time out.
+    assert.match(probe, /^(ready|not ready: .+)$/);
+    assert.deepEqual(rest, ["held by ada, 0 waiting", "invoices succeeded"]);
   });
 
   testProgram("Handle errors", 1, prints(["written"]));

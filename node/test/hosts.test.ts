@@ -90,17 +90,18 @@ describe("with one node", () => {
 
   for (const owner of ["d-engine", platformPackage]) {
     test(`esbuild bundles the addon of the package ${owner}`, async (t) => {
-      const main = bundle(t, owner, { outfile: "out/main.cjs", loader: { ".node": "copy" } });
+      const conditions = ["module", "node-addons"];
+      const main = bundle(t, owner, { outfile: "out/main.cjs", conditions, loader: { ".node": "copy" } });
       using program = new Program(cluster.endpoints(), main);
       assert.equal(await program.exited, 7);
     });
   }
 
   for (const format of ["cjs", "esm"] as const) {
-    test(`a bundle (${format}) without the addon says what to copy, and then works`, async (t) => {
+    test(`a bundle (${format}) with the default options says what to copy, and then works`, async (t) => {
       const shim = 'import { createRequire } from "node:module"; const require = createRequire(import.meta.url);';
       const [outfile, js] = format === "esm" ? ["out/main.mjs", shim] : ["out/main.cjs", ""];
-      const main = bundle(t, platformPackage, { outfile, format, banner: { js }, external: [platformPackage] });
+      const main = bundle(t, platformPackage, { outfile, format, banner: { js } });
       const env = { D_ENGINE_ENDPOINTS: cluster.endpoints().join() };
       const { stderr } = spawnSync(process.execPath, [main], { encoding: "utf8", env });
       const [, file, from, to = ""] =
@@ -181,6 +182,7 @@ test("a test cluster and its clients ignore the variables of the application", a
     for (const name of ["TLS_CA", "USER", "PASSWORD_FILE", "ONLY_ENDPOINTS", "_TLS__CERT_FILE"]) {
       process.env["D_ENGINE_" + name] = "/nowhere";
     }
+    Object.assign(process.env, { CONFIG_PATH: "/nowhere", ETCD_CLIENT_CERT_AUTH: "true" });
     require("d-engine/testing").TestCluster.start().then(async (cluster) => {
       await cluster.client().put("key", "");
       await cluster.close();
