@@ -1,9 +1,0 @@
-//go:build !linux
-
-package denginetest
-
-import "syscall"
-
-func endsWithTest() *syscall.SysProcAttr {
-	return nil
-}
