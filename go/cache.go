@@ -102,8 +102,8 @@ func (c *Cache) Range(keys Keys) ([]*KeyValue, error) {
 // nil during an outage.
 func (c *Cache) Err() error { return c.read((*localCopy).err) }
 
-// IsLoaded reports whether the cache has loaded, which suits a readiness probe. It stays true until Close, also during an
-// outage.
+// IsLoaded reports whether the cache has loaded. It stays true until Close, also during an outage, which
+// [Client.Readiness] shows.
 func (c *Cache) IsLoaded() bool { return inspect(c, (*localCopy).isLoaded, false) }
 
 // WaitLoaded waits until a lazy cache has loaded, as long as the context allows. An error that needs an operator, such as a

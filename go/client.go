@@ -15,10 +15,10 @@ import (
 type Client struct {
 	queue       *queue
 	callTimeout time.Duration
-	// The prefix that all keys leave out, and the client that this one was derived from. It is kept here, as its
-	// garbage collection would close both. Both are nil in the client that was created.
+	// The prefix that all keys leave out, or nil.
 	namespace *string
-	parent    *Client
+	// The client that this one was derived from, or nil. It is kept here, as its garbage collection would close both.
+	parent *Client
 }
 
 // New creates a client without waiting for a connection; the first request waits. It fails if the configuration is
@@ -40,11 +40,11 @@ const (
 )
 
 func newClient(config Config, environment environmentUse) (*Client, error) {
-	// Such as from an unset variable. Once the endpoints are joined, it would count as none given.
+	// Such as from an unset variable. It must not count as none given.
 	if slices.ContainsFunc(config.Endpoints, func(one string) bool { return strings.TrimSpace(one) == "" }) {
 		return nil, notSent(ErrInvalidArgument, "an endpoint is empty: write host:port, or name no endpoint at all to use D_ENGINE_ENDPOINTS")
 	}
-	library, err := openLibrary(config, environment)
+	library, err := openLibrary(config.encode(environment))
 	if err != nil {
 		return nil, err
 	}
@@ -88,6 +88,19 @@ func (c *Client) Namespace(prefix string) *Client {
 	return &Client{queue: c.queue, callTimeout: c.callTimeout, namespace: &prefix, parent: c}
 }
 
+// WithTimeout returns a client whose [Config.CallTimeout] is timeout. Use it for a request that needs longer than the
+// others, because a context can only shorten the timeout. Zero or less keeps the timeout of this client. Methods that wait
+// as long as their context allows, such as Lock and Cache, are not affected.
+//
+// Like a namespace, the returned client is cheap, and is closed with this one. Its own Close and Shutdown do nothing.
+func (c *Client) WithTimeout(timeout time.Duration) *Client {
+	if timeout <= 0 {
+		timeout = c.callTimeout
+	}
+	// The library counts in microseconds, and 0 would stand for none.
+	return &Client{queue: c.queue, callTimeout: max(timeout, time.Microsecond), namespace: c.namespace, parent: c}
+}
+
 // Stats holds the counters of a client since it was created.
 type Stats struct {
 	// Calls counts the requests started, InFlight those that have not ended yet, Failures those that ended with an
@@ -109,8 +122,4 @@ func (c *Client) call(ctx context.Context, tag int, request appender, answer mes
 	err := c.queue.call(ctx, operation{tag, request, c.namespace, c.callTimeout}, answer)
 	runtime.KeepAlive(c)
 	return err
-}
-
-func joinEndpoints(endpoints []string) string {
-	return strings.Join(endpoints, ",")
 }

@@ -39,8 +39,8 @@ func WithMax(highest int64) IncrementOption {
 	return func(r *incrementRequest) { r.max = &highest }
 }
 
-// WithInitialTTL deletes the counter after ttl, from 100 ms to one year, if this increment creates it. Later increments
-// do not extend the TTL.
+// WithInitialTTL deletes the key after ttl, from 100 ms to one year, if this increment or [Client.Update] creates it. Later
+// ones do not extend the TTL.
 func WithInitialTTL(ttl time.Duration) IncrementOption {
 	// 0 would stand for none.
 	return func(r *incrementRequest) { r.ttl = max(milliseconds(ttl), 1) }

@@ -26,8 +26,8 @@
 // Cancelling the context cancels the request on the server, too, if that is still possible. A method may therefore
 // return a moment after its context has ended; its error then reports the outcome.
 //
-// A missing key is not an error. Neither is a failed comparison in a compare-and-swap or a transaction: check
-// Succeeded.
+// A missing key is not an error. Neither is a failed comparison in a conditional write or a transaction: check
+// Succeeded. To change a value based on its current one, use [Client.Update].
 //
 // # Errors
 //

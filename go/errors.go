@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"strconv"
+	"time"
 )
 
 // Code is the kind of an error, for callers to act on. Each code is an error itself, for use with [errors.Is].
@@ -61,6 +62,11 @@ type Error struct {
 	// Revision is, with ErrCompacted, the oldest available revision; with ErrBehind and ErrFutureRevision, the one that
 	// the node had applied.
 	Revision Revision
+	// Retryable reports whether the same request may succeed later, and cannot take effect twice. The client has already
+	// retried for as long as the request's timeout allowed.
+	Retryable bool
+	// RetryAfter is the minimum delay before a retry that the server suggests, or 0.
+	RetryAfter time.Duration
 	// The error of the context, if that ended the call.
 	cause error
 	// Whether it matches ErrPermissionDenied.
@@ -88,7 +94,7 @@ func (e *Error) Unwrap() error {
 
 // The error of a call that was not sent.
 func notSent(code Code, format string, arguments ...any) *Error {
-	return &Error{Code: code, Outcome: NotApplied, Message: fmt.Sprintf(format, arguments...)}
+	return &Error{Code: code, Outcome: NotApplied, Message: fmt.Sprintf(format, arguments...), Retryable: code == ErrQueueFull}
 }
 
 // Adds the error of the context, if that ended the call. The library may notice the deadline before the context does.
@@ -97,7 +103,8 @@ func (e *Error) of(ctx context.Context) *Error {
 	case e.Code == ErrDeadlineExceeded, contextError(ctx) == context.DeadlineExceeded:
 		e.cause = context.DeadlineExceeded
 		if e.Code == ErrCancelled {
-			e.Code = ErrDeadlineExceeded
+			// As if the library had noticed the deadline first.
+			e.Code, e.Retryable = ErrDeadlineExceeded, e.Outcome == NotApplied
 		}
 	case e.Code == ErrCancelled:
 		e.cause = ctx.Err()
@@ -116,6 +123,7 @@ func readError(b []byte) error {
 	if m.detail != nil {
 		failed.Code, failed.Outcome = Code(detail.code), Outcome(detail.outcome)
 		failed.denied = detail.permissionDenied
+		failed.Retryable, failed.RetryAfter = detail.retrySafe, fromMilliseconds(detail.backoffMs)
 	}
 	return failed
 }

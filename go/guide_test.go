@@ -30,10 +30,13 @@ var guideKeys = map[string]string{"jobs/1": "queued", "settings/theme": "dark", 
 var guideSteps = map[string][]string{
 	"Install and connect 1":   {},
 	"Install and connect 2":   {},
+	"Install and connect 3":   {"ready|not ready: .+"}, // A busy machine may take longer than the probe.
 	"Read, write and list 1":  {"admin", "users/ada admin"},
 	"Read, write and list 2":  {"jobs on this page: [01]"},
-	"Change a value safely 1": {"ada is the owner: true", "bob is the owner: true"},
-	"Change a value safely 2": {"1"},
+	"Change a value safely 1": {"ada"},
+	"Change a value safely 2": {"saved: true"},
+	"Change a value safely 3": {"ada is the owner: true", "bob is the owner: true"},
+	"Change a value safely 4": {"1"},
 	"Follow changes 1":        {"jobs at the start: 1", "DELETE jobs/1", `jobs/1 "" deleted=true`, "SIGTERM"},
 	"Follow changes 2":        {"dark"},
 	"Register a service 1":    {"services/api/node1 is at 10.0.0.1:80"},
@@ -41,6 +44,7 @@ var guideSteps = map[string][]string{
 	"Lead 1":                  {"sending, with the fencing token .+", "SIGTERM"},
 	"Handle errors 1":         {"not booked, and safe to repeat: .+"},
 	"Test your application 1": {"PASS"},
+	"Test your application 2": {"PASS"},
 }
 
 // What the guide leaves out. All blocks become tests of one binary, because linking is slow.

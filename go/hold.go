@@ -153,9 +153,9 @@ func (h *held) release(ctx context.Context) error {
 		// The queue has not taken the call.
 		timeout := h.client.callTimeout
 		if deadline, ok := ctx.Deadline(); ok {
-			timeout = min(timeout, max(time.Until(deadline), time.Millisecond))
+			timeout = min(timeout, time.Until(deadline))
 		}
-		err = h.native.release(timeout)
+		err = h.native.release(time.Now().Add(timeout))
 	}
 	return cmp.Or(h.native.endWork(), err)
 }

@@ -105,47 +105,12 @@ type library struct {
 	queue  *C.d_engine_queue
 }
 
-func openLibrary(config Config, environment environmentUse) (library, error) {
-	var texts []*C.char
-	defer func() {
-		for _, text := range texts {
-			C.free(unsafe.Pointer(text))
-		}
-	}()
-	text := func(given string) *C.char {
-		if given == "" {
-			return nil
-		}
-		texts = append(texts, C.CString(given))
-		return texts[len(texts)-1]
-	}
-	// A timeout below 0 is the default, as 0 is.
-	options := C.d_engine_client_options{
-		size:               C.sizeof_d_engine_client_options,
-		endpoints:          text(joinEndpoints(config.Endpoints)),
-		call_timeout_ms:    C.uint64_t(milliseconds(max(config.CallTimeout, 0))),
-		connect_timeout_ms: C.uint64_t(milliseconds(max(config.ConnectTimeout, 0))),
-		tls_ca_file:        text(config.TLS.CAFile),
-		tls_cert_file:      text(config.TLS.CertFile),
-		tls_key_file:       text(config.TLS.KeyFile),
-		tls_server_name:    text(config.TLS.ServerName),
-		only_endpoints:     C.bool(config.OnlyEndpoints),
-		consistency:        C.int32_t(config.Consistency),
-		monotonic_reads:    C.bool(config.MonotonicReads),
-		user:               text(config.User),
-		password:           text(config.Password),
-		follow_restore:     C.bool(config.FollowRestore),
-		// The log comes through the queue.
-		quiet: true,
-	}
+// Creates a client from an encoded ClientOptions.
+func openLibrary(options []byte) (library, error) {
 	var opened library
 	var answer *C.d_engine_answer
-	var code C.int32_t
-	if environment == readEnvironment {
-		code = C.d_engine_client_new(&options, &opened.client, &answer)
-	} else {
-		code = C.d_engine_client_new_isolated(&options, &opened.client, &answer)
-	}
+	encoded := C.d_engine_bytes{data: (*C.uint8_t)(unsafe.SliceData(options)), len: C.size_t(len(options))}
+	code := C.d_engine_client_open(encoded, &opened.client, &answer)
 	defer C.d_engine_answer_free(answer)
 	if code != C.D_ENGINE_OK {
 		return library{}, notSent(Code(code), "%s", C.GoString(C.d_engine_answer_message(answer)))
@@ -257,15 +222,20 @@ func (l library) free() {
 // A lease, a lock or a leadership in the library. It outlives the client, and the garbage collector ends its handle.
 type nativeHold struct {
 	lock *C.d_engine_lock
-	// Go batches tiny objects without Go pointers into one allocation, where a live neighbour prevents the cleanup.
-	_ *byte
+	// Limits the threads that wait for a release without the queue, as after the client was closed.
+	blocking chan struct{}
 }
 
-func (l library) hold(h handle) *nativeHold {
-	native := &nativeHold{lock: C.d_engine_lock_of(l.client, C.uint64_t(h))}
+func (l library) hold(h handle, blocking chan struct{}) *nativeHold {
+	native := &nativeHold{lock: C.d_engine_lock_of(l.client, C.uint64_t(h)), blocking: blocking}
 	runtime.AddCleanup(native, func(lock *C.d_engine_lock) { C.d_engine_lock_free(lock) }, native.lock)
 	return native
 }
+
+// Waits until the caller may block its thread. Call leave afterwards.
+func (n *nativeHold) enter() { n.blocking <- struct{}{} }
+
+func (n *nativeHold) leave() { <-n.blocking }
 
 var lossReasons = map[C.int32_t]LossReason{
 	C.D_ENGINE_LOST_EXPIRED:          LossExpired,
@@ -309,6 +279,8 @@ func (n *nativeHold) beginWork() error {
 // Ends the work, and releases in the background unless a release has begun. Unlike err, it returns nil if a closing
 // client has only told the work to stop.
 func (n *nativeHold) endWork() error {
+	n.enter()
+	defer n.leave()
 	defer runtime.KeepAlive(n)
 	var answer *C.d_engine_answer
 	code := C.d_engine_lock_end_work(n.lock, &answer)
@@ -318,6 +290,8 @@ func (n *nativeHold) endWork() error {
 
 // Ends a block without the queue, and releases in the background.
 func (n *nativeHold) endBlock(request endBlockRequest) verdict {
+	n.enter()
+	defer n.leave()
 	defer runtime.KeepAlive(n)
 	var answer *C.d_engine_answer
 	campaignAgain := C.dengine_end_block(n.lock, C.int32_t(request.end),
@@ -327,7 +301,11 @@ func (n *nativeHold) endBlock(request endBlockRequest) verdict {
 }
 
 // Releases it without the queue, which blocks the thread.
-func (n *nativeHold) release(timeout time.Duration) error {
+func (n *nativeHold) release(deadline time.Time) error {
+	n.enter()
+	defer n.leave()
+	// 0 would be the default.
+	timeout := max(time.Until(deadline), time.Millisecond)
 	defer runtime.KeepAlive(n)
 	var answer *C.d_engine_answer
 	code := C.d_engine_lock_release(n.lock, C.uint64_t(milliseconds(timeout)), &answer)
@@ -404,10 +382,12 @@ func errorOf(code C.int32_t, answer *C.d_engine_answer) error {
 		return nil
 	}
 	return &Error{
-		Code:    Code(code),
-		Outcome: Outcome(C.d_engine_answer_outcome(answer)),
-		Message: C.GoString(C.d_engine_answer_message(answer)),
-		denied:  bool(C.d_engine_answer_permission_denied(answer)),
+		Code:       Code(code),
+		Outcome:    Outcome(C.d_engine_answer_outcome(answer)),
+		Message:    C.GoString(C.d_engine_answer_message(answer)),
+		Retryable:  bool(C.d_engine_answer_retryable(answer)),
+		RetryAfter: fromMilliseconds(uint64(C.d_engine_answer_retry_after_ms(answer))),
+		denied:     bool(C.d_engine_answer_permission_denied(answer)),
 	}
 }
 

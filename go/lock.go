@@ -64,5 +64,6 @@ func (l *Lock) Context(parent context.Context) context.Context { return l.held.c
 func (l *Lock) StillHeld() Condition { return l.held.stillHeld() }
 
 // Release releases the lock, and returns once other clients can acquire it. It does so even if the context has ended.
-// It fails with ErrLeaseNotFound if the lock had been lost. After another error, call Release again to retry.
+// It fails with ErrLeaseNotFound if the lock had been lost. After another error, call Release again to retry. If
+// closing the client interrupts it, Release returns nil, and the lock expires.
 func (l *Lock) Release(ctx context.Context) error { return l.held.release(ctx) }

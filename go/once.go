@@ -162,19 +162,28 @@ func (r *JobRun) StillHeld() Condition { return r.held.stillHeld() }
 
 func (s *Skipped) read(b []byte) error {
 	m, err := readLastRun(b)
-	s.Reason = SkipReason(m.skipReason)
-	s.Record = RunRecord{
+	s.Reason, s.Record = SkipReason(m.skipReason), recordOf(m)
+	return err
+}
+
+func recordOf(m lastRunMessage) RunRecord {
+	return RunRecord{
 		Scheduled: time.UnixMilli(int64(m.scheduledMs)),
 		Holder:    string(m.holder),
 		Token:     Token{Epoch: m.epoch, Revision: Revision(m.revision)},
 		Attempt:   int(m.attempt),
 		Started:   time.UnixMilli(int64(m.startedMs)),
+		Ended:     timeOrZero(m.endedMs),
 		Status:    RunStatus(m.status),
 		Error:     string(m.error),
 		Warning:   string(m.warning),
 	}
-	if m.endedMs != 0 {
-		s.Record.Ended = time.UnixMilli(int64(m.endedMs))
+}
+
+// The library sends 0 for no time.
+func timeOrZero(unixMs uint64) time.Time {
+	if unixMs == 0 {
+		return time.Time{}
 	}
-	return err
+	return time.UnixMilli(int64(unixMs))
 }

@@ -31,8 +31,8 @@ type TimeToLiveOption interface{ onTimeToLive(*timeToLiveRequest) }
 // PutOption is an option of a put.
 type PutOption interface{ onPut(*putRequest) }
 
-// SwapOption is an option of a compare-and-swap.
-type SwapOption interface{ onSwap(*swapRequest) }
+// SwapOption is an option of a compare-and-swap: WithLease or WithTTL.
+type SwapOption = PutOption
 
 // DeleteOption is an option of a deletion.
 type DeleteOption interface{ onDelete(*deleteRequest) }
@@ -109,15 +109,11 @@ type putOption func(*putRequest)
 func (o putOption) onPut(r *putRequest) { o(r) }
 
 // LeaseOption is the option that WithLease returns.
-type LeaseOption interface {
-	PutOption
-	SwapOption
-}
+type LeaseOption interface{ PutOption }
 
 type leaseOption LeaseID
 
-func (o leaseOption) onPut(r *putRequest)   { r.lease = LeaseID(o) }
-func (o leaseOption) onSwap(r *swapRequest) { r.lease = LeaseID(o) }
+func (o leaseOption) onPut(r *putRequest) { r.lease = LeaseID(o) }
 
 // WithLease attaches the key to a lease: it is deleted when the lease ends.
 func WithLease(id LeaseID) LeaseOption {

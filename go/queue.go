@@ -31,6 +31,8 @@ type queue struct {
 	pool sync.Pool
 	// The goroutine of each running block, by its handle.
 	workers sync.Map
+	// Has an element for each caller that may be blocking a thread: see nativeHold.
+	blocking chan struct{}
 
 	mu      sync.Mutex
 	calls   map[uint64]*call
@@ -70,6 +72,9 @@ type call struct {
 // Buffers that have grown beyond this size in a burst are dropped.
 const bufferKept = 1 << 20
 
+// How many callers of one client may wait for a release inside the library. Go ends a process that has 10,000 threads.
+const blockingCallersMax = 128
+
 func openQueue(library library, spanOf func(context.Context) Span) (*queue, error) {
 	fd, err := library.descriptor()
 	if err != nil {
@@ -83,6 +88,7 @@ func openQueue(library library, spanOf func(context.Context) Span) (*queue, erro
 		ended:    make(chan struct{}),
 		logged:   make(chan struct{}),
 		pool:     sync.Pool{New: func() any { return &call{done: make(chan struct{}, 1)} }},
+		blocking: make(chan struct{}, blockingCallersMax),
 		calls:    make(map[uint64]*call),
 	}
 	go q.drain()
@@ -267,7 +273,7 @@ func (q *queue) hold(h handle) (*nativeHold, error) {
 	if q.freed {
 		return nil, notSent(ErrClosed, "the client was closed")
 	}
-	return q.library.hold(h), nil
+	return q.library.hold(h, q.blocking), nil
 }
 
 func (q *queue) forget(h handle) {

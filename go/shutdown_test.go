@@ -3,6 +3,9 @@ package dengine_test
 import (
 	"context"
 	"errors"
+	"fmt"
+	"runtime/pprof"
+	"sync"
 	"testing"
 	"time"
 
@@ -79,5 +82,42 @@ func TestShutdownWithoutADeadlineReturnsInsideWork(t *testing.T) {
 	err = lock.Do(t.Context(), func(context.Context) error { return client.Shutdown(context.Background()) })
 	if !errors.Is(err, dengine.ErrClosed) {
 		t.Errorf("Shutdown returned %v", err)
+	}
+}
+
+// After Close, the end of a block waits inside the library. Go ends a process that has 10,000 threads.
+func TestBlocksThatOutliveTheirClientDoNotTakeAThreadEach(t *testing.T) {
+	const blocks = 600
+	cluster := denginetest.Start(t)
+	client := open(t, dengine.Config{Endpoints: cluster.Endpoints})
+	var begun, ended sync.WaitGroup
+	closed := make(chan struct{})
+	for i := range blocks {
+		begun.Add(1)
+		ended.Add(1)
+		go func() {
+			defer ended.Done()
+			lock, err := client.Lock(t.Context(), fmt.Sprint("lock-", i), dengine.WithHolderTTL(time.Hour))
+			if err != nil {
+				t.Error(err)
+				begun.Done()
+				return
+			}
+			failWith(t, dengine.ErrLeaseNotFound, lock.Do(t.Context(), func(context.Context) error {
+				begun.Done()
+				<-closed
+				return nil
+			}))
+		}()
+	}
+	begun.Wait()
+	cluster.Kill(0)
+	abort(client)
+	threads := pprof.Lookup("threadcreate")
+	before := threads.Count()
+	close(closed)
+	ended.Wait()
+	if created := threads.Count() - before; created > blocks/2 {
+		t.Errorf("%d blocks have created %d threads", blocks, created)
 	}
 }

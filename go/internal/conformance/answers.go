@@ -147,3 +147,37 @@ func runAnswer(last dengine.RunRecord, reason dengine.SkipReason) answer {
 		"ended_ms": max(last.Ended.UnixMilli(), 0), "status": last.Status, "error": last.Error,
 	}
 }
+
+func swapAnswer(found *dengine.CompareAndSwapResponse) answer {
+	return answer{"revision": found.Header.Revision, "succeeded": found.Succeeded, "current": keyValue(found.Current)}
+}
+
+func lockStatusAnswer(status *dengine.LockStatus) answer {
+	return answer{"holders": claimants(status.Holders), "waiters": claimants(status.Waiters)}
+}
+
+func claimants(found []*dengine.LockClaimant) []any {
+	all := []any{}
+	for _, one := range found {
+		all = append(all, answer{
+			"key": text(one.Key), "lease": one.Lease, "epoch": one.Token.Epoch, "revision": one.Token.Revision,
+			"permits": one.Permits, "description": one.Description,
+		})
+	}
+	return all
+}
+
+func jobsAnswer(jobs []*dengine.Job) answer {
+	all := []any{}
+	for _, job := range jobs {
+		missed := []any{}
+		for _, run := range job.Missed {
+			missed = append(missed, answer{"scheduled_ms": run.Scheduled.UnixMilli(), "reason": run.Reason})
+		}
+		all = append(all, answer{
+			"name": job.Name, "run": runAnswer(job.LastRun, ""), "last_success_ms": max(job.LastSuccess.UnixMilli(), 0),
+			"missed": missed,
+		})
+	}
+	return answer{"jobs": all}
+}

@@ -79,3 +79,37 @@ func lead(ctx context.Context, client *dengine.Client, with *arguments) (answer,
 	}
 	return answer{"terms": terms, "finished": err == nil}, nil
 }
+
+func updateKey(ctx context.Context, client *dengine.Client, with *arguments) (answer, error) {
+	var options []dengine.UpdateOption
+	if with.TTLMS != 0 {
+		options = append(options, dengine.WithInitialTTL(with.ttl()))
+	}
+	key, calls, planned := string(with.Key), 0, errors.New("planned failure")
+	found, err := client.Update(ctx, key, func(current *dengine.KeyValue) (dengine.Change, error) {
+		if calls++; calls <= with.Interfere {
+			if _, err := client.Put(ctx, key, []byte("x")); err != nil {
+				return dengine.Keep(), err
+			}
+		}
+		switch with.Work[0] {
+		case "delete":
+			return dengine.Remove(), nil
+		case "keep":
+			return dengine.Keep(), nil
+		case "fail":
+			return dengine.Remove(), planned
+		}
+		var value []byte
+		if current != nil {
+			value = current.Value
+		}
+		return dengine.Set(append(value, with.Value...)), nil
+	}, options...)
+	if err == planned {
+		found = new(dengine.UpdateResponse)
+	} else if err != nil {
+		return nil, err
+	}
+	return answer{"revision": found.Header.Revision, "changed": found.Changed, "kv": keyValue(found.KV), "calls": calls}, nil
+}

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"encoding/hex"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"strings"
@@ -20,10 +21,15 @@ type arguments struct {
 		CAFile   string `json:"ca_file"`
 		CertFile string `json:"cert_file"`
 		KeyFile  string `json:"key_file"`
+
+		CAPEM   *string `json:"ca_pem"`
+		CertPEM *string `json:"cert_pem"`
+		KeyPEM  *string `json:"key_pem"`
 	}
-	OnlyEndpoints  bool  `json:"only_endpoints"`
-	FollowRestore  bool  `json:"follow_restore"`
-	WithinMS       int64 `json:"within_ms"`
+	PasswordFile   string `json:"password_file"`
+	OnlyEndpoints  bool   `json:"only_endpoints"`
+	FollowRestore  bool   `json:"follow_restore"`
+	WithinMS       int64  `json:"within_ms"`
 	User, Password string
 	ID             uint64
 	MS             int64
@@ -58,11 +64,24 @@ type arguments struct {
 	ScheduledMS                  int64 `json:"scheduled_ms"`
 	Overlap, Takeover, Failed    bool
 	Error                        string
-	Work                         []string
+	Work                         work
+	Interfere                    int
+	IfAbsent                     bool              `json:"if_absent"`
+	IfRevision                   *dengine.Revision `json:"if_revision"`
 	Lazy, Wait                   bool
 	Connect, All                 bool
 	Prefix, Namespace            *text
 	Cursor                       string
+}
+
+// What a function does in each of its runs. The suite writes one word, or a list.
+type work []string
+
+func (w *work) UnmarshalJSON(written []byte) error {
+	if *w = make(work, 1); json.Unmarshal(written, &(*w)[0]) == nil {
+		return nil
+	}
+	return json.Unmarshal(written, (*[]string)(w))
 }
 
 type comparison struct {
@@ -135,6 +154,15 @@ func (a *arguments) putOptions() []dengine.PutOption {
 		options = append(options, dengine.WithPrevious())
 	}
 	return options
+}
+
+func (a *arguments) writeCondition() dengine.WriteCondition {
+	if a.IfRevision != nil {
+		return dengine.IfRevision(*a.IfRevision)
+	} else if a.IfAbsent {
+		return dengine.IfAbsent()
+	}
+	return dengine.WriteCondition{}
 }
 
 func (a *arguments) deleteOptions() []dengine.DeleteOption {
@@ -267,13 +295,20 @@ func (d *driver) call(ctx context.Context, client *dengine.Client, operation str
 		if with.Expected != nil {
 			expected = dengine.Holds([]byte(*with.Expected))
 		}
-		found, err := client.CompareAndSwap(ctx, string(with.Key), expected, []byte(with.Value))
-		if err != nil {
-			return nil, err
-		}
-		return answer{
-			"revision": found.Header.Revision, "succeeded": found.Succeeded, "current": keyValue(found.Current),
-		}, nil
+		return as(swapAnswer)(client.CompareAndSwap(ctx, string(with.Key), expected, []byte(with.Value), with.putOptions()...))
+	case "put_if":
+		return as(swapAnswer)(client.PutIf(ctx, string(with.Key), []byte(with.Value), with.writeCondition(), with.putOptions()...))
+	case "delete_if":
+		return as(swapAnswer)(client.DeleteIf(ctx, string(with.Key), with.writeCondition()))
+	case "update_key":
+		return updateKey(ctx, client, with)
+	case "readiness":
+		found := client.Readiness(ctx)
+		return answer{"ready": found.Ready, "reason": found.Reason}, nil
+	case "lock_status":
+		return as(lockStatusAnswer)(client.LockStatus(ctx, string(with.Name)))
+	case "jobs":
+		return as(jobsAnswer)(client.Jobs(ctx, string(with.Name)))
 	case "increment":
 		return as(incrementAnswer)(client.Increment(ctx, string(with.Key), with.Delta, with.incrementOptions()...))
 	case "txn":

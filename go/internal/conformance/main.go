@@ -90,11 +90,11 @@ func (d *driver) say(id uint64, found answer, err error) {
 func failure(err error) answer {
 	var failed *dengine.Error
 	if !errors.As(err, &failed) {
-		return answer{"code": 0, "outcome": 0, "revision": 0, "message": err.Error()}
+		return answer{"code": 0, "outcome": 0, "revision": 0, "message": err.Error(), "retryable": false}
 	}
 	return answer{
 		"code": failed.Code, "outcome": failed.Outcome, "revision": failed.Revision, "message": failed.Message,
-		"permission_denied": errors.Is(err, dengine.ErrPermissionDenied),
+		"permission_denied": errors.Is(err, dengine.ErrPermissionDenied), "retryable": failed.Retryable,
 	}
 }
 
@@ -119,12 +119,20 @@ func (d *driver) find(handle uint64) any {
 	return d.opened[handle]
 }
 
+func pem(text *string) []byte {
+	if text == nil {
+		return nil
+	}
+	return []byte(*text)
+}
+
 // Executes a command.
 func (d *driver) execute(ctx context.Context, said *line) (answer, error) {
 	with := &said.With
 	switch said.Do {
 	case "hello":
-		return answer{"schema": 1, "can": []string{"cancel", "lead", "namespace", "stop"}}, nil
+		can := []string{"cancel", "jobs", "lead", "namespace", "readiness", "secrets", "stop", "update_key", "write_if"}
+		return answer{"schema": 1, "can": can}, nil
 	case "open":
 		open := dengine.New
 		if with.Connect {
@@ -136,9 +144,13 @@ func (d *driver) execute(ctx context.Context, said *line) (answer, error) {
 			FollowRestore: with.FollowRestore,
 			User:          with.User,
 			Password:      with.Password,
+			PasswordFile:  with.PasswordFile,
 			Span:          spanOf,
 			CallTimeout:   time.Duration(with.CallTimeoutMS) * time.Millisecond,
-			TLS:           dengine.TLS{CAFile: with.TLS.CAFile, CertFile: with.TLS.CertFile, KeyFile: with.TLS.KeyFile},
+			TLS: dengine.TLS{
+				CAFile: with.TLS.CAFile, CertFile: with.TLS.CertFile, KeyFile: with.TLS.KeyFile,
+				CAPEM: pem(with.TLS.CAPEM), CertPEM: pem(with.TLS.CertPEM), KeyPEM: pem(with.TLS.KeyPEM),
+			},
 		})
 		if err != nil {
 			return nil, err
