@@ -17,7 +17,8 @@ use crate::process::CmdExt as _;
 const STATICCHECK: &str = "honnef.co/go/tools/cmd/staticcheck@v0.8.2";
 
 /// The modules of the stage `go_client`.
-const CLIENT_MODULES: [&str; 4] = ["go", "go/denginecron", "examples/dns-go", "examples/web-go"];
+const CLIENT_MODULES: [&str; 5] =
+    ["go", "go/denginecron", "examples/dns-go", "examples/partitions-go", "examples/web-go"];
 
 #[derive(Subcommand)]
 pub enum Task {

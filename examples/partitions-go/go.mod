@@ -1,0 +1,7 @@
+module d-engine.example/d-engine.git/examples/partitions-go
+
+go 1.24
+
+require d-engine.example/d-engine.git/go v0.0.0
+
+replace d-engine.example/d-engine.git/go => ../../go
