@@ -283,14 +283,16 @@ fn lease_survives_the_filling_of_a_large_cache() {
         let store = FakeStore::new();
         store.apply(&(0..KEYS).map(|at| put(&format!("k/{at}"), "1")).collect::<Vec<_>>());
         let nodes = nodes(1, &store);
+        nodes[0].set(|script| script.page_keys_max = KEYS);
         let client = client(&nodes);
-        let lease = client.keep_lease(std::time::Duration::from_secs(6)).await.unwrap();
+        let lease = client.keep_lease(std::time::Duration::from_secs(24)).await.unwrap();
         let (release, released) = std::sync::mpsc::sync_channel::<()>(0);
         tokio::task::spawn_blocking(move || released.recv());
 
         let (cache, lazy) = (tokio::spawn(client.cache(below_k()).into_future()), client.cache(below_k()).lazy());
+        eventually("both lists", || nodes[0].seen(|script| script.lists) >= 2).await;
         let renewals = nodes[0].renewals();
-        eventually("two renewals", || nodes[0].renewals() >= renewals + 2).await;
+        eventually("a renewal", || nodes[0].renewals() > renewals).await;
         assert!(!cache.is_finished() && !lazy.is_loaded(), "a cache was filled on the runtime's own thread");
         drop(release);
         assert_eq!(soon("the cache", cache).await.unwrap().unwrap().len().unwrap(), KEYS);

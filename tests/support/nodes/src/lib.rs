@@ -87,6 +87,8 @@ pub struct Script {
     pub breaks: VecDeque<Break>,
     /// The largest number of events in one answer. A revision with more is split.
     pub events_max: usize,
+    /// The largest number of keys in one page of a range. Each page costs a copy of the whole store.
+    pub page_keys_max: usize,
     /// How many revisions before the requested one are sent again.
     pub repeats: u64,
     /// Whether bookmarks are sent for revisions without events.
@@ -168,6 +170,7 @@ impl FakeNode {
             store,
             applied_max: u64::MAX,
             events_max: usize::MAX,
+            page_keys_max: 2,
             ..Script::default()
         }));
         let service = Service(Arc::clone(&script));
@@ -520,7 +523,7 @@ impl Kv for Service {
                 script.min_revisions.push(read.min_revision);
             }
         }
-        // Pages of two keys at most.
+        let keys_max = self.0.lock().page_keys_max;
         let page = self.behave(|store, mut header| {
             let range = range.unwrap();
             let mut kvs: Vec<_> =
@@ -529,9 +532,10 @@ impl Kv for Service {
                 kvs.reverse();
             }
             // The start of the next page, or its exclusive end.
-            let next = kvs.get(2).map(|next| if descending { kvs[1].key.clone() } else { next.key.clone() });
+            let next =
+                kvs.get(keys_max).map(|next| if descending { kvs[keys_max - 1].key.clone() } else { next.key.clone() });
             let count = next.is_none().then_some(kvs.len() as u64);
-            kvs.truncate(2);
+            kvs.truncate(keys_max);
             let header = Some(header);
             Ok(v1::RangeResponse { header, kvs, count, more: next.is_some(), next: next.unwrap_or_default() })
         });
