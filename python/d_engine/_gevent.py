@@ -6,6 +6,8 @@
 import atexit
 from collections import deque
 from collections.abc import Callable
+from contextlib import suppress
+from importlib import import_module
 from typing import Any, TypeVar
 from weakref import WeakKeyDictionary
 
@@ -21,6 +23,10 @@ from d_engine.types import Duration
 T = TypeVar("T")
 
 _READABLE = 1
+
+# `close` needs the pool, which cannot be imported once the interpreter is exiting.
+with suppress(RuntimeError):
+    import_module("gevent.threadpool")
 
 
 def can_wait() -> bool:
@@ -49,7 +55,11 @@ class CooperativeCalls:
         """Closes the client in a real thread, so that the blocks that it waits for can end."""
         # The pool would print the traceback of an error.
         close = wrap_errors((Exception,), self._client.close)
-        closing = gevent.get_hub().threadpool.spawn(close, timeout, inside)
+        try:
+            closing = gevent.get_hub().threadpool.spawn(close, timeout, inside)
+        except RuntimeError:
+            # In an exit handler, there may be no pool or no new thread.
+            return self._client.close(timeout, inside)
         if not can_wait():
             # No block could end while the hub waits. If the signal handler exits next, they end during the exit.
             atexit.register(closing.wait)

@@ -13,19 +13,23 @@ from d_engine.answers import (
     GetManyResponse,
     GetResponse,
     IncrementResponse,
+    Job,
     KeyValue,
     Leader,
     Lease,
     LeaseStatus,
+    LockStatus,
     Members,
     PutResponse,
     RangeResponse,
+    Readiness,
     RevokeLeaseResponse,
     Skipped,
     Stats,
     Status,
     TxnResponse,
     Update,
+    UpdateResponse,
 )
 from d_engine.errors import Error
 from d_engine.types import Between, Data, Duration, LeaseId, LossReason, RegistrationState
@@ -56,14 +60,28 @@ class Condition:
 class Client:
     def __new__(
         cls,
-        endpoints: list[str],
-        only_endpoints: bool,
-        call_timeout: Duration | None,
-        connect_timeout: Duration | None,
-        tls: tuple[str, str, str, str],
-        login: tuple[str, str],
-        more: tuple[str | None, bool, bool, int | None, int | None, bool],
-        reads_environment: bool,
+        *,
+        endpoints: list[str] = ...,
+        only_endpoints: bool = False,
+        call_timeout: Duration | None = None,
+        connect_timeout: Duration | None = None,
+        tls_ca_file: str = "",
+        tls_cert_file: str = "",
+        tls_key_file: str = "",
+        tls_ca_pem: str | bytes | None = None,
+        tls_cert_pem: str | bytes | None = None,
+        tls_key_pem: str | bytes | None = None,
+        tls_server_name: str = "",
+        user: str = "",
+        password: str = "",
+        password_file: str | None = None,
+        consistency: str | None = None,
+        sessions: bool = True,
+        monotonic_reads: bool = False,
+        follow_restore: bool = False,
+        calls_in_flight_max: int | None = None,
+        bytes_in_flight_max: int | None = None,
+        ignore_environment: bool = False,
     ) -> Client: ...
     def call(
         self, request: Request[_T], timeout: Duration | None = None, late: Callable[[_T], None] | None = None
@@ -131,8 +149,14 @@ def delete_range(
     prefix: Data | None, between: Between | None, from_key: Data | None, all: bool, return_previous: bool
 ) -> Request[DeleteRangeResponse]: ...
 def compare_and_swap(
-    key: Data, expected: Data | None, value: Data, lease: LeaseId | None
+    key: Data, expected: Data | None, value: Data, lease: LeaseId | None, ttl: Duration | None
 ) -> Request[CompareAndSwapResponse]: ...
+def put_if(
+    key: Data, value: Data, lease: LeaseId | None, ttl: Duration | None, if_revision: int | None, if_absent: bool
+) -> Request[CompareAndSwapResponse]: ...
+def delete_if(key: Data, if_revision: int) -> Request[CompareAndSwapResponse]: ...
+def begin_update(key: Data, ttl: Duration | None) -> Request[Opened]: ...
+def commit_update(update: Handle, value: Data | None, delete: bool) -> Request[UpdateResponse | GetResponse]: ...
 def increment(
     key: Data, delta: int, min: int | None, max: int | None, ttl: Duration | None
 ) -> Request[IncrementResponse]: ...
@@ -145,6 +169,7 @@ def renew_lease(lease: LeaseId) -> Request[Lease]: ...
 def revoke_lease(lease: LeaseId) -> Request[RevokeLeaseResponse]: ...
 def lease_time_to_live(lease: LeaseId, keys: bool, read: _Read) -> Request[LeaseStatus]: ...
 def lease_page(cursor: str, read: _Read) -> Request[Page]: ...
+def readiness() -> Request[Readiness]: ...
 def members() -> Request[Members]: ...
 def status(address: str | None) -> Request[Status]: ...
 def watch(
@@ -159,6 +184,7 @@ def keep_lease(ttl: Duration, id: int | None) -> Request[Opened]: ...
 def lock(
     name: Data, value: Data | None, ttl: Duration | None, now: bool, permits: int, label: str
 ) -> Request[Opened]: ...
+def lock_status(name: Data) -> Request[LockStatus]: ...
 def campaign(name: Data, value: Data, ttl: Duration | None) -> Request[Opened]: ...
 def candidate(name: Data, value: Data, ttl: Duration | None) -> Request[Opened]: ...
 def next_term(candidate: Handle) -> Request[Opened]: ...
@@ -170,6 +196,7 @@ def once(
     label: str,
     policy: tuple[bool, bool, bool],
 ) -> Request[Opened | Skipped]: ...
+def jobs(prefix: Data) -> Request[list[Job]]: ...
 def finish(run: Handle, error: Data | None) -> Request[None]: ...
 def end_block(held: Handle, end: _End, error: Data | None, candidate: Handle | None) -> Request[Verdict]: ...
 def ask_leader(name: Data) -> Request[ElectionLeader | None]: ...

@@ -1,14 +1,26 @@
-"""Runs the work of a leader; `d_engine.aio` has its own kind."""
+"""Runs the application's functions for `lead` and `update`; `d_engine.aio` has its own kind."""
 
+import inspect
 from collections.abc import Callable
 from typing import TYPE_CHECKING, TypeVar
 
 from d_engine._blocks import is_plain_function
+from d_engine.answers import KeyValue
+from d_engine.types import Change
 
 if TYPE_CHECKING:
     from d_engine.blocking.election import Leadership
 
 T = TypeVar("T")
+
+
+def decide(function: Callable[[KeyValue | None], Change], current: KeyValue | None) -> Change:
+    """Runs the function of an update."""
+    change = function(current)
+    if inspect.iscoroutine(change):
+        change.close()
+        raise TypeError("`update` takes a plain function: for an async function, use d_engine.aio")
+    return change
 
 
 def check_work(work: object) -> None:

@@ -182,15 +182,28 @@ class RevokeLeaseResponse(DeleteRangeResponse):
 
 @answer
 class CompareAndSwapResponse(_Response):
-    """The result of a compare-and-swap."""
+    """The result of a compare-and-swap, or of a put or a deletion with a condition."""
 
     succeeded: bool
-    """Whether the key held the expected value, and now holds the new one."""
+    """Whether the condition held, so that the write was applied."""
     current: KeyValue | None
     """On a mismatch, the key with its current value, or `None` if it does not exist."""
 
     def __bool__(self) -> bool:
         return self.succeeded
+
+
+@answer
+class UpdateResponse(_Response):
+    """The result of `update`. Its revision is that of the write, or else of the read."""
+
+    changed: bool
+    """Whether the key was written or deleted. False for `KEEP`, and for `DELETE` of a key that did not exist."""
+    kv: KeyValue | None
+    """The key after the update, or `None` if it does not exist."""
+
+    def __bool__(self) -> bool:
+        return self.changed
 
 
 @answer
@@ -297,6 +310,18 @@ class Status(_Response):
     """A problem that needs an operator's attention although the node is ready. Empty if there is none."""
     uptime: float
     """The node's uptime in seconds."""
+
+    def __bool__(self) -> bool:
+        return self.ready
+
+
+@answer
+class Readiness:
+    """Whether the cluster can serve a client."""
+
+    ready: bool
+    reason: str
+    """Why it cannot, in one line. Empty if it is ready."""
 
     def __bool__(self) -> bool:
         return self.ready
@@ -439,6 +464,34 @@ class ElectionLeader:
 
 
 @answer
+class LockClaimant:
+    """A holder or a waiter of a lock, a semaphore or an election."""
+
+    key: bytes
+    """Its key in the store."""
+    lease: int | None
+    """The lease of that key. Revoking it evicts the claimant."""
+    token: FencingToken
+    permits: int
+    """The number of permits with which it asked: 1 for a lock or an election."""
+    description: str
+    """Its host, process ID and label, or the value that it has set. Bytes that are not UTF-8 are replaced."""
+
+
+@answer
+class LockStatus:
+    """The holders and the waiters of a lock, a semaphore or an election. It is true if there is a holder."""
+
+    holders: list[LockClaimant]
+    """In the order of their requests. Only a semaphore has several."""
+    waiters: list[LockClaimant]
+    """In the order in which they will acquire it."""
+
+    def __bool__(self) -> bool:
+        return bool(self.holders)
+
+
+@answer
 class RunRecord:
     """The last run of a job. Its times are in UTC, and its start and end are measured by the cluster's clock."""
 
@@ -460,6 +513,27 @@ class RunRecord:
     """Why it failed, cut after 400 characters. Empty unless it failed."""
     warning: str = ""
     """The warning that `once` has logged: an earlier time was missed, or this one was skipped and has no success."""
+
+
+@answer
+class MissedRun:
+    """A scheduled time of a job that has no result."""
+
+    scheduled: datetime
+    reason: Literal["abandoned", "blocked", "unclaimed"]
+    """Its winner ended without a result, an earlier run was still in progress, or no caller claimed it."""
+
+
+@answer
+class Job:
+    """A job that `once` has run. Its times are in UTC."""
+
+    name: str
+    last_run: RunRecord
+    last_success: datetime | None
+    """When a run last finished without an error, or `None` if none has."""
+    missed: list[MissedRun]
+    """Its latest ten scheduled times without a result, oldest first."""
 
 
 @answer

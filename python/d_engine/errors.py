@@ -15,7 +15,7 @@ FutureRevision not applied
 
 from typing import Literal
 
-from d_engine.answers import CompareAndSwapResponse, GetResponse, RangeResponse, Skipped, TxnResponse
+from d_engine.answers import CompareAndSwapResponse, GetResponse, RangeResponse, Skipped, TxnResponse, UpdateResponse
 
 Outcome = Literal["not applied", "applied", "unknown"]
 """Whether a failed request took effect.
@@ -40,13 +40,28 @@ class Error(Exception):
     revision: int | None
     """The oldest available revision for `Compacted`; the node's applied revision for `Behind` and `FutureRevision`."""
 
+    retryable: bool
+    """Whether the same request is safe to repeat, and may then succeed. The client has retried until its timeout."""
+
+    retry_after: float | None
+    """The seconds to wait before a retry, if the server has suggested a delay."""
+
     def __init__(
-        self, message: str = "", *, outcome: Outcome = "unknown", remedy: str = "", revision: int | None = None
+        self,
+        message: str = "",
+        *,
+        outcome: Outcome = "unknown",
+        remedy: str = "",
+        revision: int | None = None,
+        retryable: bool = False,
+        retry_after: float | None = None,
     ) -> None:
         super().__init__(message)
         self.outcome = outcome
         self.remedy = remedy
         self.revision = revision
+        self.retryable = retryable
+        self.retry_after = retry_after
 
 
 class InvalidArgument(Error, ValueError):
@@ -244,11 +259,20 @@ _CLASSES = {kind.code: kind for kind in Error.__subclasses__()}
 
 
 def make_error(
-    code: int, message: str, outcome: Outcome, remedy: str, revision: int | None, permission_denied: bool = False
+    code: int,
+    message: str,
+    outcome: Outcome,
+    remedy: str,
+    revision: int | None,
+    permission_denied: bool = False,
+    retryable: bool = False,
+    retry_after: float | None = None,
 ) -> Error:
     """The exception for an error in a response."""
     kind = PermissionDenied if permission_denied else _CLASSES.get(code, Unrecognized)
-    error = kind(message, outcome=outcome, remedy=remedy, revision=revision)
+    error = kind(
+        message, outcome=outcome, remedy=remedy, revision=revision, retryable=retryable, retry_after=retry_after
+    )
     error.code = code
     return error
 
@@ -277,6 +301,8 @@ def _has_written(answer: object) -> bool:
     match answer:
         case CompareAndSwapResponse():
             return answer.succeeded
+        case UpdateResponse():
+            return answer.changed
         case TxnResponse():
             return any(_has_written(result) for result in answer.results)
         case GetResponse() | RangeResponse() | Skipped():

@@ -7,8 +7,8 @@ import pytest
 from d_engine.testing import Server
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture
 def d_engine_server() -> Iterator[Server]:
-    """A single-node cluster for the whole test session."""
+    """A new single-node cluster for each test, so that no test sees the keys, leases or users of another."""
     with Server() as server:
         yield server

@@ -2,10 +2,11 @@
 
 import os
 from collections.abc import Iterable
-from dataclasses import dataclass
+from dataclasses import KW_ONLY, dataclass, field
 from datetime import timedelta
+from enum import Enum
 from os import PathLike
-from typing import TYPE_CHECKING, Any, Literal, SupportsIndex, TypeAlias
+from typing import TYPE_CHECKING, Any, Final, Literal, SupportsIndex, TypeAlias
 
 if TYPE_CHECKING:
     from typing_extensions import Buffer
@@ -15,6 +16,23 @@ if TYPE_CHECKING:
     numpy, and arrays of objects raise `TypeError`."""
 else:
     Data = str | bytes | bytearray | memoryview
+
+
+class Action(Enum):
+    """What the function of `update` may return in place of a new value."""
+
+    DELETE = "delete"
+    KEEP = "keep"
+
+
+DELETE: Final = Action.DELETE
+"""Makes `update` delete the key."""
+
+KEEP: Final = Action.KEEP
+"""Makes `update` leave the key as it is."""
+
+Change: TypeAlias = Data | Action
+"""The result of the function of `update`: a new value, `DELETE` or `KEEP`."""
 
 Duration: TypeAlias = float | timedelta
 """Seconds, or a `timedelta`."""
@@ -50,7 +68,10 @@ RegistrationState = Literal["registered", "pending", "superseded", "failed", "cl
 
 @dataclass(frozen=True, slots=True)
 class Tls:
-    """Options for TLS. Paths are those of PEM files, which are read again for each connection."""
+    """Options for TLS. Paths are those of PEM files, which are read again for each connection.
+
+    For credentials from a secret store, pass the PEM text in place of a file. Passing both raises `InvalidArgument`.
+    """
 
     ca_file: str | PathLike[str] = ""
     """The CA that issued the server certificates. Default: `D_ENGINE_TLS_CA`. System CAs are not trusted."""
@@ -60,6 +81,13 @@ class Tls:
     """The private key of the client certificate. Default: `D_ENGINE_TLS_KEY`."""
     server_name: str = ""
     """The name expected in every server certificate. Default: `D_ENGINE_TLS_SERVER_NAME`, or else the server's host."""
+    _: KW_ONLY
+    ca_pem: str | bytes | None = None
+    """The CA as PEM text."""
+    cert_pem: str | bytes | None = None
+    """The client certificate as PEM text."""
+    key_pem: str | bytes | None = field(default=None, repr=False)
+    """Its private key as PEM text."""
 
 
 def addresses(endpoints: Iterable[Any]) -> list[str]:
@@ -76,10 +104,18 @@ def addresses(endpoints: Iterable[Any]) -> list[str]:
     return found
 
 
-def tls_options(tls: Any) -> tuple[str, str, str, str]:
-    """The options as the library takes them; empty: not set."""
+def tls_options(tls: Any) -> dict[str, Any]:
+    """The options as the library takes them."""
     if tls is None:
         tls = Tls()
     if not isinstance(tls, Tls):
         raise TypeError(f'tls= takes a d_engine.Tls, such as Tls(ca_file="ca.pem"), not {tls!r}')
-    return (os.fsdecode(tls.ca_file), os.fsdecode(tls.cert_file), os.fsdecode(tls.key_file), tls.server_name)
+    return {
+        "tls_ca_file": os.fsdecode(tls.ca_file),
+        "tls_cert_file": os.fsdecode(tls.cert_file),
+        "tls_key_file": os.fsdecode(tls.key_file),
+        "tls_ca_pem": tls.ca_pem,
+        "tls_cert_pem": tls.cert_pem,
+        "tls_key_pem": tls.key_pem,
+        "tls_server_name": tls.server_name,
+    }

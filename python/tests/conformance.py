@@ -13,6 +13,7 @@ import threading
 from collections.abc import AsyncIterator, Callable, Coroutine
 from contextlib import AbstractContextManager, AsyncExitStack, ExitStack, asynccontextmanager, nullcontext, suppress
 from contextvars import Context, copy_context
+from datetime import datetime
 from inspect import isawaitable
 from types import ModuleType
 from typing import Any, TypeAlias
@@ -24,6 +25,17 @@ from d_engine import op
 Json: TypeAlias = dict[str, Any]
 
 OUTCOMES = {"not applied": 1, "applied": 2, "unknown": 3}
+BOTH_CAN = [
+    "jobs",
+    "lead",
+    "lease_id",
+    "namespace",
+    "readiness",
+    "secrets",
+    "update_key",
+    "without_session",
+    "write_if",
+]
 RELATIONS = {"equal": "==", "not_equal": "!=", "less": "<", "greater": ">"}
 
 
@@ -263,6 +275,34 @@ class Driver:
             finished = await done(client.election(data(args["name"])).lead(data(args["value"]), given, **seconds(args)))
         return {"terms": terms, "finished": bool(finished)}
 
+    async def update_key(self, client: Any, args: Json, timeout: Json) -> Json:
+        """Updates a key with the planned function."""
+        key, calls, planned = data(args["key"]), 0, EOFError("planned failure")
+
+        async def change(kv: d_engine.KeyValue | None) -> d_engine.Change:
+            nonlocal calls
+            calls += 1
+            if calls <= args.get("interfere", 0):
+                await done(client.put(key, "x"))
+            match args["work"]:
+                case "append":
+                    return (kv.value if kv else b"") + data(args.get("value", ""))
+                case "delete":
+                    return d_engine.DELETE
+                case "keep":
+                    return d_engine.KEEP
+                case _:
+                    raise planned
+
+        function = change if self.module is d_engine.aio else lambda kv: at_once(change(kv))
+        try:
+            answer = await done(client.update(key, function, **seconds(args), **timeout))
+        except EOFError as error:
+            if error is not planned:
+                raise
+            return {"revision": 0, "changed": False, "kv": None, "calls": calls}
+        return {"revision": answer.revision, "changed": answer.changed, "kv": key_value(answer.kv), "calls": calls}
+
     def keep(self, resource: Any) -> int:
         """Keeps an open resource, and gives it a handle."""
         handle = len(self.opened) + 1
@@ -290,7 +330,7 @@ class Driver:
             case "open":
                 tls = d_engine.Tls(**args["tls"]) if "tls" in args else None
                 timeout, sessions = args["call_timeout_ms"] / 1000, not args.get("without_session", False)
-                more = chosen(args, "only_endpoints", "user", "password", "follow_restore")
+                more = chosen(args, "only_endpoints", "user", "password", "password_file", "follow_restore")
                 create = self.module.connect if args.get("connect") else self.module.Client
                 client = create(*args["endpoints"], call_timeout=timeout, tls=tls, sessions=sessions, **more)
                 self.clients[line["client"]] = await done(client)
@@ -358,10 +398,24 @@ class Driver:
                 return {"revision": answer.revision, **deleted(answer)}
             case "compare_and_swap":
                 expected = None if args["expected"] is None else data(args["expected"])
-                swap = client.compare_and_swap(data(args["key"]), expected, data(args["value"]), **timeout)
-                answer = await done(swap)
-                current = key_value(answer.current)
-                return {"revision": answer.revision, "succeeded": answer.succeeded, "current": current}
+                more = chosen(args, "lease") | seconds(args) | timeout
+                swap = client.compare_and_swap(data(args["key"]), expected, data(args["value"]), **more)
+                return swapped(await done(swap))
+            case "put_if":
+                more = chosen(args, "if_revision", "if_absent", "lease") | seconds(args) | timeout
+                return swapped(await done(client.put(data(args["key"]), data(args["value"]), **more)))
+            case "delete_if":
+                return swapped(await done(client.delete(data(args["key"]), if_revision=args["if_revision"], **timeout)))
+            case "update_key":
+                return await self.update_key(client, args, timeout)
+            case "readiness":
+                answer = await done(client.readiness(**timeout))
+                return {"ready": answer.ready, "reason": answer.reason}
+            case "lock_status":
+                answer = await done(client.lock_status(data(args["name"]), **timeout))
+                return {"holders": claimants(answer.holders), "waiters": claimants(answer.waiters)}
+            case "jobs":
+                return {"jobs": [job(one) for one in await done(client.jobs(args.get("name", ""), **timeout))]}
             case "increment":
                 more = chosen(args, "delta", "min", "max") | seconds(args) | timeout
                 answer = await done(client.increment(data(args["key"]), **more))
@@ -374,7 +428,9 @@ class Driver:
                 run = await done(client.once(args["name"], args["scheduled_ms"] / 1000, **more))
                 if run:
                     await self.acquire(run, args)
-                return (self.held(run) if run else {"handle": 0, "lease": 0}) | {"run": last_run(run)}
+                return (self.held(run) if run else {"handle": 0, "lease": 0}) | {
+                    "run": last_run(run.record, "" if run else run.reason)
+                }
             case "finish":
                 await self.finish(self.opened[args["handle"]], args)
                 return {}
@@ -470,12 +526,33 @@ class Driver:
         return {}
 
 
-def last_run(run: Any) -> Json:
-    last = run.record
+def swapped(answer: d_engine.CompareAndSwapResponse) -> Json:
+    return {"revision": answer.revision, "succeeded": answer.succeeded, "current": key_value(answer.current)}
+
+
+def claimants(listed: list[d_engine.LockClaimant]) -> list[Json]:
+    return [
+        {"key": text(one.key), "lease": one.lease or 0, "permits": one.permits, "description": one.description}
+        | one.token._asdict()
+        for one in listed
+    ]
+
+
+def unix_ms(time: datetime | None) -> int:
+    return round(time.timestamp() * 1000) if time else 0
+
+
+def job(one: d_engine.Job) -> Json:
+    missed = [{"scheduled_ms": unix_ms(run.scheduled), "reason": run.reason} for run in one.missed]
+    run = last_run(one.last_run, "")
+    return {"name": one.name, "run": run, "last_success_ms": unix_ms(one.last_success), "missed": missed}
+
+
+def last_run(last: d_engine.RunRecord, skip_reason: str) -> Json:
     times = {"scheduled_ms": last.scheduled, "started_ms": last.started, "ended_ms": last.ended}
-    said = {name: round(time.timestamp() * 1000) if time else 0 for name, time in times.items()}
+    said = {name: unix_ms(time) for name, time in times.items()}
     same = {name: getattr(last, name) for name in ("holder", "attempt", "status", "error")}
-    return {**said, **same, "skip_reason": "" if run else run.reason, "revision": last.token.revision}
+    return {**said, **same, "skip_reason": skip_reason, "revision": last.token.revision}
 
 
 def tokens(args: Json) -> Json:
@@ -490,7 +567,7 @@ def tokens(args: Json) -> Json:
 def failure(error: d_engine.Error) -> Json:
     outcome, revision = OUTCOMES[error.outcome], error.revision or 0
     said = {"code": error.code, "outcome": outcome, "revision": revision, "message": str(error)}
-    return {**said, "permission_denied": isinstance(error, d_engine.PermissionDenied)}
+    return {**said, "retryable": error.retryable, "permission_denied": isinstance(error, d_engine.PermissionDenied)}
 
 
 def event(one: Any) -> Json:
@@ -518,7 +595,7 @@ def at_once(answering: Coroutine[Any, Any, Any]) -> Any:
 
 
 def blocking() -> None:
-    driver = Driver(d_engine, ["fork", "lead", "lease_id", "namespace", "without_session"])
+    driver = Driver(d_engine, ["fork", *BOTH_CAN])
     for said in sys.stdin:
         line = json.loads(said)
         match line["do"]:
@@ -541,7 +618,7 @@ def blocking() -> None:
 
 
 async def aio() -> None:
-    driver = Driver(d_engine.aio, ["cancel", "lead", "lease_id", "namespace", "stop", "without_session"])
+    driver = Driver(d_engine.aio, ["cancel", "stop", *BOTH_CAN])
     calls: dict[int, asyncio.Task[None]] = {}
 
     async def answer(line: Json) -> None:

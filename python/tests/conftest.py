@@ -15,6 +15,13 @@ from d_engine.testing import Server
 signal.signal(signal.SIGINT, signal.default_int_handler)
 
 
+@pytest.fixture(scope="session")
+def d_engine_server() -> Iterator[Server]:
+    """Replaces the plugin's fixture with one server for all tests, each of which has its own `prefix`."""
+    with Server() as server:
+        yield server
+
+
 @pytest.fixture(autouse=True, scope="session")
 def _found_by_examples(d_engine_server: Server) -> Iterator[None]:
     """Lets clients without endpoints find the server."""

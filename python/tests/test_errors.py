@@ -1,5 +1,6 @@
 """Errors, and what they tell callers."""
 
+import asyncio
 import os
 import pickle
 import socket
@@ -10,6 +11,7 @@ import pytest
 from patience import PATIENCE
 
 import d_engine
+import d_engine.aio
 from d_engine.testing import Server
 
 
@@ -82,3 +84,37 @@ def test_options_that_cannot_serve_are_refused(monkeypatch: pytest.MonkeyPatch) 
     monkeypatch.setitem(os.environb, b"D_ENGINE_TLS_CA", b"/nowhere/no-text-\xff.pem")
     with pytest.raises(ValueError, match=r"no-text-.* D_ENGINE_TLS_CA"):
         d_engine.Client()
+
+
+def test_error_says_whether_to_retry(client: d_engine.Client) -> None:
+    with pytest.raises(d_engine.InvalidArgument) as invalid:
+        client.put("key", "value", ttl=0.001)
+    assert (invalid.value.retryable, invalid.value.retry_after) == (False, None)
+    with Server() as server, server.client() as unreachable:
+        server.kill(0)
+        with pytest.raises(d_engine.Error) as outage:
+            unreachable.get("key", timeout=0.1)
+    assert pickle.loads(pickle.dumps(outage.value)).retryable
+
+
+def test_closed_client_is_not_ready() -> None:
+    async def ask() -> d_engine.Readiness:
+        async with d_engine.aio.Client() as client:
+            assert await client.readiness(timeout=PATIENCE)
+        return await client.readiness()
+
+    with d_engine.Client() as client:
+        assert client.readiness(timeout=PATIENCE)
+    for readiness in (client.readiness(), asyncio.run(ask())):
+        assert not readiness
+        assert "closed" in readiness.reason
+
+
+def test_secrets_are_hidden_and_must_not_be_empty(tmp_path: Path) -> None:
+    assert "secret" not in repr(d_engine.Tls(key_pem="secret"))
+    with pytest.raises(d_engine.InvalidArgument):
+        d_engine.Client(tls=d_engine.Tls(ca_pem=""))
+    with pytest.raises(d_engine.InvalidArgument):
+        d_engine.Client(user="ada", password_file="")
+    with pytest.raises(d_engine.InvalidArgument):
+        d_engine.Client(user="ada", password="secret", password_file=tmp_path / "password")

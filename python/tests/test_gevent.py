@@ -139,3 +139,16 @@ def test_log_greenlet_ends_quietly_in_a_forked_child(prefix: str) -> None:
             client.get("key")
     """
     under_gevent(prefix, program)
+
+
+@pytest.mark.parametrize("patch", ["patch_all()", "patch_all(thread=False)"])
+@pytest.mark.parametrize("is_used", [False, True])
+def test_exit_handler_closes_the_client(prefix: str, patch: str, is_used: bool) -> None:
+    program = f"""
+        import atexit
+
+        atexit.register(lambda: print(whole.close(timeout=60)))
+        if {is_used}:
+            client.get("key")
+    """
+    assert under_gevent(prefix, program, patch) == "True\n"

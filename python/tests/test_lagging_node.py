@@ -25,8 +25,8 @@ def test_enforced_eventual_read_does_not_lose_a_lock() -> None:
         wait_for_the_last_node(server)
         server.kill(2)
         lock = client.lock("job", ttl=TTL)
-        server.environment["D_ENGINE__RAFT__READ_CONSISTENCY__DEFAULT_POLICY"] = "EventualConsistency"
-        server.environment["D_ENGINE__RAFT__READ_CONSISTENCY__ALLOW_CLIENT_OVERRIDE"] = "false"
+        server.settings["raft.read_consistency.default_policy"] = "EventualConsistency"
+        server.settings["raft.read_consistency.allow_client_override"] = "false"
         leave_only_the_last_node(server)
         with pytest.raises(UNSERVED):
             lock.release(timeout=3)

@@ -71,7 +71,7 @@ def run(prefix: str, test: Callable[[aio.Client], Awaitable[None]]) -> None:
 
 
 @pytest.mark.parametrize("ends", ["cancelled", "raises", "returns", "after a loss"])
-def test_cancellation_waits_for_the_work_and_resigns(prefix: str, ends: str) -> None:
+def test_cancellation_waits_for_the_work_and_resigns(prefix: str, ends: str, caplog: pytest.LogCaptureFixture) -> None:
     async def test(client: aio.Client) -> None:
         working = asyncio.Event()
 
@@ -97,6 +97,7 @@ def test_cancellation_waits_for_the_work_and_resigns(prefix: str, ends: str) -> 
         assert [kv.key async for kv in client.range()] == [b"cleaned"]
 
     run(prefix, test)
+    assert ("KeyError" in caplog.text) == (ends == "raises")
 
 
 def test_close_does_not_interrupt_the_cleanup_of_cancelled_work(prefix: str) -> None:

@@ -21,6 +21,11 @@ def test_the_blocking_client_is_typed(prefix: str) -> None:
             assert_type(start.previous, d_engine.KeyValue | None)
         assert_type(client.get("a").value, bytes | None)
         assert_type(client.get("a").text, str | None)
+        assert_type(client.put("c", "1", if_absent=True), d_engine.CompareAndSwapResponse)
+        assert_type(client.put("c", "1", if_revision=0, ttl=60), d_engine.CompareAndSwapResponse)
+        assert_type(client.update("c", lambda kv: kv.value if kv else d_engine.KEEP), d_engine.UpdateResponse)
+        assert_type(client.delete("c", if_revision=0), d_engine.CompareAndSwapResponse)
+        assert_type(client.delete("c"), d_engine.DeleteResponse)
         assert_type(client.election("boss").lead("me", lambda it: it.token), d_engine.FencingToken | None)
         for kv in client.range(prefix=""):
             assert_type(kv, d_engine.KeyValue)
@@ -56,6 +61,8 @@ def test_the_client_for_asyncio_is_typed(prefix: str) -> None:
                 assert_type(lease, aio.KeptLease)
             written = await client.put("a", "1")
             assert_type(written, d_engine.PutResponse)
+            assert_type(await client.update("c", lambda _: asyncio.sleep(0, "1")), d_engine.UpdateResponse)
+            assert_type(await client.update("c", lambda _: d_engine.DELETE), d_engine.UpdateResponse)
             assert_type((await client.get("a")).value, bytes | None)
             async for kv in client.range(prefix=""):
                 assert_type(kv, d_engine.KeyValue)
@@ -76,7 +83,7 @@ def test_the_client_for_asyncio_is_typed(prefix: str) -> None:
 def test_type_checkers_report_wrong_arguments(client: d_engine.Client) -> None:
     """The type checkers report an `ignore` without an error."""
     with pytest.raises(TypeError):
-        client.put("a", 1)  # type: ignore[arg-type]
+        client.put("a", 1)  # type: ignore[call-overload]
     with pytest.raises(ValueError, match="strong"):
         client.get("a", consistency="strong")  # type: ignore[arg-type]
     with pytest.raises(TypeError):

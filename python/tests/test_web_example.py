@@ -122,8 +122,7 @@ def test_application_survives_an_outage_a_reload_a_failover_and_sigterm(
         wait_until(lambda: len(candidates(client)) == 3)
         before = leader(client)
         assert before in first.workers()
-        assert client.leader is not None
-        cluster.kill(client.leader.id - 1)
+        cluster.kill(cluster.leader())
         expect_work(client, first, "failed over")
         assert leader(client) == before
 

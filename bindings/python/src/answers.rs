@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use d_engine_bridge::messages::{
-    self, ClientReply, Found, LastRun, Leader, Opened, Page, Reply, Update, Values, Verdict,
+    self, ClientReply, Found, Job, LastRun, Leader, LockClaimant, Opened, Page, Reply, Update, Updated, Values, Verdict,
 };
 use d_engine_bridge::{BridgeError, ClientCore, codes};
 use d_engine_client::{Error, ErrorKind, KeyValue, Leader as KnownLeader, RangeCutShort, RegistrationState, Stats};
@@ -28,6 +28,7 @@ from_python! {
     delete_range_class = "d_engine.answers" "DeleteRangeResponse",
     revoke_lease_class = "d_engine.answers" "RevokeLeaseResponse",
     compare_and_swap_class = "d_engine.answers" "CompareAndSwapResponse",
+    updated_class = "d_engine.answers" "UpdateResponse",
     increment_class = "d_engine.answers" "IncrementResponse",
     txn_class = "d_engine.answers" "TxnResponse",
     lease_class = "d_engine.answers" "Lease",
@@ -46,6 +47,11 @@ from_python! {
     verdict_class = "d_engine._calls" "Verdict",
     run_record_class = "d_engine.answers" "RunRecord",
     skipped_class = "d_engine.answers" "Skipped",
+    job_class = "d_engine.answers" "Job",
+    missed_run_class = "d_engine.answers" "MissedRun",
+    lock_status_class = "d_engine.answers" "LockStatus",
+    claimant_class = "d_engine.answers" "LockClaimant",
+    readiness_class = "d_engine.answers" "Readiness",
     from_unix_ms = "d_engine._calls" "from_unix_ms",
     make_error = "d_engine.errors" "make_error",
     used_after_fork = "d_engine.errors" "_used_after_fork",
@@ -97,6 +103,12 @@ fn make<'py>(py: Python<'py>, reply: &Reply, handle: Option<Bound<'py, Handle>>)
         }
         Reply::Client(ClientReply::Verdict(verdict)) => self::verdict(py, verdict),
         Reply::Client(ClientReply::Page(page)) => self::page(py, page),
+        Reply::Client(ClientReply::Updated(updated)) => self::updated(py, updated),
+        Reply::Client(ClientReply::Readiness(it)) => readiness_class(py)?.call1((it.ready, it.reason.as_str())),
+        Reply::Client(ClientReply::LockStatus(status)) => {
+            lock_status_class(py)?.call1((claimants(py, &status.holders)?, claimants(py, &status.waiters)?))
+        }
+        Reply::Client(ClientReply::Jobs(listed)) => Ok(jobs(py, &listed.jobs)?.into_any()),
         Reply::Client(ClientReply::Done(_) | ClientReply::Noticed(_) | ClientReply::Closed(_)) => {
             Ok(py.None().into_bound(py))
         }
@@ -181,6 +193,16 @@ fn put<'py>(py: Python<'py>, put: &v1::PutResponse) -> PyResult<Object<'py>> {
 
 fn get<'py>(py: Python<'py>, get: &v1::GetResponse) -> PyResult<Object<'py>> {
     get_class(py)?.call1((header(py, get.header)?, optional_key_value(py, get.kv.as_ref())?))
+}
+
+/// An attempt that has to be repeated has only read the key.
+fn updated<'py>(py: Python<'py>, updated: &Updated) -> PyResult<Object<'py>> {
+    let (header, kv) = (header(py, updated.header)?, optional_key_value(py, updated.kv.as_ref())?);
+    if updated.again {
+        get_class(py)?.call1((header, kv))
+    } else {
+        updated_class(py)?.call1((header, updated.changed, kv))
+    }
 }
 
 fn values<'py>(py: Python<'py>, found: &Values) -> PyResult<Object<'py>> {
@@ -345,15 +367,45 @@ fn opened<'py>(py: Python<'py>, opened: &Opened, handle: Option<Bound<'py, Handl
     opened_class(py)?.call1((handle, opened.revision, token, opened.lease, seconds(opened.ttl_ms), kvs, key, record))
 }
 
+fn claimants<'py>(py: Python<'py>, claimants: &[LockClaimant]) -> PyResult<Bound<'py, PyList>> {
+    let list = PyList::empty(py);
+    for LockClaimant { key, lease, epoch, revision, permits, description } in claimants {
+        let (key, lease) = (PyBytes::new(py, key), (*lease != 0).then_some(*lease));
+        list.append(claimant_class(py)?.call1((key, lease, token(py, *epoch, *revision)?, *permits, description))?)?;
+    }
+    Ok(list)
+}
+
+fn jobs<'py>(py: Python<'py>, jobs: &[Job]) -> PyResult<Bound<'py, PyList>> {
+    let list = PyList::empty(py);
+    for job in jobs {
+        let missed = PyList::empty(py);
+        for run in &job.missed {
+            missed.append(missed_run_class(py)?.call1((time(py, run.scheduled_ms)?, run.reason.as_str()))?)?;
+        }
+        let last_run = run_record(py, job.last_run.as_ref().ok_or_else(unrecognized)?)?;
+        let last_success = optional_time(py, job.last_success_ms)?;
+        list.append(job_class(py)?.call1((job.name.as_str(), last_run, last_success, missed))?)?;
+    }
+    Ok(list)
+}
+
+fn time(py: Python<'_>, unix_ms: u64) -> PyResult<Object<'_>> {
+    from_unix_ms(py)?.call1((unix_ms,))
+}
+
+fn optional_time(py: Python<'_>, unix_ms: u64) -> PyResult<Option<Object<'_>>> {
+    (unix_ms != 0).then(|| time(py, unix_ms)).transpose()
+}
+
 fn run_record<'py>(py: Python<'py>, last: &LastRun) -> PyResult<Object<'py>> {
-    let time = |unix_ms: u64| from_unix_ms(py)?.call1((unix_ms,));
     run_record_class(py)?.call1((
-        time(last.scheduled_ms)?,
+        time(py, last.scheduled_ms)?,
         last.holder.as_str(),
         token(py, last.epoch, last.revision)?,
         last.attempt,
-        time(last.started_ms)?,
-        (last.ended_ms != 0).then(|| time(last.ended_ms)).transpose()?,
+        time(py, last.started_ms)?,
+        optional_time(py, last.ended_ms)?,
         last.status.as_str(),
         last.error.as_str(),
         last.warning.as_str(),
@@ -391,9 +443,11 @@ pub(crate) fn operation_error(error: &v1::OperationError) -> PyErr {
         v1::Outcome::Unknown | v1::Outcome::Unspecified => "unknown",
     };
     let revision = (detail.revision != 0).then_some(detail.revision);
+    let retry_after = (detail.backoff_ms != 0).then(|| seconds(detail.backoff_ms));
     Python::attach(|py| {
-        let arguments =
-            (detail.code, &error.message, outcome, codes::remedy(error), revision, detail.permission_denied);
+        let v1::ErrorDetail { code, permission_denied, retry_safe, .. } = detail;
+        let remedy = codes::remedy(error);
+        let arguments = (code, &error.message, outcome, remedy, revision, permission_denied, retry_safe, retry_after);
         match make_error(py).and_then(|make| make.call1(arguments)) {
             Ok(error) => PyErr::from_value(error),
             Err(error) => error,
@@ -409,7 +463,7 @@ pub(crate) fn client_error(error: &Error) -> PyErr {
 /// An error of the bridge.
 pub(crate) fn error(error: BridgeError) -> PyErr {
     // The bridge's message asks for a new client, which Python does not need.
-    let BridgeError::Forked { made_in, used_in } = error else { return not_sent(error.code(), error.to_string()) };
+    let BridgeError::Forked { made_in, used_in } = error else { return operation_error(&error.into()) };
     Python::attach(|py| match used_after_fork(py).and_then(|make| make.call1((made_in, used_in))) {
         Ok(error) => PyErr::from_value(error),
         Err(error) => error,

@@ -5,7 +5,8 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
-use d_engine_bridge::{Core, IoThread, Options, Submission};
+use d_engine_bridge::messages::ClientOptions;
+use d_engine_bridge::{Core, IoThread, Submission};
 use d_engine_client::{Bytes, CancellationToken};
 use pyo3::prelude::*;
 
@@ -27,53 +28,69 @@ pub(crate) struct Client {
     namespace: Option<Bytes>,
 }
 
-/// The consistency, sessions, monotonic reads, calls and bytes in flight, and whether to follow a restore.
-/// A tuple, as its errors are those of its items.
-type ExtraOptions = (Option<String>, bool, bool, Option<Number>, Option<Number>, bool);
-
 #[pymethods]
 impl Client {
     #[new]
-    #[expect(clippy::too_many_arguments, reason = "the options of a client")]
+    #[pyo3(signature = (
+        *, endpoints=Vec::new(), only_endpoints=false, call_timeout=None, connect_timeout=None, tls_ca_file="",
+        tls_cert_file="", tls_key_file="", tls_ca_pem=None, tls_cert_pem=None, tls_key_pem=None, tls_server_name="",
+        user="", password="", password_file=None, consistency=None, sessions=true, monotonic_reads=false,
+        follow_restore=false, calls_in_flight_max=None, bytes_in_flight_max=None, ignore_environment=false,
+    ))]
+    #[expect(clippy::too_many_arguments, clippy::fn_params_excessive_bools, reason = "the options of a client")]
     fn new(
         py: Python<'_>,
         endpoints: Vec<String>,
         only_endpoints: bool,
         call_timeout: Option<Seconds>,
         connect_timeout: Option<Seconds>,
-        tls: (String, String, String, String),
-        login: (String, String),
-        more: ExtraOptions,
-        reads_environment: bool,
+        tls_ca_file: &str,
+        tls_cert_file: &str,
+        tls_key_file: &str,
+        tls_ca_pem: Option<Data>,
+        tls_cert_pem: Option<Data>,
+        tls_key_pem: Option<Data>,
+        tls_server_name: &str,
+        user: &str,
+        password: &str,
+        password_file: Option<&str>,
+        consistency: Option<&str>,
+        sessions: bool,
+        monotonic_reads: bool,
+        follow_restore: bool,
+        calls_in_flight_max: Option<Number>,
+        bytes_in_flight_max: Option<Number>,
+        ignore_environment: bool,
     ) -> PyResult<Self> {
-        let (consistency, sessions, monotonic_reads, calls_max, bytes_max, follow_restore) = more;
-        let consistency = consistency.as_deref().map(requests::consistency).transpose()?;
+        let text = |text: &str| Bytes::copy_from_slice(text.as_bytes());
         // More than the largest limit is no limit.
-        let [calls_in_flight_max, bytes_in_flight_max] =
-            [calls_max, bytes_max].map(|limit| limit.map(|Number(limit)| u32::try_from(limit).unwrap_or(u32::MAX)));
-        let [call_timeout, connect_timeout] =
-            [call_timeout, connect_timeout].map(|given| given.map_or(Duration::ZERO, |Seconds(duration)| duration));
-        let (tls_ca_file, tls_cert_file, tls_key_file, tls_server_name) = tls;
-        let (user, password) = login;
-        let options = Options {
-            endpoints,
+        let limit = |Number(limit)| u32::try_from(limit).unwrap_or(u32::MAX);
+        let millis =
+            |given: Option<Seconds>| given.filter(|given| !given.0.is_zero()).map_or(0, |given| given.as_millis());
+        let options = ClientOptions {
+            endpoints: endpoints.into_iter().map(Bytes::from).collect(),
             only_endpoints,
-            call_timeout,
-            connect_timeout,
-            tls_ca_file,
-            tls_cert_file,
-            tls_key_file,
-            tls_server_name,
-            user,
-            password,
-            consistency: consistency.and_then(Options::consistency_of),
+            call_timeout_ms: millis(call_timeout),
+            connect_timeout_ms: millis(connect_timeout),
+            tls_ca_file: text(tls_ca_file),
+            tls_cert_file: text(tls_cert_file),
+            tls_key_file: text(tls_key_file),
+            tls_ca_pem: tls_ca_pem.map(|pem| pem.0),
+            tls_cert_pem: tls_cert_pem.map(|pem| pem.0),
+            tls_key_pem: tls_key_pem.map(|pem| pem.0),
+            tls_server_name: text(tls_server_name),
+            user: text(user),
+            password: text(password),
+            password_file: password_file.map(text),
+            consistency: consistency.map(requests::consistency).transpose()?.unwrap_or_default().into(),
             without_session: !sessions,
             monotonic_reads,
             follow_restore,
-            calls_in_flight_max,
-            bytes_in_flight_max,
+            calls_in_flight_max: calls_in_flight_max.map(limit),
+            bytes_in_flight_max: bytes_in_flight_max.map(limit),
+            ignore_environment,
         };
-        let connector = Arc::new(Connector::new(options, reads_environment));
+        let connector = Arc::new(Connector::new(options));
         // Reports invalid options now.
         connector.core(py)?;
         Ok(Self { connector, namespace: None })

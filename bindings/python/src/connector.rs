@@ -1,12 +1,11 @@
 //! Opens a client once in each process that uses it.
 
-use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use d_engine_bridge::{BridgeError, ClientCore, ForkGuard, OpenError, Options};
-use d_engine_client::ClientBuilder;
+use d_engine_bridge::messages::ClientOptions;
+use d_engine_bridge::{BridgeError, ClientCore, ForkGuard, OpenError};
 use d_engine_proto::defaults;
 use pyo3::prelude::*;
 
@@ -20,9 +19,7 @@ from_python! {
 
 /// What a client and its namespaces share.
 pub(crate) struct Connector {
-    options: Options,
-    /// False for the clients of a test server.
-    reads_environment: bool,
+    options: ClientOptions,
     /// The list has the client of each ancestor of this process that opened one, and then that of this process.
     cores: Link,
     /// A child inherits it.
@@ -38,8 +35,8 @@ struct Entry {
 }
 
 impl Connector {
-    pub(crate) fn new(options: Options, reads_environment: bool) -> Self {
-        Self { options, reads_environment, cores: Link::new(), is_closed: AtomicBool::new(false) }
+    pub(crate) fn new(options: ClientOptions) -> Self {
+        Self { options, cores: Link::new(), is_closed: AtomicBool::new(false) }
     }
 
     /// The client of this process, which is opened if necessary. That sends no request.
@@ -76,10 +73,7 @@ impl Connector {
     }
 
     fn open(&self) -> PyResult<ClientCore> {
-        let more = |builder: ClientBuilder| {
-            if self.reads_environment { builder } else { builder.environment_from(BTreeMap::new()) }
-        };
-        self.options.clone().open_with(more).map_err(|failure| match failure {
+        self.options.open().map_err(|failure| match failure {
             OpenError::Refused(cause) => error(cause),
             OpenError::Options(cause) => answers::client_error(&cause),
         })
@@ -95,9 +89,9 @@ impl Connector {
     }
 
     pub(crate) fn call_timeout(&self) -> Duration {
-        match self.options.call_timeout {
-            Duration::ZERO => Duration::from_millis(defaults::CLIENT_CALL_TIMEOUT_MS),
-            timeout => timeout,
-        }
+        Duration::from_millis(match self.options.call_timeout_ms {
+            0 => defaults::CLIENT_CALL_TIMEOUT_MS,
+            timeout_ms => timeout_ms,
+        })
     }
 }

@@ -2,8 +2,8 @@
 
 use d_engine_bridge::Request as BridgeRequest;
 use d_engine_bridge::messages::{
-    Claim, ClaimRun, ClientRequest, FinishRun, Handle as HandleId, LeasePage, NextState, OpenWatch, Proclaim,
-    RangePage, Reach, Register,
+    BeginUpdate, Claim, ClaimRun, ClientRequest, CommitUpdate, Done, FinishRun, Handle as HandleId, LeasePage,
+    ListJobs, NextState, OpenWatch, Proclaim, RangePage, Reach, Register, UpdateAction, WriteIf,
 };
 use d_engine_client::{Bytes, KeyRange, RegistrationState};
 use d_engine_proto::v1::{
@@ -107,6 +107,8 @@ impl Request {
                         | ClientRequest::Proclaim(_)
                         | ClientRequest::Once(_)
                         | ClientRequest::Finish(_)
+                        | ClientRequest::CommitUpdate(_)
+                        | ClientRequest::WriteIf(_)
                 )
             }
         }
@@ -272,15 +274,61 @@ fn delete_range(
 }
 
 #[pyfunction]
-fn compare_and_swap(key: Data, expected: Option<Data>, value: Data, lease: Option<Number>) -> Request {
-    operation::Request::CompareAndSwap(v1::CompareAndSwapRequest {
-        key: key.0,
-        expected: expected.map(|Data(value)| value),
-        value: value.0,
-        lease: number(lease),
-        session: None,
-    })
-    .into()
+fn compare_and_swap(
+    key: Data,
+    expected: Option<Data>,
+    value: Data,
+    lease: Option<Number>,
+    ttl: Option<Seconds>,
+) -> Request {
+    let expected = expected.map(|Data(value)| value);
+    // The protocol's request has no TTL.
+    if ttl.is_some() {
+        let write = WriteIf { if_absent: expected.is_none(), if_value: expected, ..write(key, value, lease, ttl) };
+        return ClientRequest::WriteIf(write).into();
+    }
+    let (key, value, lease) = (key.0, value.0, number(lease));
+    operation::Request::CompareAndSwap(v1::CompareAndSwapRequest { key, expected, value, lease, session: None }).into()
+}
+
+/// A conditional put that still lacks its condition.
+fn write(key: Data, value: Data, lease: Option<Number>, ttl: Option<Seconds>) -> WriteIf {
+    let ttl_ms = ttl.map_or(0, |ttl| ttl.as_millis());
+    WriteIf { key: key.0, value: Some(value.0), lease: number(lease), ttl_ms, ..WriteIf::default() }
+}
+
+#[pyfunction]
+fn put_if(
+    key: Data,
+    value: Data,
+    lease: Option<Number>,
+    ttl: Option<Seconds>,
+    if_revision: Option<Number>,
+    if_absent: bool,
+) -> Request {
+    let if_revision = if_revision.map(|Number(revision)| revision);
+    ClientRequest::WriteIf(WriteIf { if_revision, if_absent, ..write(key, value, lease, ttl) }).into()
+}
+
+#[pyfunction]
+fn delete_if(key: Data, if_revision: Number) -> Request {
+    ClientRequest::WriteIf(WriteIf { key: key.0, if_revision: Some(if_revision.0), ..WriteIf::default() }).into()
+}
+
+#[pyfunction]
+fn begin_update(key: Data, ttl: Option<Seconds>) -> Request {
+    ClientRequest::BeginUpdate(BeginUpdate { key: key.0, ttl_ms: ttl.map_or(0, |ttl| ttl.as_millis()) }).into()
+}
+
+/// One attempt of an update, which writes `value`, or else deletes or keeps the key.
+#[pyfunction]
+fn commit_update(update: &Handle, value: Option<Data>, delete: bool) -> PyResult<Request> {
+    let (action, value) = match value {
+        Some(Data(value)) => (UpdateAction::Put, value),
+        None if delete => (UpdateAction::Delete, Bytes::new()),
+        None => (UpdateAction::Keep, Bytes::new()),
+    };
+    Ok(ClientRequest::CommitUpdate(CommitUpdate { handle: update.number()?, action: action.into(), value }).into())
 }
 
 #[pyfunction]
@@ -382,6 +430,11 @@ fn lease_page(cursor: Data, read: Read) -> PyResult<Request> {
 }
 
 #[pyfunction]
+fn readiness() -> Request {
+    ClientRequest::Readiness(Done {}).into()
+}
+
+#[pyfunction]
 fn members() -> Request {
     operation::Request::Members(v1::MembersRequest {}).into()
 }
@@ -449,6 +502,11 @@ fn lock(name: Data, value: Option<Data>, ttl: Option<Seconds>, now: bool, permit
 }
 
 #[pyfunction]
+fn lock_status(name: Data) -> Request {
+    ClientRequest::LockStatus(claim(name, None, None)).into()
+}
+
+#[pyfunction]
 fn campaign(name: Data, value: Data, ttl: Option<Seconds>) -> Request {
     ClientRequest::Campaign(claim(name, Some(value), ttl)).into()
 }
@@ -477,6 +535,11 @@ fn once(
     let (name, label) = (name.0, label.into());
     let claim = ClaimRun { name, scheduled_ms, ttl_ms, label, overlap, takeover, next_ms, retention_ms, manual };
     ClientRequest::Once(claim).into()
+}
+
+#[pyfunction]
+fn jobs(prefix: Data) -> Request {
+    ClientRequest::Jobs(ListJobs { prefix: prefix.0 }).into()
 }
 
 #[pyfunction]
@@ -571,6 +634,10 @@ pub(crate) fn add(module: &Bound<'_, PyModule>) -> PyResult<()> {
         wrap_pyfunction!(delete, module)?,
         wrap_pyfunction!(delete_range, module)?,
         wrap_pyfunction!(compare_and_swap, module)?,
+        wrap_pyfunction!(put_if, module)?,
+        wrap_pyfunction!(delete_if, module)?,
+        wrap_pyfunction!(begin_update, module)?,
+        wrap_pyfunction!(commit_update, module)?,
         wrap_pyfunction!(increment, module)?,
         wrap_pyfunction!(txn, module)?,
         wrap_pyfunction!(compare, module)?,
@@ -579,16 +646,19 @@ pub(crate) fn add(module: &Bound<'_, PyModule>) -> PyResult<()> {
         wrap_pyfunction!(revoke_lease, module)?,
         wrap_pyfunction!(lease_time_to_live, module)?,
         wrap_pyfunction!(lease_page, module)?,
+        wrap_pyfunction!(readiness, module)?,
         wrap_pyfunction!(members, module)?,
         wrap_pyfunction!(status, module)?,
         wrap_pyfunction!(watch, module)?,
         wrap_pyfunction!(cache, module)?,
         wrap_pyfunction!(keep_lease, module)?,
         wrap_pyfunction!(lock, module)?,
+        wrap_pyfunction!(lock_status, module)?,
         wrap_pyfunction!(campaign, module)?,
         wrap_pyfunction!(candidate, module)?,
         wrap_pyfunction!(next_term, module)?,
         wrap_pyfunction!(once, module)?,
+        wrap_pyfunction!(jobs, module)?,
         wrap_pyfunction!(finish, module)?,
         wrap_pyfunction!(end_block, module)?,
         wrap_pyfunction!(ask_leader, module)?,

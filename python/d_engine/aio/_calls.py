@@ -158,7 +158,9 @@ async def _wait_for_turn(turn: asyncio.Future[None], timeout: Duration | None) -
     except asyncio.CancelledError as cancelled:
         raise cancelled from cancelled_too_late(False, None)
     if not turn.done():
-        raise DeadlineExceeded("the wait timed out", outcome="not applied", remedy="Use a longer timeout.")
+        raise DeadlineExceeded(
+            "the wait timed out", outcome="not applied", remedy="Use a longer timeout.", retryable=True
+        )
     return time_left(timeout, begun)
 
 

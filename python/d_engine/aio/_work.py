@@ -1,8 +1,13 @@
-"""Runs the work of a leader."""
+"""Runs the application's functions for `lead` and `update`."""
 
 import asyncio
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, TypeVar
+
+from d_engine._log import logger
+from d_engine.answers import KeyValue
+from d_engine.errors import cancelled_too_late
+from d_engine.types import Change
 
 if TYPE_CHECKING:
     from d_engine.aio.election import Leadership
@@ -10,6 +15,15 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 _STRAY_CANCELLATION = "the work was cancelled, but not by its caller"
+
+
+async def decide(function: Callable[[KeyValue | None], Change | Awaitable[Change]], current: KeyValue | None) -> Change:
+    """Runs the function of an update. A cancellation gets the update's outcome as its cause, as in any request."""
+    change = function(current)
+    try:
+        return await change if isinstance(change, Awaitable) else change
+    except asyncio.CancelledError as cancelled:
+        raise cancelled from cancelled_too_late(False, None)
 
 
 def check_work(work: object) -> None:
@@ -49,6 +63,8 @@ async def run_work(work: Callable[["Leadership"], Awaitable[T]], leadership: "Le
         raise RuntimeError(_STRAY_CANCELLATION) from cancelled
     except Exception as error:
         if is_cancelled():
+            # Neither asyncio nor anyio reports the cause of a cancellation.
+            logger.warning("the leader's work has failed, and is not retried: its task is cancelled", exc_info=True)
             raise asyncio.CancelledError from error
         raise
     if is_cancelled():

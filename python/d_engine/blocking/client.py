@@ -2,9 +2,10 @@
 """The client."""
 
 import inspect
-from collections.abc import Iterator, Callable, Iterable, Sequence
+from collections.abc import Iterator, Callable, Iterable
 from datetime import datetime
 from functools import partial
+from os import PathLike, fsdecode
 from types import TracebackType
 from typing import Literal, ParamSpec, Self, cast
 
@@ -14,6 +15,7 @@ from d_engine._calls import Opened, describe_keys, unix_ms
 from d_engine._entered import enclosing_blocks
 from d_engine._blocks import Decorator
 from d_engine._calls import Calls
+from d_engine.blocking._keys import KeyRequests
 from d_engine.blocking.cache import Cache
 from d_engine.blocking.election import Election
 from d_engine.blocking.held import KeptLease, LockGuard
@@ -21,33 +23,25 @@ from d_engine.blocking.once import JobRun
 from d_engine.blocking.registration import Registration
 from d_engine.blocking.watch import SnapshotWatch, Watch
 from d_engine.answers import (
-    CompareAndSwapResponse,
-    DeleteRangeResponse,
-    DeleteResponse,
-    GetManyResponse,
-    GetResponse,
-    IncrementResponse,
-    KeyValue,
+    Job,
     Leader,
     Lease,
     LeaseStatus,
+    LockStatus,
     Members,
-    PutResponse,
-    RangePage,
+    Readiness,
     RevokeLeaseResponse,
     Skipped,
     Stats,
     Status,
-    TxnResponse,
 )
-from d_engine.errors import Locked
-from d_engine.op import Condition, Operation
+from d_engine.errors import Closed, Error, Locked
 from d_engine.types import Between, Consistency, Data, Duration, LeaseId, Tls, addresses, tls_options
 
 P = ParamSpec("P")
 
 
-class Client:
+class Client(KeyRequests):
     """A client for a d-engine cluster.
 
     All requests share the client's connections and cluster metadata, so an application needs only one client. Creating
@@ -78,7 +72,7 @@ class Client:
     b'hello'
     """
 
-    _reads_environment = True
+    _ignores_environment = False
 
     def __init__(
         self,
@@ -94,6 +88,7 @@ class Client:
         tls: Tls | None = None,
         user: str = "",
         password: str = "",
+        password_file: str | PathLike[str] | None = None,
         follow_restore: bool = False,
     ) -> None:
         """Creates a client.
@@ -112,15 +107,28 @@ class Client:
           the outcome of such a write is unknown.
         - `user`, `password`: the credentials to use when authentication is enabled. Default: `D_ENGINE_USER`, and the
           password in the file `D_ENGINE_PASSWORD_FILE` or in `D_ENGINE_PASSWORD`.
+        - `password_file`: a file with the password, in place of `password`. It is read at each authentication.
         - `calls_in_flight_max`, `bytes_in_flight_max`: requests beyond these limits wait. Default: 65536 and 64 MiB.
         - `follow_restore`: continue on a cluster that was restored from a backup, with registrations, caches and new
           requests. Locks and leases are still lost, and plain watches and requests in flight raise `WrongCluster`.
         """
-        more = (consistency, sessions, monotonic_reads, calls_in_flight_max, bytes_in_flight_max, follow_restore)
-        timeouts, login = (call_timeout, connect_timeout), (user, password)
         nodes = addresses(endpoints)
         native = _native.Client(
-            nodes, only_endpoints, *timeouts, tls_options(tls), login, more, self._reads_environment
+            endpoints=nodes,
+            only_endpoints=only_endpoints,
+            call_timeout=call_timeout,
+            connect_timeout=connect_timeout,
+            **tls_options(tls),
+            user=user,
+            password=password,
+            password_file=None if password_file is None else fsdecode(password_file),
+            consistency=consistency,
+            sessions=sessions,
+            monotonic_reads=monotonic_reads,
+            follow_restore=follow_restore,
+            calls_in_flight_max=calls_in_flight_max,
+            bytes_in_flight_max=bytes_in_flight_max,
+            ignore_environment=self._ignores_environment,
         )
         self._use(native, nodes)
         self._is_namespace = False
@@ -182,201 +190,6 @@ class Client:
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         self.close()
-
-    # Keys.
-
-    def put(
-        self,
-        key: Data,
-        value: Data,
-        *,
-        lease: LeaseId | None = None,
-        ttl: Duration | None = None,
-        return_previous: bool = False,
-        timeout: Duration | None = None,
-    ) -> PutResponse:
-        """Writes a key, and returns once the write is durable.
-
-        The key is deleted when `lease` ends, or after `ttl` (100 ms to one year), unless it is overwritten first.
-        """
-        return self._calls.call(_native.put(key, value, lease, ttl, return_previous), timeout)
-
-    def get(
-        self,
-        key: Data,
-        *,
-        consistency: Consistency | None = None,
-        min_revision: int | None = None,
-        revision: int | None = None,
-        timeout: Duration | None = None,
-    ) -> GetResponse:
-        """Reads a key. If it does not exist, its value is `None`."""
-        return self._calls.call(_native.get(key, (consistency, min_revision, revision)), timeout)
-
-    def get_many(
-        self,
-        keys: Iterable[Data],
-        *,
-        consistency: Consistency | None = None,
-        min_revision: int | None = None,
-        revision: int | None = None,
-        timeout: Duration | None = None,
-    ) -> GetManyResponse:
-        """Reads up to 1024 keys at one revision. The result's `values` has an entry for each, even if it is missing."""
-        return self._calls.call(_native.get_many(keys, (consistency, min_revision, revision)), timeout)
-
-    def range(
-        self,
-        *,
-        prefix: Data | None = None,
-        between: Between | None = None,
-        limit: int | None = None,
-        descending: bool = False,
-        keys_only: bool = False,
-        through_compaction: bool = False,
-        consistency: Consistency | None = None,
-        min_revision: int | None = None,
-        revision: int | None = None,
-        timeout: Duration | None = None,
-    ) -> Iterator[KeyValue]:
-        """Reads keys in byte order, all as of one revision. Without `prefix` and `between`, it reads every key.
-
-        Iteration fetches pages of about a megabyte on demand, and `timeout` applies to each page. Servers keep past
-        revisions for ten minutes by default. An iteration that takes longer fails with `Compacted`. With
-        `through_compaction`, it instead resumes after the last key and reads the remaining keys at the current
-        revision.
-        """
-        read = (consistency, min_revision, revision)
-        request = _native.range((None, prefix, between), read, limit, descending, keys_only, False)
-        # Servers take a limit of 0 for no limit.
-        cursor = None if limit == 0 else ""
-        while cursor is not None:
-            page = self._calls.call(_native.range_page(request, cursor, False, through_compaction), timeout)
-            for kv in page.kvs:
-                yield kv
-            cursor = page.cursor
-
-    def range_page(
-        self,
-        *,
-        prefix: Data | None = None,
-        between: Between | None = None,
-        cursor: str | None = None,
-        limit: int | None = None,
-        descending: bool = False,
-        keys_only: bool = False,
-        consistency: Consistency | None = None,
-        min_revision: int | None = None,
-        revision: int | None = None,
-        timeout: Duration | None = None,
-    ) -> RangePage:
-        """Reads one page of a range: up to `limit` keys, and about a megabyte at most.
-
-        For the next page, pass the same arguments and the `cursor` of this one. All pages have the revision of the
-        first, so a cursor fails with `Compacted` after ten minutes by default. A malformed cursor, or one outside the
-        range, raises `InvalidArgument`.
-        """
-        if limit == 0:
-            raise ValueError("a page needs a limit of 1 or more: for as many keys as fit, pass None")
-        read = (consistency, min_revision, revision)
-        request = _native.range((None, prefix, between), read, limit, descending, keys_only, False)
-        page = self._calls.call(_native.range_page(request, cursor or "", True, False), timeout)
-        return RangePage(page.header, page.kvs, page.cursor)
-
-    def count(
-        self,
-        *,
-        prefix: Data | None = None,
-        between: Between | None = None,
-        consistency: Consistency | None = None,
-        min_revision: int | None = None,
-        revision: int | None = None,
-        timeout: Duration | None = None,
-    ) -> int:
-        """Counts keys."""
-        read = (consistency, min_revision, revision)
-        request = _native.range((None, prefix, between), read, None, False, False, True)
-        return self._calls.call(request, timeout).count or 0
-
-    def delete(
-        self, key: Data, *, return_previous: bool = False, timeout: Duration | None = None
-    ) -> DeleteResponse:
-        """Deletes a key. It is not an error if the key does not exist."""
-        return self._calls.call(_native.delete(key, return_previous), timeout)
-
-    def delete_range(
-        self,
-        *,
-        prefix: Data | None = None,
-        between: Between | None = None,
-        from_key: Data | None = None,
-        all: bool = False,
-        return_previous: bool = False,
-        timeout: Duration | None = None,
-    ) -> DeleteRangeResponse:
-        """Deletes a range of keys atomically, or with `all=True` every key of the store or the namespace.
-
-        `from_key` deletes from that key to the last one. An empty prefix, start or end, such as that of an unset
-        variable, raises `InvalidArgument`, and so does an end of `None`.
-        """
-        return self._calls.call(_native.delete_range(prefix, between, from_key, all, return_previous), timeout)
-
-    def compare_and_swap(
-        self,
-        key: Data,
-        expected: Data | None,
-        value: Data,
-        *,
-        lease: LeaseId | None = None,
-        timeout: Duration | None = None,
-    ) -> CompareAndSwapResponse:
-        """Sets `key` to `value` if its current value is `expected`.
-
-        An `expected` of `None` requires that the key does not exist. A mismatch is not an error.
-        """
-        return self._calls.call(_native.compare_and_swap(key, expected, value, lease), timeout)
-
-    def increment(
-        self,
-        key: Data,
-        delta: int = 1,
-        *,
-        min: int | None = None,
-        max: int | None = None,
-        ttl: Duration | None = None,
-        timeout: Duration | None = None,
-    ) -> IncrementResponse:
-        """Atomically adds `delta`, which may be negative, to a counter. The result has the new `value`.
-
-        The increment is applied exactly once, even if the client retries it. A missing key counts as 0, and the value
-        is stored as decimal text. `min` and `max` are inclusive bounds on the new value. `ttl` applies only if this
-        increment creates the key.
-
-        Nothing changes if it raises `OutOfBounds`, `NotANumber` or `CounterOverflow`.
-        """
-        return self._calls.call(_native.increment(key, delta, min, max, ttl), timeout)
-
-    def txn(
-        self,
-        *,
-        when: Sequence[Condition] = (),
-        then: Sequence[Operation] = (),
-        otherwise: Sequence[Operation] = (),
-        consistency: Consistency | None = None,
-        min_revision: int | None = None,
-        revision: int | None = None,
-        timeout: Duration | None = None,
-    ) -> TxnResponse:
-        """Applies `then` if all conditions hold, `otherwise` if not, atomically and at one revision.
-
-        Conditions and operations come from `d_engine.op`. Each operation sees the writes of earlier operations. The
-        read options apply only to a transaction without writes, which is served as a read.
-
-        A branch that reads a range and then deletes an overlapping one raises `InvalidArgument`, because the read might
-        return only a part. Use `op.delete_range(..., return_previous=True)` instead.
-        """
-        read = (consistency, min_revision, revision)
-        return self._calls.call(_native.txn(when, then, otherwise, read), timeout)
 
     # Watches.
 
@@ -579,6 +392,10 @@ class Client:
         request = _native.lock(name, None, ttl, False, permits, label)
         return LockGuard.open(self._calls, request, timeout)
 
+    def lock_status(self, name: Data, *, timeout: Duration | None = None) -> LockStatus:
+        """Reads who holds a lock, a semaphore or an election, and who waits for it, as of one revision."""
+        return self._calls.call(_native.lock_status(name), timeout)
+
     def once(
         self,
         name: str,
@@ -616,11 +433,27 @@ class Client:
             return opened
         return JobRun(self._calls, cast("_native.Request[Opened]", request), opened)
 
+    def jobs(self, prefix: str = "", *, timeout: Duration | None = None) -> list[Job]:
+        """Reads the last runs of the jobs of `once` whose names begin with `prefix`, ordered by name."""
+        return self._calls.call(_native.jobs(prefix), timeout)
+
     def election(self, name: Data) -> Election:
         """The election with this name. No request is sent yet."""
         return Election(self._calls, name)
 
     # The cluster.
+
+    def readiness(self, *, timeout: Duration | None = None) -> Readiness:
+        """Asks whether the cluster can serve this client now, for a readiness probe. The result is true if it can.
+
+        Ready means that a quorum has confirmed a read with this client's credentials. That needs no permission. A
+        failure is not raised, but becomes the result's `reason`. The default `timeout` is 0.8 s, which is below the
+        second that a Kubernetes probe waits.
+        """
+        try:
+            return self._calls.call(_native.readiness(), timeout)
+        except Error as error:
+            return Readiness(False, "the client was closed" if isinstance(error, Closed) else str(error))
 
     def members(self, *, timeout: Duration | None = None) -> Members:
         """The members of the cluster, and the leader."""

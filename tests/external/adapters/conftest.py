@@ -18,8 +18,7 @@ def stack() -> Iterator[ExitStack]:
 @pytest.fixture
 def cluster(stack: ExitStack) -> Server:
     # Longer timeouts keep a busy machine from causing further elections. A killed leader is still replaced at once.
-    environment = {"D_ENGINE__RAFT__READ_CONSISTENCY__LEASE_DURATION_MS": "1500"}
-    cluster = stack.enter_context(Server(3, environment=environment))
+    cluster = stack.enter_context(Server(3, settings={"raft.read_consistency.lease_duration_ms": "1500"}))
     stack.callback(lambda: print(*map(cluster.log, range(3)), sep="\n"))
     return cluster
 

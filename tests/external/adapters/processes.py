@@ -1,7 +1,6 @@
 """Starts the applications of the tests, which talk in lines on standard input and output."""
 
 import os
-import signal
 import subprocess
 import sys
 import tempfile
@@ -12,7 +11,7 @@ from functools import cache
 from pathlib import Path
 from typing import Self
 
-from patience import PATIENCE, wait_until
+from patience import wait_until
 
 from d_engine.testing import Server
 
@@ -39,24 +38,20 @@ def build_go(source: str | Path, binary: Path) -> Path:
 
 
 def kill_leader(cluster: Server) -> None:
-    with cluster.client(call_timeout=PATIENCE) as client:
-        client.put("leader", "found")
-        assert client.leader is not None
-        cluster.kill(client.leader.id - 1)
+    cluster.kill(cluster.leader())
 
 
 @contextmanager
 def paused(cluster: Server) -> Iterator[None]:
     """Pauses all members, which recover faster from that than from a restart."""
-    shells = [str(shell.pid) for shell in cluster._processes if shell]
-    members = subprocess.check_output(["pgrep", "--parent", ",".join(shells)]).split()
+    members = range(len(cluster.endpoints))
     try:
         for member in members:
-            os.kill(int(member), signal.SIGSTOP)
+            cluster.pause(member)
         yield
     finally:
         for member in members:
-            os.kill(int(member), signal.SIGCONT)
+            cluster.resume(member)
 
 
 @cache
