@@ -20,10 +20,10 @@ extension Client {
 ///
 /// The cache shows a committed state of these keys, which lags behind the cluster only by the time that changes take to
 /// arrive. Use ``wait(for:timeout:)`` where a read has to include a certain revision, such as that of your own write.
-/// The cache ends when the last reference to it is released.
+/// The cache ends with ``close()``, or when the last reference to it is released.
 ///
 /// A read either knows the answer or throws: until a lazy cache has loaded, for keys outside the cached range, while an
-/// ``error`` such as a revoked permission stops the updates, and after the client was closed.
+/// ``error`` such as a revoked permission stops the updates, and after the cache or its client was closed.
 public final class Cache: Sendable {
     /// Whether a cache is up to date.
     public enum State: Sendable {
@@ -89,6 +89,11 @@ public final class Cache: Sendable {
         defer { withExtendedLifetime(copy) {} }
         let opened: Opened = try await client.call(.watchCache, timeout: timeout) { $0.handle(handle: handle) }
         return (opened.keyValues, Watch(client, opened))
+    }
+
+    /// Stops the updates, and frees the copy. Its reads then throw ``DEngineError/Kind/closed``.
+    public func close() {
+        client.library.forget(handle)
     }
 
     /// Waits until a lazy cache has loaded.

@@ -36,6 +36,8 @@ public final class Client: Sendable {
     ///   - user: The user to authenticate as when authentication is enabled. Default: `D_ENGINE_USER`.
     ///   - password: The password of `user`. By default, it is read from the file `D_ENGINE_PASSWORD_FILE` or from
     ///     `D_ENGINE_PASSWORD`.
+    ///   - passwordFile: The file with the password, in place of `password`. It is read each time that the client
+    ///     authenticates.
     ///   - callTimeout: The timeout of requests that have no timeout of their own. The maximum is one day.
     ///   - connectTimeout: The timeout of one connection attempt. Zero means 20 seconds.
     ///   - consistency: The default consistency of reads. With `nil`, the servers' configuration applies.
@@ -51,18 +53,24 @@ public final class Client: Sendable {
     /// - Throws: If the options are invalid.
     public init(
         endpoints: [String] = [], onlyEndpoints: Bool = false, tls: TLS = TLS(), user: String? = nil,
-        password: String? = nil, callTimeout: Duration = .seconds(5), connectTimeout: Duration = .zero,
-        consistency: Consistency? = nil, monotonicReads: Bool = false, followRestore: Bool = false,
-        traceparent: (@Sendable () -> String?)? = nil,
+        password: String? = nil, passwordFile: String? = nil, callTimeout: Duration = .seconds(5),
+        connectTimeout: Duration = .zero, consistency: Consistency? = nil, monotonicReads: Bool = false,
+        followRestore: Bool = false, traceparent: (@Sendable () -> String?)? = nil,
         onWarning: (@Sendable (String) -> Void)? = nil
     ) throws {
-        let library = try Library(
+        let options = ClientOptions(
             endpoints: endpoints, onlyEndpoints: onlyEndpoints, tls: tls, user: user, password: password,
-            callTimeout: callTimeout, connectTimeout: connectTimeout, consistency: consistency,
-            monotonicReads: monotonicReads, followRestore: followRestore)
-        core = ClientCore(Calls(library, traceparent: traceparent))
+            passwordFile: passwordFile, callTimeout: callTimeout, connectTimeout: connectTimeout,
+            consistency: consistency, monotonicReads: monotonicReads, followRestore: followRestore)
+        core = try ClientCore(options, traceparent: traceparent, onWarning: onWarning)
         namespace = nil
-        try library.forwardWarnings(to: onWarning ?? printWarning)
+    }
+
+    package init(
+        _ options: ClientOptions, traceparent: (@Sendable () -> String?)?, onWarning: (@Sendable (String) -> Void)?
+    ) throws {
+        core = try ClientCore(options, traceparent: traceparent, onWarning: onWarning)
+        namespace = nil
     }
 
     /// Creates a client, with the parameters of the initializer, and waits until the cluster responds.
@@ -70,16 +78,16 @@ public final class Client: Sendable {
     /// - Throws: If the options are invalid, the credentials are rejected, or no node responds within `callTimeout`.
     public static func connect(
         endpoints: [String] = [], onlyEndpoints: Bool = false, tls: TLS = TLS(), user: String? = nil,
-        password: String? = nil, callTimeout: Duration = .seconds(5), connectTimeout: Duration = .zero,
-        consistency: Consistency? = nil, monotonicReads: Bool = false, followRestore: Bool = false,
-        traceparent: (@Sendable () -> String?)? = nil,
+        password: String? = nil, passwordFile: String? = nil, callTimeout: Duration = .seconds(5),
+        connectTimeout: Duration = .zero, consistency: Consistency? = nil, monotonicReads: Bool = false,
+        followRestore: Bool = false, traceparent: (@Sendable () -> String?)? = nil,
         onWarning: (@Sendable (String) -> Void)? = nil
     ) async throws -> Client {
         let client = try Client(
             endpoints: endpoints, onlyEndpoints: onlyEndpoints, tls: tls, user: user, password: password,
-            callTimeout: callTimeout, connectTimeout: connectTimeout, consistency: consistency,
-            monotonicReads: monotonicReads, followRestore: followRestore, traceparent: traceparent, onWarning: onWarning
-        )
+            passwordFile: passwordFile, callTimeout: callTimeout, connectTimeout: connectTimeout,
+            consistency: consistency, monotonicReads: monotonicReads, followRestore: followRestore,
+            traceparent: traceparent, onWarning: onWarning)
         do {
             _ = try await client.members()
         } catch {
@@ -165,8 +173,11 @@ public final class Client: Sendable {
 final class ClientCore: Sendable {
     let calls: Calls
 
-    init(_ calls: Calls) {
-        self.calls = calls
+    init(
+        _ options: ClientOptions, traceparent: (@Sendable () -> String?)?, onWarning: (@Sendable (String) -> Void)?
+    ) throws {
+        calls = Calls(try Library(options), traceparent: traceparent)
+        try calls.library.forwardWarnings(to: onWarning ?? printWarning)
     }
 
     deinit {

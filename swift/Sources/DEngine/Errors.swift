@@ -22,6 +22,10 @@ public struct DEngineError: Error, Sendable {
     /// Whether the request was denied because the user's roles, or the client's certificate, lack a permission. The
     /// ``kind`` is then ``Kind/failedPrecondition``. Missing or invalid credentials are ``Kind/unauthenticated``.
     public var isPermissionDenied = false
+    /// Whether the same request may succeed later, and cannot take effect twice.
+    public var isRetryable = false
+    /// How long the server has asked to wait before a retry, if it has.
+    public var retryAfter: Duration?
     /// If a loss has failed a closure such as that of `withLock`, the error that the closure threw, if any.
     public var cause: (any Error)?
 
@@ -77,6 +81,8 @@ extension DEngineError: Message {
                 }
             revision = detail.revision
             isPermissionDenied = detail.permissionDenied
+            isRetryable = detail.retrySafe
+            retryAfter = detail.backoffMs == 0 ? nil : .milliseconds(detail.backoffMs)
         }
     }
 }

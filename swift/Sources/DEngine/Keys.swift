@@ -64,12 +64,20 @@ extension Client {
     /// - Parameters:
     ///   - expected: The value that the key must hold, which may be empty (`""`). With `nil`, the key must not exist.
     ///   - lease: The lease to attach the key to.
+    ///   - ttl: The TTL of the key (100 ms to one year). It cannot be combined with `lease`.
     @discardableResult
     public func compareAndSwap(
         _ key: some DEngineBytes, expected: (any DEngineBytes)?, _ value: some DEngineBytes, lease: UInt64? = nil,
-        timeout: Duration? = nil
+        ttl: Duration? = nil, timeout: Duration? = nil
     ) async throws -> CompareAndSwapResponse {
-        try await call(.compareAndSwap, timeout: timeout) { request in
+        if let ttl {
+            return try await call(.writeIf, timeout: timeout) { request in
+                request.writeIf(
+                    key: key.dEngineBytes, ifRevision: nil, ifAbsent: expected == nil, ifValue: expected?.dEngineBytes,
+                    value: value.dEngineBytes, lease: lease ?? 0, ttlMs: ttl.milliseconds)
+            }
+        }
+        return try await call(.compareAndSwap, timeout: timeout) { request in
             request.compareAndSwapRequest(
                 key: key.dEngineBytes, expected: expected?.dEngineBytes, value: value.dEngineBytes, lease: lease ?? 0)
         }
@@ -116,11 +124,11 @@ public struct DeleteResponse: Sendable {
     public internal(set) var previous: [KeyValue] = []
 }
 
-/// The result of a compare-and-swap.
+/// The result of a compare-and-swap, or of a put or a deletion with a condition.
 public struct CompareAndSwapResponse: Sendable {
     /// The responding node, and the revision of the write or, on a mismatch, of the comparison.
     public internal(set) var header = Header()
-    /// Whether the key held the expected value, and now holds the new one.
+    /// Whether the condition held, and the key was written or deleted.
     public internal(set) var succeeded = false
     /// On a mismatch, the key with its current value, or `nil` if it does not exist.
     public internal(set) var current: KeyValue?

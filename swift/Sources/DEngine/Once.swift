@@ -15,20 +15,27 @@ extension Client {
     ///   - label: Text of up to 256 bytes that other clients see beside the winner's host and process ID.
     ///   - overlap: Start even while a run for an earlier time is in progress.
     ///   - takeover: Wait while the winner of this time is running, and take over if it ends without a result.
+    ///   - manual: A user has started this run outside the schedule, so it waits for its turn instead of being skipped.
+    ///   - nextTime: The job's next scheduled time, which is recorded as missed if no caller claims it.
+    ///   - retention: The TTL of the keys of a job that does not recur. After that, its time can be won again.
     ///   - ttl: The TTL after which the run counts as abandoned if this process dies. `nil` means 10 seconds.
     ///   - timeout: The timeout of the whole claim. `nil` means that only its requests have timeouts.
     /// - Throws: ``DEngineError/Kind/failedPrecondition`` if the time is more than a minute ahead of the cluster's
     ///   clock. After a cancellation or an unknown outcome, the time may have been won, and that run is abandoned.
     public func once(
         _ name: String, scheduled: Date, label: String = "", overlap: Bool = false, takeover: Bool = false,
-        ttl: Duration? = nil, timeout: Duration? = nil
+        manual: Bool = false, nextTime: Date? = nil, retention: Duration? = nil, ttl: Duration? = nil,
+        timeout: Duration? = nil
     ) async throws -> OnceResult {
-        // A date is a floating-point number, which may lie just below its millisecond. The library rejects 0.
-        let scheduledMs = UInt64(exactly: (scheduled.timeIntervalSince1970 * 1000 + 0.001).rounded(.down)) ?? 0
+        // The library rejects 0 for `scheduled`, but would take it for no next time.
+        guard nextTime?.unixMs != 0 else {
+            throw DEngineError(.invalidArgument, .notApplied, "nextTime must be after the start of 1970")
+        }
         let opened = try await hold(.once, timeout: timeout) {
             $0.claimRun(
-                name: Data(name.utf8), scheduledMs: scheduledMs, ttlMs: ttl?.milliseconds ?? 0, label: Data(label.utf8),
-                overlap: overlap, takeover: takeover, nextMs: 0, retentionMs: 0, manual: false)
+                name: Data(name.utf8), scheduledMs: scheduled.unixMs, ttlMs: ttl?.milliseconds ?? 0,
+                label: Data(label.utf8), overlap: overlap, takeover: takeover, nextMs: nextTime?.unixMs ?? 0,
+                retentionMs: retention?.milliseconds ?? 0, manual: manual)
         }
         guard let (record, reason) = opened.lastRun else {
             throw DEngineError(.internal, .unknown, "the library returned no record of the run")
@@ -121,16 +128,28 @@ public struct RunRecord: Sendable, Hashable {
     public let status: Status
     /// Why it failed, cut after 400 characters. Empty unless it failed.
     public let error: String
+    /// What the client has logged about the claim: an earlier time was missed, or this one was skipped and has no
+    /// success.
+    public let warning: String?
 
     init(_ last: LastRunMessage) {
-        let date = { (unixMs: UInt64) in Date(timeIntervalSince1970: Double(unixMs) / 1000) }
-        scheduled = date(last.scheduledMs)
+        scheduled = Date(unixMs: last.scheduledMs)
         holder = last.holder
         token = FencingToken(epoch: last.epoch, revision: last.revision)
         attempt = Int(clamping: last.attempt)
-        started = date(last.startedMs)
-        ended = last.endedMs == 0 ? nil : date(last.endedMs)
+        started = Date(unixMs: last.startedMs)
+        ended = last.endedMs == 0 ? nil : Date(unixMs: last.endedMs)
         status = Status(rawValue: last.status) ?? .abandoned
         error = last.error
+        warning = last.warning.isEmpty ? nil : last.warning
     }
+}
+
+extension Date {
+    init(unixMs: UInt64) {
+        self.init(timeIntervalSince1970: Double(unixMs) / 1000)
+    }
+
+    /// 0 for a date before 1970. A date is a floating-point number, which may lie just below its millisecond.
+    fileprivate var unixMs: UInt64 { UInt64(exactly: (timeIntervalSince1970 * 1000 + 0.001).rounded(.down)) ?? 0 }
 }

@@ -46,7 +46,7 @@ final class Driver: Sendable {
         if error is CancellationError {
             return [
                 "code": DEngineError.Kind.cancelled.rawValue, "outcome": DEngineError.Outcome.notApplied.rawValue,
-                "revision": 0, "message": "\(error)",
+                "revision": 0, "message": "\(error)", "retryable": false,
             ]
         }
         guard let error = error as? DEngineError else {
@@ -54,7 +54,7 @@ final class Driver: Sendable {
         }
         return [
             "code": error.kind.rawValue, "outcome": error.outcome.rawValue, "revision": error.revision,
-            "message": error.message, "permission_denied": error.isPermissionDenied,
+            "message": error.message, "permission_denied": error.isPermissionDenied, "retryable": error.isRetryable,
         ]
     }
 
@@ -78,24 +78,28 @@ final class Driver: Sendable {
 
     private func open(_ with: Arguments) async throws -> Client {
         let (endpoints, onlyEndpoints) = (with.endpoints ?? [], with.onlyEndpoints ?? false)
-        let tls = Client.TLS(caFile: with.tls?.caFile, certificateFile: with.tls?.certFile, keyFile: with.tls?.keyFile)
+        let tls = Client.TLS(
+            caFile: with.tls?.caFile, certificateFile: with.tls?.certFile, keyFile: with.tls?.keyFile,
+            caPEM: with.tls?.caPem, certificatePEM: with.tls?.certPem, keyPEM: with.tls?.keyPem)
         let callTimeout: Duration = with.callTimeoutMs.flatMap { $0 == 0 ? nil : .milliseconds($0) } ?? .seconds(5)
         guard with.connect == true else {
             return try Client(
                 endpoints: endpoints, onlyEndpoints: onlyEndpoints, tls: tls, user: with.user, password: with.password,
-                callTimeout: callTimeout, followRestore: with.followRestore ?? false,
+                passwordFile: with.passwordFile, callTimeout: callTimeout, followRestore: with.followRestore ?? false,
                 traceparent: { Driver.traceparent })
         }
         return try await Client.connect(
             endpoints: endpoints, onlyEndpoints: onlyEndpoints, tls: tls, user: with.user, password: with.password,
-            callTimeout: callTimeout, followRestore: with.followRestore ?? false, traceparent: { Driver.traceparent })
+            passwordFile: with.passwordFile, callTimeout: callTimeout, followRestore: with.followRestore ?? false,
+            traceparent: { Driver.traceparent })
     }
 
     private func execute(_ line: Line) async throws -> [String: Any] {
         let with = line.with
         switch line.do {
         case "hello":
-            return ["schema": 1, "can": ["cancel", "lead", "lease_id", "namespace", "stop"]]
+            let can = "cancel jobs lead lease_id namespace readiness secrets stop update_key write_if"
+            return ["schema": 1, "can": can.components(separatedBy: " ")]
         case "open":
             let client = try await open(with)
             state.withLock { $0.clients[line.client] = client }

@@ -57,16 +57,26 @@ struct Arguments: Decodable {
     var previous: Bool?
     var noPuts: Bool?
     var noDeletes: Bool?
-    var now, block, overlap, takeover, failed, lazy, wait: Bool?
-    var work: [String]?
+    var now, block, overlap, takeover, failed, lazy, wait, ifAbsent: Bool?
+    var work: Work?
+    var ifRevision: UInt64?
     var scheduledMs: Double?
     var handle, inside: UInt64?
     var delta, min, max: Int64?
-    var permits: Int?
-    var label, traceparent, user, password, text, other, error, until, cursor: String?
+    var permits, interfere: Int?
+    var label, traceparent, user, password, passwordFile, text, other, error, until, cursor: String?
 
     struct Files: Decodable {
-        var caFile, certFile, keyFile: String?
+        var caFile, certFile, keyFile, caPem, certPem, keyPem: String?
+    }
+
+    /// One step for an update, and a list of them for a leader.
+    struct Work: Decodable {
+        var steps: [String]
+
+        init(from decoder: any Decoder) throws {
+            steps = try (try? [String](from: decoder)) ?? [String(from: decoder)]
+        }
     }
 
     struct Comparison: Decodable {
@@ -85,6 +95,7 @@ struct Arguments: Decodable {
         let levels: [String: Consistency] = ["linearizable": .linearizable, "lease": .lease, "eventual": .eventual]
         return ReadOptions(consistency.flatMap { levels[$0] }, minRevision: minRevision ?? 0, revision: revision ?? 0)
     }
+    var condition: WriteCondition { ifRevision.map(WriteCondition.revision) ?? .absent }
     var only: Watch.Events? { noPuts == true ? .deletes : noDeletes == true ? .puts : nil }
 
     var conditions: [Condition] {

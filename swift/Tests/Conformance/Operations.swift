@@ -37,10 +37,25 @@ extension Driver {
         case "delete_range":
             return answer(try await client.delete(with.range, returnPrevious: previous, timeout: timeout))
         case "compare_and_swap":
-            let found = try await client.compareAndSwap(key, expected: with.expected, value, timeout: timeout)
-            return [
-                "revision": found.header.revision, "succeeded": found.succeeded, "current": answer(found.current),
-            ]
+            return answer(
+                try await client.compareAndSwap(
+                    key, expected: with.expected, value, lease: with.leaseOrNone, ttl: with.ttl, timeout: timeout))
+        case "put_if":
+            return answer(
+                try await client.put(
+                    key, value, if: with.condition, lease: with.leaseOrNone, ttl: with.ttl, timeout: timeout))
+        case "delete_if":
+            return answer(try await client.delete(key, if: with.condition, timeout: timeout))
+        case "update_key":
+            return try await update(line, client)
+        case "readiness":
+            let readiness = await client.readiness(timeout: timeout)
+            return ["ready": readiness.isReady, "reason": readiness.reason]
+        case "lock_status":
+            let status = try await client.lockStatus(with.name?.data ?? Data(), timeout: timeout)
+            return ["holders": status.holders.map(claimant), "waiters": status.waiters.map(claimant)]
+        case "jobs":
+            return ["jobs": try await client.jobs(prefix: text(with.name?.data ?? Data()), timeout: timeout).map(job)]
         case "increment":
             let sum = try await client.increment(
                 key, by: with.delta ?? 0, min: with.min, max: with.max, ttl: with.ttl, timeout: timeout)
@@ -174,8 +189,32 @@ extension Driver {
         return [:]
     }
 
+    private func update(_ line: Line, _ client: Client) async throws -> [String: Any] {
+        let with = line.with
+        let (key, value) = (with.key?.data ?? Data(), with.value?.data ?? Data())
+        var calls = 0
+        do {
+            let updated = try await client.update(key, ttl: with.ttl, timeout: line.timeout) { current in
+                calls += 1
+                if calls <= with.interfere ?? 0 {
+                    try await client.put(key, "x")
+                }
+                switch with.work?.steps.first {
+                case "append": return .put((current?.value ?? Data()) + value)
+                case "delete": return .delete
+                case "keep": return .keep
+                default: throw Unknown(what: "planned failure")
+                }
+            }
+            let keyValue = answer(updated.keyValue)
+            return ["revision": updated.header.revision, "changed": updated.changed, "kv": keyValue, "calls": calls]
+        } catch is Unknown {
+            return ["revision": 0, "changed": false, "kv": NSNull(), "calls": calls]
+        }
+    }
+
     private func lead(_ with: Arguments, _ client: Client) async throws -> [String: Any] {
-        let (key, value, work) = (with.key?.data ?? Data(), with.value?.data ?? Data(), with.work ?? [])
+        let (key, value, work) = (with.key?.data ?? Data(), with.value?.data ?? Data(), with.work?.steps ?? [])
         var (terms, finished) = (0, false)
         do {
             let result = try await client.election(with.name?.data ?? Data()).keepLeading(value, ttl: with.ttl) {
@@ -237,9 +276,32 @@ private func held(_ handle: UInt64, _ token: FencingToken, _ lease: UInt64) -> [
     ["handle": handle, "epoch": token.epoch, "revision": token.revision, "lease": lease]
 }
 
-private func answer(_ last: RunRecord, _ reason: SkipReason?) -> [String: Any] {
-    let unixMs = { (date: Date?) in Int64(((date?.timeIntervalSince1970 ?? 0) * 1000).rounded()) }
+private func unixMs(_ date: Date?) -> Int64 {
+    Int64(((date?.timeIntervalSince1970 ?? 0) * 1000).rounded())
+}
+
+private func claimant(_ claimant: LockClaimant) -> [String: Any] {
+    [
+        "key": text(claimant.key), "lease": claimant.lease ?? 0, "epoch": claimant.token.epoch,
+        "revision": claimant.token.revision, "permits": claimant.permits, "description": claimant.description,
+    ]
+}
+
+private func job(_ job: JobStatus) -> [String: Any] {
+    let missed = job.missed.map { run -> [String: Any] in
+        ["scheduled_ms": unixMs(run.scheduled), "reason": run.reason.rawValue]
+    }
     return [
+        "name": job.name, "run": answer(job.lastRun, nil), "last_success_ms": unixMs(job.lastSuccess), "missed": missed,
+    ]
+}
+
+private func answer(_ swap: CompareAndSwapResponse) -> [String: Any] {
+    ["revision": swap.header.revision, "succeeded": swap.succeeded, "current": answer(swap.current)]
+}
+
+private func answer(_ last: RunRecord, _ reason: SkipReason?) -> [String: Any] {
+    [
         "skip_reason": reason?.rawValue ?? "", "scheduled_ms": unixMs(last.scheduled), "holder": last.holder,
         "revision": last.token.revision, "attempt": last.attempt, "started_ms": unixMs(last.started),
         "ended_ms": unixMs(last.ended), "status": last.status.rawValue, "error": last.error,

@@ -12,7 +12,7 @@ struct ClientTests {
     }
 
     @Test func aNamespaceSeesItsKeysAlone() async throws {
-        let client = try makeClient()
+        let client = try await makeClient()
         let inner = client.namespace("inner/")
         try await inner.put("a", "one")
         try await client.put("b", "two")
@@ -21,7 +21,7 @@ struct ClientTests {
     }
 
     @Test func theClusterSaysWhoItIs() async throws {
-        let client = try makeClient()
+        let client = try await makeClient()
         // On a busy machine, a node may briefly not be sure that it leads.
         try await eventually {
             let members = try await client.members()
@@ -34,7 +34,7 @@ struct ClientTests {
     }
 
     @Test func aCancelledTaskSendsNothing() async throws {
-        let client = try makeClient()
+        let client = try await makeClient()
         let put = Task {
             while !Task.isCancelled { await Task.yield() }
             try await client.put("a", "one")
@@ -45,7 +45,7 @@ struct ClientTests {
     }
 
     @Test func whatIsLongerThanAMessageCanBeIsRefused() async throws {
-        let client = try makeClient()
+        let client = try await makeClient()
         for length in [2 << 20, 1 << 28] {
             let error = try await failure { try await client.put("a", Data(count: length)) }
             #expect(error.kind == .resourceExhausted && error.outcome == .notApplied)
@@ -54,7 +54,7 @@ struct ClientTests {
     }
 
     @Test func aLoopOverAWatchEndsWithItsClient() async throws {
-        let client = try Client(callTimeout: .seconds(60))
+        let client = try await sharedCluster().client()
         let watch = try await client.watch(.key("a"))
         let reader = Task { for try await _ in watch {} }
         await client.close(within: .seconds(30))
@@ -65,7 +65,8 @@ struct ClientTests {
     @Test func aForgottenClientEnds() async throws {
         weak var calls: Calls?
         do {
-            let client = try Client(callTimeout: .seconds(60), onWarning: { _ in })
+            let client = try await Client(
+                endpoints: sharedCluster().endpoints, callTimeout: .seconds(60), onWarning: { _ in })
             _ = try await client.get("a")
             calls = client.core.calls
         }
@@ -74,10 +75,11 @@ struct ClientTests {
 
     @Test func aForgottenClientKeepsItsLockAndRegistrationAndStillWarns() async throws {
         let (warnings, log) = AsyncStream.makeStream(of: String.self)
-        let (other, name) = (try Client(callTimeout: .seconds(60)), "\(UUID())")
+        let (other, name) = (try await sharedCluster().client(), "\(UUID())")
         weak var calls: Calls?
         do {
-            let client = try Client(callTimeout: .seconds(60), onWarning: { log.yield($0) })
+            let client = try await Client(
+                endpoints: sharedCluster().endpoints, callTimeout: .seconds(60), onWarning: { log.yield($0) })
             calls = client.core.calls
             _ = try await client.lock(name, ttl: .seconds(3600))
             _ = try await client.register(name, "up")
@@ -97,13 +99,13 @@ struct ClientTests {
     }
 
     @Test func aForgottenCacheEnds() async throws {
-        let client = try makeClient()
+        let client = try await makeClient()
         let handle = try await client.cache(.all).handle
         #expect(client.library.copy(handle).state == .ended)
     }
 
     @Test func aForgottenLockIsGivenUp() async throws {
-        let (client, name) = (try Client(callTimeout: .seconds(60)), "\(UUID())")
+        let (client, name) = (try await sharedCluster().client(), "\(UUID())")
         let lock = try await client.lock(name, ttl: .seconds(3600))
         client.library.forget(lock.held.handle)
         #expect(!lock.isHeld)
@@ -112,7 +114,7 @@ struct ClientTests {
 
     @Test(arguments: [Consistency.linearizable, .lease, .eventual])
     func aClientReadsAsFreshAsItIsTold(consistency: Consistency) async throws {
-        let client = try Client(callTimeout: .seconds(60), consistency: consistency, monotonicReads: true)
+        let client = try await sharedCluster().client(consistency: consistency, monotonicReads: true)
             .namespace("\(UUID())/")
         try await client.put("a", "one")
         #expect(try await client.get("a").value?.text == "one")

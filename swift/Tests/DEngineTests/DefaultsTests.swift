@@ -8,7 +8,7 @@ import Testing
 struct DefaultsTests {
     @Test(arguments: [KeyRange.prefix(""), .from(""), .between("a", ""), .between("", "z")])
     func aDeletionWithAnEmptyBoundIsRejected(keys: KeyRange) async throws {
-        let client = try makeClient()
+        let client = try await makeClient()
         try await client.put("m", "")
         #expect(try await failure { try await client.delete(keys) }.kind == .invalidArgument)
         #expect(
@@ -17,14 +17,14 @@ struct DefaultsTests {
     }
 
     @Test func aNamespaceWithAnEmptyPrefixDoesNotClearTheStore() async throws {
-        let unset = try Client(callTimeout: .seconds(60)).namespace("")
+        let unset = try await sharedCluster().client().namespace("")
         let error = try await failure { try await unset.txn(then: [], otherwise: [.delete(.all)]) }
         #expect(error.kind == .invalidArgument)
     }
 
     @Test(arguments: [KeyRange.all, .from("m"), .prefix(Data([0xff]))])
     func aDeletionWithoutAnEndStaysInItsNamespace(keys: KeyRange) async throws {
-        let client = try makeClient()
+        let client = try await makeClient()
         let (inner, last) = (client.namespace("inner/"), Data([0xff, 0xff]))
         try await client.put("outer", "")
         try await inner.put(last, "")
@@ -35,13 +35,13 @@ struct DefaultsTests {
     }
 
     @Test func theNameOfALockOrAnElectionIsNeverEmpty() async throws {
-        let client = try makeClient()
+        let client = try await makeClient()
         #expect(try await failure { try await client.lock("") }.kind == .invalidArgument)
         #expect(try await failure { try await client.election("").keepLeading("me") { _ in } }.kind == .invalidArgument)
     }
 
     @Test(arguments: ["tenant/", ""]) func closingANamespaceLeavesItsClientOpen(prefix: String) async throws {
-        let client = try await Client.connect(callTimeout: .seconds(60))
+        let client = try await Client.connect(endpoints: sharedCluster().endpoints, callTimeout: .seconds(60))
         let lock = try await client.lock("\(UUID())", ttl: .seconds(600))
         await client.namespace(prefix).close()
         #expect(lock.state == .held)
@@ -50,7 +50,7 @@ struct DefaultsTests {
     }
 
     @Test func aRangeInATransactionIsCompleteOrFails() async throws {
-        let client = try makeClient()
+        let client = try await makeClient()
         for key in ["a", "b", "c", "d"] {
             try await client.put(key, Data(count: 400_000))
         }
@@ -65,7 +65,7 @@ struct DefaultsTests {
     }
 
     @Test func aCursorLeadsThroughThePagesOfOneRevision() async throws {
-        let client = try makeClient()
+        let client = try await makeClient()
         try await client.txn(then: [.put("a", ""), .put("b", ""), .put("c", "")])
         let first = try await client.rangePage(.all, limit: 2, descending: true)
         try await client.delete("a")
@@ -75,13 +75,13 @@ struct DefaultsTests {
     }
 
     @Test func aNegativeLimitIsRejected() async throws {
-        let client = try makeClient()
+        let client = try await makeClient()
         #expect(try await failure { try await client.range(.all, limit: -1).all() }.kind == .invalidArgument)
         #expect(try await failure { try await client.txn(then: [.range(.all, limit: -1)]) }.kind == .invalidArgument)
     }
 
     @Test func aCacheThrowsWhatItCannotKnow() async throws {
-        let (client, prefix) = (try Client(callTimeout: .seconds(60)), "\(UUID())/")
+        let (client, prefix) = (try await sharedCluster().client(), "\(UUID())/")
         try await client.put(prefix + "theme", "dark")
         let cache = try await client.lazyCache(.prefix(prefix))
         try await cache.waitLoaded()
@@ -97,7 +97,7 @@ struct DefaultsTests {
     }
 
     @Test func theBlockOfATakenLockDoesNotRun() async throws {
-        let client = try makeClient()
+        let client = try await makeClient()
         let taken = try await client.withLockNow("l") { _ in
             try await failure { try await client.withLockNow("l") { _ in Issue.record("it ran without the lock") } }
         }
@@ -105,7 +105,7 @@ struct DefaultsTests {
     }
 
     @Test func aLossCancelsEveryKindOfBlock() async throws {
-        let client = try makeClient()
+        let client = try await makeClient()
         @Sendable func lose(_ lease: UInt64) async throws {
             try await client.revokeLease(lease)
             await untilCancelled()
@@ -125,7 +125,7 @@ struct DefaultsTests {
 
     @Test func aLossFailsABlockThatItDoesNotCancelAndKeepsItsError() async throws {
         struct Failure: Error {}
-        let client = try makeClient()
+        let client = try await makeClient()
         let lost = try await failure {
             try await client.withLock("l", cancelOnLoss: false) { lock in
                 try await client.revokeLease(lock.lease)
@@ -138,7 +138,7 @@ struct DefaultsTests {
     }
 
     @Test func aLeaderThatReturnsAfterALossCampaignsAgain() async throws {
-        let client = try makeClient()
+        let client = try await makeClient()
         var terms = 0
         let last = try await client.election("e").keepLeading("me") { leadership in
             terms += 1
@@ -152,7 +152,7 @@ struct DefaultsTests {
     }
 
     @Test func aLeadersWorkThatWasCutShortHasNotFinished() async throws {
-        let client = try Client(callTimeout: .seconds(60))
+        let client = try await sharedCluster().client()
         let result = try await client.election("\(UUID())").keepLeading("me") { _ in
             Task.detached { await client.close(within: .seconds(600)) }
             await untilCancelled()
@@ -173,7 +173,7 @@ struct DefaultsTests {
     }
 
     @Test func aJobThatReturnsBecauseItsClientClosesIsAbandoned() async throws {
-        let (client, name) = (try Client(callTimeout: .seconds(60)), "\(UUID())")
+        let (client, name) = (try await sharedCluster().client(), "\(UUID())")
         let run = try await win(client, name)
         let stopped = try await failure {
             try await run.execute {
@@ -182,19 +182,19 @@ struct DefaultsTests {
             }
         }
         #expect(stopped.kind == .leaseNotFound)
-        let again = try await Client(callTimeout: .seconds(60)).once(name, scheduled: run.record.scheduled)
+        let again = try await sharedCluster().client().once(name, scheduled: run.record.scheduled)
         guard case .skipped(_, let last) = again else { throw Succeeded(answer: "\(again)") }
         #expect(last.status == .abandoned)
     }
 
     @Test func aJobThatSucceedsWhileItsClientClosesIsRecorded() async throws {
-        let (client, name) = (try Client(callTimeout: .seconds(60)), "\(UUID())")
+        let (client, name) = (try await sharedCluster().client(), "\(UUID())")
         let run = try await win(client, name)
         try await run.execute(cancelOnLoss: false) {
             Task.detached { await client.close(within: .seconds(600)) }
             try await eventually { !run.lock.isHeld }
         }
-        let again = try await Client(callTimeout: .seconds(60)).once(name, scheduled: run.record.scheduled)
+        let again = try await sharedCluster().client().once(name, scheduled: run.record.scheduled)
         guard case .skipped(_, let last) = again else { throw Succeeded(answer: "\(again)") }
         #expect(last.status == .succeeded)
     }

@@ -3,7 +3,7 @@ import Foundation
 import Testing
 
 @Test func aCancelledTaskEndsItsStatesAndDeletesItsRegisteredKey() async throws {
-    let client = try makeClient()
+    let client = try await makeClient()
     // Only the watch refers to the cache.
     let changes = try await client.cache(.prefix("")).watch().watch
     let instance = Task {

@@ -5,7 +5,7 @@ import Testing
 @Suite(.timeLimit(.minutes(5)))
 struct KeysTests {
     @Test func keysAndValuesAreTextOrData() async throws {
-        let client = try makeClient()
+        let client = try await makeClient()
         try await client.put("greeting", "hello")
         let greeting = try await client.get(Data("greeting".utf8))
         #expect(greeting.value == Data("hello".utf8))
@@ -15,7 +15,7 @@ struct KeysTests {
     }
 
     @Test func aRangeOfManyPagesIsOneWhole() async throws {
-        let client = try makeClient()
+        let client = try await makeClient()
         // More keys than fit into a page.
         let value = Data(repeating: 7, count: 100_000)
         let names = (10..<40).map(String.init)
@@ -40,7 +40,7 @@ struct KeysTests {
     }
 
     @Test func aTransactionSaysWhetherARangeGoesOn() async throws {
-        let client = try makeClient()
+        let client = try await makeClient()
         let written = try await client.txn(when: [.missing("a")], then: [.put("a", ""), .put("b", "")])
         #expect(written.succeeded)
         let read = try await client.txn(when: [.exists("a")], then: [.range(.all, limit: 1)], .linearizable)
@@ -52,7 +52,7 @@ struct KeysTests {
     }
 
     @Test func aThousandTasksShareAClient() async throws {
-        let client = try makeClient()
+        let client = try await makeClient()
         try await withThrowingTaskGroup(of: Void.self) { tasks in
             for number in 0..<1000 {
                 tasks.addTask {

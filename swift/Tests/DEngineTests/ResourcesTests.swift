@@ -5,7 +5,7 @@ import Testing
 @Suite(.timeLimit(.minutes(5)))
 struct ResourcesTests {
     @Test func aWatchReturnsOnlyChangesAndItsRevisionFollowsAllOfThem() async throws {
-        let client = try makeClient()
+        let client = try await makeClient()
         let watch = try await client.watch(.key("settings"))
         let next = Task { try await watch.next() }
         let elsewhere = try await client.put("something else", "").header.revision
@@ -22,7 +22,7 @@ struct ResourcesTests {
     }
 
     @Test func whatComesForACancelledTaskIsNotLostWithIt() async throws {
-        let client = try makeClient()
+        let client = try await makeClient()
         let watch = try await client.watch(.key("a"), only: .puts, keysOnly: true)
         await #expect(throws: CancellationError.self) {
             _ = try await cancelledTooLate({ try await watch.next() }, cause: { try await client.put("a", "one") })
@@ -53,7 +53,7 @@ struct ResourcesTests {
     }
 
     @Test func aReaderThatTakesOverMissesNothing() async throws {
-        let client = try makeClient()
+        let client = try await makeClient()
         let watch = try await client.watch(.key("a"), only: .puts)
         let steps = Steps()
         steps.queue.suspend()
@@ -81,7 +81,7 @@ struct ResourcesTests {
     }
 
     @Test func aReaderWaitsForAnotherOneAsLongAsItWantsTo() async throws {
-        let client = try makeClient()
+        let client = try await makeClient()
         let watch = try await client.watch(.key("a"))
         let steps = Steps()
         let first = Task(executorPreference: steps) { for try await _ in watch {} }
@@ -96,7 +96,7 @@ struct ResourcesTests {
     }
 
     @Test func aReaderWaitsForALimitedTime() async throws {
-        let client = try makeClient()
+        let client = try await makeClient()
         let watch = try await client.watch(.key("a"))
         // Updates without events still come.
         let late = try await failure { while true { _ = try await watch.next(timeout: .milliseconds(10)) } }
@@ -104,7 +104,7 @@ struct ResourcesTests {
     }
 
     @Test func aWatchFromASnapshotMissesNothing() async throws {
-        let client = try makeClient()
+        let client = try await makeClient()
         try await client.put("a", "one")
         let (keyValues, watch) = try await client.watchFromSnapshot(.all)
         try await client.put("a", "two")
@@ -117,7 +117,7 @@ struct ResourcesTests {
     }
 
     @Test func aCacheFollowsItsKeys() async throws {
-        let client = try makeClient()
+        let client = try await makeClient()
         try await client.put("a/1", "one")
         let cache = try await client.cache(.prefix("a/"))
         #expect(try cache.get("a/1")?.value.text == "one")
@@ -130,7 +130,7 @@ struct ResourcesTests {
     }
 
     @Test func aLockIsForOneAtATime() async throws {
-        let client = try makeClient()
+        let client = try await makeClient()
         let first = try await client.withLock("l") { lock in
             let other = try await failure { try await client.lockNow("l") }
             #expect(lock.isHeld && other.kind == .locked)
@@ -145,7 +145,7 @@ struct ResourcesTests {
     }
 
     @Test func onlyWhoStillHoldsALockOrLeadsCanWrite() async throws {
-        let client = try makeClient()
+        let client = try await makeClient()
         let lock = try await client.lock("l")
         let leadership = try await client.election("e").campaign("one")
         func written() async throws -> [Bool] {
@@ -161,7 +161,7 @@ struct ResourcesTests {
     }
 
     @Test func aBlockThatEndsAfterALossThrows() async throws {
-        let client = try Client(callTimeout: .seconds(60))
+        let client = try await sharedCluster().client()
         let lost = try await failure {
             try await client.withLock("\(UUID())") { lock in
                 try await client.revokeLease(lock.lease)
@@ -180,13 +180,13 @@ struct ResourcesTests {
     }
 
     @Test func aBlockThatClosesItsClientSucceedsAndReleases() async throws {
-        let (client, name) = (try Client(callTimeout: .seconds(60)), "\(UUID())")
+        let (client, name) = (try await sharedCluster().client(), "\(UUID())")
         try await client.withLock(name, ttl: .seconds(3600)) { _ in await client.close() }
-        try await Client().lock(name, timeout: .seconds(60)).release(timeout: .seconds(60))
+        try await sharedCluster().client().lock(name, timeout: .seconds(60)).release(timeout: .seconds(60))
     }
 
     @Test func aLossCancelsABlockButNotItsCaller() async throws {
-        let client = try makeClient()
+        let client = try await makeClient()
         let lost = try await failure {
             try await client.election("e").withLeadership("one") { leadership in
                 try await client.revokeLease(leadership.lease)
@@ -203,7 +203,7 @@ struct ResourcesTests {
     }
 
     @Test func closingCancelsARunAndAbandonsIt() async throws {
-        let (client, name, now) = (try Client(callTimeout: .seconds(60)), "\(UUID())", Date())
+        let (client, name, now) = (try await sharedCluster().client(), "\(UUID())", Date())
         guard case .won(let run) = try await client.once(name, scheduled: now, ttl: .seconds(3600)) else {
             throw Succeeded(answer: "skipped")
         }
@@ -214,14 +214,14 @@ struct ResourcesTests {
             }
         }
         #expect(lost.kind == .leaseNotFound && lost.message.contains("the client was closed"))
-        let next = try await Client(callTimeout: .seconds(60)).once(name, scheduled: now, takeover: true)
+        let next = try await sharedCluster().client().once(name, scheduled: now, takeover: true)
         guard case .won(let second) = next else { throw Succeeded(answer: "\(next)") }
         try await second.finish()
     }
 
     @MainActor @Test(arguments: [false, true]) func workUnderALockStaysOnItsActor(cancelOnLoss: Bool) async throws {
         var done = 0
-        let client = try makeClient()
+        let client = try await makeClient()
         try await client.withLock("l", cancelOnLoss: cancelOnLoss) { _ in
             MainActor.assertIsolated()
             done += 1
@@ -230,7 +230,7 @@ struct ResourcesTests {
     }
 
     @Test func aLockIsGivenBackByWorkThatFailsOrIsCancelled() async throws {
-        let client = try makeClient()
+        let client = try await makeClient()
         struct Failure: Error {}
         await #expect(throws: Failure.self) { try await client.withLock("l") { _ in throw Failure() } }
 
@@ -248,7 +248,7 @@ struct ResourcesTests {
     }
 
     @Test func anElectionHasOneLeader() async throws {
-        let client = try makeClient()
+        let client = try await makeClient()
         let election = client.election("e")
         let leaders = try await election.observe().makeAsyncIterator()
         #expect(try await leaders.next() == .some(nil))
@@ -261,7 +261,7 @@ struct ResourcesTests {
     }
 
     @Test func keysEndWithTheirLease() async throws {
-        let client = try makeClient()
+        let client = try await makeClient()
         try await client.withLease(.seconds(10)) { lease in
             #expect(lease.isAlive && lease.ttl == .seconds(10))
             try await client.put("a", "one", lease: lease.id)

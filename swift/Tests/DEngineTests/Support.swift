@@ -1,12 +1,19 @@
 import DEngine
+import DEngineTesting
 import Dispatch
 import Foundation
 import Synchronization
 
-/// A client with keys of its own and a long timeout, as all tests run in parallel. The test stage runs the server, and
-/// names it in the environment.
-func makeClient(_ test: String = #function) throws -> Client {
-    try Client(callTimeout: .seconds(60)).namespace("\(test)-\(UUID())/")
+private let starting = Task { try await TestCluster.start() }
+
+/// One node for all tests, which ends with their process.
+func sharedCluster() async throws -> TestCluster {
+    try await starting.value
+}
+
+/// A client with keys of its own, as all tests run in parallel.
+func makeClient(_ test: String = #function) async throws -> Client {
+    try await sharedCluster().client().namespace("\(test)-\(UUID())/")
 }
 
 extension Data {

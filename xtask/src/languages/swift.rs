@@ -131,7 +131,8 @@ fn check(x: &Checkout) -> Result<()> {
 
     let emit_symbols = cmd!(
         x,
-        "swiftc -emit-module -module-name DEngine -swift-version 6 -I {target}/swift/debug/Modules
+        "swiftc -emit-module -module-name DEngine -package-name d_engine -swift-version 6
+            -I {target}/swift/debug/Modules
             -o {work}/DEngine.swiftmodule -emit-symbol-graph -emit-symbol-graph-dir {work}
             -Xcc -fmodule-map-file={root}/swift/Sources/CDEngine/module.modulemap -Xcc -I{root}/bindings/c/include"
     );
@@ -142,7 +143,7 @@ fn check(x: &Checkout) -> Result<()> {
         &cmd!(x, "{root}/swift/declarations {work}/DEngine.symbols.json").read()?,
     )?;
 
-    with_server(x, |x| Ok(inside(x, cmd!(x, "swift test --skip-build --scratch-path {target}/swift"))?.run()?))?;
+    inside(x, cmd!(x, "swift test --skip-build --scratch-path {target}/swift"))?.run()?;
     check_example(x, work)
 }
 
@@ -189,7 +190,10 @@ pub fn run_program(x: &Checkout, work: &Path) -> Result<()> {
 /// Compiles `main.swift` in `work`. Links the static library, since the tests and the example use the shared one.
 fn compile(x: &Checkout, work: &Path) -> Result<PathBuf> {
     let (root, package, library) = (&x.root, x.target.join("swift/debug"), library(x));
-    let objects = [x.glob(&package, "DEngine.build/*.o")?, x.glob(&package, "DEngineNative.build/*.o")?].concat();
+    let mut objects = Vec::new();
+    for module in ["DEngine", "DEngineNative", "DEngineTesting"] {
+        objects.extend(x.glob(package.join(format!("{module}.build")), "*.o")?);
+    }
     let compile = cmd!(
         x,
         "swiftc -swift-version 6 -warnings-as-errors -I {package}/Modules
