@@ -90,7 +90,7 @@ export class TestCluster implements AsyncDisposable {
       throw new Error(`a node has exited${code === NOT_FOUND ? hint : ""}`);
     });
     try {
-      await Promise.race([cluster.leader(), ...exits]);
+      await Promise.race([cluster.#waitUntilReady(), ...exits]);
       return cluster;
     } catch (cause) {
       const logs = cluster.endpoints.map((_, node) => `\nlog of node ${node}:\n${cluster.log(node)}`);
@@ -183,6 +183,17 @@ export class TestCluster implements AsyncDisposable {
   /** The same as `close`. */
   async [Symbol.asyncDispose](): Promise<void> {
     await this.close();
+  }
+
+  /** Waits for every node: one that has not joined yet could not take part in a failover. */
+  async #waitUntilReady(): Promise<void> {
+    await this.leader();
+    const [client, signal] = [this.client(), AbortSignal.timeout(TIMEOUT_MS)];
+    for (const endpoint of this.endpoints) {
+      // Without a pause, which would never end under fake timers.
+      for (let ready = false; !ready; ) ({ ready } = await client.status(endpoint, { signal }));
+    }
+    await client.close();
   }
 
   /** The process of a node, unless it is stopped. It throws if the cluster has no such node. */
