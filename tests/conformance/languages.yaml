@@ -34,6 +34,8 @@ c:
     lead: the library runs no work of the application
     namespace: a client has no views
     stop: the library runs no work of the application
+    secrets: the options name files, and the environment names a password file
+    update_key: the library runs no work of the application
 c_blocking:
   title: C, blocking
   cannot:
@@ -42,6 +44,11 @@ c_blocking:
     lease_id: the function that grants a lease takes no id
     namespace: a client has no views
     stop: the library runs no work of the application
+    jobs: the library has no function that lists them
+    readiness: a linearizable read serves as the check
+    secrets: the options name files, and the environment names a password file
+    update_key: the library runs no work of the application
+    write_if: a transaction has these conditions
 kotlin:
   title: Kotlin
   cannot:

@@ -44,3 +44,10 @@ scenarios:
   - put: {key: a, value: one}
     gives: {error: {code: $code, outcome: NotApplied, permission_denied: false}}
   ends: {}
+
+- name: an error says whether a retry may succeed
+  steps:
+  - put: {key: a, value: one, ttl_ms: 1}
+    gives: {error: {code: InvalidArgument, retryable: false}}
+  - open: {client: lost, nodes: [0], call_timeout_ms: 300}
+  - {get: {key: a}, client: lost, gives: {error: {outcome: NotApplied, retryable: true}}}

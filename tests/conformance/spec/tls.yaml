@@ -39,3 +39,16 @@ scenarios:
   - lock: {name: a}
     gives: {error: {code: FailedPrecondition, outcome: NotApplied, permission_denied: true}}
   ends: {}
+
+- name: a client takes its certificates and its key as PEM text
+  steps:
+  - open: {tls: shows, secrets: true}
+  - put: {key: a, value: one}
+  ends: {a: one}
+
+- name: a client reads its password from a file
+  cluster: users
+  steps:
+  - open: {secrets: true}
+  - put: {key: a, value: one}
+  ends: {a: one}

@@ -91,6 +91,8 @@ struct Failure {
     /// A driver may leave it out of errors that no server sent.
     #[serde(default)]
     permission_denied: bool,
+    #[serde(default)]
+    retryable: bool,
     message: String,
 }
 
@@ -236,6 +238,7 @@ fn named(failure: &Failure) -> Value {
         "outcome": outcome,
         "revision": failure.revision,
         "permission_denied": failure.permission_denied,
+        "retryable": failure.retryable,
         "message": failure.message,
     })
 }

@@ -10,7 +10,20 @@ use crate::driver::Drivers;
 use crate::scenario::{SCHEMA, Scenario};
 
 /// What a driver may be unable to do.
-pub const ABILITIES: [&str; 7] = ["cancel", "fork", "lead", "lease_id", "namespace", "stop", "without_session"];
+pub const ABILITIES: [&str; 12] = [
+    "cancel",
+    "fork",
+    "jobs",
+    "lead",
+    "lease_id",
+    "namespace",
+    "readiness",
+    "secrets",
+    "stop",
+    "update_key",
+    "without_session",
+    "write_if",
+];
 
 /// An entry of the list.
 #[derive(Clone, Debug, Deserialize)]

@@ -13,7 +13,7 @@ use crate::operations;
 pub const SCHEMA: u32 = 1;
 
 /// The families, in the order of the report. Each is a file in `spec/`.
-pub const FAMILIES: [&str; 23] = [
+pub const FAMILIES: [&str; 25] = [
     "edge_values",
     "kv",
     "consistency",
@@ -23,10 +23,12 @@ pub const FAMILIES: [&str; 23] = [
     "watch",
     "lease",
     "counter",
+    "updates",
     "semaphore",
     "once",
     "holds",
     "registration",
+    "inspection",
     "trace",
     "deadlines",
     "errors",
@@ -211,6 +213,8 @@ pub struct Open {
     /// Its TLS options: `none`, `trusts`, `shows` for a certificate too, `shows_another` for one of an unknown
     /// authority, or `guest` for a valid certificate that has no permission for the scenario's keys.
     pub tls: String,
+    /// Whether it gets its TLS options as PEM text, and its password in a file.
+    pub secrets: bool,
 }
 
 /// A fault at a point of the leader.
@@ -280,6 +284,11 @@ impl Act {
             Self::CloseNamespace(_) => Some("namespace"),
             Self::Call(name, _) if name == "lead" => Some("lead"),
             Self::Call(name, _) if name == "stopped" => Some("stop"),
+            Self::Call(name, _) if name == "update_key" => Some("update_key"),
+            Self::Call(name, _) if name == "put_if" || name == "delete_if" => Some("write_if"),
+            Self::Call(name, _) if name == "readiness" => Some("readiness"),
+            Self::Call(name, _) if name == "jobs" => Some("jobs"),
+            Self::Open(open) if open.secrets => Some("secrets"),
             Self::Open(open) if open.without_session => Some("without_session"),
             Self::Call(name, with) if name == "lease_grant" && with.contains_key("lease") => Some("lease_id"),
             _ => None,

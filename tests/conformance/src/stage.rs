@@ -74,6 +74,7 @@ impl Stage {
         let client = connect(kind, &cluster, certificates.as_deref())?;
         if kind == Kind::Users {
             users::enable(&client).await?;
+            std::fs::write(users::password_file(&cluster), users::DRIVER).map_err(|error| error.to_string())?;
         }
         let learners = embedded.then(Learners::default);
         Ok(Self {
@@ -92,7 +93,7 @@ impl Stage {
     /// The options with which a driver opens a client.
     ///
     /// # Errors
-    /// When the configuration of an embedded engine cannot be written.
+    /// When the configuration of an embedded engine cannot be written, or a certificate cannot be read.
     pub fn opening(&self, open: &Open) -> Result<Value, String> {
         let addresses = self.cluster.addresses();
         let nodes: Vec<u32> =
@@ -111,7 +112,11 @@ impl Stage {
         }
         if self.kind == Kind::Users {
             with["user"] = users::DRIVER.into();
-            with["password"] = users::DRIVER.into();
+            if open.secrets {
+                with["password_file"] = users::password_file(&self.cluster).display().to_string().into();
+            } else {
+                with["password"] = users::DRIVER.into();
+            }
         }
         if open.connect {
             with["connect"] = true.into();
@@ -143,7 +148,12 @@ impl Stage {
                 }
                 _ => (file(certificates, "peer-ca.pem"), identity(certificates)),
             };
-            with["tls"] = json!({ "ca_file": ca, "cert_file": cert, "key_file": key });
+            let text = |path: &str| std::fs::read_to_string(path).map_err(|error| format!("{path}: {error}"));
+            with["tls"] = if open.secrets {
+                json!({ "ca_pem": text(&ca)?, "cert_pem": text(&cert)?, "key_pem": text(&key)? })
+            } else {
+                json!({ "ca_file": ca, "cert_file": cert, "key_file": key })
+            };
         }
         Ok(with)
     }

@@ -1,5 +1,6 @@
 //! The cluster with authentication: one node, on which each user's password is its name.
 
+use std::path::PathBuf;
 use std::process::Command;
 
 use d_engine_client::Client;
@@ -23,6 +24,11 @@ pub(crate) async fn enable(client: &Client) -> Result<(), String> {
         change(client, Change::GiveRole(role_of(user))).await?;
     }
     change(client, Change::SetMode(AccessMode::On.into())).await
+}
+
+/// Where the password of the drivers is stored.
+pub(crate) fn password_file(cluster: &Cluster) -> PathBuf {
+    cluster.directory().join("password")
 }
 
 pub(crate) async fn deny(client: &Client) -> Result<(), String> {

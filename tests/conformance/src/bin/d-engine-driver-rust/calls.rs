@@ -4,15 +4,16 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use d_engine_client::{
-    Cache, CacheChange, CacheChanges, Client, Error, FencingToken, JobRun, Leadership, LeaseId, LeaseKeeper, LockGuard,
-    OnceResult, Outcome, Registration, RegistrationState, Revision, TxnResponse, TxnResult, WatchEvent, WatchStream,
-    WatchUpdate,
+    Cache, CacheChange, CacheChanges, Client, Error, FencingToken, JobRun, Leadership, LeaseId, LeaseKeeper,
+    LockClaimant, LockGuard, OnceResult, Outcome, Registration, RegistrationState, Revision, RunRecord, TxnResponse,
+    TxnResult, WatchEvent, WatchStream, WatchUpdate,
 };
 use d_engine_conformance::text::encode;
 use serde_json::{Value, json};
 use tokio::sync::Mutex as Turn;
 
 use crate::lines::{Call, Claim, ClaimRun, Lead, Put, key_value, key_values, with_options};
+use crate::updates::{swapped, update_key, write_if};
 use crate::{Driver, Flaw};
 
 /// What a handle stands for.
@@ -118,13 +119,25 @@ pub(crate) async fn call(
         }
         Call::CompareAndSwap(swap) => {
             let expected = swap.expected.map(|expected| expected.0);
-            let answer = timed!(client.compare_and_swap(swap.key.0, expected, swap.value.0), timeout)?;
-            let revision = answer.header.revision.get();
-            json!({
-                "revision": revision,
-                "succeeded": answer.succeeded,
-                "current": answer.current.as_ref().map(key_value),
-            })
+            let mut call = client.compare_and_swap(swap.key.0, expected, swap.value.0);
+            if let Some(ttl_ms) = swap.ttl_ms {
+                call = call.ttl(Duration::from_millis(ttl_ms));
+            }
+            swapped(&timed!(call, timeout)?)
+        }
+        Call::PutIf(write) | Call::DeleteIf(write) => write_if(&within(&client, timeout), write).await?,
+        Call::UpdateKey(update) => update_key(&within(&client, timeout), update).await?,
+        Call::Readiness {} => {
+            let readiness = timed!(client.readiness(), timeout);
+            json!({ "ready": readiness.ready, "reason": readiness.reason })
+        }
+        Call::LockStatus(claim) => {
+            let status = within(&client, timeout).lock(claim.name.0).status().await?;
+            json!({ "holders": claimants(&status.holders), "waiters": claimants(&status.waiters) })
+        }
+        Call::Jobs { name } => {
+            let jobs = within(&client, timeout).jobs(&name).await?;
+            json!({ "jobs": jobs.iter().map(|(name, last)| job(name, last)).collect::<Value>() })
         }
         Call::Increment(add) => {
             let answer = timed!(with_options!(client.increment(add.key.0, add.delta), add), timeout)?;
@@ -396,8 +409,36 @@ async fn once(driver: &Driver, client: &Client, timeout: Option<Duration>, claim
         OnceResult::Won(run) => ("", run.record().clone(), run.lease().get(), driver.keep(Resource::Run(run.into()))),
         OnceResult::Skipped { reason, record } => (reason.name(), record, 0, 0),
     };
-    let unix_ms = |time: SystemTime| ms(time.duration_since(UNIX_EPOCH).unwrap_or_default());
-    Ok(json!({ "handle": handle, "lease": lease, "run": {
+    Ok(json!({ "handle": handle, "lease": lease, "run": run(&last, reason) }))
+}
+
+fn job(name: &str, last: &RunRecord) -> Value {
+    let missed =
+        last.missed.iter().map(|(time, reason)| json!({ "scheduled_ms": unix_ms(*time), "reason": reason.name() }));
+    json!({
+        "name": name,
+        "run": run(last, ""),
+        "last_success_ms": last.last_success.map_or(0, unix_ms),
+        "missed": missed.collect::<Value>(),
+    })
+}
+
+fn claimants(claimants: &[LockClaimant]) -> Value {
+    let claimant = |claimant: &LockClaimant| {
+        json!({
+            "key": encode(&claimant.key),
+            "lease": claimant.lease.map_or(0, LeaseId::get),
+            "epoch": claimant.token.epoch.get(),
+            "revision": claimant.token.revision.get(),
+            "permits": claimant.permits,
+            "description": String::from_utf8_lossy(&claimant.description),
+        })
+    };
+    claimants.iter().map(claimant).collect()
+}
+
+fn run(last: &RunRecord, reason: &str) -> Value {
+    json!({
         "skip_reason": reason,
         "scheduled_ms": unix_ms(last.scheduled),
         "holder": last.holder,
@@ -407,7 +448,7 @@ async fn once(driver: &Driver, client: &Client, timeout: Option<Duration>, claim
         "ended_ms": last.ended.map_or(0, unix_ms),
         "status": last.status.name(),
         "error": last.error,
-    } }))
+    })
 }
 
 /// Runs a job that ends with `result`. Only an error of the client is returned.
@@ -475,6 +516,14 @@ fn update(driver: &Driver, update: &WatchUpdate) -> Value {
     });
     let events: Vec<Value> = events.filter(|_| !driver.loses_this_one()).collect();
     json!({ "revision": update.revision.get(), "events": events })
+}
+
+fn within(client: &Client, timeout: Option<Duration>) -> Client {
+    timeout.map_or_else(|| client.clone(), |timeout| client.within(timeout))
+}
+
+fn unix_ms(time: SystemTime) -> u64 {
+    ms(time.duration_since(UNIX_EPOCH).unwrap_or_default())
 }
 
 fn ms(duration: Duration) -> u64 {

@@ -13,6 +13,8 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::sync::OnceCell;
 
+use crate::updates::{UpdateKey, WriteIf};
+
 #[derive(Deserialize)]
 pub(crate) struct Line {
     pub(crate) id: u64,
@@ -57,6 +59,9 @@ pub(crate) enum Call {
     Delete(Delete),
     DeleteRange(Range),
     CompareAndSwap(CompareAndSwap),
+    PutIf(WriteIf),
+    DeleteIf(WriteIf),
+    UpdateKey(UpdateKey),
     Increment(Increment),
     Txn(Transaction),
     LeaseGrant(Grant),
@@ -73,6 +78,9 @@ pub(crate) enum Call {
     Finish(FinishRun),
     Proclaim(Proclaim),
     Leader(Claim),
+    LockStatus(Claim),
+    Jobs { name: String },
+    Readiness {},
     Lost(Handle),
     Stopped(Handle),
     State(Handle),
@@ -103,16 +111,20 @@ pub(crate) struct Open {
     tls: Option<Tls>,
     user: Option<String>,
     password: Option<String>,
+    password_file: Option<String>,
     /// The configuration file of an embedded engine, to use instead of the endpoints.
     engine: Option<String>,
 }
 
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
 struct Tls {
     ca_file: String,
     cert_file: String,
     key_file: String,
+    ca_pem: Option<String>,
+    cert_pem: String,
+    key_pem: String,
 }
 
 impl Open {
@@ -124,13 +136,18 @@ impl Open {
             return engine.get_or_init(|| join(config)).await.connect_with(client).await;
         }
         client = client.endpoints(self.endpoints).only_endpoints(self.only_endpoints);
-        if let Some((user, password)) = self.user.zip(self.password) {
-            client = client.user(user).password(password);
-        }
+        client = match (self.user, self.password, self.password_file) {
+            (Some(user), Some(password), _) => client.user(user).password(password),
+            (Some(user), _, Some(file)) => client.user(user).password_file(file),
+            _ => client,
+        };
         if let Some(tls) = self.tls {
             let mut options = TlsOptions::new().ca_file(tls.ca_file);
             if !tls.cert_file.is_empty() {
                 options = options.identity_files(tls.cert_file, tls.key_file);
+            }
+            if let Some(ca) = tls.ca_pem {
+                options = options.ca_pem(ca).identity_pem(tls.cert_pem, tls.key_pem);
             }
             client = client.tls(options);
         }
@@ -275,6 +292,7 @@ pub(crate) struct CompareAndSwap {
     pub(crate) key: Text,
     pub(crate) expected: Option<Text>,
     pub(crate) value: Text,
+    pub(crate) ttl_ms: Option<u64>,
 }
 
 #[derive(Deserialize)]
@@ -493,5 +511,6 @@ pub(crate) fn failure(error: &Error) -> Value {
         "revision": error.revision().map_or(0, Revision::get),
         "message": error.to_string(),
         "permission_denied": error.is_permission_denied(),
+        "retryable": error.is_retryable(),
     })
 }

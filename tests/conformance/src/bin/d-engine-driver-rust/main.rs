@@ -5,6 +5,7 @@
 
 mod calls;
 mod lines;
+mod updates;
 
 use std::collections::HashMap;
 use std::io::BufRead;
@@ -14,6 +15,7 @@ use std::time::Duration;
 
 use d_engine::EmbeddedEngine;
 use d_engine_client::{CancellationToken, Client, Error, WorkGuard};
+use d_engine_conformance::languages::ABILITIES;
 use serde_json::{Value, json};
 use tokio::sync::OnceCell;
 
@@ -110,9 +112,8 @@ impl Driver {
     async fn execute(&self, line: Line, cancel: CancellationToken) -> Result<Value, Error> {
         match line.verb {
             Verb::Hello {} => {
-                return Ok(
-                    json!({ "schema": 1, "can": ["cancel", "lead", "lease_id", "namespace", "stop", "without_session"] }),
-                );
+                let can: Vec<_> = ABILITIES.into_iter().filter(|ability| *ability != "fork").collect();
+                return Ok(json!({ "schema": 1, "can": can }));
             }
             Verb::Open(open) => {
                 let client = open.build(&self.engine).await?;
