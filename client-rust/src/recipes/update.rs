@@ -97,7 +97,7 @@ impl Client {
     /// not exist.
     ///
     /// The key keeps its lease, or the remaining time of its own TTL. Updates of one key take turns within a client. Between
-    /// clients, the one that has waited long goes first.
+    /// clients, an update that has waited long has the advantage.
     ///
     /// Dropping the future leaves the outcome unknown.
     ///

@@ -4,8 +4,8 @@
 //!
 //! - The updates of one client take turns for a key, and never conflict with each other.
 //! - After a conflict with another client, an update pauses for a growing time, but only during the first third of its
-//!   timeout. After that, it writes again at once, based on the value that the failed write has returned. A newcomer must
-//!   read first, and so arrives one round trip later. Each round then lets one of the overdue updates through.
+//!   timeout. After that, it writes again at once, based on the value that the failed write has returned. It then
+//!   competes in every round, while younger updates pause and read.
 
 use std::future::IntoFuture;
 use std::time::Duration;
@@ -26,7 +26,7 @@ use crate::types::{Consistency, Error, ErrorKind, KeyValue, Outcome};
 const OPERATION: &str = "update";
 const TTL_MIN: Duration = Duration::from_millis(limits::LEASE_TTL_MS_MIN);
 /// A conflict passes within a few round trips, so its pauses are this much shorter than those after a node's failure.
-const PAUSE_DIVISOR: u32 = 8;
+const PAUSE_DIVISOR: u32 = 4;
 
 /// An update in progress. It has the turn of its key until it is dropped. Intended for language bindings.
 #[derive(Debug)]
@@ -114,7 +114,8 @@ impl UpdateSteps {
         self.read = match newer {
             Some(newer) if Instant::now() >= self.pauses_end_at => newer,
             _ => {
-                self.pause(self.client.shared().backoff(self.conflicts - 1) / PAUSE_DIVISOR).await?;
+                let pause = self.client.shared().backoff(self.conflicts - 1) / PAUSE_DIVISOR;
+                self.pause(pause.min(self.pauses_end_at.saturating_duration_since(Instant::now()))).await?;
                 read_key(&self.client, &self.key).await?
             }
         };
