@@ -123,3 +123,18 @@ async fn a_member_without_a_leader_rejects_a_write_instead_of_holding_it() {
     let rejected = KvClient::new(connect(&cluster.0[0]).await).put(timed(put("k"))).await.unwrap_err();
     assert!(not_leader(&rejected).retry_safe);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_forwarded_read_without_a_response_is_safe_to_retry() {
+    let cluster = Cluster::start(3).await;
+    let (_, followers) = cluster.roles().await;
+    // The leader waits for this revision, so the follower's deadline passes first.
+    let read = v1::ReadOptions { consistency: Consistency::Lease.into(), min_revision: 1000, ..Default::default() };
+    let request = v1::operation::Request::Get(v1::GetRequest { key: "k".into(), read: Some(read) });
+    let deadline = Deadline::now() + Duration::from_millis(100);
+    let reads = (0..20).map(|_| followers[0].engine.run_anywhere(request.clone(), deadline));
+    for result in join_all(reads).await {
+        let detail = result.unwrap_err().detail();
+        assert_eq!((detail.outcome(), detail.retry_safe), (Outcome::NotApplied, true), "{detail:?}");
+    }
+}

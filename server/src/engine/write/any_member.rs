@@ -65,9 +65,11 @@ impl Engine {
                 let results = self.audit_result("Lease/Renew", results)?;
                 self.renew_response_or_not_found(lease, &results).map(Reply::LeaseRenew)
             }
-            _ => {
+            kind => {
+                let changes_nothing = matches!(kind, OperationKind::Query(_)) || is_read(&request);
                 let event = self.request_audit_event(&request);
                 let reply = self.forward_operation_to_leader(request, deadline).await;
+                let reply = if changes_nothing { reply.map_err(error_of_read) } else { reply };
                 self.write_audit_event(event, reply.as_ref().map(|reply| revision_of(header_of(reply).as_ref())));
                 let reply = reply?;
                 // Clients assume that the header names the node that they connected to, so replace the leader's header
@@ -77,4 +79,12 @@ impl Engine {
             }
         }
     }
+}
+
+/// A forwarded request without a response has an unknown outcome, but a read is always safe to retry.
+fn error_of_read(mut error: EngineError) -> EngineError {
+    if let EngineError::Rejected { outcome, .. } | EngineError::DeadlineExceeded { outcome, .. } = &mut error {
+        *outcome = v1::Outcome::NotApplied;
+    }
+    error
 }
