@@ -18,6 +18,7 @@ mod runtimes;
 mod slow;
 mod support;
 mod unary;
+mod updates;
 mod virtual_time;
 mod watch;
 

@@ -19,5 +19,6 @@ mod semaphores;
 mod tls;
 mod tokens;
 mod traces;
+mod updates;
 mod users;
 mod watches;
