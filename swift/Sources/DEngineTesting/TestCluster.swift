@@ -48,7 +48,7 @@
             self.endpoints = try freeAddresses(nodes)
         }
 
-        /// Starts a cluster, and returns once it has a leader.
+        /// Starts a cluster, and returns once all nodes are ready.
         ///
         /// - Parameters:
         ///   - nodes: The number of nodes, from 1 to 9.
@@ -56,7 +56,7 @@
         ///     `["raft.election.election_timeout_max": "3000"]`.
         ///   - serverArguments: Further arguments of `d-engine server`.
         ///   - tls: The default TLS options of the cluster's clients, if the nodes have TLS.
-        /// - Throws: An error with the logs of the nodes, if one exits or there is no leader within a minute.
+        /// - Throws: An error with the logs of the nodes, if one exits or they are not ready in time.
         public static func start(
             nodes: Int = 1, settings: [String: String] = [:], serverArguments: [String] = [],
             tls: Client.TLS = Client.TLS()
@@ -168,30 +168,42 @@
             try? FileManager.default.removeItem(at: directory)
         }
 
-        /// Starts all nodes, and waits for a leader or for the exit of a node.
+        /// Starts all nodes, and waits until they are ready or one exits.
         private func startNodes() async throws {
             try FileManager.default.createDirectory(at: directory, withIntermediateDirectories: true)
             try Data().write(to: path(NodeProcess.inUse))
             for node in endpoints.indices {
                 try await restart(node)
             }
-            let election = Task { try await leader() }
+            let ready = Task { try await waitUntilReady() }
             for process in processes.values {
                 Task {
                     await process.exited.value
-                    election.cancel()
+                    ready.cancel()
                 }
             }
             let result = await withTaskCancellationHandler {
-                await election.result
+                await ready.result
             } onCancel: {
-                election.cancel()
+                ready.cancel()
             }
             if let code = processes.values.compactMap(\.exitCode).first {
                 let hint = code == NodeProcess.notFound ? ": is d-engine on the PATH, or D_ENGINE_PROGRAM set?" : ""
                 throw DEngineError(.unavailable, .notApplied, "a node has exited\(hint)")
             }
             _ = try result.get()
+        }
+
+        /// Waits for every node: one that has not joined yet could not take part in a failover.
+        private func waitUntilReady() async throws {
+            _ = try await leader()
+            let (client, deadline) = (try self.client(onWarning: { _ in }), ContinuousClock.now + .seconds(60))
+            for endpoint in endpoints {
+                while try await !client.status(of: endpoint, timeout: deadline - ContinuousClock.now).isReady {
+                    try await Task.sleep(for: .milliseconds(10))
+                }
+            }
+            await client.close()
         }
 
         private func running(_ node: Int) -> NodeProcess? {
