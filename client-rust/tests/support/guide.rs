@@ -40,7 +40,11 @@ mod guide {
                 for example in [start(), start()] {
                     example.output();
                 }
-                assert_eq!(client.get("notes").await?.into_value(), Some("one more line\n".repeat(2).into()));
+                assert_eq!(client.get("notes").await?.into_value(), Some("the first line\none more line\n".into()));
+            }
+            "edit_page" => {
+                assert!(start().output().is_empty());
+                assert_eq!(client.get("page").await?.into_value(), Some("final".into()));
             }
             "claim_job" => {
                 assert_eq!(start().output(), ["claimed: true", "attempt 1"]);
