@@ -459,7 +459,7 @@ impl CacheInner {
         let mut view = before.clone();
         let changes = events.map(|event| view.apply(event)).collect();
         view.revision = revision;
-        self.publish(Batch { changes, view });
+        self.publish(&Arc::new(Batch { changes, view }));
         self.status.send_modify(|status| status.revision = revision);
         // Last, so that this thread frees the deleted keys, and not a reader that held the view for a moment.
         drop(before);
@@ -468,23 +468,24 @@ impl CacheInner {
     /// Replaces the content by a new list, in one step.
     fn replace(&self, view: CacheView) {
         let (before, revision) = (self.view.read().clone(), view.revision);
-        self.publish(Batch { changes: before.changes_to(&view), view });
+        let batch = Arc::new(Batch { changes: before.changes_to(&view), view });
         self.status.send_modify(|status| {
+            // Under the lock of the status, so that a reader of these changes does not find the earlier error.
+            self.publish(&batch);
             (status.revision, status.error, status.is_loaded, status.live) = (revision, None, true, true);
         });
     }
 
     /// Swaps in the view of `batch`, and sends its changes. Only the task calls this. It keeps the previous view meanwhile,
     /// so that no keys are freed under the lock.
-    fn publish(&self, batch: Batch) {
-        let batch = Arc::new(batch);
+    fn publish(&self, batch: &Arc<Batch>) {
         let changes = self.changes.lock();
         *self.view.write() = batch.view.clone();
         if let Some(readers) = changes.as_ref().and_then(OnceLock::get)
             && !batch.changes.is_empty()
         {
             // Fails only if there is no reader.
-            let _ = readers.send(Arc::clone(&batch));
+            let _ = readers.send(Arc::clone(batch));
         }
     }
 
