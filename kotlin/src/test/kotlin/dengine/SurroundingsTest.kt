@@ -61,7 +61,8 @@ class SurroundingsTest {
         val files = listOf("TLS_CA", "TLS_CERT", "TLS_KEY", "PASSWORD_FILE", "CONFIG", "_TLS__CERT_FILE", "_TLS__KEY_FILE")
         val others = mapOf("USER" to "app", "ENDPOINTS" to "no port", "ONLY_ENDPOINTS" to "perhaps")
         val variables = files.associateWith { "${directory.resolve("missing")}" } + others
-        succeeds(javaCommand(WithTestCluster::class.java.name), variables.mapKeys { "D_ENGINE_${it.key}" })
+        val unprefixed = mapOf("CONFIG_PATH" to "app.yaml", "ETCD_CLIENT_CERT_AUTH" to "true")
+        succeeds(javaCommand(WithTestCluster::class.java.name), variables.mapKeys { "D_ENGINE_${it.key}" } + unprefixed)
     }
 }
 

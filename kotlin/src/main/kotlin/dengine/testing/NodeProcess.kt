@@ -11,10 +11,14 @@ import java.util.concurrent.TimeUnit
 private const val SUPERVISOR = "exec 3<&0; \"$0\" \"$@\" </dev/null >&2 & node=$!; echo \$node; " +
     "(read _ <&3; kill -9 \$node) >&2 & watcher=$!; wait \$node; kill \$watcher 2>/dev/null"
 
-/** One run of a node. It inherits no `D_ENGINE_*` variable, and appends its output to [log]. */
+/** Applications often set these variables for themselves, or for their real cluster. */
+private fun configuresNode(variable: String): Boolean =
+    variable.startsWith("D_ENGINE_") || variable.startsWith("ETCD_") || variable == "CONFIG_PATH"
+
+/** One run of a node. It inherits no configuration, and appends its output to [log]. */
 internal class NodeProcess(command: List<String>, variables: Map<String, String>, log: Path) {
     private val supervisor = ProcessBuilder(listOf("sh", "-c", SUPERVISOR) + command)
-        .apply { environment().apply { keys.removeIf { it.startsWith("D_ENGINE_") } }.putAll(variables) }
+        .apply { environment().apply { keys.removeIf(::configuresNode) }.putAll(variables) }
         .redirectError(ProcessBuilder.Redirect.appendTo(log.toFile()))
         .start()
     private val pid: String = checkNotNull(supervisor.inputReader().readLine()) { "sh could not start the node" }
