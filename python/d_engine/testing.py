@@ -111,9 +111,6 @@ class Server:
     settings: dict[str, str]
     """The configuration of each node that starts from now on, such as `{"raft.watch.enabled": "false"}`."""
 
-    environment: dict[str, str]
-    """Further variables for each node that starts from now on, such as `D_ENGINE_LOG`."""
-
     client_options: dict[str, Any]
     """The default options of its clients, including that of `leader`, such as `tls` if `settings` enable TLS."""
 
@@ -122,12 +119,11 @@ class Server:
         nodes: int = 1,
         *,
         settings: Mapping[str, str] | None = None,
-        environment: Mapping[str, str] | None = None,
         client_options: Mapping[str, Any] | None = None,
     ) -> None:
         if nodes < 1:
             raise ValueError(f"a cluster needs at least one node, not {nodes}")
-        self.settings, self.environment = dict(settings or {}), dict(environment or {})
+        self.settings = dict(settings or {})
         self.client_options = dict(client_options or {})
         program = _program()
         self._directory = Path(tempfile.mkdtemp(prefix="d-engine-testing-"))
@@ -140,7 +136,7 @@ class Server:
                 command += ["--initial-cluster", members, "--data-dir", str(self._directory / str(id))]
                 self._nodes.append(_Node(address, command, self._directory / f"{id}.log"))
                 self.restart(id - 1)
-            self.leader()
+            self._wait_until_ready()
         except BaseException as error:
             for node in range(len(self._nodes)):
                 error.add_note(f"log of node {node}:\n{self.log(node)}")
@@ -158,6 +154,18 @@ class Server:
     def _options(self, call_timeout: d_engine.Duration | None, options: dict[str, Any]) -> dict[str, Any]:
         return self.client_options | options | ({} if call_timeout is None else {"call_timeout": call_timeout})
 
+    def _wait_until_ready(self) -> None:
+        """Waits for every node: one that has not joined yet could not take part in a failover."""
+        leader = self._nodes[self.leader()]
+        deadline = time.monotonic() + PATIENCE
+        with self.client() as client:
+            for node in self._nodes:
+                while node is not leader and (problem := _problem(client, node.address)) is not None:
+                    node.check()
+                    if time.monotonic() > deadline:
+                        raise RuntimeError(f"the node at {node.address} is not ready: {problem}")
+                    time.sleep(0.01)
+
     def leader(self) -> int:
         """Waits for a leader among the nodes that are neither stopped nor paused, and returns its number.
 
@@ -166,12 +174,16 @@ class Server:
         running = [node for node in self._nodes if node.is_started and not node.is_paused]
         if not running:
             raise RuntimeError("the cluster cannot have a leader, because every node is stopped or paused")
+        paused = [number for number, node in enumerate(self._nodes) if node.is_paused]
         deadline = time.monotonic() + PATIENCE
         with _Client([node.address for node in running], **self.client_options) as client:
             while True:
                 try:
                     # Only the leader serves a lease read. The timeout is short, so that an exit is noticed soon.
-                    return client.get("d_engine.testing", consistency="lease", timeout=1).header.node_id - 1
+                    leader = client.get("d_engine.testing", consistency="lease", timeout=1).header.node_id - 1
+                    # A node that was just paused may still respond.
+                    if leader not in paused:
+                        return leader
                 except d_engine.Error as error:
                     for node in running:
                         node.check()
@@ -199,7 +211,7 @@ class Server:
         self.kill(node)
         inherited = {name: value for name, value in os.environ.items() if not _CONFIGURES_A_NODE.fullmatch(name)}
         settings = {"D_ENGINE__" + key.upper().replace(".", "__"): value for key, value in self.settings.items()}
-        self._node(node).start(inherited | self.environment | settings)
+        self._node(node).start(inherited | settings)
 
     def log(self, node: int) -> str:
         """The log output of a node, or empty text after `close`."""
@@ -266,6 +278,16 @@ def _mock_opening(method: Any, kind: type) -> None:
     resource = method.return_value = mock.create_autospec(kind, instance=True)
     resource.__aenter__.return_value = resource
     method.side_effect = opening(opens)
+
+
+def _problem(client: d_engine.Client, address: str) -> str | None:
+    """Why the node at `address` is not ready, or `None` if it is."""
+    try:
+        status = client.status(address)
+    except d_engine.Error as error:
+        # The node may not listen yet, and the client does not retry this request.
+        return str(error)
+    return None if status.ready else status.problem
 
 
 def _program() -> str:
