@@ -58,7 +58,7 @@ const (
 	ErrUsedAfterFork Code = 103
 	// The lock is already held, and the request does not wait for it.
 	ErrLocked Code = 104
-	// The key did not have the expected value, so nothing was written.
+	// The condition of a write did not hold, so that write was not made.
 	ErrMismatch Code = 105
 )
 

@@ -121,7 +121,7 @@
 // The lock is already held, and the request does not wait for it.
 #define D_ENGINE_LOCKED 104
 
-// The key did not have the expected value, so nothing was written.
+// The condition of a write did not hold, so that write was not made.
 #define D_ENGINE_MISMATCH 105
 
 // Returns the latest committed value, without relying on clocks.

@@ -56,5 +56,5 @@ pub const D_ENGINE_QUEUE_FULL: i32 = 102;
 pub const D_ENGINE_USED_AFTER_FORK: i32 = 103;
 /// The lock is already held, and the request does not wait for it.
 pub const D_ENGINE_LOCKED: i32 = 104;
-/// The key did not have the expected value, so nothing was written.
+/// The condition of a write did not hold, so that write was not made.
 pub const D_ENGINE_MISMATCH: i32 = 105;

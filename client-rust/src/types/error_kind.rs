@@ -58,7 +58,7 @@ pub enum ErrorKind {
     UsedAfterFork,
     /// The lock is already held, and the request does not wait for it.
     Locked,
-    /// The key did not have the expected value, so nothing was written.
+    /// The condition of a write did not hold, so that write was not made.
     Mismatch,
 }
 

@@ -56,7 +56,7 @@ export const ERROR_NUMBERS = {
   UsedAfterFork: 103,
   /** The lock is already held, and the request does not wait for it. */
   Locked: 104,
-  /** The key did not have the expected value, so nothing was written. */
+  /** The condition of a write did not hold, so that write was not made. */
   Mismatch: 105,
 } as const;
 

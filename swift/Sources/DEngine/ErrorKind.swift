@@ -70,7 +70,7 @@ extension DEngineError {
         public static let usedAfterFork = Kind(rawValue: 103)
         /// The lock is already held, and the request does not wait for it.
         public static let locked = Kind(rawValue: 104)
-        /// The key did not have the expected value, so nothing was written.
+        /// The condition of a write did not hold, so that write was not made.
         public static let mismatch = Kind(rawValue: 105)
 
         private static let names: [Int32: String] = [

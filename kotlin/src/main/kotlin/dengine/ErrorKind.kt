@@ -88,7 +88,7 @@ public enum class ErrorKind(
     /** The lock is already held, and the request does not wait for it. */
     LOCKED(104),
 
-    /** The key did not have the expected value, so nothing was written. */
+    /** The condition of a write did not hold, so that write was not made. */
     MISMATCH(105),
 
     ;
