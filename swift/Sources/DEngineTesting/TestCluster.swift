@@ -105,8 +105,11 @@
                 endpoints: candidates.map { endpoints[$0] }, tls: tls, user: nil, password: nil, passwordFile: nil,
                 callTimeout: .seconds(60), consistency: nil, monotonicReads: false, followRestore: false)
             let client = try Client(options, traceparent: nil, onWarning: { _ in })
-            // Only the leader serves a lease read.
-            return Int(try await client.get("d-engine/testing", .lease).header.nodeID) - 1
+            while true {
+                // Only the leader serves a lease read. A node that was just paused may still respond.
+                let leader = Int(try await client.get("d-engine/testing", .lease).header.nodeID) - 1
+                if !paused.contains(leader) { return leader }
+            }
         }
 
         /// Kills a node, as a crash would, and waits for its exit. It does nothing if the node is stopped.
@@ -199,7 +202,13 @@
             _ = try await leader()
             let (client, deadline) = (try self.client(onWarning: { _ in }), ContinuousClock.now + .seconds(60))
             for endpoint in endpoints {
-                while try await !client.status(of: endpoint, timeout: deadline - ContinuousClock.now).isReady {
+                while true {
+                    do {
+                        let timeout = deadline - ContinuousClock.now
+                        if try await client.status(of: endpoint, timeout: timeout).isReady { break }
+                    } catch let error as DEngineError where error.isRetryable && ContinuousClock.now < deadline {
+                        // The node may not listen yet, and the client does not retry this request.
+                    }
                     try await Task.sleep(for: .milliseconds(10))
                 }
             }

@@ -3,10 +3,12 @@ package dengine.testing
 import dengine.Client
 import dengine.ClientOptions
 import dengine.Consistency
+import dengine.DEngineException
 import dengine.javaapi.DEngineClient
 import dengine.javaapi.DEngineClientBuilder
 import dengine.wait
 import kotlinx.coroutines.coroutineScope
+import kotlinx.coroutines.delay
 import kotlinx.coroutines.future.await
 import kotlinx.coroutines.launch
 import java.net.InetAddress
@@ -61,7 +63,7 @@ public class DEngineCluster @JvmOverloads constructor(
     init {
         try {
             repeat(nodes, ::restart)
-            Client(options()).use { client -> wait { unlessOneExits { client.get(PROBED_KEY, Consistency.LINEARIZABLE) } } }
+            Client(options()).use { client -> wait { unlessOneExits { awaitReady(client) } } }
         } catch (failed: Exception) {
             val said = List(nodes) { "log of node $it:\n${log(it)}" }.joinToString("\n")
             close()
@@ -146,6 +148,25 @@ public class DEngineCluster @JvmOverloads constructor(
             .redirectErrorStream(true)
             .redirectOutput(ProcessBuilder.Redirect.DISCARD)
             .start()
+    }
+
+    /** Waits for every node: one that has not joined yet could not take part in a failover. */
+    private suspend fun awaitReady(client: Client) {
+        client.get(PROBED_KEY, Consistency.LINEARIZABLE)
+        val deadline = TimeSource.Monotonic.markNow() + TIMEOUT
+        for (endpoint in endpoints) {
+            while (true) {
+                val problem = try {
+                    client.status(endpoint).takeUnless { it.ready }?.problem
+                } catch (failed: DEngineException) {
+                    // The node may not listen yet, and the client does not retry this request.
+                    if (failed.isRetryable) failed.message.orEmpty() else throw failed
+                }
+                if (problem == null) break
+                check(deadline.hasNotPassedNow()) { "the node at $endpoint is not ready: $problem" }
+                delay(10)
+            }
+        }
     }
 
     private suspend fun unlessOneExits(work: suspend () -> Unit): Unit = coroutineScope {
