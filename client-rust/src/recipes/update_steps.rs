@@ -39,6 +39,10 @@ pub struct UpdateSteps {
     read: GetResponse,
     conflicts: u32,
     pauses_end_at: Instant,
+    /// No write is sent with less time left. Its outcome would probably be unknown, which the caller cannot retry.
+    write_reserve: Duration,
+    /// One slow attempt, as during a failover, must not end the update much earlier than its timeout.
+    write_reserve_max: Duration,
     _turn: Turn,
 }
 
@@ -64,13 +68,14 @@ impl UpdateSteps {
     ) -> Result<Self, Error> {
         let client = client.within(timeout.unwrap_or_else(|| client.call_timeout()));
         let pauses_end_at = Instant::now() + client.call_timeout() / 3;
+        let (write_reserve, write_reserve_max) = (Duration::ZERO, client.call_timeout() / 10);
         let turn = client.shared().update_turns.take(client.scope().namespace.join(&key));
         let turn = client.deadline(Duration::MAX).wait(turn).await.map_err(|ended| {
             let late = || timed_out(&key, "while it waited for this client's other updates of that key");
             client.shared().explain(ended.error(OPERATION, late))
         })?;
         let read = read_key(&client, &key).await?;
-        Ok(Self { client, key, ttl, read, conflicts: 0, pauses_end_at, _turn: turn })
+        Ok(Self { client, key, ttl, read, conflicts: 0, pauses_end_at, write_reserve, write_reserve_max, _turn: turn })
     }
 
     /// The state of the key on which the next [`commit`](Self::commit) depends.
@@ -89,6 +94,7 @@ impl UpdateSteps {
     /// # Errors
     /// The same as for [`Client::update`]. The update must not continue after an error.
     pub async fn commit(&mut self, change: Change) -> Result<Commit, Error> {
+        let started = Instant::now();
         let response = match (&change, &self.read.kv) {
             (Change::Keep, _) | (Change::Delete, None) => {
                 let GetResponse { header, kv } = self.read.clone();
@@ -111,6 +117,7 @@ impl UpdateSteps {
             None => None,
         };
         self.conflicts += 1;
+        self.write_reserve = (2 * started.elapsed()).min(self.write_reserve_max);
         self.read = match newer {
             Some(newer) if Instant::now() >= self.pauses_end_at => newer,
             _ => {
@@ -147,7 +154,7 @@ impl UpdateSteps {
     }
 
     async fn write(&self, write: Op) -> Result<TxnResponse, Error> {
-        if self.client.call_timeout().is_zero() {
+        if self.client.call_timeout() <= self.write_reserve {
             return Err(self.timed_out());
         }
         let revision = self.read.kv.as_ref().map_or(Revision(0), |kv| kv.mod_revision);

@@ -3,7 +3,7 @@
 use std::cell::Cell;
 use std::time::Duration;
 
-use d_engine_client::{Change, KeyValue};
+use d_engine_client::{Change, Commit, ErrorKind, KeyValue, Outcome, UpdateSteps};
 use d_engine_proto::defaults;
 use futures_util::future::join_all;
 
@@ -33,4 +33,25 @@ async fn none_of_50_clients_starves_within_the_default_timeout() {
     }));
     let updates: usize = counts.await.into_iter().sum();
     assert_eq!(clients[0].get("k").await.unwrap().into_value().unwrap().len(), updates);
+}
+
+#[tokio::test]
+async fn an_update_that_loses_every_round_times_out_as_not_applied() {
+    virtual_time::start();
+    let nodes = cluster(1);
+    let client = client(&[&nodes[0]], TIMEOUT);
+    client.put("k", "").await.unwrap();
+    nodes[0].behave(Behaviour::Slow(Duration::from_millis(100)));
+    // The deadline falls into every part of a round.
+    for timeout in (3000..3200).step_by(25).map(Duration::from_millis) {
+        let mut steps = UpdateSteps::begin(&client, "k".into(), None, Some(timeout)).await.unwrap();
+        let error = loop {
+            client.put("k", "other").await.unwrap();
+            match steps.commit(Change::put("own")).await {
+                Ok(commit) => assert!(matches!(commit, Commit::Again), "{commit:?}"),
+                Err(error) => break error,
+            }
+        };
+        assert_eq!((error.kind(), error.outcome()), (ErrorKind::DeadlineExceeded, Outcome::NotApplied), "{error}");
+    }
 }
