@@ -85,6 +85,8 @@ impl Block {
     }
 
     fn append(&mut self, text: &str) {
+        // Environment variables and secret stores often deliver line breaks escaped. Base64 has no backslash.
+        let text = text.replace("\\r", " ").replace("\\n", " ");
         self.body.extend(text.split_whitespace().flat_map(|word| [word, "\n"]));
     }
 }
@@ -141,7 +143,7 @@ impl Parser {
             (_, None) if is_commented_out => {}
             (_, None) => return Err(PemError::Unopened(line)),
         }
-        Ok(rest)
+        Ok(rest.trim_start_matches("\\r\\n").trim_start_matches("\\n"))
     }
 }
 
@@ -197,6 +199,8 @@ mod tests {
             format!("{ONE}{key}{TWO}"),
             format!("{ONE} {TWO}").replace('\n', " "),
             format!("{ONE}\n{TWO}").replace('\n', "\r"),
+            format!("{ONE}\n{TWO}\n").replace('\n', "\\n"),
+            format!("{ONE}\n{TWO}\n").replace('\n', "\\r\\n"),
             format!("{ONE}\n{TWO}").replace('\n', "\r\n  "),
             format!("\u{feff}{ONE}\n\u{feff}{TWO}\n"),
             format!("subject=Zo\u{eb}\n{ONE}\n# Add a -----BEGIN CERTIFICATE----- block:\n{TWO}"),
