@@ -285,7 +285,7 @@ func freeAddress() (string, error) {
 	return listener.Addr().String(), nil
 }
 
-// Waits for a leader, unless a node exits first.
+// Waits for a leader and for every node, unless a node exits first.
 func (c *Cluster) waitUntilReady() error {
 	ctx, cancel := context.WithCancelCause(context.Background())
 	defer cancel(nil)
@@ -300,7 +300,36 @@ func (c *Cluster) waitUntilReady() error {
 		}()
 	}
 	_, err := c.leader(ctx)
+	if err == nil && len(c.nodes) > 1 {
+		err = c.waitForNodes(ctx)
+	}
 	return cmp.Or(context.Cause(ctx), err)
+}
+
+// A node that has not joined yet could not take part in a failover.
+func (c *Cluster) waitForNodes(ctx context.Context) error {
+	config := c.clientConfig
+	config.Endpoints, config.CallTimeout = c.Endpoints, timeout
+	client, err := newClient(config)
+	if err != nil {
+		return err
+	}
+	defer client.Close()
+	deadline := time.Now().Add(timeout)
+	for number, address := range c.Endpoints {
+		for {
+			status, err := client.Status(ctx, address)
+			if err != nil {
+				return err
+			} else if status.Ready {
+				break
+			} else if time.Now().After(deadline) {
+				return fmt.Errorf("node %d is not ready: %s", number, status.Problem)
+			}
+			<-time.After(10 * time.Millisecond)
+		}
+	}
+	return nil
 }
 
 func (c *Cluster) leader(ctx context.Context) (int, error) {
@@ -319,12 +348,17 @@ func (c *Cluster) leader(ctx context.Context) (int, error) {
 		return 0, err
 	}
 	defer client.Close()
-	// Only the leader serves a lease read.
-	found, err := client.Get(ctx, "denginetest", dengine.WithConsistency(dengine.FromLease))
-	if err != nil {
-		return 0, err
+	for {
+		// Only the leader serves a lease read.
+		found, err := client.Get(ctx, "denginetest", dengine.WithConsistency(dengine.FromLease))
+		if err != nil {
+			return 0, err
+		}
+		// A node that was just paused may still respond.
+		if number := int(found.Header.NodeID) - 1; number >= len(c.nodes) || c.nodes[number].isActive() {
+			return number, nil
+		}
 	}
-	return int(found.Header.NodeID) - 1, nil
 }
 
 func (c *Cluster) logs() (all string) {

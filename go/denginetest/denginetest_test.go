@@ -74,6 +74,15 @@ func TestALeaderThatIsPausedStoppedOrKilledIsReplaced(t *testing.T) {
 	}
 }
 
+func TestALeaderCanBeKilledRightAfterTheStart(t *testing.T) {
+	t.Parallel()
+	cluster := denginetest.StartNodes(t, 3)
+	old := cluster.Leader(t)
+	if cluster.Kill(old); cluster.Leader(t) == old {
+		t.Errorf("node %d still leads", old)
+	}
+}
+
 func TestANodeCanBeRestartedOrStoppedInEveryState(t *testing.T) {
 	t.Parallel()
 	cluster := denginetest.Start(t)

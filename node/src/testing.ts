@@ -114,9 +114,11 @@ export class TestCluster implements AsyncDisposable {
     if (endpoints.length === 0) throw new DEngineError("Unavailable", "notApplied", "all nodes are stopped or paused");
     const client = this.client({ endpoints });
     try {
-      // Only the leader serves a lease read.
-      const { header } = await client.get("d-engine/testing", { consistency: "lease", timeoutMs: TIMEOUT_MS });
-      return header.nodeId - 1;
+      for (;;) {
+        // Only the leader serves a lease read. A node that was just paused may still respond.
+        const { header } = await client.get("d-engine/testing", { consistency: "lease", timeoutMs: TIMEOUT_MS });
+        if (!this.#running.get(header.nodeId - 1)?.isPaused) return header.nodeId - 1;
+      }
     } finally {
       await client.close();
     }

@@ -158,12 +158,11 @@ class Server:
         """Waits for every node: one that has not joined yet could not take part in a failover."""
         leader = self._nodes[self.leader()]
         deadline = time.monotonic() + PATIENCE
-        with self.client() as client:
+        with self.client(call_timeout=PATIENCE) as client:
             for node in self._nodes:
-                while node is not leader and (problem := _problem(client, node.address)) is not None:
-                    node.check()
+                while node is not leader and not (status := client.status(node.address)).ready:
                     if time.monotonic() > deadline:
-                        raise RuntimeError(f"the node at {node.address} is not ready: {problem}")
+                        raise RuntimeError(f"the node at {node.address} is not ready: {status.problem}")
                     time.sleep(0.01)
 
     def leader(self) -> int:
@@ -278,16 +277,6 @@ def _mock_opening(method: Any, kind: type) -> None:
     resource = method.return_value = mock.create_autospec(kind, instance=True)
     resource.__aenter__.return_value = resource
     method.side_effect = opening(opens)
-
-
-def _problem(client: d_engine.Client, address: str) -> str | None:
-    """Why the node at `address` is not ready, or `None` if it is."""
-    try:
-        status = client.status(address)
-    except d_engine.Error as error:
-        # The node may not listen yet, and the client does not retry this request.
-        return str(error)
-    return None if status.ready else status.problem
 
 
 def _program() -> str:

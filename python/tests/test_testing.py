@@ -45,6 +45,13 @@ def test_fault_of_the_leader_causes_a_failover(fault: Callable[[Server, int], No
         assert client.get("key").text == "value"
 
 
+def test_leader_can_be_killed_right_after_the_start() -> None:
+    with Server(3) as cluster:
+        first = cluster.leader()
+        cluster.kill(first)
+        assert cluster.leader() != first
+
+
 def test_node_can_be_stopped_and_restarted_in_any_state() -> None:
     with Server() as server, server.client(call_timeout=PATIENCE) as client:
         client.put("key", "value")
