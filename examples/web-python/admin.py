@@ -17,10 +17,11 @@ atexit.register(client.close)
 def list_settings() -> ResponseReturnValue:
     """One page. All pages that follow its cursor show the same revision."""
     page = settings.range_page(limit=int(request.args.get("limit", 100)), cursor=request.args.get("cursor"))
-    return {"settings": {kv.key.decode(): kv.text for kv in page.kvs}, "cursor": page.cursor}
+    listed = {kv.key.decode(errors="replace"): kv.value.decode(errors="replace") for kv in page.kvs}
+    return {"settings": listed, "cursor": page.cursor}
 
 
-@web.get("/settings/<name>")
+@web.get("/settings/<path:name>")
 def read_setting(name: str) -> ResponseReturnValue:
     """The ETag is the revision that last changed the setting."""
     if kv := settings.get(name).kv:
@@ -28,7 +29,7 @@ def read_setting(name: str) -> ResponseReturnValue:
     return {"error": "the setting does not exist"}, 404
 
 
-@web.route("/settings/<name>", methods=["PUT", "DELETE"])
+@web.route("/settings/<path:name>", methods=["PUT", "DELETE"])
 def change_setting(name: str) -> ResponseReturnValue:
     """Requires a condition, so that no operator overwrites a change that they have not seen."""
     # A missing key has the revision 0.
@@ -43,7 +44,7 @@ def change_setting(name: str) -> ResponseReturnValue:
     return {"error": "the setting has changed: read it again"}, 412
 
 
-@web.get("/locks/<name>")
+@web.get("/locks/<path:name>")
 def show_lock(name: str) -> ResponseReturnValue:
     """Shows a lock, a semaphore or an election, such as `reporting` or `scheduler`."""
     status = client.lock_status(name)

@@ -62,6 +62,13 @@ def test_pages_show_one_revision(admin: FlaskClient, cluster: Server) -> None:
         assert admin.get(f"/settings?{query}").status_code == 400
 
 
+def test_name_with_a_slash_and_value_that_is_not_text_are_served(admin: FlaskClient) -> None:
+    assert admin.put("/settings/mail/logo", data=b"\xff", headers={"If-None-Match": "*"}).status_code == 204
+    assert admin.get("/settings/mail/logo").data == b"\xff"
+    assert admin.get("/settings").get_json()["settings"] == {"mail/logo": "\ufffd"}
+    assert admin.get("/locks/partitions/3").json == {"holders": [], "waiters": []}
+
+
 def test_every_holder_of_a_semaphore_is_shown_as_a_holder(admin: FlaskClient, cluster: Server) -> None:
     assert admin.get("/locks/pool").json == {"holders": [], "waiters": []}
     with ThreadPoolExecutor() as threads, cluster.client() as client:
