@@ -202,13 +202,7 @@
             _ = try await leader()
             let (client, deadline) = (try self.client(onWarning: { _ in }), ContinuousClock.now + .seconds(60))
             for endpoint in endpoints {
-                while true {
-                    do {
-                        let timeout = deadline - ContinuousClock.now
-                        if try await client.status(of: endpoint, timeout: timeout).isReady { break }
-                    } catch let error as DEngineError where error.isRetryable && ContinuousClock.now < deadline {
-                        // The node may not listen yet, and the client does not retry this request.
-                    }
+                while try await !client.status(of: endpoint, timeout: deadline - ContinuousClock.now).isReady {
                     try await Task.sleep(for: .milliseconds(10))
                 }
             }

@@ -3,7 +3,6 @@ package dengine.testing
 import dengine.Client
 import dengine.ClientOptions
 import dengine.Consistency
-import dengine.DEngineException
 import dengine.javaapi.DEngineClient
 import dengine.javaapi.DEngineClientBuilder
 import dengine.wait
@@ -156,14 +155,9 @@ public class DEngineCluster @JvmOverloads constructor(
         val deadline = TimeSource.Monotonic.markNow() + TIMEOUT
         for (endpoint in endpoints) {
             while (true) {
-                val problem = try {
-                    client.status(endpoint).takeUnless { it.ready }?.problem
-                } catch (failed: DEngineException) {
-                    // The node may not listen yet, and the client does not retry this request.
-                    if (failed.isRetryable) failed.message.orEmpty() else throw failed
-                }
-                if (problem == null) break
-                check(deadline.hasNotPassedNow()) { "the node at $endpoint is not ready: $problem" }
+                val status = client.status(endpoint)
+                if (status.ready) break
+                check(deadline.hasNotPassedNow()) { "the node at $endpoint is not ready: ${status.problem}" }
                 delay(10)
             }
         }
