@@ -17,8 +17,8 @@ const headings = readFileSync(join(__dirname, "../../docs/guides/node.md"), "utf
 
 const tested = new Set<number>();
 
-/** Declares the test of a section's first or second program, and passes it the compiled file. */
-function testProgram(heading: string, position: 1 | 2, check: (file: string) => Promise<void>): void {
+/** Declares the test of a section's program at this position, and passes it the compiled file. */
+function testProgram(heading: string, position: 1 | 2 | 3, check: (file: string) => Promise<void>): void {
   const index = headings.indexOf(heading) + position - 1;
   assert.equal(headings[index], heading);
   tested.add(index);
@@ -100,7 +100,7 @@ describe("with one node", () => {
     await prints(["skipped: taken"])(file);
   });
 
-  testProgram("Check readiness, locks and jobs", 1, async (file) => {
+  testProgram("Lead", 3, async (file) => {
     await using client = connect();
     await using _ = await client.lock("locks/report", { value: "ada", ttlMs: 600_000 });
     const [probe = "", ...rest] = await output(start(file));

@@ -43,7 +43,7 @@ STEPS: dict[str, list[str | signal.Signals | Callable[[d_engine.Client], object]
     "Register a service 1": ["services/api/node1 is at 10.0.0.1:80"],
     "Hold a lock 1": ["writing, with the fencing token .+", "saved"],
     "Lead 1": ["sending, with the fencing token .+", SIGTERM],
-    "Report readiness, holders and jobs 1": [".+", ".*full.* with 0 waiters"],
+    "Check readiness, locks and jobs 1": [".+", ".*full.* with 0 waiters"],
     "Handle errors 1": ["not booked, and safe to repeat: .+"],
     "Test your application 1": [],
     "Test your application 2": [],

@@ -11,7 +11,7 @@ use super::update_steps::{Commit, UpdateSteps};
 use crate::client::Client;
 use crate::types::{Error, Header, IntoBytes, KeyValue};
 
-/// What the function of an [update](Client::update) does with its key.
+/// The change that the function of an [update](Client::update) makes to its key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Change {
     /// Writes this value.

@@ -35,17 +35,11 @@ pub(super) fn check_configuration(config: &RaftNodeConfig, known: Option<&Addres
     if config.tls.is_on() { Ok(()) } else { reject_if_upgrade_denies_clients(config, "has no TLS") }
 }
 
-/// Checks the configuration and, if the node's log and store are the built-in ones, their files. Changes no file and no
-/// mode, as opening them would.
-pub(super) fn check_before_opening(
-    config: &RaftNodeConfig,
-    known: &AddressBook,
-    is_built_in: bool,
-) -> Result<(), NodeError> {
-    check_configuration(config, Some(known))?;
+/// Checks the files of the built-in log and store. Changes no file and no mode, as opening them would.
+pub(super) fn check_files(config: &RaftNodeConfig) -> Result<(), NodeError> {
     let root = effective_data_directory(&config.cluster.db_root_dir);
     let may_reject = checks_stored_members(config) || was_open_by_default(&root);
-    let stored = (is_built_in && may_reject).then(|| read_without_opening(&root.join(STATE_DIRECTORY))).flatten();
+    let stored = may_reject.then(|| read_without_opening(&root.join(STATE_DIRECTORY))).flatten();
     let Some((applied, mode)) = stored else { return Ok(()) };
     // The log may have a later membership, but can be read only through a copy. So it is read only before a rejection.
     if check_stored_members(config, &MemoryStorageEngine::default(), &applied).is_err() {
@@ -54,7 +48,7 @@ pub(super) fn check_before_opening(
     check_authentication(config, mode)
 }
 
-/// Checks the opened data, for the cases that [`check_before_opening`] cannot decide: the application has supplied a
+/// Checks the opened data, for the cases that [`check_files`] cannot decide: the application has supplied a
 /// component, or a crash has left a new member only in the log.
 pub(super) fn check_data(
     config: &RaftNodeConfig,

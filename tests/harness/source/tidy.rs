@@ -48,6 +48,7 @@ const EDGES: [Edge; 6] = [
             "server/src/consensus/peer_service",
             "server/src/consensus/peers",
             "server/src/consensus/tests",
+            "server/src/engine/tests/stubs.rs",
         ],
     },
     // A simulation has one thread.

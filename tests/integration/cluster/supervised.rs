@@ -1,5 +1,7 @@
 //! What a node that loads its data reports to Kubernetes, systemd and the like, for as long as that takes.
 
+use std::fs::File;
+use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -24,9 +26,19 @@ impl Unread {
         Self { path, content }
     }
 
-    /// Supplies the content to the reader.
+    /// Replaces the pipe with the original file.
+    fn restore(&self) {
+        std::fs::remove_file(&self.path).unwrap();
+        std::fs::write(&self.path, &self.content).unwrap();
+    }
+
+    /// Supplies the content to the waiting reader, and to all later ones.
     async fn supply(self) {
-        let written = tokio::task::spawn_blocking(move || std::fs::write(&self.path, &self.content));
+        let written = tokio::task::spawn_blocking(move || {
+            let mut pipe = File::create(&self.path)?;
+            self.restore();
+            pipe.write_all(&self.content)
+        });
         tokio::time::timeout(wait::TIMEOUT, written).await.expect("somebody reads it").unwrap().unwrap();
     }
 }
@@ -84,8 +96,7 @@ async fn a_node_that_loads_its_data_is_alive_and_not_ready() {
 async fn a_node_that_is_told_to_stop_while_it_loads_its_data_does_not_load_it_first() {
     let (mut cluster, unread) = loading().await;
     cluster.node_mut(1).stop().await;
-    std::fs::remove_file(&unread.path).unwrap();
-    std::fs::write(&unread.path, &unread.content).unwrap();
+    unread.restore();
     cluster.start_all().await;
 }
 
