@@ -250,7 +250,7 @@ class Locked(Error):
 
 
 class Mismatch(Error):
-    """The key did not have the expected value, so nothing was written."""
+    """The condition of a write did not hold, so that write was not made."""
 
     code = 105
 
