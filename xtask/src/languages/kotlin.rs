@@ -183,7 +183,9 @@ fn compile_programs(x: &Checkout, libraries: &OsStr, work: &Path) -> Result<()> 
     let downloaded = PathBuf::from(x.var("HOME")?).join(".m2/repository/org/jetbrains/kotlin");
     let compiler =
         [x.glob(&downloaded, &format!("*/{version}/*.jar"))?, x.glob(&downloaded, "kotlin-reflect/*/*.jar")?];
-    let compiler = env::join_paths(compiler.concat())?;
+    // Other projects share the repository, and the unshaded compiler conflicts with the embeddable one that Maven uses.
+    let unshaded = downloaded.join("kotlin-compiler");
+    let compiler = env::join_paths(compiler.concat().into_iter().filter(|jar| !jar.starts_with(&unshaded)))?;
     cmd!(
         x,
         "java {QUICK_JVM...} -cp {compiler}:{libraries} org.jetbrains.kotlin.cli.jvm.K2JVMCompiler
