@@ -91,6 +91,9 @@ pub use recipes::{
 #[doc(hidden)]
 pub use requests::Paging;
 pub use requests::{
+    ChangeHistory, ChangeHistoryResponse, History, HistoryPage, HistoryPages, HistoryResponse, HistoryRulesResponse,
+};
+pub use requests::{
     ChangeMember, ChangeMemberResponse, CheckFinding, CheckResponse, Compact, CompactResponse, Compare, CompareAndSwap,
     CompareAndSwapResponse, Delete, DeleteRange, DeleteRangeResponse, DeleteResponse, Get, GetMany, GetManyResponse,
     GetResponse, MemberCheck, Op, Pages, Put, PutResponse, Range, RangeCutShort, RangePage, RangeResponse, Relation,
@@ -98,8 +101,9 @@ pub use requests::{
 };
 pub use requests::{CheckReadiness, ConditionalWrite, Increment, IncrementResponse, Readiness};
 pub use types::{
-    Consistency, Error, ErrorKind, Header, HoldState, IntoBytes, KeyRange, KeyValue, Leader, LeaseState, LossReason,
-    Member, MemberRole, Members, NodeRole, NodeStatus, Outcome, WatchEvent, WatchEvents, WatchUpdate,
+    Consistency, Error, ErrorKind, Header, HistoryBegin, HistoryRule, HoldState, IntoBytes, KeyChange, KeyRange,
+    KeyValue, Leader, LeaseState, LossReason, Member, MemberRole, Members, NodeRole, NodeStatus, Outcome, WatchEvent,
+    WatchEvents, WatchUpdate,
 };
 pub use watch::{
     Cache, CacheCall, CacheChange, CacheChanges, CacheState, CacheView, SnapshotWatch, SnapshotWatchCall, Watch,

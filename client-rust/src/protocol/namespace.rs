@@ -78,6 +78,15 @@ impl Namespace {
         range.start = self.join(&start);
     }
 
+    /// Adds the prefix to a range whose keys or history are deleted.
+    fn prefix_deletion(&self, range: &mut v1::KeyRange) -> Result<(), Unconfined> {
+        if range.end.is_empty() && self.0.as_ref().is_some_and(Bytes::is_empty) {
+            return Err(Unconfined::EmptyPrefix);
+        }
+        self.prefix_range(range);
+        Ok(())
+    }
+
     /// The key without the prefix; `None` if it is outside the namespace.
     pub(crate) fn strip(&self, key: &Bytes) -> Option<Bytes> {
         let inside = self.is_whole_store() || (key.len() > self.prefix().len() && key.starts_with(self.prefix()));
@@ -123,12 +132,12 @@ macro_rules! without_keys {
 without_keys!(AddPrefix:
     LoginRequest, ChangeAccessRequest, ShowAccessRequest, MembersRequest, StatusRequest, LeaseGrantRequest, LeaseRevokeRequest, LeaseRenewRequest, LeaseTimeToLiveRequest,
     LeaseListRequest, SessionRegisterRequest, SessionRenewRequest, SessionCloseRequest, CompactRequest,
-    ChangeMemberRequest, TransferLeadershipRequest,
+    ChangeMemberRequest, TransferLeadershipRequest, ShowHistoryRequest,
 );
 without_keys!(StripPrefix:
     LoginResponse, ChangeAccessResponse, ShowAccessResponse, MembersResponse, StatusResponse, LeaseGrantResponse, LeaseRevokeResponse, LeaseRenewResponse, LeaseListResponse,
     SessionRegisterResponse, SessionRenewResponse, SessionCloseResponse, CompactResponse,
-    ChangeMemberResponse, TransferLeadershipResponse, IncrementResponse,
+    ChangeMemberResponse, TransferLeadershipResponse, IncrementResponse, ChangeHistoryResponse,
 );
 
 macro_rules! with_one_key {
@@ -160,16 +169,22 @@ macro_rules! with_an_interval {
     )*};
 }
 
-with_an_interval!(RangeRequest, WatchCreate);
+with_an_interval!(RangeRequest, WatchCreate, HistoryRequest);
 
 impl AddPrefix for v1::DeleteRangeRequest {
     fn add_prefix(&mut self, namespace: &Namespace) -> Result<(), Unconfined> {
-        let range = self.range.get_or_insert_default();
-        if range.end.is_empty() && namespace.0.as_ref().is_some_and(Bytes::is_empty) {
-            return Err(Unconfined::EmptyPrefix);
+        namespace.prefix_deletion(self.range.get_or_insert_default())
+    }
+}
+
+impl AddPrefix for v1::ChangeHistoryRequest {
+    fn add_prefix(&mut self, namespace: &Namespace) -> Result<(), Unconfined> {
+        use v1::change_history_request::Change;
+        match &mut self.change {
+            Some(Change::Keep(v1::KeepHistory { prefix, .. }) | Change::Drop(prefix)) => namespace.prefix_key(prefix),
+            Some(Change::Erase(range)) => namespace.prefix_deletion(range),
+            Some(Change::LimitBytes(_)) | None => Ok(()),
         }
-        namespace.prefix_range(range);
-        Ok(())
     }
 }
 
@@ -230,6 +245,23 @@ impl StripPrefix for v1::TxnResponse {
                 Answer::Txn(txn) => txn.strip_prefix(namespace),
             }
         }
+    }
+}
+
+impl StripPrefix for v1::HistoryResponse {
+    fn strip_prefix(&mut self, namespace: &Namespace) {
+        self.changes.iter_mut().for_each(|change| namespace.strip_key(&mut change.key));
+    }
+}
+
+impl StripPrefix for v1::ShowHistoryResponse {
+    /// Only the rules that cover keys of the namespace are kept. One that covers all of them gets an empty prefix.
+    fn strip_prefix(&mut self, namespace: &Namespace) {
+        self.rules.retain_mut(|rule| {
+            let covers_all = namespace.prefix().starts_with(&rule.prefix);
+            let inside = if covers_all { Some(Bytes::new()) } else { namespace.strip(&rule.prefix) };
+            inside.map(|prefix| rule.prefix = prefix).is_some()
+        });
     }
 }
 

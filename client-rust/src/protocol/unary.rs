@@ -4,7 +4,7 @@ use bytes::Bytes;
 use d_engine_proto::{limits, v1};
 use prost::Message as _;
 
-use super::namespace::{AddPrefix, StripPrefix};
+use super::namespace::{AddPrefix, StripPrefix, Unconfined};
 
 /// The request of a unary call.
 pub(crate) trait Unary: prost::Message + AddPrefix + Clone + 'static {
@@ -113,6 +113,17 @@ unary! {
     "log in", "/d_engine.v1.Access/Login": 27 LoginRequest => LoginResponse | idempotent: true | has_password: logs_in;
     "change access", "/d_engine.v1.Access/Change": 28 ChangeAccessRequest => ChangeAccessResponse | has_password: sets_password;
     "show access", "/d_engine.v1.Access/Show": 29 ShowAccessRequest => ShowAccessResponse | idempotent: true;
+    "history", "/d_engine.v1.History/Read": 31 HistoryRequest => HistoryResponse | check: check_history_key | options: read;
+    "change history", "/d_engine.v1.History/Change": 32 ChangeHistoryRequest => ChangeHistoryResponse | idempotent: true;
+    "list history rules", "/d_engine.v1.History/Show": 33 ShowHistoryRequest => ShowHistoryResponse | idempotent: true;
+}
+
+/// Rejects the range of the empty key. To a server it is a range like any other, whose history is empty.
+fn check_history_key(history: &v1::HistoryRequest) -> Result<(), String> {
+    match &history.range {
+        Some(range) if range.start.is_empty() && range.end[..] == [0] => Err(Unconfined::EmptyKey.to_string()),
+        _ => Ok(()),
+    }
 }
 
 fn logs_in(login: &v1::LoginRequest) -> bool {
@@ -169,6 +180,7 @@ mod tests {
             include_str!("../../../proto/d_engine/v1/maintenance.proto"),
             include_str!("../../../proto/d_engine/v1/cluster.proto"),
             include_str!("../../../proto/d_engine/v1/access.proto"),
+            include_str!("../../../proto/d_engine/v1/history.proto"),
         ] {
             let mut service = "";
             for line in file.lines().filter(|line| !line.contains("(stream")) {

@@ -7,6 +7,8 @@ mod access;
 mod cluster;
 mod conditional;
 mod counter;
+mod history;
+mod history_rules;
 mod maintenance;
 mod membership;
 mod nodes;
@@ -21,6 +23,8 @@ mod write;
 
 pub use conditional::ConditionalWrite;
 pub use counter::{Increment, IncrementResponse};
+pub use history::{History, HistoryPage, HistoryPages, HistoryResponse};
+pub use history_rules::{ChangeHistory, ChangeHistoryResponse, HistoryRulesResponse};
 pub use maintenance::{Compact, CompactResponse};
 pub use membership::{ChangeMember, ChangeMemberResponse, TransferLeadership, TransferLeadershipResponse};
 pub use nodes::{CheckFinding, CheckResponse, MemberCheck, Snapshot};

@@ -73,15 +73,15 @@ impl Client {
 }
 
 #[derive(Debug, PartialEq, Eq)]
-struct Cursor {
-    revision: u64,
-    returned: usize,
-    /// The start of the next page, or its end in descending order.
-    bound: Bytes,
+pub(super) struct Cursor {
+    pub(super) revision: u64,
+    pub(super) returned: usize,
+    /// The start of the next page, or its end in descending order. For a history, the server's page token.
+    pub(super) bound: Bytes,
 }
 
 impl Cursor {
-    fn parse(text: &str) -> Option<Self> {
+    pub(super) fn parse(text: &str) -> Option<Self> {
         let (revision, rest) = text.split_once('-')?;
         let (returned, hex) = rest.split_once('-')?;
         let byte = |at: usize| u8::from_str_radix(hex.get(at..at + 2)?, 16).ok();

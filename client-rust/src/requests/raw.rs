@@ -8,6 +8,7 @@ use d_engine_proto::v1::{self, operation};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 
+use super::history_rules::prepare_change;
 use super::range_checks::{has_range, mark_cut_ranges, prepare_deletion, prepare_txn};
 use super::read::served_by;
 use super::txn::is_read_only;
@@ -43,6 +44,7 @@ impl IntoFuture for Request {
         let prepared = match &mut self.request {
             operation::Request::DeleteRange(delete) => prepare_deletion(v1::DeleteRangeRequest::OPERATION, delete),
             operation::Request::Txn(txn) => prepare_txn(txn),
+            operation::Request::ChangeHistory(change) => prepare_change(v1::ChangeHistoryRequest::OPERATION, change),
             _ => Ok(()),
         };
         match (prepared, &self.request) {
@@ -90,6 +92,9 @@ impl Request {
             Operation::Login(login) => asks_any(client, login, timeout, Reply::Login),
             Operation::ChangeAccess(change) => writes(client, change, timeout, Reply::ChangeAccess),
             Operation::ShowAccess(show) => asks_any(client, show, timeout, Reply::ShowAccess),
+            Operation::History(history) => reads(client, history, timeout, Reply::History),
+            Operation::ChangeHistory(change) => writes(client, change, timeout, Reply::ChangeHistory),
+            Operation::ShowHistory(show) => reads(client, show, timeout, Reply::ShowHistory),
             Operation::SessionRegister(_)
             | Operation::SessionRenew(_)
             | Operation::SessionClose(_)
@@ -137,9 +142,9 @@ fn asks_any<R: Unary>(client: Client, mut request: R, timeout: Duration, reply: 
 impl Client {
     /// Sends an operation given as a protocol message and returns the response message. Routing, retries, session and
     /// namespace are those of the operation's own method: session fields are overwritten, and a read without a
-    /// consistency uses the client's default. Only one page of a range is read.
+    /// consistency uses the client's default. Only one page of a range or a history is read.
     ///
-    /// A range deletion with an empty bound is rejected: use [`KeyRange::OPEN_END`](crate::KeyRange::OPEN_END). In a
+    /// A deletion or erasure with an empty bound is rejected: use [`KeyRange::OPEN_END`](crate::KeyRange::OPEN_END). In a
     /// transaction, a range that was [cut short](crate::RangeCutShort) has `more` set, and no keys.
     ///
     /// ```

@@ -40,6 +40,10 @@ const OF_DENIAL: [Cause; 1] = [(
     &["this node serves other hosts only"],
     "Connect with TLS and a certificate or a user, or from the node's own host.",
 )];
+const OF_UNSUPPORTED: [Cause; 1] = [(
+    &["has no request that this server supports", "does not implement the requested method"],
+    "Upgrade the server to a version that has the operation. During a rolling upgrade, another member may have it already.",
+)];
 
 /// The remedy for a request that was not applied; `None` if the general one fits.
 pub(super) fn for_cause(kind: ErrorKind, message: &str) -> Option<&'static str> {
@@ -49,6 +53,7 @@ pub(super) fn for_cause(kind: ErrorKind, message: &str) -> Option<&'static str> 
         _ if message.contains(NO_LEADER) => &[],
         ErrorKind::Unavailable | ErrorKind::DeadlineExceeded => &OF_UNAVAILABLE,
         ErrorKind::FailedPrecondition => &OF_DENIAL,
+        ErrorKind::Unsupported => &OF_UNSUPPORTED,
         _ => &[],
     };
     causes.iter().find(|(words, _)| words.iter().any(|words| message.contains(words))).map(|(_, remedy)| *remedy)
@@ -75,6 +80,13 @@ mod tests {
             assert!(error.remedy().contains(words), "{error}");
             assert!(error.in_doubt().remedy().contains("read the key"));
         }
+    }
+
+    #[test]
+    fn an_operation_that_a_member_lacks_may_exist_on_another() {
+        let message = "operation 3 has no request that this server supports: set a request, or upgrade the server";
+        let error = Error::new("history", ErrorKind::Unsupported, Outcome::NotApplied, message);
+        assert!(error.remedy().contains("another member"), "{error}");
     }
 
     #[test]

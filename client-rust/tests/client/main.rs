@@ -8,6 +8,7 @@ mod control;
 mod exactly_once;
 mod fake_store;
 mod faults;
+mod history;
 mod holds;
 mod leases;
 mod observe;

@@ -36,6 +36,14 @@ mod guide {
         let start = || Example::start(namespace);
         match name {
             "list_users" => assert_eq!(start().output(), ["admin", r#"b"users/ada" = b"admin""#]),
+            "show_history" => {
+                client.put("config/workers", "4").await?;
+                client.delete("config/workers").await?;
+                let example = start();
+                example.prints("None by None at None");
+                example.prints(r#"Some(b"4") by None at None"#);
+                example.prints("complete after revision ");
+            }
             "append_note" => {
                 for example in [start(), start()] {
                     example.output();

@@ -8,6 +8,7 @@ mod defaults;
 mod edge_requests;
 mod endpoints;
 mod exactly_once;
+mod history;
 mod leases;
 mod locks;
 mod once;

@@ -101,6 +101,9 @@ pub struct Script {
     pub deaf: bool,
     /// Whether new watches get no answer.
     pub mute: bool,
+    /// The next pages of a history, which only its pipeline serves. Without one, the node lacks the operation.
+    pub history_pages: VecDeque<v1::HistoryResponse>,
+    pub history_requests: Vec<v1::HistoryRequest>,
     /// Requests received, by method.
     pub puts: u32,
     pub gets: u32,

@@ -62,6 +62,12 @@ impl Service {
         timeout: Duration,
         trace: Option<v1::TraceContext>,
     ) -> Result<answer::Reply, Status> {
+        if let operation::Request::History(request) = operation {
+            let mut script = self.0.lock();
+            script.history_requests.push(request);
+            let page = script.history_pages.pop_front().ok_or_else(|| Status::unimplemented("history"))?;
+            return Ok(answer::Reply::History(v1::HistoryResponse { header: Some(script.header), ..page }));
+        }
         operate_by_calls!(operation, self, timeout, trace;
             Put: Kv::put, Get: Kv::get, GetMany: Kv::get_many, Range: Kv::range, Delete: Kv::delete,
             DeleteRange: Kv::delete_range, CompareAndSwap: Kv::compare_and_swap, Txn: Kv::txn,
