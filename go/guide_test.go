@@ -28,23 +28,24 @@ var guideKeys = map[string]string{"jobs/1": "queued", "settings/theme": "dark", 
 
 // For each block, by heading and position: the patterns of the lines that it prints, and what the test does between.
 var guideSteps = map[string][]string{
-	"Install and connect 1":   {},
-	"Install and connect 2":   {},
-	"Install and connect 3":   {"ready|not ready: .+"}, // A busy machine may take longer than the probe.
-	"Read, write and list 1":  {"admin", "users/ada admin"},
-	"Read, write and list 2":  {"jobs on this page: [01]"},
-	"Change a value safely 1": {"ada"},
-	"Change a value safely 2": {"saved: true"},
-	"Change a value safely 3": {"ada is the owner: true", "bob is the owner: true"},
-	"Change a value safely 4": {"1"},
-	"Follow changes 1":        {"jobs at the start: 1", "DELETE jobs/1", `jobs/1 "" deleted=true`, "SIGTERM"},
-	"Follow changes 2":        {"dark"},
-	"Register a service 1":    {"services/api/node1 is at 10.0.0.1:80"},
-	"Hold a lock 1":           {"writing, with the fencing token .+", "saved: true"},
-	"Lead 1":                  {"sending, with the fencing token .+", "SIGTERM"},
-	"Handle errors 1":         {"not booked, and safe to repeat: .+"},
-	"Test your application 1": {"PASS"},
-	"Test your application 2": {"PASS"},
+	"Install and connect 1":       {},
+	"Install and connect 2":       {},
+	"Install and connect 3":       {"ready|not ready: .+"}, // A busy machine may take longer than the probe.
+	"Read, write and list 1":      {"admin", "users/ada admin"},
+	"Read, write and list 2":      {"jobs on this page: [01]"},
+	"Read the history of a key 1": {`dark by "" at .+`, `complete after revision \d+`},
+	"Change a value safely 1":     {"ada"},
+	"Change a value safely 2":     {"saved: true"},
+	"Change a value safely 3":     {"ada is the owner: true", "bob is the owner: true"},
+	"Change a value safely 4":     {"1"},
+	"Follow changes 1":            {"jobs at the start: 1", "DELETE jobs/1", `jobs/1 "" deleted=true`, "SIGTERM"},
+	"Follow changes 2":            {"dark"},
+	"Register a service 1":        {"services/api/node1 is at 10.0.0.1:80"},
+	"Hold a lock 1":               {"writing, with the fencing token .+", "saved: true"},
+	"Lead 1":                      {"sending, with the fencing token .+", "SIGTERM"},
+	"Handle errors 1":             {"not booked, and safe to repeat: .+"},
+	"Test your application 1":     {"PASS"},
+	"Test your application 2":     {"PASS"},
 }
 
 // What the guide leaves out. All blocks become tests of one binary, because linking is slow.

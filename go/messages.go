@@ -38,6 +38,7 @@ const (
 	answerReadiness       = 111
 	answerLockStatus      = 112
 	answerJobs            = 113
+	answerHistoryPage     = 114
 )
 
 // The fields of Answers.
@@ -375,6 +376,50 @@ func appendHandle(b []byte, handle uint64) []byte {
 	return b
 }
 
+// Bytes are parts of what was read, and messages not read yet.
+type historyBeginMessage struct {
+	revision   uint64
+	timeUnixMs uint64
+}
+
+func readHistoryBegin(b []byte) (m historyBeginMessage, err error) {
+	all := fields{rest: b}
+	for part, ok := all.next(); ok; part, ok = all.next() {
+		switch part.id {
+		case 1:
+			m.revision = part.number
+		case 2:
+			m.timeUnixMs = part.number
+		}
+	}
+	return m, all.err
+}
+
+// Bytes are parts of what was read, and messages not read yet.
+type historyPageMessage struct {
+	header  []byte
+	changes [][]byte
+	begin   []byte
+	cursor  []byte
+}
+
+func readHistoryPage(b []byte) (m historyPageMessage, err error) {
+	all := fields{rest: b}
+	for part, ok := all.next(); ok; part, ok = all.next() {
+		switch part.id {
+		case 1:
+			m.header = part.bytes
+		case 2:
+			m.changes = append(m.changes, part.bytes)
+		case 3:
+			m.begin = part.bytes
+		case 4:
+			m.cursor = part.bytes
+		}
+	}
+	return m, all.err
+}
+
 func appendIncrementRequest[T1 text](b []byte, key T1, delta int64, min *int64, max *int64, ttlMs uint64) []byte {
 	b = appendBytes(b, 1, key)
 	b = appendSigned(b, 2, delta)
@@ -446,6 +491,40 @@ func readJobs(b []byte) (m jobsMessage, err error) {
 		switch part.id {
 		case 1:
 			m.jobs = append(m.jobs, part.bytes)
+		}
+	}
+	return m, all.err
+}
+
+// Bytes are parts of what was read, and messages not read yet.
+type keyChangeMessage struct {
+	key        []byte
+	revision   uint64
+	kv         []byte
+	previous   []byte
+	timeUnixMs uint64
+	author     []byte
+	expired    bool
+}
+
+func readKeyChange(b []byte) (m keyChangeMessage, err error) {
+	all := fields{rest: b}
+	for part, ok := all.next(); ok; part, ok = all.next() {
+		switch part.id {
+		case 1:
+			m.key = part.bytes
+		case 2:
+			m.revision = part.number
+		case 3:
+			m.kv = part.bytes
+		case 4:
+			m.previous = part.bytes
+		case 5:
+			m.timeUnixMs = part.number
+		case 6:
+			m.author = part.bytes
+		case 7:
+			m.expired = part.number != 0
 		}
 	}
 	return m, all.err
@@ -1050,6 +1129,7 @@ const (
 	operationReadiness         = 134
 	operationLockStatus        = 135
 	operationJobs              = 136
+	operationHistoryPage       = 137
 )
 
 // Bytes are parts of what was read, and messages not read yet.
@@ -1193,6 +1273,20 @@ func readRangeResponse(b []byte) (m rangeResponseMessage, err error) {
 func appendReach(b []byte, handle uint64, revision uint64) []byte {
 	b = appendNumber(b, 1, handle)
 	b = appendNumber(b, 2, revision)
+	return b
+}
+
+func appendReadHistory[T1 text](b []byte, keys appender, read appender, afterRevision uint64, limit uint64, cursor T1, limitPerPage bool) []byte {
+	if keys != nil {
+		b = appendMessage(b, 1, keys)
+	}
+	if read != nil {
+		b = appendMessage(b, 2, read)
+	}
+	b = appendNumber(b, 3, afterRevision)
+	b = appendNumber(b, 4, limit)
+	b = appendBytes(b, 5, cursor)
+	b = appendBool(b, 6, limitPerPage)
 	return b
 }
 

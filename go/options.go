@@ -18,12 +18,16 @@ const (
 // ReadOption is an option of every read.
 type ReadOption interface {
 	RangeOption
+	HistoryOption
 	TimeToLiveOption
 	onRead(*readOptions)
 }
 
 // RangeOption is an option of a read of many keys; every ReadOption is one.
 type RangeOption interface{ onRange(*rangeRequest) }
+
+// HistoryOption is an option of a read of a history; every ReadOption is one.
+type HistoryOption interface{ onHistory(*historyRequest) }
 
 // TimeToLiveOption is an option of TimeToLive; every ReadOption is one.
 type TimeToLiveOption interface{ onTimeToLive(*timeToLiveRequest) }
@@ -50,6 +54,7 @@ type readOption func(*readOptions)
 
 func (o readOption) onRead(r *readOptions)             { o(r) }
 func (o readOption) onRange(r *rangeRequest)           { o(&r.read) }
+func (o readOption) onHistory(r *historyRequest)       { o(&r.read) }
 func (o readOption) onTimeToLive(r *timeToLiveRequest) { o(&r.read) }
 
 // WithConsistency sets the consistency level of the read. By default, [Config.Consistency] applies. A read with an
@@ -92,6 +97,20 @@ func KeysOnly() RangeOption {
 // It then returns each key at most once, but not all keys as of one revision. It cannot be combined with AtRevision.
 func ThroughCompaction() RangeOption {
 	return rangeOption(func(r *rangeRequest) { r.throughCompaction = true })
+}
+
+type historyOption func(*historyRequest)
+
+func (o historyOption) onHistory(r *historyRequest) { o(r) }
+
+// AfterRevision returns only the changes after this revision.
+func AfterRevision(revision Revision) HistoryOption {
+	return historyOption(func(r *historyRequest) { r.after = revision })
+}
+
+// WithMaxChanges returns at most this many changes, the newest ones. Zero or less means no limit.
+func WithMaxChanges(changes int) HistoryOption {
+	return historyOption(func(r *historyRequest) { r.limit = uint64(max(changes, 0)) })
 }
 
 type attachedKeysOption struct{}

@@ -14,6 +14,7 @@ import { Election } from "./election.js";
 import { invalid, removed } from "./error.js";
 import * as pb from "./generated/messages.js";
 import { checkWork, claim, KeptLease, Lock, type LockOptions, type Work } from "./held.js";
+import { History, type HistoryOptions, type HistoryPage, type HistoryPageOptions, historyPage } from "./history.js";
 import { type Job, jobs, type LockStatus, lockStatus, readiness } from "./inspect.js";
 import { bounds, followedBounds, type Keys } from "./keys.js";
 import { checked } from "./names.js";
@@ -161,6 +162,25 @@ export class Client implements AsyncDisposable {
     const request = { ...requestFor.range(keys, options), read: options };
     const page = { request, cursor: cursor ?? "", limitPerPage: true };
     return new RangePage(await this.#scope.call(pb.requests.rangePage, page, pb.readPage, options));
+  }
+
+  /**
+   * Reads the puts and deletions of a key or a range, newest first, including keys that no longer exist. If a history rule
+   * covers a key, its changes outlast compaction and have a time and an author. Otherwise its history is what compaction has
+   * left. A loop fetches pages on demand, and the timeout applies to each. A member of version 0.8.0 responds with `Unsupported`.
+   */
+  history(keys: Keys | Bytes, options: HistoryOptions = {}): History {
+    checked(options, "history");
+    return new History((cursor) => historyPage(this.#scope, keys, options, { cursor }));
+  }
+
+  /**
+   * Reads one page of what `history` reads: up to `limit` changes, and at most 1000 and about a megabyte. For the next page,
+   * call it again with the same arguments and the page's `cursor`.
+   */
+  async historyPage(keys: Keys | Bytes, options: HistoryPageOptions = {}): Promise<HistoryPage> {
+    const { cursor } = checked(options, "historyPage");
+    return await historyPage(this.#scope, keys, options, { cursor: cursor ?? "", limitPerPage: true });
   }
 
   /** Counts keys. */

@@ -55,6 +55,14 @@ export {
   type LockOptions,
   type Work,
 } from "./held.js";
+export {
+  History,
+  type HistoryBegin,
+  type HistoryOptions,
+  type HistoryPage,
+  type HistoryPageOptions,
+  type KeyChange,
+} from "./history.js";
 export type { Job, LockClaimant, LockStatus, MissedRun } from "./inspect.js";
 export type { Keys } from "./keys.js";
 export type { CacheState, HoldState, LossReason, Stats } from "./native.js";

@@ -54,7 +54,7 @@ export function deletedBounds(keys: Keys): Bounds {
   return bounds(keys, OPEN);
 }
 
-/** The bounds of a watch or a cache, which often follows one key. One that looks like a prefix would stay silent. */
+/** The bounds of a watch, a cache or a history, often of one key. A key that looks like a prefix would find nothing. */
 export function followedBounds(keys: Keys | Bytes): Bounds {
   if (!isBytes(keys)) return bounds(keys);
   const key = toBuffer(keys, "key");

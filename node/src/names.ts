@@ -8,6 +8,7 @@ const READ = ["consistency", "minRevision", "revision", ...CALL];
 const PUT = ["lease", "ttlMs", "returnPrevious"];
 const INCREMENT = ["min", "max", "ttlMs"];
 const RANGE = ["limit", "descending", "keysOnly"];
+const HISTORY = ["afterRevision", "limit", ...READ];
 const WATCH = ["previous", "progress", ...CALL];
 const LOCK = ["ttlMs", "label", "value", ...CALL];
 const ONCE = ["ttlMs", "label", "overlap", "takeover", "manual", "nextTime", "retentionMs", ...CALL];
@@ -35,6 +36,8 @@ const NAMES = {
   compareAndSwap: ["lease", "ttlMs", ...CALL],
   range: [...RANGE, "throughCompaction", ...READ],
   rangePage: [...RANGE, "cursor", ...READ],
+  history: HISTORY,
+  historyPage: ["cursor", ...HISTORY],
   watch: ["fromRevision", "noPuts", "noDeletes", "keysOnly", ...WATCH],
   watchFromSnapshot: WATCH,
   cache: ["lazy", ...CALL],

@@ -10,7 +10,8 @@ import * as d from "d-engine";
 // biome-ignore lint/suspicious/noExplicitAny: JSON from the runner, whose schema the runner checks
 type Json = any;
 
-const ABILITIES = "cancel jobs lead lease_id namespace readiness secrets stop update_key without_session write_if";
+const ABILITIES =
+  "cancel history jobs lead lease_id namespace readiness secrets stop update_key without_session write_if";
 
 const clients = new Map<string, d.Client>();
 const calls = new Map<number, AbortController>();
@@ -129,7 +130,7 @@ const POSITIONAL = "key keys value start end prefix all expected delta name now 
 /** The arguments as options of the client. */
 function optionsOf(args: Json): Json {
   const options = Object.fromEntries(Object.entries(args).map(([name, value]) => [camel(name), value]));
-  for (const name of ["lease", "revision", "minRevision", "fromRevision", "ifRevision", "min", "max"])
+  for (const name of ["lease", "revision", "minRevision", "fromRevision", "afterRevision", "ifRevision", "min", "max"])
     options[name] = big(options[name]);
   for (const name of POSITIONAL) delete options[name];
   // The client rejects an option that the method lacks, even without a value.
@@ -172,6 +173,11 @@ function result(name: string, response: Json): Json {
   return { succeeded, results: results.flatMap(Object.entries).map(each) };
 }
 
+function historyOf(changes: d.KeyChange[], begin: d.HistoryBegin): Json {
+  const timed = ({ time, ...rest }: Json): Json => ({ ...rest, timeMs: Number(time ?? 0) });
+  return { changes: changes.map((change) => timed({ ...change, author: change.author ?? "" })), begin: timed(begin) };
+}
+
 async function request(client: d.Client, name: string, args: Json, call: d.CallOptions): Promise<Json> {
   const options = { ...optionsOf(args), ...call };
   const [key, value, resource] = [bytes(args.key), bytes(args.value), opened[args.handle]];
@@ -193,6 +199,16 @@ async function request(client: d.Client, name: string, args: Json, call: d.CallO
     range_page: async () => {
       const { kvs, cursor = "" } = await client.rangePage(keys(args), options);
       return { kvs, cursor };
+    },
+    history: async () => {
+      const history = client.history("key" in args ? key : keys(args), options);
+      const changes = [];
+      for await (const change of history) changes.push(change);
+      return historyOf(changes, await history.begin());
+    },
+    history_page: async () => {
+      const { changes, begin, cursor = "" } = await client.historyPage("key" in args ? key : keys(args), options);
+      return { ...historyOf(changes, begin), cursor };
     },
     count: async () => ({ count: await client.count(keys(args), options) }),
     delete: async () => revised(await client.delete(key, options)),

@@ -53,6 +53,10 @@ describe("with one node", () => {
 
   testProgram("Read, write and list", 1, prints(["admin", "users/ada = admin"]));
 
+  testProgram("Read, write and list", 2, async (file) => {
+    assert.match((await output(start(file))).join("\n"), /^deleted by .+\n4 by .+\ncomplete after revision \d+$/);
+  });
+
   testProgram("Change a value safely", 1, async (file) => {
     await using client = connect();
     await prints(["claimed", "attempt 1"])(file);

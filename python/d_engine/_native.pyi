@@ -12,6 +12,7 @@ from d_engine.answers import (
     ElectionLeader,
     GetManyResponse,
     GetResponse,
+    HistoryPage,
     IncrementResponse,
     Job,
     KeyValue,
@@ -144,6 +145,9 @@ def range(
 def range_page(
     request: Request[RangeResponse], cursor: str, limit_per_page: bool, through_compaction: bool
 ) -> Request[Page]: ...
+def history_page(
+    keys: _Keys, read: _Read, after_revision: int | None, limit: int | None, cursor: str, limit_per_page: bool
+) -> Request[HistoryPage]: ...
 def delete(key: Data, return_previous: bool) -> Request[DeleteResponse]: ...
 def delete_range(
     prefix: Data | None, between: Between | None, from_key: Data | None, all: bool, return_previous: bool

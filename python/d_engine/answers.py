@@ -147,6 +147,55 @@ class RangePage(_Response):
 
 
 @answer
+class KeyChange:
+    """One put or deletion of a key. Only a change that a history rule has kept has a time and an author."""
+
+    key: bytes
+    revision: int
+    """The revision of the change, shared by all changes of a transaction."""
+    kv: KeyValue | None
+    """The version that a put wrote, or `None` for a deletion."""
+    previous: KeyValue | None
+    """The version before the change, or `None` if the key did not exist."""
+    time: datetime | None
+    """The leader's wall clock, in UTC. It never decreases from one revision to the next."""
+    author: str | None
+    """The user, or else the name in the client's certificate. `None` if there was neither, as for an expiry."""
+    expired: bool
+    """Whether a rule has kept the change, and it is a deletion by the expiry of a lease or a TTL."""
+
+    @property
+    def text(self) -> str | None:
+        """The new value decoded as UTF-8, or `None` for a deletion. It raises `UnicodeDecodeError` for other data."""
+        return None if self.kv is None else self.kv.text
+
+
+@answer
+class HistoryBegin:
+    """Where the history of some keys begins. Older changes may be missing."""
+
+    revision: int
+    """No change after this revision is missing. 0 if none is missing at all."""
+    time: datetime | None
+    """No change after this time, in UTC, is missing. `None` unless history rules cover all of the keys."""
+
+
+@answer
+class HistoryPage(_Response):
+    """One page of a history. Only the last page can be empty, and all pages have the same revision."""
+
+    changes: list[KeyChange]
+    """The changes, newest first."""
+    begin: HistoryBegin
+    """Where the history begins. That of the last page holds for all pages together."""
+    cursor: str | None
+    """Where the next page begins, as opaque text that is safe in a URL. `None` if this page is the last."""
+
+    def __bool__(self) -> bool:
+        return bool(self.changes)
+
+
+@answer
 class DeleteResponse(_Response):
     """The result of a deletion."""
 

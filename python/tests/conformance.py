@@ -26,6 +26,7 @@ Json: TypeAlias = dict[str, Any]
 
 OUTCOMES = {"not applied": 1, "applied": 2, "unknown": 3}
 BOTH_CAN = [
+    "history",
     "jobs",
     "lead",
     "lease_id",
@@ -93,6 +94,33 @@ def key_value(kv: d_engine.KeyValue | None) -> Json | None:
         "version": kv.version,
         "lease": kv.lease or 0,
     }
+
+
+async def history(client: Any, name: str, args: Json, read: Json) -> Json:
+    keys = {by: data(given) for by, given in chosen(args, "key", "prefix").items()}
+    options = keys | chosen(args, "after_revision", "limit", "cursor") | read
+    if name == "history_page":
+        page = await done(client.history_page(**options))
+        return changes(page.changes, page.begin) | {"cursor": page.cursor or ""}
+    found = client.history(**options)
+    every = [change async for change in found] if hasattr(found, "__aiter__") else list(found)
+    return changes(every, await done(found.begin()))
+
+
+def changes(found: list[d_engine.KeyChange], begin: d_engine.HistoryBegin) -> Json:
+    listed = [
+        {
+            "key": text(change.key),
+            "revision": change.revision,
+            "kv": key_value(change.kv),
+            "previous": key_value(change.previous),
+            "time_ms": unix_ms(change.time),
+            "author": change.author or "",
+            "expired": change.expired,
+        }
+        for change in found
+    ]
+    return {"changes": listed, "begin": {"revision": begin.revision, "time_ms": unix_ms(begin.time)}}
 
 
 def deleted(answer: Any) -> Json:
@@ -387,6 +415,8 @@ class Driver:
                 more = chosen(args, "cursor") | {"limit": args.get("limit") or None}
                 page = await done(client.range_page(between=between(args), **more, **read))
                 return {"kvs": [key_value(kv) for kv in page.kvs], "cursor": page.cursor or ""}
+            case "history" | "history_page":
+                return await history(client, name, args, read)
             case "count":
                 return {"count": await done(client.count(between=between(args), **read))}
             case "delete" | "delete_range":

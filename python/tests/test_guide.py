@@ -28,6 +28,7 @@ STEPS: dict[str, list[str | signal.Signals | Callable[[d_engine.Client], object]
     SECURE: [],
     "Read, write and list 1": ["admin", "None", "users/ada admin", "users/bob guest"],
     "Read, write and list 2": ["jobs/1", "None"],
+    "Read the history of a key 1": ["None by None at None", "4 by None at None", r"complete after revision \d+"],
     "Change a value safely 1": ["ada is the owner", "bob is the owner", "1"],
     "Change a value safely 2": ["True"],
     "Change a value safely 3": ["saved", "changed since it was read"],

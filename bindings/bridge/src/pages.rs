@@ -1,11 +1,12 @@
-//! Pages of ranges and of the list of leases. A host only passes the cursor of each page on to the next request.
+//! Pages of ranges, of histories and of the list of leases. A host only passes the cursor of each page on to the next
+//! request.
 
 use std::time::Duration;
 
 use d_engine_client::{Client, Paging};
 use d_engine_proto::v1::{self, answer, operation};
 
-use crate::messages::{ClientReply, LeasePage, Page, RangePage};
+use crate::messages::{ClientReply, HistoryPage, LeasePage, Page, RangePage, ReadHistory};
 use crate::resources::ResourceError;
 
 pub(crate) async fn range(
@@ -18,6 +19,19 @@ pub(crate) async fn range(
     let (page, cursor) = client.request_page(request.unwrap_or_default(), &cursor, paging, timeout).await?;
     let cursor = cursor.unwrap_or_default();
     Ok(ClientReply::Page(Page { header: page.header, kvs: page.kvs, cursor, ..Page::default() }))
+}
+
+pub(crate) async fn history(
+    client: &Client,
+    ReadHistory { range, read, after_revision, limit, cursor, limit_per_page }: ReadHistory,
+    timeout: Option<Duration>,
+) -> Result<ClientReply, ResourceError> {
+    let request = v1::HistoryRequest { range, read, after_revision, limit, ..v1::HistoryRequest::default() };
+    let cursor = String::from_utf8_lossy(&cursor);
+    let (page, cursor) = client.request_history_page(request, &cursor, !limit_per_page, timeout).await?;
+    let v1::HistoryResponse { header, changes, begin, .. } = page;
+    let (begin, cursor) = (Some(begin.unwrap_or_default()), cursor.unwrap_or_default());
+    Ok(ClientReply::HistoryPage(HistoryPage { header, changes, begin, cursor }))
 }
 
 /// A cursor has the last lease, the rest of the limit, and the revision that the next page must have reached.

@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use d_engine_bridge::messages::{
-    self, ClientReply, Found, Job, LastRun, Leader, LockClaimant, Opened, Page, Reply, Update, Updated, Values, Verdict,
+    self, ClientReply, Found, HistoryPage, Job, LastRun, Leader, LockClaimant, Opened, Page, Reply, Update, Updated,
+    Values, Verdict,
 };
 use d_engine_bridge::{BridgeError, ClientCore, codes};
 use d_engine_client::{Error, ErrorKind, KeyValue, Leader as KnownLeader, RangeCutShort, RegistrationState, Stats};
@@ -24,6 +25,9 @@ from_python! {
     get_many_class = "d_engine.answers" "GetManyResponse",
     range_class = "d_engine.answers" "RangeResponse",
     page_class = "d_engine._calls" "Page",
+    history_page_class = "d_engine.answers" "HistoryPage",
+    history_begin_class = "d_engine.answers" "HistoryBegin",
+    key_change_class = "d_engine.answers" "KeyChange",
     delete_class = "d_engine.answers" "DeleteResponse",
     delete_range_class = "d_engine.answers" "DeleteRangeResponse",
     revoke_lease_class = "d_engine.answers" "RevokeLeaseResponse",
@@ -103,6 +107,7 @@ fn make<'py>(py: Python<'py>, reply: &Reply, handle: Option<Bound<'py, Handle>>)
         }
         Reply::Client(ClientReply::Verdict(verdict)) => self::verdict(py, verdict),
         Reply::Client(ClientReply::Page(page)) => self::page(py, page),
+        Reply::Client(ClientReply::HistoryPage(page)) => history_page(py, page),
         Reply::Client(ClientReply::Updated(updated)) => self::updated(py, updated),
         Reply::Client(ClientReply::Readiness(it)) => readiness_class(py)?.call1((it.ready, it.reason.as_str())),
         Reply::Client(ClientReply::LockStatus(status)) => {
@@ -234,6 +239,25 @@ fn page<'py>(py: Python<'py>, page: &Page) -> PyResult<Object<'py>> {
     }
     let cursor = (!page.cursor.is_empty()).then_some(page.cursor.as_str());
     page_class(py)?.call1((header(py, page.header)?, key_values(py, &page.kvs)?, leases, cursor))
+}
+
+fn history_page<'py>(py: Python<'py>, page: &HistoryPage) -> PyResult<Object<'py>> {
+    let changes = PyList::empty(py);
+    for change in &page.changes {
+        changes.append(key_change_class(py)?.call1((
+            PyBytes::new(py, &change.key),
+            change.revision,
+            optional_key_value(py, change.kv.as_ref())?,
+            optional_key_value(py, change.previous.as_ref())?,
+            optional_time(py, change.time_unix_ms)?,
+            (!change.author.is_empty()).then_some(change.author.as_str()),
+            change.expired,
+        ))?)?;
+    }
+    let begin = page.begin.ok_or_else(unrecognized)?;
+    let begin = history_begin_class(py)?.call1((begin.revision, optional_time(py, begin.time_unix_ms)?))?;
+    let cursor = (!page.cursor.is_empty()).then_some(page.cursor.as_str());
+    history_page_class(py)?.call1((header(py, page.header)?, changes, begin, cursor))
 }
 
 /// The verdict on a block. Its error is returned, not raised.

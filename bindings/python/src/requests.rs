@@ -3,7 +3,7 @@
 use d_engine_bridge::Request as BridgeRequest;
 use d_engine_bridge::messages::{
     BeginUpdate, Claim, ClaimRun, ClientRequest, CommitUpdate, Done, FinishRun, Handle as HandleId, LeasePage,
-    ListJobs, NextState, OpenWatch, Proclaim, RangePage, Reach, Register, UpdateAction, WriteIf,
+    ListJobs, NextState, OpenWatch, Proclaim, RangePage, Reach, ReadHistory, Register, UpdateAction, WriteIf,
 };
 use d_engine_client::{Bytes, KeyRange, RegistrationState};
 use d_engine_proto::v1::{
@@ -87,7 +87,8 @@ impl Request {
                 | Of::Compact(_)
                 | Of::ChangeMember(_)
                 | Of::TransferLeadership(_)
-                | Of::ChangeAccess(_) => true,
+                | Of::ChangeAccess(_)
+                | Of::ChangeHistory(_) => true,
                 Of::Get(_)
                 | Of::GetMany(_)
                 | Of::Range(_)
@@ -97,6 +98,8 @@ impl Request {
                 | Of::Status(_)
                 | Of::Login(_)
                 | Of::ShowAccess(_)
+                | Of::History(_)
+                | Of::ShowHistory(_)
                 | Of::Cancel(_) => false,
             },
             BridgeRequest::Client(request) => {
@@ -230,6 +233,35 @@ fn range_page(request: &Request, cursor: Data, limit_per_page: bool, through_com
     };
     let request = Some(range.clone());
     Ok(ClientRequest::RangePage(RangePage { request, cursor: cursor.0, limit_per_page, through_compaction }).into())
+}
+
+/// The request for the page of a history that begins at `cursor`, which is empty for the first.
+#[pyfunction]
+fn history_page(
+    keys: Keys,
+    read: Read,
+    after_revision: Option<Number>,
+    limit: Option<Number>,
+    cursor: Data,
+    limit_per_page: bool,
+) -> PyResult<Request> {
+    // `None` is also what `os.getenv` returns for an unset variable.
+    if matches!(keys, (None, None, None)) {
+        return Err(PyTypeError::new_err("choose the keys of the history: by key, prefix= or between="));
+    }
+    // Servers take a limit of 0 for no limit.
+    if matches!(limit, Some(Number(0))) {
+        return Err(PyValueError::new_err("a history needs a limit of 1 or more: for no limit, pass None"));
+    }
+    Ok(ClientRequest::HistoryPage(ReadHistory {
+        range: Some(key_range(keys)?),
+        read: read_options(read)?,
+        after_revision: number(after_revision),
+        limit: number(limit),
+        cursor: cursor.0,
+        limit_per_page,
+    })
+    .into())
 }
 
 #[pyfunction]
@@ -631,6 +663,7 @@ pub(crate) fn add(module: &Bound<'_, PyModule>) -> PyResult<()> {
         wrap_pyfunction!(get_many, module)?,
         wrap_pyfunction!(range, module)?,
         wrap_pyfunction!(range_page, module)?,
+        wrap_pyfunction!(history_page, module)?,
         wrap_pyfunction!(delete, module)?,
         wrap_pyfunction!(delete_range, module)?,
         wrap_pyfunction!(compare_and_swap, module)?,

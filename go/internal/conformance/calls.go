@@ -72,6 +72,7 @@ type arguments struct {
 	Connect, All                 bool
 	Prefix, Namespace            *text
 	Cursor                       string
+	AfterRevision                dengine.Revision `json:"after_revision"`
 }
 
 // What a function does in each of its runs. The suite writes one word, or a list.
@@ -307,6 +308,8 @@ func (d *driver) call(ctx context.Context, client *dengine.Client, operation str
 		return answer{"ready": found.Ready, "reason": found.Reason}, nil
 	case "lock_status":
 		return as(lockStatusAnswer)(client.LockStatus(ctx, string(with.Name)))
+	case "history", "history_page":
+		return history(ctx, client, operation, with)
 	case "jobs":
 		return as(jobsAnswer)(client.Jobs(ctx, string(with.Name)))
 	case "increment":

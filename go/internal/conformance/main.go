@@ -131,7 +131,7 @@ func (d *driver) execute(ctx context.Context, said *line) (answer, error) {
 	with := &said.With
 	switch said.Do {
 	case "hello":
-		can := []string{"cancel", "jobs", "lead", "namespace", "readiness", "secrets", "stop", "update_key", "write_if"}
+		can := []string{"cancel", "history", "jobs", "lead", "namespace", "readiness", "secrets", "stop", "update_key", "write_if"}
 		return answer{"schema": 1, "can": can}, nil
 	case "open":
 		open := dengine.New

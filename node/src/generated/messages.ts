@@ -528,6 +528,64 @@ export function writeHandle(w: Writer, m: Handle): void {
   if (m.handle !== undefined) w.number(1, m.handle, "handle");
 }
 
+/** Where the history of some keys begins. */
+export interface HistoryBegin {
+  /** No change after this revision is missing; 0 if none is missing at all. Some older changes may be returned too. */
+  revision: bigint;
+  /** Every change after this time is present and has its time, as Unix time in milliseconds. A change without a time is older. 0 if no rule covers all of the keys. */
+  timeUnixMs: number;
+}
+
+export function readHistoryBegin(r: Reader, end: number): HistoryBegin {
+  const m: HistoryBegin = {
+    revision: 0n,
+    timeUnixMs: 0,
+  };
+  while (r.at < end) {
+    switch (r.tag()) {
+      case 8: m.revision = r.bigint(); break;
+      case 16: m.timeUnixMs = r.number(); break;
+      default: r.skip();
+    }
+  }
+  return m;
+}
+
+/** One page of a history. */
+export interface HistoryPage {
+  /** The responding node, and the revision up to which the history is read. */
+  header: ResponseHeader;
+  /** The revision of the header. */
+  revision: bigint;
+  /** The changes, newest first. Unlike in the protocol, `kv` and `previous` have their key. */
+  changes: KeyChange[];
+  /** Where the history begins. That of the last page holds for all pages together. */
+  begin: HistoryBegin | undefined;
+  /** Where the next page begins, as opaque text that is safe in a URL; empty if this page is the last. */
+  cursor: string;
+}
+
+export function readHistoryPage(r: Reader, end: number): HistoryPage {
+  const m: HistoryPage = {
+    header: readResponseHeader(r, 0),
+    revision: 0n,
+    changes: [],
+    begin: undefined,
+    cursor: "",
+  };
+  while (r.at < end) {
+    switch (r.tag()) {
+      case 10: m.header = readResponseHeader(r, r.end()); break;
+      case 18: m.changes.push(readKeyChange(r, r.end())); break;
+      case 26: m.begin = readHistoryBegin(r, r.end()); break;
+      case 34: m.cursor = r.text(); break;
+      default: r.skip();
+    }
+  }
+  m.revision = m.header.revision;
+  return m;
+}
+
 export interface IncrementRequest {
   readonly key: Bytes;
   readonly delta?: bigint | number | undefined;
@@ -617,6 +675,47 @@ export function readJobs(r: Reader, end: number): Jobs {
   while (r.at < end) {
     switch (r.tag()) {
       case 10: m.jobs.push(readJob(r, r.end())); break;
+      default: r.skip();
+    }
+  }
+  return m;
+}
+
+/** One change of one key. */
+export interface KeyChange {
+  key: Buffer;
+  revision: bigint;
+  /** The version that a put wrote; absent for a deletion. Its `key` is empty. Its `lease` is not 0 if it had a lease or a TTL. */
+  kv: KeyValue | undefined;
+  /** The version before the change, likewise; absent if the key did not exist. */
+  previous: KeyValue | undefined;
+  /** The cluster's wall clock, as Unix time in milliseconds. It never decreases from one revision to the next. 0 if no rule kept the change. */
+  timeUnixMs: number;
+  /** The user, or else the name in the client's certificate. Empty if there was neither, for an expiry, and if no rule kept the change. */
+  author: string;
+  /** Whether the key was deleted because its lease or TTL expired. False if no rule kept the change. */
+  expired: boolean;
+}
+
+export function readKeyChange(r: Reader, end: number): KeyChange {
+  const m: KeyChange = {
+    key: EMPTY,
+    revision: 0n,
+    kv: undefined,
+    previous: undefined,
+    timeUnixMs: 0,
+    author: "",
+    expired: false,
+  };
+  while (r.at < end) {
+    switch (r.tag()) {
+      case 10: m.key = r.bytes(); break;
+      case 16: m.revision = r.bigint(); break;
+      case 26: m.kv = readKeyValue(r, r.end()); break;
+      case 34: m.previous = readKeyValue(r, r.end()); break;
+      case 40: m.timeUnixMs = r.number(); break;
+      case 50: m.author = r.text(); break;
+      case 56: m.expired = r.number() !== 0; break;
       default: r.skip();
     }
   }
@@ -1369,6 +1468,7 @@ export const requests = {
   readiness: (w: Writer): void => w.bytes(134, EMPTY, "readiness"),
   lockStatus: (w: Writer, m: Claim): void => w.message(135, m, writeClaim),
   jobs: (w: Writer, m: ListJobs): void => w.message(136, m, writeListJobs),
+  historyPage: (w: Writer, m: ReadHistory): void => w.message(137, m, writeReadHistory),
 };
 
 /** The error of an operation, equivalent to the status of a unary request. */
@@ -1562,6 +1662,24 @@ export interface Reach {
 export function writeReach(w: Writer, m: Reach): void {
   if (m.handle !== undefined) w.number(1, m.handle, "handle");
   if (m.revision !== undefined) w.number(2, m.revision, "revision");
+}
+
+export interface ReadHistory {
+  readonly range?: KeyRange | undefined;
+  readonly read?: ReadOptions | undefined;
+  readonly afterRevision?: bigint | undefined;
+  readonly limit?: number | undefined;
+  readonly cursor: Bytes;
+  readonly limitPerPage?: boolean | undefined;
+}
+
+export function writeReadHistory(w: Writer, m: ReadHistory): void {
+  if (m.range !== undefined) w.message(1, m.range, writeKeyRange);
+  if (m.read !== undefined) w.message(2, m.read, writeReadOptions);
+  if (m.afterRevision !== undefined) w.number(3, m.afterRevision, "afterRevision");
+  if (m.limit !== undefined) w.number(4, m.limit, "limit");
+  w.bytes(5, m.cursor, "cursor");
+  if (m.limitPerPage !== undefined) w.flag(6, m.limitPerPage, "limitPerPage");
 }
 
 export interface ReadOptions {

@@ -5,6 +5,7 @@ from d_engine.blocking.cache import Cache
 from d_engine.blocking.client import Client, connect
 from d_engine.blocking.election import Election, Leadership, Observer
 from d_engine.blocking.held import KeptLease, LockGuard
+from d_engine.blocking.history import History
 from d_engine.blocking.once import JobRun
 from d_engine.blocking.registration import Registration
 from d_engine.blocking.watch import SnapshotWatch, Watch
@@ -13,6 +14,7 @@ __all__ = [
     "Cache",
     "Client",
     "Election",
+    "History",
     "JobRun",
     "KeptLease",
     "Leadership",

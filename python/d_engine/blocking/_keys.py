@@ -9,12 +9,14 @@ from typing import Literal, overload
 from d_engine import _native
 from d_engine._calls import Calls
 from d_engine._work import decide
+from d_engine.blocking.history import History
 from d_engine.answers import (
     CompareAndSwapResponse,
     DeleteRangeResponse,
     DeleteResponse,
     GetManyResponse,
     GetResponse,
+    HistoryPage,
     IncrementResponse,
     KeyValue,
     PutResponse,
@@ -179,6 +181,59 @@ class KeyRequests:
         request = _native.range((None, prefix, between), read, limit, descending, keys_only, False)
         page = self._calls.call(_native.range_page(request, cursor or "", True, False), timeout)
         return RangePage(page.header, page.kvs, page.cursor)
+
+    def history(
+        self,
+        key: Data | None = None,
+        *,
+        prefix: Data | None = None,
+        between: Between | None = None,
+        after_revision: int | None = None,
+        limit: int | None = None,
+        consistency: Consistency | None = None,
+        min_revision: int | None = None,
+        revision: int | None = None,
+        timeout: Duration | None = None,
+    ) -> History:
+        """Reads the puts and deletions of a key or a range, newest first, including keys that no longer exist.
+
+        If a history rule covers a key, its changes outlast compaction and have a time and an author. Otherwise its
+        history is what compaction has left. The result's `begin` says where the history begins.
+
+        It returns only the changes after `after_revision` and up to `revision`, both of which may have been compacted.
+        Iteration fetches pages on demand, and `timeout` applies to each page. A member of version 0.8.0 responds with
+        `Unsupported`.
+        """
+        keys, read = (key, prefix, between), (consistency, min_revision, revision)
+
+        def read_page(cursor: str) -> HistoryPage:
+            request = _native.history_page(keys, read, after_revision, limit, cursor, False)
+            return self._calls.call(request, timeout)
+
+        return History(read_page)
+
+    def history_page(
+        self,
+        key: Data | None = None,
+        *,
+        prefix: Data | None = None,
+        between: Between | None = None,
+        cursor: str | None = None,
+        after_revision: int | None = None,
+        limit: int | None = None,
+        consistency: Consistency | None = None,
+        min_revision: int | None = None,
+        revision: int | None = None,
+        timeout: Duration | None = None,
+    ) -> HistoryPage:
+        """Reads one page of what `history` reads: up to `limit` changes, and at most 1000 and about a megabyte.
+
+        For the next page, pass the same arguments and the `cursor` of this one. A malformed cursor raises
+        `InvalidArgument`.
+        """
+        keys, read = (key, prefix, between), (consistency, min_revision, revision)
+        request = _native.history_page(keys, read, after_revision, limit, cursor or "", True)
+        return self._calls.call(request, timeout)
 
     def count(
         self,

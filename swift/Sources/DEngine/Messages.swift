@@ -37,6 +37,7 @@ enum AnswerField: Int {
     case readiness = 111
     case lockStatus = 112
     case jobs = 113
+    case historyPage = 114
 }
 
 /// The fields of `Answers`.
@@ -328,6 +329,42 @@ extension Writer {
     }
 }
 
+struct HistoryBeginMessage {
+    private(set) var revision = 0 as UInt64
+    private(set) var timeUnixMs = 0 as UInt64
+
+    init(_ bytes: UnsafeRawBufferPointer) throws(DEngineError) {
+        var fields = Fields(bytes)
+        while let field = try fields.next() {
+            switch field.id {
+            case 1: revision = field.number
+            case 2: timeUnixMs = field.number
+            default: break
+            }
+        }
+    }
+}
+
+struct HistoryPageMessage {
+    private(set) var header: UnsafeRawBufferPointer?
+    private(set) var changes: [UnsafeRawBufferPointer] = []
+    private(set) var begin: UnsafeRawBufferPointer?
+    private(set) var cursor = ""
+
+    init(_ bytes: UnsafeRawBufferPointer) throws(DEngineError) {
+        var fields = Fields(bytes)
+        while let field = try fields.next() {
+            switch field.id {
+            case 1: header = field.bytes
+            case 2: changes.append(field.bytes)
+            case 3: begin = field.bytes
+            case 4: cursor = field.text
+            default: break
+            }
+        }
+    }
+}
+
 extension Writer {
     mutating func incrementRequest(key: Data, delta: Int64, min: Int64?, max: Int64?, ttlMs: UInt64) {
         data(1, key)
@@ -384,6 +421,32 @@ struct JobsMessage {
         while let field = try fields.next() {
             switch field.id {
             case 1: jobs.append(field.bytes)
+            default: break
+            }
+        }
+    }
+}
+
+struct KeyChangeMessage {
+    private(set) var key = Data()
+    private(set) var revision = 0 as UInt64
+    private(set) var kv: UnsafeRawBufferPointer?
+    private(set) var previous: UnsafeRawBufferPointer?
+    private(set) var timeUnixMs = 0 as UInt64
+    private(set) var author = ""
+    private(set) var expired = false
+
+    init(_ bytes: UnsafeRawBufferPointer) throws(DEngineError) {
+        var fields = Fields(bytes)
+        while let field = try fields.next() {
+            switch field.id {
+            case 1: key = field.data
+            case 2: revision = field.number
+            case 3: kv = field.bytes
+            case 4: previous = field.bytes
+            case 5: timeUnixMs = field.number
+            case 6: author = field.text
+            case 7: expired = field.flag
             default: break
             }
         }
@@ -892,6 +955,7 @@ enum OperationField: Int {
     case readiness = 134
     case lockStatus = 135
     case jobs = 136
+    case historyPage = 137
 }
 
 struct OperationErrorMessage {
@@ -1016,6 +1080,17 @@ extension Writer {
     mutating func reach(handle: UInt64, revision: UInt64) {
         number(1, handle)
         number(2, revision)
+    }
+}
+
+extension Writer {
+    mutating func readHistory(range: ((inout Writer) -> Void)?, read: ((inout Writer) -> Void)?, afterRevision: UInt64, limit: UInt64, cursor: Data, limitPerPage: Bool) {
+        if let range { message(1, range) }
+        if let read { message(2, read) }
+        number(3, afterRevision)
+        number(4, limit)
+        data(5, cursor)
+        flag(6, limitPerPage)
     }
 }
 

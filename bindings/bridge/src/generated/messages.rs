@@ -12,7 +12,7 @@ pub struct Operation {
     /// A request of the protocol.
     #[prost(
         oneof = "::d_engine_proto::v1::operation::Request",
-        tags = "4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 27, 28, 29, 30"
+        tags = "4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 27, 28, 29, 30, 31, 32, 33"
     )]
     pub request: ::core::option::Option<::d_engine_proto::v1::operation::Request>,
     /// Chosen by the host.
@@ -33,7 +33,7 @@ pub struct Operation {
     /// A request that only a client serves, most of them for resources behind handles.
     #[prost(
         oneof = "operation::ClientRequest",
-        tags = "100, 101, 102, 103, 104, 105, 106, 107, 108, 109, 110, 111, 112, 113, 114, 115, 116, 117, 118, 119, 120, 121, 122, 123, 124, 125, 126, 127, 128, 129, 130, 131, 132, 133, 134, 135, 136"
+        tags = "100, 101, 102, 103, 104, 105, 106, 107, 108, 109, 110, 111, 112, 113, 114, 115, 116, 117, 118, 119, 120, 121, 122, 123, 124, 125, 126, 127, 128, 129, 130, 131, 132, 133, 134, 135, 136, 137"
     )]
     pub client_request: ::core::option::Option<operation::ClientRequest>,
 }
@@ -163,6 +163,9 @@ pub mod operation {
         /// Reads the last runs of jobs. The response is `Jobs`.
         #[prost(message, tag = "136")]
         Jobs(super::ListJobs),
+        /// Reads one page of the history of keys. The response is `HistoryPage`.
+        #[prost(message, tag = "137")]
+        HistoryPage(super::ReadHistory),
     }
 }
 /// The watch to be opened: the fields of the protocol's `WatchCreate`, and what only a client knows.
@@ -331,6 +334,44 @@ pub struct Page {
     #[prost(string, tag = "4")]
     pub cursor: ::prost::alloc::string::String,
 }
+/// A request for one page of a history. Only the cursor differs between the pages.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReadHistory {
+    /// The keys.
+    #[prost(message, optional, tag = "1")]
+    pub range: ::core::option::Option<::d_engine_proto::v1::KeyRange>,
+    /// Its `revision` is the newest one whose changes are returned. It may have been compacted.
+    #[prost(message, optional, tag = "2")]
+    pub read: ::core::option::Option<::d_engine_proto::v1::ReadOptions>,
+    /// Return only the changes after this revision; 0 for all.
+    #[prost(uint64, tag = "3")]
+    pub after_revision: u64,
+    /// The maximum number of changes; 0 for no limit.
+    #[prost(uint64, tag = "4")]
+    pub limit: u64,
+    /// The `cursor` of the previous page; empty for the first.
+    #[prost(bytes = "bytes", tag = "5")]
+    pub cursor: ::prost::bytes::Bytes,
+    /// Whether `limit` applies to each page. Otherwise it applies to all pages together.
+    #[prost(bool, tag = "6")]
+    pub limit_per_page: bool,
+}
+/// One page of a history. Only the last page can be empty.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct HistoryPage {
+    /// The responding node, and the revision up to which the history is read.
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<::d_engine_proto::v1::ResponseHeader>,
+    /// The changes, newest first. Unlike in the protocol, `kv` and `previous` have their key.
+    #[prost(message, repeated, tag = "2")]
+    pub changes: ::prost::alloc::vec::Vec<::d_engine_proto::v1::KeyChange>,
+    /// Where the history begins. That of the last page holds for all pages together.
+    #[prost(message, optional, tag = "3")]
+    pub begin: ::core::option::Option<::d_engine_proto::v1::HistoryBegin>,
+    /// Where the next page begins, as opaque text that is safe in a URL; empty if this page is the last.
+    #[prost(string, tag = "4")]
+    pub cursor: ::prost::alloc::string::String,
+}
 /// A graceful close of the client.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Close {
@@ -451,7 +492,7 @@ pub struct Answer {
     /// A reply of the protocol.
     #[prost(
         oneof = "::d_engine_proto::v1::answer::Reply",
-        tags = "4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 27, 28, 29, 30"
+        tags = "4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 27, 28, 29, 30, 31, 32, 33"
     )]
     pub reply: ::core::option::Option<::d_engine_proto::v1::answer::Reply>,
     /// The ID of the operation.
@@ -460,7 +501,7 @@ pub struct Answer {
     /// The reply to a client request.
     #[prost(
         oneof = "answer::ClientReply",
-        tags = "100, 101, 102, 103, 104, 105, 106, 107, 108, 109, 110, 111, 112, 113"
+        tags = "100, 101, 102, 103, 104, 105, 106, 107, 108, 109, 110, 111, 112, 113, 114"
     )]
     pub client_reply: ::core::option::Option<answer::ClientReply>,
 }
@@ -511,6 +552,9 @@ pub mod answer {
         /// The last runs of jobs.
         #[prost(message, tag = "113")]
         Jobs(super::Jobs),
+        /// A page of a history.
+        #[prost(message, tag = "114")]
+        HistoryPage(super::HistoryPage),
     }
 }
 /// A resource that was opened.

@@ -272,6 +272,7 @@ impl Handles {
             ClientRequest::NextTerm(candidate) => self.next_term(candidate, cancel).await,
             ClientRequest::EndBlock(block) => Ok(ClientReply::Verdict(self.end_block(&block, &cancel).await)),
             ClientRequest::RangePage(page) => pages::range(client, page, timeout).await,
+            ClientRequest::HistoryPage(page) => pages::history(client, page, timeout).await,
             ClientRequest::LeasePage(page) => pages::leases(client, page, timeout).await,
             ClientRequest::Close(_) => Err(ResourceError::Invalid("only the core closes its client")),
             ClientRequest::Observe(claim) => match timed_client().election(claim.name).observe().await {

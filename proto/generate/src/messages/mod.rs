@@ -26,10 +26,12 @@ const NOTICE: &str = "Generated from bindings/bridge/messages.proto by `make gen
 const PACKAGE: &str = "d_engine.bridge";
 
 /// What hosts leave to the client.
-const OF_THE_CLIENT: [&str; 11] = [
+const OF_THE_CLIENT: [&str; 14] = [
     "change_access",
+    "change_history",
     "change_member",
     "compact",
+    "history",
     "load",
     "login",
     "session",
@@ -37,6 +39,7 @@ const OF_THE_CLIENT: [&str; 11] = [
     "session_register",
     "session_renew",
     "show_access",
+    "show_history",
     "transfer_leadership",
 ];
 

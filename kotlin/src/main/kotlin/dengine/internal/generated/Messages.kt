@@ -41,6 +41,7 @@ internal object AnswerField {
     const val READINESS = 111
     const val LOCK_STATUS = 112
     const val JOBS = 113
+    const val HISTORY_PAGE = 114
 }
 
 /** The fields of `Answers`. */
@@ -385,6 +386,43 @@ internal fun Writer.handle(
     number(1, handle)
 }
 
+internal class HistoryBeginMessage(reader: Reader) {
+    var revision = 0L
+        private set
+    var timeUnixMs = 0L
+        private set
+
+    init {
+        while (reader.next()) {
+            when (reader.field) {
+                1 -> revision = reader.number
+                2 -> timeUnixMs = reader.number
+            }
+        }
+    }
+}
+
+internal class HistoryPageMessage(reader: Reader) {
+    var header: Reader? = null
+        private set
+    val changes = mutableListOf<Reader>()
+    var begin: Reader? = null
+        private set
+    var cursor = ""
+        private set
+
+    init {
+        while (reader.next()) {
+            when (reader.field) {
+                1 -> header = reader.message()
+                2 -> changes += reader.message()
+                3 -> begin = reader.message()
+                4 -> cursor = reader.text()
+            }
+        }
+    }
+}
+
 internal fun Writer.incrementRequest(
     key: ByteArray,
     delta: Long,
@@ -446,6 +484,37 @@ internal class JobsMessage(reader: Reader) {
         while (reader.next()) {
             when (reader.field) {
                 1 -> jobs += reader.message()
+            }
+        }
+    }
+}
+
+internal class KeyChangeMessage(reader: Reader) {
+    var key = Bytes.EMPTY
+        private set
+    var revision = 0L
+        private set
+    var kv: Reader? = null
+        private set
+    var previous: Reader? = null
+        private set
+    var timeUnixMs = 0L
+        private set
+    var author = ""
+        private set
+    var expired = false
+        private set
+
+    init {
+        while (reader.next()) {
+            when (reader.field) {
+                1 -> key = reader.bytes()
+                2 -> revision = reader.number
+                3 -> kv = reader.message()
+                4 -> previous = reader.message()
+                5 -> timeUnixMs = reader.number
+                6 -> author = reader.text()
+                7 -> expired = reader.flag
             }
         }
     }
@@ -1009,6 +1078,7 @@ internal object OperationField {
     const val READINESS = 134
     const val LOCK_STATUS = 135
     const val JOBS = 136
+    const val HISTORY_PAGE = 137
 }
 
 internal class OperationErrorMessage(reader: Reader) {
@@ -1151,6 +1221,22 @@ internal fun Writer.reach(
 ) {
     number(1, handle)
     number(2, revision)
+}
+
+internal fun Writer.readHistory(
+    range: Request?,
+    read: Request?,
+    afterRevision: Long,
+    limit: Long,
+    cursor: ByteArray,
+    limitPerPage: Boolean,
+) {
+    if (range != null) message(1, range)
+    if (read != null) message(2, read)
+    number(3, afterRevision)
+    number(4, limit)
+    bytes(5, cursor)
+    flag(6, limitPerPage)
 }
 
 internal fun Writer.readOptions(
