@@ -31,6 +31,7 @@ node:
 c:
   title: C
   cannot:
+    history: the library has no function that reads it
     lead: the library runs no work of the application
     namespace: a client has no views
     stop: the library runs no work of the application
@@ -40,6 +41,7 @@ c_blocking:
   title: C, blocking
   cannot:
     cancel: a call that blocks its thread ends with its time, or with its client
+    history: the library has no function that reads it
     lead: the library runs no work of the application
     lease_id: the function that grants a lease takes no id
     namespace: a client has no views

@@ -10,9 +10,10 @@ use crate::driver::Drivers;
 use crate::scenario::{SCHEMA, Scenario};
 
 /// What a driver may be unable to do.
-pub const ABILITIES: [&str; 12] = [
+pub const ABILITIES: [&str; 13] = [
     "cancel",
     "fork",
+    "history",
     "jobs",
     "lead",
     "lease_id",

@@ -13,6 +13,8 @@ const OPERATIONS: &[Operation] = &[
     ("get_values", &["keys"], true),
     ("range", &["start", "end", "limit", "descending", "keys_only"], true),
     ("range_page", &["start", "end", "limit", "cursor"], false),
+    ("history", &["key", "prefix", "after_revision", "limit"], true),
+    ("history_page", &["key", "prefix", "after_revision", "limit", "cursor"], false),
     ("count", &["start", "end"], true),
     ("delete", &["key", "return_previous"], false),
     ("delete_range", &["start", "end", "prefix", "all", "return_previous"], false),

@@ -387,6 +387,7 @@ impl<'a> Run<'a> {
             Act::Stored(keys) => self.stored(keys).await?,
             Act::BackUp(_) => self.hold.alone()?.back_up().await?,
             Act::Restore(_) => self.hold.alone()?.restore().await?,
+            Act::KeepHistory(below) => self.hold.get().keep_history(bytes(&format!("{prefix}{below}"))?).await?,
             Act::Compact(revision) => {
                 let revision = resolve(revision, &self.kept)?;
                 let revision = revision.as_u64().ok_or_else(|| format!("{revision} is no revision"))?;

@@ -13,7 +13,7 @@ use crate::operations;
 pub const SCHEMA: u32 = 1;
 
 /// The families, in the order of the report. Each is a file in `spec/`.
-pub const FAMILIES: [&str; 25] = [
+pub const FAMILIES: [&str; 26] = [
     "edge_values",
     "kv",
     "consistency",
@@ -21,6 +21,7 @@ pub const FAMILIES: [&str; 25] = [
     "retries",
     "sessions",
     "watch",
+    "history",
     "lease",
     "counter",
     "updates",
@@ -157,6 +158,8 @@ pub enum Act {
     Write(BTreeMap<String, String>),
     /// Waits until the cluster has exactly these keys and values, without the driver.
     Stored(BTreeMap<String, String>),
+    /// Adds a history rule that keeps the changes below this prefix for a day.
+    KeepHistory(String),
     /// Compacts the history before this revision.
     Compact(Value),
     /// Expects this many calls of each method at the nodes since the scenario began. `2+` means two or more.
@@ -287,6 +290,7 @@ impl Act {
             Self::Call(name, _) if name == "update_key" => Some("update_key"),
             Self::Call(name, _) if name == "put_if" || name == "delete_if" => Some("write_if"),
             Self::Call(name, _) if name == "readiness" => Some("readiness"),
+            Self::Call(name, _) if name == "history" || name == "history_page" => Some("history"),
             Self::Call(name, _) if name == "jobs" => Some("jobs"),
             Self::Open(open) if open.secrets => Some("secrets"),
             Self::Open(open) if open.without_session => Some("without_session"),

@@ -318,6 +318,11 @@ impl Stage {
         client.default_consistency(Consistency::Linearizable).build().map_err(|error| error.to_string())
     }
 
+    pub(crate) async fn keep_history(&self, prefix: Vec<u8>) -> Result<(), String> {
+        let day = Duration::from_secs(24 * 3600);
+        self.client.keep_history(prefix, day).await.map(|_| ()).map_err(|error| error.to_string())
+    }
+
     /// Compacts the history before a revision, on every node.
     ///
     /// # Errors

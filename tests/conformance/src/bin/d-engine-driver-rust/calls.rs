@@ -12,6 +12,7 @@ use d_engine_conformance::text::encode;
 use serde_json::{Value, json};
 use tokio::sync::Mutex as Turn;
 
+use crate::history::{history, history_page};
 use crate::lines::{Call, Claim, ClaimRun, Lead, Put, key_value, key_values, with_options};
 use crate::updates::{swapped, update_key, write_if};
 use crate::{Driver, Flaw};
@@ -98,6 +99,11 @@ pub(crate) async fn call(
             let page = client.range(range.keys()).limit(range.limit).page(range.cursor.as_deref()).await?;
             json!({ "kvs": key_values(&page.kvs), "cursor": page.cursor.unwrap_or_default() })
         }
+        Call::History(read) => {
+            let answer = served!(read.request(&client), read.read, timeout)?;
+            history(&answer.changes, answer.begin)
+        }
+        Call::HistoryPage(read) => history_page(&client, &read).await?,
         Call::Count(range) => {
             let answer = served!(client.range(range.keys()).count_only(), range.read, timeout)?;
             json!({ "count": answer.count })
@@ -522,7 +528,7 @@ fn within(client: &Client, timeout: Option<Duration>) -> Client {
     timeout.map_or_else(|| client.clone(), |timeout| client.within(timeout))
 }
 
-fn unix_ms(time: SystemTime) -> u64 {
+pub(crate) fn unix_ms(time: SystemTime) -> u64 {
     ms(time.duration_since(UNIX_EPOCH).unwrap_or_default())
 }
 

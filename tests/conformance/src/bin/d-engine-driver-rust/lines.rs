@@ -13,6 +13,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::sync::OnceCell;
 
+use crate::history::ReadHistory;
 use crate::updates::{UpdateKey, WriteIf};
 
 #[derive(Deserialize)]
@@ -56,6 +57,8 @@ pub(crate) enum Call {
     Range(Range),
     RangePage(Range),
     Count(Range),
+    History(ReadHistory),
+    HistoryPage(ReadHistory),
     Delete(Delete),
     DeleteRange(Range),
     CompareAndSwap(CompareAndSwap),

@@ -4,6 +4,7 @@
 #![expect(clippy::print_stdout, reason = "it speaks by standard output")]
 
 mod calls;
+mod history;
 mod lines;
 mod updates;
 
