@@ -294,6 +294,18 @@ pub mod limits {
     pub const ANSWER_BYTES_MAX: u64 = 4128768;
     /// Keys in one get-many request.
     pub const GET_MANY_KEYS_MAX: u64 = 1024;
+    /// Lowest size limit of the kept history, in bytes.
+    pub const HISTORY_BYTES_MIN: u64 = 65536;
+    /// Changes in one page of a history; a longer history continues on the next page.
+    pub const HISTORY_PAGE_CHANGES_MAX: u64 = 1000;
+    /// Size in bytes of the prefix of a history rule; a prefix cannot be empty.
+    pub const HISTORY_PREFIX_BYTES_MAX: u64 = 1024;
+    /// Maximum retention of a history rule, in milliseconds (100 years).
+    pub const HISTORY_RETENTION_MS_MAX: u64 = 3153600000000;
+    /// Minimum retention of a history rule, in milliseconds.
+    pub const HISTORY_RETENTION_MS_MIN: u64 = 1000;
+    /// History rules in a cluster.
+    pub const HISTORY_RULES_MAX: u64 = 64;
     /// Size of a key in bytes; a key cannot be empty.
     pub const KEY_BYTES_MAX: u64 = 65536;
     /// Leases in one page of a lease list; a longer list continues on the next page.
@@ -356,6 +368,8 @@ pub mod defaults {
     pub const CLIENT_CONNECT_TIMEOUT_MS: u64 = 1000;
     /// TTL of the lease behind a lock or a leadership, in milliseconds.
     pub const CLIENT_LOCK_TTL_MS: u64 = 10000;
+    /// Size in bytes at which the kept history drops its oldest changes.
+    pub const HISTORY_BYTES: u64 = 268435456;
     /// TTL of a session that does not request one, in milliseconds.
     pub const SESSION_TTL_MS: u64 = 60000;
 }

@@ -50,6 +50,7 @@ levels! {
     // No command has this level, so no cluster is at it. The row keeps the numbers of the later levels.
     Bcrypt   = 4, 4, 5, "0.4.0", "standard bcrypt hashes";
     Counters = 5, 5, 6, "0.4.0", "counters";
+    History  = 6, 6, 7, "0.9.0", "history rules";
 }
 
 impl FeatureLevel {

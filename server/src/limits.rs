@@ -58,7 +58,7 @@ pub(crate) const PEER_CONNECTIONS_MAX: usize = 128;
 
 /// Bytes of an encoded command: the largest configurable request, plus the hash and the trace context that the engine
 /// adds.
-pub(crate) const COMMAND_BYTES_MAX: usize = ETCD_REQUEST_BYTES_MAX + 128;
+pub(crate) const COMMAND_BYTES_MAX: usize = ETCD_REQUEST_BYTES_MAX + 512;
 
 /// Bytes of a message between members.
 pub(crate) const PEER_MESSAGE_BYTES_MAX: usize = 16 << 20;
@@ -108,6 +108,21 @@ pub(crate) const AUDIT_KEYS_MAX: usize = 16;
 /// Bytes of a key that the audit log shows. A client without credentials could otherwise fill the disk with a few
 /// lines.
 pub(crate) const AUDIT_KEY_BYTES_MAX: usize = 256;
+
+/// Bytes of the author of a kept change. A longer name in a certificate is cut.
+pub(crate) const STAMP_AUTHOR_BYTES_MAX: usize = 256;
+
+/// Spans of one history rule, which bounds the memory of the journal's summary. Members must agree on it.
+pub(crate) const HISTORY_SPANS_MAX: usize = 256;
+
+/// Encoded bytes of the erasures that still hide kept changes. Members must agree on it.
+pub(crate) const HISTORY_ERASURES_BYTES_MAX: usize = 256 << 10;
+
+/// How often the leader checks whether kept changes have expired.
+pub(crate) const HISTORY_CLOCK_CHECK_PAUSE: Duration = Duration::from_secs(1);
+
+/// Milliseconds of store time after which the leader logs the wall clock again, while there are history rules.
+pub(crate) const HISTORY_CLOCK_PAUSE_MAX_MS: u64 = 60_000;
 
 /// The longest time that the audit log's thread sleeps while no line arrives.
 pub(crate) const AUDIT_CHECK_PAUSE: Duration = Duration::from_secs(60);

@@ -20,7 +20,8 @@ forwarding, retries and pipelining, [errors](errors.md) has the limits that the 
 ";
 
 /// In reading order. The `.proto` file of a new client service has to be added here.
-const FILES: [&str; 9] = ["kv", "watch", "lease", "control", "session", "pipeline", "access", "cluster", "maintenance"];
+const FILES: [&str; 10] =
+    ["kv", "watch", "history", "lease", "control", "session", "pipeline", "access", "cluster", "maintenance"];
 /// Travels in the status of a failed request, so no method names it.
 const ERROR_DETAIL: &str = "d_engine.v1.ErrorDetail";
 /// The number of `syntax` in `FileDescriptorProto`. The comment above that line describes the file.

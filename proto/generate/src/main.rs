@@ -103,7 +103,8 @@ fn compiled_protos(proto: &Path) -> Vec<(PathBuf, Vec<u8>)> {
             ["LoginRequest", "LoginResponse", "Password", "Password.form"].map(|name| format!(".d_engine.v1.{name}")),
         );
         // Which prost leaves out for messages with a list of others. A release has them.
-        let builder = [".d_engine.v1.StatusResponse", ".d_engine.v1.NodeLoad"]
+        let builder = ["StatusResponse", "NodeLoad", "StoredJournal", "StoredRule"]
+            .map(|name| format!(".d_engine.v1.{name}"))
             .into_iter()
             .fold(builder, |builder, message| builder.type_attribute(message, "#[derive(Eq, Hash)]"));
         builder.server_mod_attribute(".", servers).compile_fds(descriptors.clone()).unwrap();

@@ -2589,6 +2589,483 @@ pub mod cluster_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct HistoryRequest {
+    /// The keys. For a single key k, use \[k, k followed by a zero byte).
+    #[prost(message, optional, tag = "1")]
+    pub range: ::core::option::Option<KeyRange>,
+    /// `revision` is the newest revision whose changes are returned. It may have been compacted.
+    #[prost(message, optional, tag = "2")]
+    pub read: ::core::option::Option<ReadOptions>,
+    /// Return only changes after this revision; 0 for all.
+    #[prost(uint64, tag = "3")]
+    pub after_revision: u64,
+    /// The maximum number of changes to return; 0 for as many as fit in a page.
+    #[prost(uint64, tag = "4")]
+    pub limit: u64,
+    /// The `next_page` of the previous response; empty for the first page. Leave the range and `after_revision` unchanged.
+    #[prost(bytes = "bytes", tag = "5")]
+    pub page: ::prost::bytes::Bytes,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct HistoryResponse {
+    /// Every page has the revision of the first one, and no change after it.
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<ResponseHeader>,
+    /// By descending revision, and within a revision by descending key. At most history_page_changes_max changes and
+    /// range_page_bytes_max bytes, unless a single change is larger. May be empty although more pages follow.
+    #[prost(message, repeated, tag = "2")]
+    pub changes: ::prost::alloc::vec::Vec<KeyChange>,
+    /// An opaque token for the next page; empty on the last page.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub next_page: ::prost::bytes::Bytes,
+    /// Where the history of the range begins. It can move forward between pages, so the last page's begin is the one that
+    /// holds for all pages together.
+    #[prost(message, optional, tag = "4")]
+    pub begin: ::core::option::Option<HistoryBegin>,
+}
+/// Where the history of some keys begins.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct HistoryBegin {
+    /// No change after this revision is missing; 0 if none is missing at all. Some older changes may be returned too.
+    #[prost(uint64, tag = "1")]
+    pub revision: u64,
+    /// Every change after this time is present and has its time, as Unix time in milliseconds. A change without a time is
+    /// older. 0 if no rule covers all of the keys.
+    #[prost(uint64, tag = "2")]
+    pub time_unix_ms: u64,
+}
+/// One change of one key. Kept changes are stored on disk in the same form.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KeyChange {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub key: ::prost::bytes::Bytes,
+    #[prost(uint64, tag = "2")]
+    pub revision: u64,
+    /// The version that a put wrote; absent for a deletion. Its `key` is empty. Its `lease` is not 0 if it had a lease or a
+    /// TTL.
+    #[prost(message, optional, tag = "3")]
+    pub kv: ::core::option::Option<KeyValue>,
+    /// The version before the change, likewise; absent if the key did not exist.
+    #[prost(message, optional, tag = "4")]
+    pub previous: ::core::option::Option<KeyValue>,
+    /// The cluster's wall clock, as Unix time in milliseconds. It never decreases from one revision to the next. 0 if no
+    /// rule kept the change.
+    #[prost(uint64, tag = "5")]
+    pub time_unix_ms: u64,
+    /// The user, or else the name in the client's certificate. Empty if there was neither, for an expiry, and if no rule
+    /// kept the change.
+    #[prost(string, tag = "6")]
+    pub author: ::prost::alloc::string::String,
+    /// Whether the key was deleted because its lease or TTL expired. False if no rule kept the change.
+    #[prost(bool, tag = "7")]
+    pub expired: bool,
+}
+/// One administrative change. The Raft log stores it in the same form.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ChangeHistoryRequest {
+    #[prost(oneof = "change_history_request::Change", tags = "1, 2, 3, 4")]
+    pub change: ::core::option::Option<change_history_request::Change>,
+}
+/// Nested message and enum types in `ChangeHistoryRequest`.
+pub mod change_history_request {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Change {
+        /// Adds a rule, or changes the retention of the rule with this prefix.
+        #[prost(message, tag = "1")]
+        Keep(super::KeepHistory),
+        /// Removes the rule with this prefix, and the changes that only it kept. Succeeds if there is no such rule.
+        #[prost(bytes, tag = "2")]
+        Drop(::prost::bytes::Bytes),
+        /// Erases every change of these keys so far, takes one revision, and compacts the whole store to it. The current
+        /// values stay, so replace a leaked secret first. The start of the range must not be empty.
+        #[prost(message, tag = "3")]
+        Erase(super::KeyRange),
+        /// Sets the size in bytes at which the oldest changes are dropped; at least history_bytes_min.
+        #[prost(uint64, tag = "4")]
+        LimitBytes(u64),
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KeepHistory {
+    /// Not empty, and at most history_prefix_bytes_max bytes.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub prefix: ::prost::bytes::Bytes,
+    /// How long a change is kept at least, in milliseconds. If several rules cover a key, the longest retention applies.
+    #[prost(uint64, tag = "2")]
+    pub retention_ms: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ChangeHistoryResponse {
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<ResponseHeader>,
+    /// For `keep` and `drop`: whether a rule with the prefix existed before.
+    #[prost(bool, tag = "2")]
+    pub existed: bool,
+    /// For `erase`: the number of keys in the range that exist, and whose current values therefore remain.
+    #[prost(uint64, tag = "3")]
+    pub remaining_keys: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ShowHistoryRequest {}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ShowHistoryResponse {
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<ResponseHeader>,
+    /// By ascending prefix.
+    #[prost(message, repeated, tag = "2")]
+    pub rules: ::prost::alloc::vec::Vec<HistoryRule>,
+    /// The size of the kept changes in bytes.
+    #[prost(uint64, tag = "3")]
+    pub size_bytes: u64,
+    /// The size at which the oldest changes are dropped.
+    #[prost(uint64, tag = "4")]
+    pub limit_bytes: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct HistoryRule {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub prefix: ::prost::bytes::Bytes,
+    #[prost(uint64, tag = "2")]
+    pub retention_ms: u64,
+    /// Where the kept history of the whole prefix begins.
+    #[prost(message, optional, tag = "3")]
+    pub begin: ::core::option::Option<HistoryBegin>,
+}
+/// Generated client implementations.
+pub mod history_client {
+    #![allow(unused_variables, dead_code, missing_docs, clippy::wildcard_imports, clippy::let_unit_value)]
+    use tonic::codegen::http::Uri;
+    use tonic::codegen::*;
+    #[derive(Debug, Clone)]
+    pub struct HistoryClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl HistoryClient<tonic::transport::Channel> {
+        /// Attempt to create a new client by connecting to a given endpoint.
+        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
+        where
+            D: TryInto<tonic::transport::Endpoint>,
+            D::Error: Into<StdError>,
+        {
+            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
+            Ok(Self::new(conn))
+        }
+    }
+    impl<T> HistoryClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(inner: T, interceptor: F) -> HistoryClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                    http::Request<tonic::body::Body>,
+                    Response = http::Response<<T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody>,
+                >,
+            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
+                Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            HistoryClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Reads one page of the changes of a key or a range, newest first. Requires the permission to read the range.
+        pub async fn read(
+            &mut self,
+            request: impl tonic::IntoRequest<super::HistoryRequest>,
+        ) -> std::result::Result<tonic::Response<super::HistoryResponse>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| tonic::Status::unknown(format!("Service was not ready: {}", e.into())))?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/d_engine.v1.History/Read");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("d_engine.v1.History", "Read"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Changes a rule or the size limit, or erases past values. Requires the role `root`, and that every member supports
+        /// history rules.
+        pub async fn change(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ChangeHistoryRequest>,
+        ) -> std::result::Result<tonic::Response<super::ChangeHistoryResponse>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| tonic::Status::unknown(format!("Service was not ready: {}", e.into())))?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/d_engine.v1.History/Change");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("d_engine.v1.History", "Change"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Lists the rules, with the size of the kept changes. Requires the role `root`.
+        pub async fn show(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ShowHistoryRequest>,
+        ) -> std::result::Result<tonic::Response<super::ShowHistoryResponse>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| tonic::Status::unknown(format!("Service was not ready: {}", e.into())))?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/d_engine.v1.History/Show");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("d_engine.v1.History", "Show"));
+            self.inner.unary(req, path, codec).await
+        }
+    }
+}
+/// Generated server implementations.
+#[cfg(feature = "server")]
+pub mod history_server {
+    #![allow(unused_variables, dead_code, missing_docs, clippy::wildcard_imports, clippy::let_unit_value)]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with HistoryServer.
+    #[async_trait]
+    pub trait History: std::marker::Send + std::marker::Sync + 'static {
+        /// Reads one page of the changes of a key or a range, newest first. Requires the permission to read the range.
+        async fn read(
+            &self,
+            request: tonic::Request<super::HistoryRequest>,
+        ) -> std::result::Result<tonic::Response<super::HistoryResponse>, tonic::Status>;
+        /// Changes a rule or the size limit, or erases past values. Requires the role `root`, and that every member supports
+        /// history rules.
+        async fn change(
+            &self,
+            request: tonic::Request<super::ChangeHistoryRequest>,
+        ) -> std::result::Result<tonic::Response<super::ChangeHistoryResponse>, tonic::Status>;
+        /// Lists the rules, with the size of the kept changes. Requires the role `root`.
+        async fn show(
+            &self,
+            request: tonic::Request<super::ShowHistoryRequest>,
+        ) -> std::result::Result<tonic::Response<super::ShowHistoryResponse>, tonic::Status>;
+    }
+    #[derive(Debug)]
+    pub struct HistoryServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> HistoryServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for HistoryServer<T>
+    where
+        T: History,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(&mut self, _cx: &mut Context<'_>) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/d_engine.v1.History/Read" => {
+                    #[allow(non_camel_case_types)]
+                    struct ReadSvc<T: History>(pub Arc<T>);
+                    impl<T: History> tonic::server::UnaryService<super::HistoryRequest> for ReadSvc<T> {
+                        type Response = super::HistoryResponse;
+                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        fn call(&mut self, request: tonic::Request<super::HistoryRequest>) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move { <T as History>::read(&inner, request).await };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ReadSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(accept_compression_encodings, send_compression_encodings)
+                            .apply_max_message_size_config(max_decoding_message_size, max_encoding_message_size);
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/d_engine.v1.History/Change" => {
+                    #[allow(non_camel_case_types)]
+                    struct ChangeSvc<T: History>(pub Arc<T>);
+                    impl<T: History> tonic::server::UnaryService<super::ChangeHistoryRequest> for ChangeSvc<T> {
+                        type Response = super::ChangeHistoryResponse;
+                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        fn call(&mut self, request: tonic::Request<super::ChangeHistoryRequest>) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move { <T as History>::change(&inner, request).await };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ChangeSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(accept_compression_encodings, send_compression_encodings)
+                            .apply_max_message_size_config(max_decoding_message_size, max_encoding_message_size);
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/d_engine.v1.History/Show" => {
+                    #[allow(non_camel_case_types)]
+                    struct ShowSvc<T: History>(pub Arc<T>);
+                    impl<T: History> tonic::server::UnaryService<super::ShowHistoryRequest> for ShowSvc<T> {
+                        type Response = super::ShowHistoryResponse;
+                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        fn call(&mut self, request: tonic::Request<super::ShowHistoryRequest>) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move { <T as History>::show(&inner, request).await };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ShowSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(accept_compression_encodings, send_compression_encodings)
+                            .apply_max_message_size_config(max_decoding_message_size, max_encoding_message_size);
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => Box::pin(async move {
+                    let mut response = http::Response::new(tonic::body::Body::default());
+                    let headers = response.headers_mut();
+                    headers.insert(tonic::Status::GRPC_STATUS, (tonic::Code::Unimplemented as i32).into());
+                    headers.insert(http::header::CONTENT_TYPE, tonic::metadata::GRPC_CONTENT_TYPE);
+                    Ok(response)
+                }),
+            }
+        }
+    }
+    impl<T> Clone for HistoryServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "d_engine.v1.History";
+    impl<T> tonic::server::NamedService for HistoryServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LeaseGrantRequest {
     /// The TTL in milliseconds, between lease_ttl_ms_min and lease_ttl_ms_max.
@@ -4528,7 +5005,13 @@ pub struct Command {
     /// With `session_register`: see `StoredSession.owner`.
     #[prost(uint64, tag = "24")]
     pub session_owner: u64,
-    #[prost(oneof = "command::Command", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 19, 20, 21, 23")]
+    /// Required if the command may change a key below a history rule, and on `change_history`. Not part of the hash.
+    #[prost(message, optional, tag = "26")]
+    pub stamp: ::core::option::Option<Stamp>,
+    #[prost(
+        oneof = "command::Command",
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 19, 20, 21, 23, 25"
+    )]
     pub command: ::core::option::Option<command::Command>,
 }
 /// Nested message and enum types in `Command`.
@@ -4578,7 +5061,21 @@ pub mod command {
         /// Only once every member knows counters. The same holds for a transaction that contains one.
         #[prost(message, tag = "23")]
         Increment(super::IncrementRequest),
+        /// Only once every member knows history rules.
+        #[prost(message, tag = "25")]
+        ChangeHistory(super::ChangeHistoryRequest),
     }
+}
+/// When a command was sent, and by whom, according to the member that received it.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[doc(hidden)]
+pub struct Stamp {
+    /// The median of the voters' wall clocks, as Unix time in milliseconds; 0 if the member does not know it.
+    #[prost(uint64, tag = "1")]
+    pub time_unix_ms: u64,
+    /// As in KeyChange.
+    #[prost(string, tag = "2")]
+    pub author: ::prost::alloc::string::String,
 }
 /// Prolongs many leases at once.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -4628,7 +5125,7 @@ pub struct CommandReply {
     /// The store's revision after the command.
     #[prost(uint64, tag = "1")]
     pub revision: u64,
-    #[prost(oneof = "command_reply::Reply", tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18")]
+    #[prost(oneof = "command_reply::Reply", tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19")]
     pub reply: ::core::option::Option<command_reply::Reply>,
 }
 /// Nested message and enum types in `CommandReply`.
@@ -4671,6 +5168,8 @@ pub mod command_reply {
         Access(super::ChangeAccessResponse),
         #[prost(message, tag = "18")]
         Increment(super::IncrementResponse),
+        #[prost(message, tag = "19")]
+        ChangeHistory(super::ChangeHistoryResponse),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -5097,7 +5596,7 @@ pub struct Operation {
     pub forward: bool,
     #[prost(
         oneof = "operation::Request",
-        tags = "4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 27, 28, 29, 30"
+        tags = "4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 27, 28, 29, 30, 31, 32, 33"
     )]
     pub request: ::core::option::Option<operation::Request>,
 }
@@ -5159,6 +5658,12 @@ pub mod operation {
         ShowAccess(super::ShowAccessRequest),
         #[prost(message, tag = "30")]
         Increment(super::IncrementRequest),
+        #[prost(message, tag = "31")]
+        History(super::HistoryRequest),
+        #[prost(message, tag = "32")]
+        ChangeHistory(super::ChangeHistoryRequest),
+        #[prost(message, tag = "33")]
+        ShowHistory(super::ShowHistoryRequest),
     }
 }
 /// Cancellation is best effort: an operation that can no longer be cancelled completes normally.
@@ -5179,7 +5684,7 @@ pub struct Answer {
     pub id: u64,
     #[prost(
         oneof = "answer::Reply",
-        tags = "4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 27, 28, 29, 30"
+        tags = "4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 27, 28, 29, 30, 31, 32, 33"
     )]
     pub reply: ::core::option::Option<answer::Reply>,
 }
@@ -5239,6 +5744,12 @@ pub mod answer {
         ShowAccess(super::ShowAccessResponse),
         #[prost(message, tag = "30")]
         Increment(super::IncrementResponse),
+        #[prost(message, tag = "31")]
+        History(super::HistoryResponse),
+        #[prost(message, tag = "32")]
+        ChangeHistory(super::ChangeHistoryResponse),
+        #[prost(message, tag = "33")]
+        ShowHistory(super::ShowHistoryResponse),
     }
 }
 /// The error of an operation, equivalent to the status of a unary request.
@@ -7042,6 +7553,78 @@ pub struct StoredUser {
     /// The access revision at which the last password was set, or the user was added.
     #[prost(uint64, tag = "4")]
     pub since: u64,
+}
+/// The history rules, and a summary of the changes that they keep.
+#[derive(Eq, Hash, Clone, PartialEq, ::prost::Message)]
+#[doc(hidden)]
+pub struct StoredJournal {
+    /// By ascending prefix.
+    #[prost(message, repeated, tag = "1")]
+    pub rules: ::prost::alloc::vec::Vec<StoredRule>,
+    /// By ascending revision.
+    #[prost(message, repeated, tag = "2")]
+    pub erasures: ::prost::alloc::vec::Vec<StoredErasure>,
+    #[prost(uint64, tag = "3")]
+    pub limit_bytes: u64,
+    /// The time of the last stamp, and the store time at which it was applied.
+    #[prost(uint64, tag = "4")]
+    pub stamp_unix_ms: u64,
+    #[prost(uint64, tag = "5")]
+    pub stamp_store_ms: u64,
+    /// The greatest time given to a change, a rule or an erasure.
+    #[prost(uint64, tag = "6")]
+    pub latest_unix_ms: u64,
+    /// The bytes that were dropped at the size limit.
+    #[prost(uint64, tag = "7")]
+    pub evicted_bytes: u64,
+    /// A hash of all changes that were ever kept, for the consistency check.
+    #[prost(fixed64, tag = "8")]
+    pub digest: u64,
+}
+#[derive(Eq, Hash, Clone, PartialEq, ::prost::Message)]
+#[doc(hidden)]
+pub struct StoredRule {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub prefix: ::prost::bytes::Bytes,
+    #[prost(uint64, tag = "2")]
+    pub retention_ms: u64,
+    /// Identifies the rule's changes on disk; below history_rules_max. A later rule may reuse it.
+    #[prost(uint32, tag = "3")]
+    pub slot: u32,
+    /// The rule keeps the changes after this.
+    #[prost(message, optional, tag = "4")]
+    pub begin: ::core::option::Option<HistoryBegin>,
+    /// Oldest first.
+    #[prost(message, repeated, tag = "5")]
+    pub spans: ::prost::alloc::vec::Vec<StoredSpan>,
+}
+/// The changes that one rule keeps of consecutive revisions. They are dropped together.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[doc(hidden)]
+pub struct StoredSpan {
+    #[prost(uint64, tag = "1")]
+    pub first_revision: u64,
+    #[prost(uint64, tag = "2")]
+    pub last_revision: u64,
+    #[prost(uint64, tag = "3")]
+    pub first_store_ms: u64,
+    #[prost(uint64, tag = "4")]
+    pub last_store_ms: u64,
+    #[prost(uint64, tag = "5")]
+    pub last_unix_ms: u64,
+    #[prost(uint64, tag = "6")]
+    pub bytes: u64,
+}
+/// The changes of these keys up to `revision` are erased.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[doc(hidden)]
+pub struct StoredErasure {
+    #[prost(message, optional, tag = "1")]
+    pub range: ::core::option::Option<KeyRange>,
+    #[prost(uint64, tag = "2")]
+    pub revision: u64,
+    #[prost(uint64, tag = "3")]
+    pub time_unix_ms: u64,
 }
 /// A request with an unused id and no action serves as a ping: its response is `ended` with INVALID_ARGUMENT.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -146,6 +146,8 @@ pub struct Engine {
     /// The client on whose behalf this handle acts; `None`: the node itself or the embedding application, which have
     /// all permissions.
     caller: Option<Arc<Caller>>,
+    /// A client with a member's certificate. It has all permissions, so it is not the `caller`.
+    member: Option<Arc<Caller>>,
 }
 
 struct Inner {
@@ -227,6 +229,8 @@ impl Engine {
                 let compactor = Compactor { consensus, kv, revision_times, retention, retained_revisions };
                 tasks.spawn(fatal_error.guard("history compaction", compactor.run()));
             }
+            let ticking = write::stamps::tick_history_clock(consensus.clone(), kv.clone());
+            tasks.spawn(fatal_error.guard("the clock of the history", ticking));
             let weak_kv = Arc::downgrade(&kv);
             // Unsent responses may keep overwritten values alive, so the pools track how much was overwritten.
             let replaced_bytes = move || weak_kv.upgrade().map_or(0, |kv| kv.replaced_bytes());
@@ -283,7 +287,7 @@ impl Engine {
                 tasks: Mutex::new(tasks),
             }
         };
-        let engine = Self { inner: Arc::new_cyclic(build_inner), caller: None };
+        let engine = Self { inner: Arc::new_cyclic(build_inner), caller: None, member: None };
         // The leader serves the requests that followers forward with this handler.
         engine.install_forward_handler();
         // A member without a quorum can check a password only against its own, possibly stale, copy of the users. The

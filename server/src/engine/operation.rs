@@ -193,6 +193,7 @@ macro_rules! operations {
         /// The keys that a request accesses. `None`: the request is not about keys.
         pub(super) fn keys_of(request: &Request) -> Option<&dyn AccessesKeys> {
             match request {
+                Request::History(request) => Some(request),
                 $(Request::$command(request) => Some(request),)+
                 $(Request::$query(request) => Some(request),)+
                 _ => None,
@@ -289,6 +290,8 @@ operations! {
         SessionRenew = renew_session(SessionRenewRequest) -> SessionRenewResponse, "Session/Renew";
         /// Closes a session.
         SessionClose = close_session(SessionCloseRequest) -> SessionCloseResponse, "Session/Close";
+        /// Changes a history rule or the size limit of the history, or erases past values.
+        ChangeHistory = change_history(ChangeHistoryRequest) -> ChangeHistoryResponse, "History/Change";
     }
     // Each engine method has the name of the method of `Store` that evaluates the query. The last column validates a
     // request.
@@ -316,6 +319,8 @@ operations! {
         Login = login(LoginRequest), "Access/Login";
         ChangeAccess = change_auth(ChangeAccessRequest), "Access/Change";
         ShowAccess = show_users_and_roles(ShowAccessRequest), "Access/Show";
+        History = history(HistoryRequest), "History/Read";
+        ShowHistory = show_history(ShowHistoryRequest), "History/Show";
     }
 }
 
@@ -342,6 +347,8 @@ impl Engine {
         let permitted = match request {
             // These two requests must work without a quorum, so they are authorized against the local state.
             Request::Members(_) | Request::Status(_) => self.authorize_keyless_request(&request).map(drop),
+            // Like every read of keys, it is authorized after its read barrier.
+            Request::History(_) => Ok(()),
             // Permissions on this member may be stale. This arm catches up with the leader before it decides; the arms
             // below catch up after a denial, and then decide again.
             Request::ChangeAccess(_) => self.authorize_admin_linearizably(deadline).await,
@@ -414,6 +421,8 @@ pub(super) fn is_read(request: &Request) -> bool {
             | Request::Status(_)
             | Request::Login(_)
             | Request::ShowAccess(_)
+            | Request::History(_)
+            | Request::ShowHistory(_)
     )
 }
 

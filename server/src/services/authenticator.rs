@@ -84,8 +84,8 @@ impl Authenticator {
         }
         let connection = extensions.get::<ConnectionInfo>();
         let caller = self.caller(token_header(headers), connection);
-        self.count_request(connection, caller.as_ref());
-        self.engine.on_behalf_of(caller)
+        self.count_request(connection, &caller);
+        self.engine.on_behalf_of(Some(caller))
     }
 
     /// Authenticates the sender of a request that is not decoded yet. A request that fails here reaches no service, so
@@ -93,14 +93,14 @@ impl Authenticator {
     pub(super) async fn authenticate(&self, credentials: Credentials, method: &'static str) -> Result<(), EngineError> {
         let connection = credentials.connection.as_ref();
         let caller = self.caller(credentials.token.as_ref(), connection);
-        let engine = self.engine.on_behalf_of(caller.clone());
+        let engine = self.engine.on_behalf_of(Some(caller.clone()));
         let authenticated = engine.audit_if_denied(method, engine.authenticate().await);
-        authenticated.inspect_err(|_| self.count_request(connection, caller.as_ref()))
+        authenticated.inspect_err(|_| self.count_request(connection, &caller))
     }
 
     /// Builds the engine's view of a request's sender from its client certificate and its token. If the token is a JWT,
     /// it is verified with the public keys of its issuer, which the engine holds.
-    fn caller(&self, token_header: Option<&HeaderValue>, connection: Option<&ConnectionInfo>) -> Option<Arc<Caller>> {
+    fn caller(&self, token_header: Option<&HeaderValue>, connection: Option<&ConnectionInfo>) -> Arc<Caller> {
         // The access file does not apply to connections without TLS, which `tls.allow_plain` admits while the cluster
         // migrates to TLS.
         let access_file = self.access_file.clone().filter(|_| connection.is_none_or(|connection| connection.uses_tls));
@@ -112,9 +112,9 @@ impl Authenticator {
     }
 
     /// Counts a request in the per-client statistics of `d-engine top`.
-    fn count_request(&self, connection: Option<&ConnectionInfo>, caller: Option<&Arc<Caller>>) {
+    fn count_request(&self, connection: Option<&ConnectionInfo>, caller: &Arc<Caller>) {
         if let Some(connection) = connection {
-            self.clients.record_request(connection, caller);
+            self.clients.record_request(connection, Some(caller));
         }
     }
 }

@@ -165,9 +165,9 @@ fn allows_forwarding<T>(request: &Request<T>) -> bool {
 
 /// Whether an operation only reads keys, so that it can safely run again after waiting for response memory.
 fn reads_keys(operation: &v1::operation::Request) -> bool {
-    use v1::operation::Request::{Get, GetMany, Range, Txn};
+    use v1::operation::Request::{Get, GetMany, History, Range, Txn};
     match operation {
-        Get(_) | GetMany(_) | Range(_) => true,
+        Get(_) | GetMany(_) | Range(_) | History(_) => true,
         Txn(txn) => is_read_only(txn),
         _ => false,
     }

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use d_engine_proto::v1::{
-    access_server, clients_server, cluster_server, control_server, kv_server, lease_server, maintenance_server,
-    peer_server, pipeline_server, session_server, watch_server,
+    access_server, clients_server, cluster_server, control_server, history_server, kv_server, lease_server,
+    maintenance_server, peer_server, pipeline_server, session_server, watch_server,
 };
 use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
@@ -15,10 +15,11 @@ use crate::engine::Engine;
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Services that are `SERVING` while the node is ready. The empty name stands for the whole server.
-const SERVING_WHEN_READY: [&str; 9] = [
+const SERVING_WHEN_READY: [&str; 10] = [
     "",
     access_server::SERVICE_NAME,
     kv_server::SERVICE_NAME,
+    history_server::SERVICE_NAME,
     pipeline_server::SERVICE_NAME,
     control_server::SERVICE_NAME,
     lease_server::SERVICE_NAME,

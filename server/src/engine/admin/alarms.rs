@@ -161,7 +161,7 @@ pub(in crate::engine) async fn publish_periodically(weak_inner: Weak<Inner>) {
         tokio::time::sleep(PERIOD).await;
         if let Some(inner) = weak_inner.upgrade() {
             // `caller: None`: the node itself acts here, with all permissions.
-            Engine { inner, caller: None }.publish_alarms();
+            Engine { inner, caller: None, member: None }.publish_alarms();
         }
     }
 }

@@ -237,7 +237,7 @@ pub(in crate::engine) async fn check_periodically(engine: Weak<Inner>, interval:
         tokio::time::sleep(interval).await;
         let Some(inner) = engine.upgrade() else { return };
         // Without a `caller`, the node acts on its own behalf, with all permissions.
-        let engine = Engine { inner, caller: None };
+        let engine = Engine { inner, caller: None, member: None };
         if engine.is_leader()
             && let Err(error) = engine.check(Deadline::now() + CHECK_TIMEOUT).await
         {

@@ -10,6 +10,7 @@ use crate::consensus::{Consensus, FeatureLevel, ReportedMember, Role};
 use crate::engine::operation::read_and_write_methods;
 use crate::engine::{Deadline, Engine, EngineConfig, EngineError, Inner, availability, deadline_exceeded};
 use crate::metrics::ScrapeGauges;
+use crate::metrics::history::HistorySizes;
 use crate::state_machine::StoreTime;
 use crate::state_machine::kv::Store;
 use crate::storage::disk_bytes;
@@ -118,6 +119,11 @@ impl Engine {
             // The number of leases and sessions that have expired since this node started.
             expired: self.inner.kv.expired(),
             is_learner: self.inner.consensus.role() == Role::Learner,
+            history: HistorySizes {
+                bytes: store.history_bytes(),
+                bytes_max: store.history_bytes_max(),
+                evicted_bytes: store.history_evicted_bytes(),
+            },
             puts,
             deletes,
             ..self.inner.consensus.scrape_gauges()

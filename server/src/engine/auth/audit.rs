@@ -4,6 +4,7 @@
 //! The node that received a request writes its line once the outcome is known, also if it forwarded the request. A
 //! dedicated thread does the writing. If the disk is slow or full, lines are lost and counted, and no request waits.
 
+mod effects;
 mod writer;
 
 use std::io;
@@ -13,6 +14,7 @@ use std::sync::mpsc::{SyncSender, sync_channel};
 use std::thread::JoinHandle;
 
 use d_engine_proto::v1::access_change::Change;
+use d_engine_proto::v1::command_reply::Reply;
 use d_engine_proto::v1::{self, AccessMode, command::Command, operation::Request};
 use d_engine_proto::{ErrorCode, NodeId, Revision};
 use parking_lot::Mutex;
@@ -42,10 +44,21 @@ pub(in crate::engine) struct AuditLog {
 
 /// The audit record of a request whose outcome is not known yet.
 pub(crate) struct AuditEvent {
-    /// The narrowest configured scope in which the event is logged. The scopes are ordered: `Changes` (of users and
-    /// roles), then `Writes`, then `All`. A denial is logged in every scope.
+    /// The narrowest configured scope in which the event is logged. The scopes are ordered: `Changes` (of users,
+    /// roles and the history), then `Writes`, then `All`. A denial is logged in every scope.
     scope: AuditScope,
     line: Map<String, Value>,
+    /// The command, if only its reply shows what it did.
+    command: Option<Command>,
+}
+
+impl AuditEvent {
+    /// Adds what the command did.
+    pub(in crate::engine) fn add_effects(&mut self, reply: &Reply) {
+        if let Some(command) = self.command.take() {
+            effects::describe(&command, reply, &mut self.line);
+        }
+    }
 }
 
 impl AuditLog {
@@ -111,13 +124,18 @@ impl Engine {
         if is_internal || enables_etcd_commands && self.caller.is_none() {
             return None;
         }
-        let scope = if matches!(command, Command::Access(_)) { AuditScope::Changes } else { AuditScope::Writes };
+        let is_administration = matches!(command, Command::Access(_) | Command::ChangeHistory(_));
+        let scope = if is_administration { AuditScope::Changes } else { AuditScope::Writes };
         let mut event = self.new_event(audit, method_of_command(command), key_accesses_of(command), scope);
         match command {
             Command::Access(change) => drop(event.line.insert("change".to_owned(), describe_change(change).into())),
             Command::LeaseRevoke(revoke) => drop(event.line.insert("lease".to_owned(), revoke.lease.into())),
+            Command::ChangeHistory(request) => {
+                event.line.insert("change".to_owned(), describe_history_change(request).into());
+            }
             _ => {}
         }
+        event.command = (scope <= audit.scope && effects::depend_on_store(command)).then(|| command.clone());
         Some(Box::new(event))
     }
 
@@ -191,12 +209,11 @@ impl Engine {
         touched: Option<&dyn AccessesKeys>,
         scope: AuditScope,
     ) -> AuditEvent {
-        // `caller` is the requesting client; without one, the request is from the node or the embedding application.
-        let (user, auth_method) = match &self.caller {
+        let (user, auth_method) = match self.sender() {
             Some(caller) => self.inner.kv.with_store(|store| caller.name_and_auth_method(store.auth_store())),
             None => (None, "program"),
         };
-        let address = self.caller.as_ref().and_then(|caller| caller.address());
+        let address = self.sender().and_then(|sender| sender.address());
         let mut keys = Vec::new();
         if let Some(touched) = touched {
             touched.visit_accesses(&mut |access| {
@@ -222,7 +239,7 @@ impl Engine {
         ];
         let is_set = |value: &Value| !value.is_null() && *value != json!(0) && *value != json!([]);
         let line = line.into_iter().filter(|(name, value)| *name == "time" || is_set(value));
-        AuditEvent { scope, line: line.map(|(name, value)| (name.to_owned(), value)).collect() }
+        AuditEvent { scope, line: line.map(|(name, value)| (name.to_owned(), value)).collect(), command: None }
     }
 
     /// Writes the line of a completed request.
@@ -322,6 +339,17 @@ fn describe_change(change: &v1::AccessChange) -> String {
         Some(Change::DeleteRole(name)) => format!("delete role {name}"),
         Some(Change::Grant(granted)) => format!("grant {}", describe_grant(granted)),
         Some(Change::Revoke(revoked)) => format!("revoke {}", describe_grant(revoked)),
+        None => "nothing".to_owned(),
+    }
+}
+
+fn describe_history_change(request: &v1::ChangeHistoryRequest) -> String {
+    use v1::change_history_request::Change::{Drop, Erase, Keep, LimitBytes};
+    match &request.change {
+        Some(Keep(keep)) => format!("keep {} for {} ms", format_keys(KeyOrRange::One(&keep.prefix)), keep.retention_ms),
+        Some(Drop(prefix)) => format!("drop {}", format_keys(KeyOrRange::One(prefix))),
+        Some(Erase(range)) => format!("erase {}", format_keys(KeyOrRange::Range(range))),
+        Some(LimitBytes(bytes)) => format!("limit to {bytes} bytes"),
         None => "nothing".to_owned(),
     }
 }

@@ -62,7 +62,9 @@ impl From<Denied> for EngineError {
 impl Engine {
     /// A handle to the same engine that is limited to this caller's permissions. `None`: all permissions.
     pub(crate) fn on_behalf_of(&self, caller: Option<Arc<Caller>>) -> Self {
-        Self { inner: Arc::clone(&self.inner), caller }
+        let is_member = caller.as_ref().is_some_and(|caller| caller.is_member());
+        let (caller, member) = if is_member { (None, caller) } else { (caller, None) };
+        Self { inner: Arc::clone(&self.inner), caller, member }
     }
 
     /// A handle to the same engine with all permissions, for work that the node does on its own behalf.

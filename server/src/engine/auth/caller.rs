@@ -40,6 +40,8 @@ enum Credentials {
     Token(Option<Token>),
     Jwt(Result<VerifiedJwt, JwtRejection>),
     Certificate(Arc<CertificateIdentity>),
+    /// A member's certificate, which has all permissions.
+    Member(Arc<CertificateIdentity>),
     /// The member that forwards the request has authenticated the caller, and writes the request to its audit log.
     Forwarded {
         author: Principal,
@@ -47,8 +49,7 @@ enum Credentials {
 }
 
 impl Caller {
-    /// Returns `None` for a caller with all permissions, such as another member. A token takes precedence over a
-    /// certificate, even if the token is invalid.
+    /// A token takes precedence over a certificate, even if the token is invalid.
     ///
     /// A client that has a password but no token yet sends a placeholder as its token: `WILL_LOG_IN` if its user is
     /// `root`, and `MUST_LOG_IN` otherwise.
@@ -60,11 +61,11 @@ impl Caller {
         connection: Option<&Connection>,
         token: Option<&str>,
         jwt_verifier: Option<&JwtVerifier>,
-    ) -> Option<Arc<Self>> {
+    ) -> Arc<Self> {
         let identity = connection.and_then(|connection| connection.identity.as_ref());
         let is_member = identity.is_some_and(|identity| identity.is_peer);
         let credentials = match (token, identity) {
-            (None | Some(WILL_LOG_IN), _) if is_member => return None,
+            (None | Some(WILL_LOG_IN), Some(identity)) if is_member => Credentials::Member(Arc::clone(identity)),
             (Some(WILL_LOG_IN | MUST_LOG_IN), _) => Credentials::WillLogIn,
             (Some(token), _) if is_jwt(token) => Credentials::Jwt(
                 jwt_verifier.map_or(Err(JwtRejection::NotConfigured), |verifier| verifier.verify(token)),
@@ -74,17 +75,17 @@ impl Caller {
             (None, None) => Credentials::Anonymous,
         };
         let address = connection.and_then(|connection| connection.address);
-        // A caller with a peer certificate gets here only if it has sent a token or `MUST_LOG_IN`, so it acts as a
-        // user. `tls.access_file` grants a peer certificate all permissions, which would override that user's roles.
+        // A caller with a peer certificate that has sent a token or `MUST_LOG_IN` acts as a user.
+        // `tls.access_file` grants a peer certificate all permissions, which would override that user's roles.
         let granted_by_file = granted_by_file.filter(|_| !is_member);
         let needs_user = connection.is_some_and(|connection| connection.clearance != Clearance::Cleared);
-        Some(Arc::new(Self {
+        Arc::new(Self {
             file_permissions: granted_by_file,
             needs_user,
             credentials,
             certificate: identity.cloned(),
             address,
-        }))
+        })
     }
 
     /// The caller of a forwarded request, whom another member has authenticated as `author`.
@@ -121,8 +122,27 @@ impl Caller {
             Credentials::Token(_) => (user(), "password"),
             Credentials::Jwt(token) => (token.as_ref().ok().map(|token| token.user.clone()), "jwt"),
             Credentials::Certificate(identity) => (user().or_else(|| Some(identity.subject.clone())), "certificate"),
+            Credentials::Member(identity) => (Some(identity.subject.clone()), "certificate"),
             Credentials::Forwarded { .. } => (user(), "member"),
         }
+    }
+
+    /// The author of the caller's changes in the history: the user, or else the name in the certificate.
+    pub(in crate::engine) fn author(&self, auth_store: &AuthStore) -> Option<String> {
+        let user = self.authenticate(auth_store).ok().and_then(|principal| auth_store.user_by_id(principal.0));
+        let user = match &self.credentials {
+            // The user of a JWT may exist only at its issuer.
+            Credentials::Jwt(Ok(token)) => Some(token.user.clone()),
+            _ => user.map(|user| user.name.to_string()),
+        };
+        user.or_else(|| {
+            let identity = self.certificate.as_ref()?;
+            Some(identity.common_name.as_ref().or(identity.alt_names.first()).unwrap_or(&identity.subject).clone())
+        })
+    }
+
+    pub(super) fn is_member(&self) -> bool {
+        matches!(self.credentials, Credentials::Member(_))
     }
 
     /// The reason why the caller's JWT is rejected; `None` if the caller has no JWT, or a valid one.
@@ -184,12 +204,18 @@ impl Caller {
                 let user = names.find_map(|name| auth_store.user(name));
                 user.map(|user| Principal(user.id)).ok_or(Denied::UnknownUser)
             }
+            Credentials::Member(_) => Ok(Principal::TRUSTED),
             Credentials::Forwarded { author } => Ok(*author),
         }
     }
 }
 
 impl Engine {
+    /// The client that has sent the request; `None` for the node itself and the embedding application.
+    pub(in crate::engine) fn sender(&self) -> Option<&Caller> {
+        self.caller.as_deref().or(self.member.as_deref())
+    }
+
     /// The fair-queueing flow of the caller's writes. The leader shares the log fairly among flows, and each client
     /// connection is one flow.
     pub(in crate::engine) fn fair_queue_flow(&self) -> ProposalFlow {

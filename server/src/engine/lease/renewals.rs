@@ -216,7 +216,7 @@ async fn batch_renewals(engine: Weak<Inner>, mut waiting: mpsc::Receiver<Renewal
         let fatal_error = inner.consensus.fatal_error().clone();
         tokio::spawn(fatal_error.guard(TASK_NAME, async move {
             // `caller: None` acts with all permissions. Each renewal was authorized before it was queued.
-            Engine { inner, caller: None }.renew_batch(renewals, leases, slot).await;
+            Engine { inner, caller: None, member: None }.renew_batch(renewals, leases, slot).await;
         }));
     }
 }

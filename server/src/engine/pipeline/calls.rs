@@ -34,7 +34,20 @@ impl SlowPathCall {
     /// Runs the call, until the deadline at the latest.
     pub(super) async fn run(self, engine: Engine, deadline: Deadline) -> Result<Reply, EngineError> {
         match self {
-            Self::HistoricalRead(query) => engine.read_for_pipeline(query, deadline).await,
+            Self::HistoricalRead(query) => {
+                let read = move |engine: Engine| {
+                    let query = query.clone();
+                    async move { engine.read_unaudited(query, deadline).await }
+                };
+                engine.read_for_pipeline(read, deadline).await
+            }
+            Self::Other(request @ Request::History(_)) => {
+                let read = move |engine: Engine| {
+                    let request = request.clone();
+                    async move { engine.run(request, deadline).await }
+                };
+                engine.read_for_pipeline(read, deadline).await
+            }
             Self::Write(command) => engine.write(command, OnFollower::Redirect, deadline).await,
             Self::Other(request) => engine.run(request, deadline).await,
             Self::Forwarded(request) => engine.forward_operation(request, deadline).await,

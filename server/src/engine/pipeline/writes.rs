@@ -177,6 +177,10 @@ impl Pipeline {
         // `puts::reply` returns the revision of such a reply, and `None` for any other reply.
         let Some(revision) = puts::reply(&reply) else {
             let result = self.engine.decode_command_reply(reply).and_then(|(header, reply)| {
+                if let Some(mut event) = telemetry.take_audit_event() {
+                    event.add_effects(&reply);
+                    telemetry.set_audit_event(event);
+                }
                 operation::command_reply_to_response(header, self.engine.with_remaining_ttl(reply, header, counter_key))
             });
             return self.queue_response(id, telemetry, result);

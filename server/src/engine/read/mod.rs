@@ -5,10 +5,11 @@
 //! the cluster's data yet. Large responses are *charged* to a memory pool until they are sent, and the pool may
 //! abort those whose clients read too slowly.
 //!
-//! The submodules are `joining` (the check on a new member), `local` (reads by callers in this process), `responses`
+//! The submodules are `history` (pages of changes), `joining` (the check on a new member), `local` (reads by callers in this process), `responses`
 //! (the memory pools), `rule` (whether a read can be served now, must wait, or needs the history) and `watches` (opens
 //! and authorizes watches).
 
+mod history;
 pub(super) mod joining;
 pub(super) mod local;
 pub(super) mod responses;
@@ -27,7 +28,6 @@ use tokio::task::JoinSet;
 use tracing::Instrument;
 
 use crate::consensus::{Consensus, Role};
-use crate::engine::operation::Query;
 use crate::engine::read::responses::{MemoryAllowance, ResponseMemory};
 use crate::engine::read::rule::{ReadAction, ReadBlocker, ReadTime, next_read_action};
 use crate::engine::{
@@ -130,13 +130,17 @@ impl Engine {
         self.read_blocking(&self.inner.past_range_slots, deadline, read).await
     }
 
-    /// Reads at a past revision for a pipeline (one client's stream of concurrent operations). A pipeline is not polled
+    /// Reads from the disk for a pipeline (one client's stream of concurrent operations). A pipeline is not polled
     /// while its client reads nothing, and a read that is not polled would hold up the queues for threads and memory.
     /// So the read gets its own task, which stores a large response where the memory pool can drop it.
-    pub(super) async fn read_for_pipeline(&self, query: Query, deadline: Deadline) -> Result<Reply, EngineError> {
+    pub(super) async fn read_for_pipeline<F: Future<Output = Result<Reply, EngineError>> + Send>(
+        &self,
+        read: impl Fn(Self) -> F + Send + Sync + 'static,
+        deadline: Deadline,
+    ) -> Result<Reply, EngineError> {
         let engine = self.clone();
         let reading = async move {
-            let read = || engine.read_unaudited(query.clone(), deadline);
+            let read = || read(engine.clone());
             let cost_of = |reply: &Reply| ResponseMemory::if_large(reply.encoded_len());
             let (reply, permit) = engine.response_pools().read(deadline, read, cost_of).await?;
             let reply = Arc::new(Mutex::new(Some(reply)));

@@ -40,7 +40,7 @@ pub(super) async fn enable_authentication(leader: &Node) {
 async fn log_in(node: &Node, user: &str) -> Engine {
     let login = v1::LoginRequest { user: user.to_owned(), password: user.to_owned() };
     let token = node.engine.login(login, soon()).await.unwrap().token;
-    node.engine.on_behalf_of(crate::engine::Caller::new(None, None, Some(&token), None))
+    node.engine.on_behalf_of(Some(crate::engine::Caller::new(None, None, Some(&token), None)))
 }
 
 /// An eventual read of the key.
@@ -136,9 +136,9 @@ async fn a_member_that_is_behind_catches_up_only_for_a_caller_with_credentials()
     let cluster = start(&gate).await;
     enable_authentication(&cluster.0[0]).await;
     within(cluster.0[1].engine.consensus().wait_until_joined()).await;
-    let anonymous = cluster.0[1].engine.on_behalf_of(crate::engine::Caller::new(None, None, None, None));
+    let anonymous = cluster.0[1].engine.on_behalf_of(Some(crate::engine::Caller::new(None, None, None, None)));
     until("authentication is enabled there", || anonymous.check_credentials().is_err()).await;
-    let with_token = anonymous.on_behalf_of(crate::engine::Caller::new(None, None, Some("99.00"), None));
+    let with_token = anonymous.on_behalf_of(Some(crate::engine::Caller::new(None, None, Some("99.00"), None)));
 
     let release = pause_apply(&gate);
     change(&cluster.0[0], Change::SetMode(v1::AccessMode::Off.into())).await;

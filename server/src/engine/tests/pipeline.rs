@@ -123,7 +123,7 @@ async fn what_no_leader_takes_is_refused_as_by_any_node_that_does_not_lead() {
     let silent = listen().await;
     let cluster = Cluster::start_beside(Some(&silent), 1, &config(), None).await;
     let engine = &cluster.0[0].engine;
-    let remote_client = crate::engine::auth::caller::Caller::new(None, None, None, engine.jwt_verifier());
+    let remote_client = Some(crate::engine::auth::caller::Caller::new(None, None, None, engine.jwt_verifier()));
     let mut pipeline = Pipeline::new(engine.on_behalf_of(remote_client));
     let replies = exchange(&mut pipeline, vec![Request::Put(put("k"))], true).await;
     let Reply::Error(error) = &replies[0] else { panic!("{replies:?}") };

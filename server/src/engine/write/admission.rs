@@ -93,7 +93,10 @@ impl Engine {
             #[cfg(fault_points)]
             method: crate::engine::operation::method_of_command(command),
             encoded: match source {
-                WriteSource::Caller { trace, buffer, .. } => sessions::encode(v1::Command { trace, ..write }, buffer),
+                WriteSource::Caller { trace, buffer, .. } => {
+                    let stamp = self.stamp_if_needed(command);
+                    sessions::encode(v1::Command { trace, stamp, ..write }, buffer)
+                }
                 WriteSource::Forwarded { encoded } => encoded,
             },
         })

@@ -42,6 +42,7 @@ impl Engine {
                 uses_leader_lease(request.read.unwrap_or_default())
             }
             OperationKind::Other(Request::LeaseList(request)) => uses_leader_lease(request.read.unwrap_or_default()),
+            OperationKind::Other(Request::History(request)) => uses_leader_lease(request.read.unwrap_or_default()),
             // A change of users or roles runs on this member, which hashes any password and then forwards the command.
             OperationKind::Other(Request::ChangeAccess(_)) => false,
             OperationKind::Other(request) => !is_read(&request),

@@ -100,7 +100,7 @@ impl Engine {
     pub(in crate::engine) fn install_forward_handler(&self) {
         let engine: Weak<Inner> = Arc::downgrade(&self.inner);
         let handler: ForwardHandler = Arc::new(move |call, timeout| {
-            let engine = engine.upgrade().map(|inner| Self { inner, caller: None });
+            let engine = engine.upgrade().map(|inner| Self { inner, caller: None, member: None });
             async move {
                 let answer = match (engine, v1::ForwardedCall::decode(call)) {
                     // A disk report is the only request that needs no permission, and so no caller.

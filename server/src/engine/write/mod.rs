@@ -12,7 +12,8 @@
 //!
 //! Besides the modules in the diagram, `any_member` decides which operations a follower forwards, `quota` enforces the
 //! storage quota, `pacing` slows down a connection whose forwarded writes make this follower fall behind, and
-//! `sessions` encodes a command with the client session that deduplicates its retries.
+//! `sessions` encodes a command with the client session that deduplicates its retries. `stamps` adds the time and the
+//! author that history rules need.
 
 pub(super) mod admission;
 mod any_member;
@@ -21,6 +22,7 @@ pub(super) mod pacing;
 mod proposal;
 pub(super) mod quota;
 mod sessions;
+pub(super) mod stamps;
 
 use std::sync::OnceLock;
 
@@ -34,9 +36,9 @@ use crate::consensus::ProposeError;
 use crate::engine::auth::audit::AuditEvent;
 use crate::engine::operation::command_reply_to_response;
 use crate::engine::{Deadline, Engine, EngineError, availability, timeout_with_unknown_outcome};
-use crate::state_machine::kv::Denied;
+use crate::state_machine::kv::{Denied, HistoryError, KvError};
 use crate::trace;
-use admission::WriteSource;
+use admission::{AdmittedWrite, WriteSource};
 
 /// A follower's handling of a leader-only request. After it has forwarded a write, the follower waits until the effects
 /// can be read locally.
@@ -87,7 +89,11 @@ impl Engine {
                 .await
             }
         };
-        self.write_audit_event(audit.into_inner(), replied.as_ref().map(|(header, _)| revision_of(header.as_ref())));
+        let mut event = audit.into_inner();
+        if let (Some(event), Ok((_, reply))) = (&mut event, &replied) {
+            event.add_effects(reply);
+        }
+        self.write_audit_event(event, replied.as_ref().map(|(header, _)| revision_of(header.as_ref())));
         // With `Forward`, retrying is left to the client, so the error must not suggest that this node is unhealthy: if
         // no leader has accepted the write, `Unavailable` becomes `NotLeader`.
         replied.map_err(|error| {
@@ -107,12 +113,33 @@ impl Engine {
         let source =
             WriteSource::Caller { forwards, trace: trace::context(&span), audit, buffer: &mut BytesMut::new() };
         let write = self.wait_and_admit(command.into(), source, deadline).await?;
-        if forwards {
+        let replied = if forwards {
             // Boxed, to keep the futures of other writes small.
-            return Box::pin(self.commit_on_leader(&write, on_follower, deadline)).instrument(span).await;
+            Box::pin(self.commit_on_leader(&write, on_follower, deadline)).instrument(span).await
+        } else {
+            // The leader shares the log fairly between connections. `fair_queue_flow` identifies the caller's connection.
+            self.decode_command_reply(self.commit(self.fair_queue_flow(), &write, deadline).instrument(span).await?)
+        };
+        match replied {
+            Err(EngineError::Refused(KvError::History(HistoryError::NotStamped))) => {
+                Box::pin(self.commit_with_stamp(write, on_follower, deadline)).await
+            }
+            replied => replied,
         }
-        // The leader shares the log fairly between connections. `fair_queue_flow` identifies the caller's connection.
-        self.decode_command_reply(self.commit(self.fair_queue_flow(), &write, deadline).instrument(span).await?)
+    }
+
+    /// Commits a write once more, because a history rule has entered the log between its admission and its entry.
+    async fn commit_with_stamp(
+        &self,
+        mut write: AdmittedWrite,
+        on_follower: OnFollower,
+        deadline: Deadline,
+    ) -> Result<HeaderAndReply, EngineError> {
+        self.add_stamp(&mut write);
+        if on_follower == OnFollower::Redirect {
+            return self.decode_command_reply(self.commit(self.fair_queue_flow(), &write, deadline).await?);
+        }
+        self.commit_on_leader(&write, on_follower, deadline).await
     }
 
     /// Decodes the state machine's reply, and builds its header.
@@ -139,6 +166,8 @@ impl Engine {
         };
         let code = i32::try_from(error.code).ok().and_then(ErrorCode::from_number).unwrap_or(ErrorCode::Internal);
         let revision = match code {
+            // No other rejection of the state machine has this code.
+            ErrorCode::Unavailable => return KvError::from(HistoryError::NotStamped).into(),
             ErrorCode::Compacted => Some(self.compacted()),
             ErrorCode::FutureRevision => Some(self.revision()),
             _ => None,

@@ -27,9 +27,10 @@ pub(in crate::engine) fn set_default_ttl(command: &mut Command) {
 pub(in crate::engine) fn encode(mut command: v1::Command, buffer: &mut BytesMut) -> Bytes {
     let session = command.session.take();
     buffer.reserve(command.encoded_len() + if session.is_some() { SESSION_BYTES_MAX } else { 0 });
-    // The trace context and the author (the ID of the caller's user or password) are not hashed: a retry is the same
-    // command in another span, and perhaps after another login. An `author` of 0 identifies no caller.
+    // The trace context, the stamp and the author (the ID of the caller's user or password) are not hashed: a retry is
+    // the same command in another span, later, and perhaps after another login. An `author` of 0 identifies no caller.
     let (trace, author) = (command.trace.take(), std::mem::take(&mut command.author));
+    let stamp = command.stamp.take();
     command.encode_raw(buffer);
     // The buffer now holds only the payload. Append the other fields: in protobuf, the concatenated encodings of two
     // parts of a message are an encoding of the whole.
@@ -37,9 +38,9 @@ pub(in crate::engine) fn encode(mut command: v1::Command, buffer: &mut BytesMut)
     // does not overwrite it, because protobuf does not encode a 0.
     if session.is_some() {
         let payload_hash = payload_hash(buffer);
-        v1::Command { command: None, session, payload_hash, trace, author, session_owner: 0 }.encode_raw(buffer);
-    } else if trace.is_some() || author != 0 {
-        v1::Command { trace, author, ..v1::Command::default() }.encode_raw(buffer);
+        v1::Command { command: None, session, payload_hash, trace, author, session_owner: 0, stamp }.encode_raw(buffer);
+    } else if trace.is_some() || author != 0 || stamp.is_some() {
+        v1::Command { trace, author, stamp, ..v1::Command::default() }.encode_raw(buffer);
     }
     buffer.split().freeze()
 }

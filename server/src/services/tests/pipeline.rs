@@ -90,6 +90,7 @@ async fn unary(channel: &Channel, request: OperationRequest) -> Reply {
     let mut cluster = ClusterClient::new(channel.clone());
     let mut maintenance = MaintenanceClient::new(channel.clone());
     let mut access = AccessClient::new(channel.clone());
+    let mut history = v1::history_client::HistoryClient::new(channel.clone());
     // Without a catch-all arm, so that a new request has to be added here.
     let answer = match request {
         OperationRequest::Cancel(_) => panic!("there is nothing to cancel"),
@@ -153,6 +154,13 @@ async fn unary(channel: &Channel, request: OperationRequest) -> Reply {
         OperationRequest::ChangeAccess(request) => {
             access.change(request).await.map(|answer| Reply::ChangeAccess(answer.into_inner()))
         }
+        OperationRequest::History(request) => history.read(request).await.map(|it| Reply::History(it.into_inner())),
+        OperationRequest::ChangeHistory(request) => {
+            history.change(request).await.map(|answer| Reply::ChangeHistory(answer.into_inner()))
+        }
+        OperationRequest::ShowHistory(request) => {
+            history.show(request).await.map(|answer| Reply::ShowHistory(answer.into_inner()))
+        }
         OperationRequest::ShowAccess(request) => {
             access.show(request).await.map(|answer| Reply::ShowAccess(answer.into_inner()))
         }
@@ -198,6 +206,9 @@ fn comparable(mut reply: Reply) -> Reply {
         Reply::Login(answer) => &mut answer.header,
         Reply::ChangeAccess(answer) => &mut answer.header,
         Reply::ShowAccess(answer) => &mut answer.header,
+        Reply::History(answer) => &mut answer.header,
+        Reply::ChangeHistory(answer) => &mut answer.header,
+        Reply::ShowHistory(answer) => &mut answer.header,
         Reply::Members(answer) => {
             (answer.leader, answer.unix_time_ms) = Default::default();
             for member in &mut answer.members {
@@ -316,6 +327,12 @@ fn requests() -> Vec<OperationRequest> {
         }),
         OperationRequest::ChangeAccess(v1::ChangeAccessRequest::default()),
         OperationRequest::ShowAccess(v1::ShowAccessRequest::default()),
+        OperationRequest::History(v1::HistoryRequest { range: Some(v1::KeyRange::default()), ..Default::default() }),
+        OperationRequest::History(v1::HistoryRequest::default()),
+        OperationRequest::ChangeHistory(v1::ChangeHistoryRequest {
+            change: Some(v1::change_history_request::Change::LimitBytes(1 << 20)),
+        }),
+        OperationRequest::ShowHistory(v1::ShowHistoryRequest {}),
         OperationRequest::ChangeMember(v1::ChangeMemberRequest::default()),
         OperationRequest::ChangeMember(v1::ChangeMemberRequest {
             change: Some(v1::change_member_request::Change::Remove(v1::RemoveMember { id: 1 })),

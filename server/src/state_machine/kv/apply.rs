@@ -22,6 +22,7 @@ use super::access::{Denied, KeyPermission, Principal, RequiredPermission};
 use super::budget::{EtcdTxnBudget, ResponseBudget};
 use super::command::{Command, LeaseAttachment, LeaseDecision, Proposal, SessionRequest};
 use super::error::KvError;
+use super::journal::HistoryError;
 use super::key_access::KeyOrRange;
 use super::level::required_feature_level;
 use super::read::KeySource;
@@ -31,7 +32,7 @@ use super::validation;
 use crate::feature_level::FeatureLevel;
 use crate::limits::{ENTRY_ANSWERS_BYTES_MAX, EXPIRIES_PER_ENTRY_MAX, SMALL_ANSWER_BYTES_MAX};
 use crate::state_machine::{CommittedEntry, EntryContent, StoreTime};
-use crate::storage::versions::{Change, Record, RecordKey};
+use crate::storage::versions::{Change, KeptChange, Record, RecordKey};
 
 /// Typical length of a response. Sizes the buffer into which all responses of an entry are encoded.
 const RESPONSE_BYTES_TYPICAL: usize = 16;
@@ -45,6 +46,10 @@ pub(super) struct ApplyOutput {
     pub(super) changes: Vec<Change>,
     /// The on-disk records of the leases, sessions, users and roles that changed, each once.
     pub(super) records: Vec<Record>,
+    /// The changes that history rules keep.
+    pub(super) kept: Vec<KeptChange>,
+    /// Whether the entry has erased history.
+    pub(super) has_erased: bool,
     /// The number of leases and sessions that expired.
     pub(super) expired: usize,
     /// The commands that belong to a sampled trace; usually none.
@@ -83,11 +88,15 @@ impl Store {
         self.etcd_txn_budget = EtcdTxnBudget::default();
         self.large_response_bytes = 0;
         self.expire(&mut changes);
+        let mut kept = Vec::new();
+        if !changes.is_empty() {
+            self.keep_changes(&changes, None, &mut kept);
+        }
         let mut answers = Vec::with_capacity(commands.len());
         let mut buffer = BytesMut::with_capacity(commands.len() * RESPONSE_BYTES_TYPICAL);
         let mut traced = Vec::new();
         for command in commands {
-            let (response, trace) = self.decode_and_apply(command, &mut buffer, &mut changes);
+            let (response, trace) = self.decode_and_apply(command, &mut buffer, &mut changes, &mut kept);
             answers.push(response);
             if let Some(context) = trace {
                 traced.push(Traced { context, revision: self.revision() });
@@ -102,7 +111,8 @@ impl Store {
         if self.auth_store.has_changed() {
             records.extend(Arc::make_mut(&mut self.auth_store).take_dirty_records());
         }
-        ApplyOutput { answers, changes, records, expired: mem::take(&mut self.expired_in_entry), traced }
+        let (expired, has_erased) = (mem::take(&mut self.expired_in_entry), mem::take(&mut self.has_erased));
+        ApplyOutput { answers, changes, records, kept, has_erased, expired, traced }
     }
 
     /// Expires the leases and sessions that are due, earliest first, except for leases that the leader renews in
@@ -159,6 +169,7 @@ impl Store {
         command: &Bytes,
         buffer: &mut BytesMut,
         changes: &mut Vec<Change>,
+        kept: &mut Vec<KeptChange>,
     ) -> (Bytes, Option<v1::TraceContext>) {
         // Recognizes a plain put in its encoded form, without decoding the whole command.
         if let Some(put) = puts::command(command) {
@@ -179,11 +190,21 @@ impl Store {
         // `session_owner` identifies the caller that opens a session, and is stored with the new session.
         let (author, session_owner) = (Principal(command.author), command.session_owner);
         let authorized = self.authorize_if_auth_enabled(author, command.command.as_ref());
+        let lacks_stamp = command.stamp.is_none() && command.command.as_ref().is_some_and(|it| self.needs_stamp(it));
         match (Proposal::try_from(command), authorized) {
             (Ok(Proposal { session_request, trace, .. }), Err(denied)) => {
                 (self.deny(denied, author, session_request, buffer), trace)
             }
-            (Ok(Proposal { session_request, command, trace }), Ok(())) => {
+            // The session does not cache this rejection, because the command is sent again with a stamp.
+            (Ok(Proposal { trace, .. }), Ok(())) if lacks_stamp => {
+                (self.encode_reply(Err(HistoryError::NotStamped.into()), buffer), trace)
+            }
+            (Ok(Proposal { session_request, command, trace, stamp }), Ok(())) => {
+                if let Some(stamp) = &stamp {
+                    self.apply_stamp(stamp);
+                }
+                let (first_change, is_expiry) =
+                    (changes.len(), matches!(command, Command::ExtendOrExpireLeases { .. }));
                 let user = self.session_user(author);
                 let may_return_key_values =
                     matches!(command, Command::Write(_) | Command::CompareAndSwap(_) | Command::Txn(_));
@@ -217,6 +238,10 @@ impl Store {
                 if may_return_key_values && response.len() as u64 > exempt_bytes_max {
                     response = self.enforce_entry_response_budget(response, revision_before, buffer);
                 }
+                if stamp.is_some() || is_expiry {
+                    let author = stamp.as_ref().filter(|_| !is_expiry).map(|stamp| &stamp.author[..]);
+                    self.keep_changes(&changes[first_change..], author, kept);
+                }
                 (response, trace)
             }
             (Err(rejection), _) => (self.encode_reply(Err(rejection), buffer), None),
@@ -239,6 +264,10 @@ impl Store {
                 return self.deny(denied, author, session_request, buffer);
             }
             user = self.session_user(author);
+        }
+        // A put with a stamp does not take this path.
+        if self.keeps_history_of(put.key) {
+            return self.encode_reply(Err(HistoryError::NotStamped.into()), buffer);
         }
         let response = self.apply_exactly_once(session_request, user, buffer, |store, buffer| {
             match store.at_next_revision(changes, |writer| writer.put(put.key, put.value, LeaseAttachment::None)) {
@@ -405,6 +434,9 @@ impl Store {
                 Arc::make_mut(&mut self.auth_store).apply_change(&change)?;
                 Ok(Reply::Access(v1::ChangeAccessResponse::default()))
             }
+            Command::ChangeHistory { change, stamp_unix_ms } => {
+                Ok(Reply::ChangeHistory(self.change_history(change, stamp_unix_ms, changes)?))
+            }
             Command::EtcdTxn(plan) => self.apply_etcd_txn(&plan, changes).map(Reply::Plan),
             // Unlike `Compact`, etcd's compaction fails if `oldest` is already the oldest revision.
             Command::EtcdCompact(oldest) if oldest == self.compacted() => {
@@ -463,7 +495,7 @@ impl Store {
     }
 
     /// Raises the store's revision, and compacts the history before it.
-    fn raise_revision(&mut self, revision: Revision, changes: &mut Vec<Change>) {
+    pub(super) fn raise_revision(&mut self, revision: Revision, changes: &mut Vec<Change>) {
         self.state.raise_feature_level(FeatureLevel::Etcd);
         if revision > self.revision() {
             // Record the new revision in the history as a deletion of the empty key, which no watch reports.

@@ -21,6 +21,8 @@ pub(super) struct Proposal {
     pub(super) command: Command,
     /// Used only for tracing; has no effect on the store.
     pub(super) trace: Option<v1::TraceContext>,
+    /// The time and the author, for history rules.
+    pub(super) stamp: Option<v1::Stamp>,
 }
 
 /// Identifies a request within a client session, so that it is applied exactly once.
@@ -73,6 +75,11 @@ pub(super) enum Command {
     EtcdTxn(v1::Plan),
     /// A change to users or roles, which is applied without conversion.
     ChangeAuth(v1::AccessChange),
+    /// A change to the history, with the time of its stamp.
+    ChangeHistory {
+        change: v1::change_history_request::Change,
+        stamp_unix_ms: u64,
+    },
     /// Only advances the store time, so that leases and sessions can expire.
     Tick,
     /// Changes nothing; members compare their state hashes after this entry.
@@ -189,16 +196,15 @@ impl TryFrom<v1::Command> for Proposal {
 
     fn try_from(proposed: v1::Command) -> Result<Self, KvError> {
         validation::validate(&proposed)?;
-        let v1::Command { command, session, payload_hash, trace, author: _, session_owner: _ } = proposed;
+        let v1::Command { command, session, payload_hash, trace, author: _, session_owner: _, stamp } = proposed;
         let session_request = session.map(|session| SessionRequest::new(session, payload_hash));
-        Ok(Self { session_request, command: require_field(command, "command")?.try_into()?, trace })
+        let command = Command::convert(require_field(command, "command")?, stamp.as_ref())?;
+        Ok(Self { session_request, command, trace, stamp })
     }
 }
 
-impl TryFrom<v1::command::Command> for Command {
-    type Error = KvError;
-
-    fn try_from(command: v1::command::Command) -> Result<Self, KvError> {
+impl Command {
+    fn convert(command: v1::command::Command, stamp: Option<&v1::Stamp>) -> Result<Self, KvError> {
         use v1::command::Command as Wire;
         Ok(match command {
             Wire::Put(put) => Self::Write(Write::from(put)),
@@ -242,6 +248,10 @@ impl TryFrom<v1::command::Command> for Command {
             },
             Wire::Plan(plan) => Self::EtcdTxn(plan),
             Wire::Access(change) => Self::ChangeAuth(change),
+            Wire::ChangeHistory(request) => Self::ChangeHistory {
+                change: require_field(request.change, "change")?,
+                stamp_unix_ms: stamp.map_or(0, |stamp| stamp.time_unix_ms),
+            },
             // One wire message encodes two commands, and `raise` selects which.
             Wire::Forget(v1::Forget { before, raise: true }) => Self::RaiseRevision(Revision(before)),
             Wire::Forget(v1::Forget { before, raise: false }) => Self::EtcdCompact(Revision(before)),

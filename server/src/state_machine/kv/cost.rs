@@ -20,10 +20,10 @@ pub(super) const DELETED_KEY_COST: u64 = 128;
 const DEPTH_MAX: u32 = 100;
 
 /// Whether this kind of command can have an extra cost. Checks only the first byte, which begins the tag of
-/// `delete_range`, `txn`, `lease_revoke` or `plan`.
+/// `delete_range`, `txn`, `lease_revoke`, `plan` or `change_history`.
 #[inline]
 pub(super) fn may_cost_extra(command: &[u8]) -> bool {
-    matches!(command.first(), Some(0x1a | 0x2a | 0x3a | 0x9a))
+    matches!(command.first(), Some(0x1a | 0x2a | 0x3a | 0x9a | 0xca))
 }
 
 /// The lease that an encoded command revokes, if it is a revocation.
@@ -50,6 +50,11 @@ impl Store {
             Some(Ok((3, Field::Bytes(deletion)))) => DELETED_KEY_COST * self.estimate_keys_in_range(deletion),
             Some(Ok((5, Field::Bytes(txn)))) => self.txn_cost(txn, DEPTH_MAX),
             Some(Ok((19, Field::Bytes(plan)))) => self.plan_cost(plan, DEPTH_MAX),
+            // An erasure counts the keys of its range.
+            Some(Ok((25, Field::Bytes(change)))) => match field(change, 3) {
+                Some(Field::Bytes(range)) => SCANNED_KEY_COST * self.estimate_keys(range),
+                _ => 0,
+            },
             _ => {
                 let lease = lease_revoked_by(command).and_then(|lease| self.lease(lease));
                 lease.map_or(0, |lease| DELETED_KEY_COST * lease.key_count)
@@ -88,7 +93,10 @@ impl Store {
 
     /// Estimates the number of keys in the `KeyRange` in field 1 of a message; 0 for the range of a single key.
     fn estimate_keys_in_range(&self, message: &[u8]) -> u64 {
-        let range = bytes_field(message, 1);
+        self.estimate_keys(bytes_field(message, 1))
+    }
+
+    fn estimate_keys(&self, range: &[u8]) -> u64 {
         match (bytes_field(range, 1), bytes_field(range, 2)) {
             // The range of a single key ends at that key followed by a zero byte.
             (start, [key @ .., 0]) if key == start => 0,

@@ -155,7 +155,7 @@ impl Store {
                 SessionId(counter_after_restore(self.state.last_session.get(), backup_epoch, clock_revision));
         }
         let records = self.leases.take_dirty_records().chain(self.sessions.take_dirty_records()).collect();
-        Submission { changes: Default::default(), records, state: self.state.clone() }
+        Submission { changes: Default::default(), records, kept: Vec::new(), state: self.state.clone() }
     }
 }
 

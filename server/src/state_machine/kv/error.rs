@@ -8,6 +8,7 @@ use std::fmt;
 use d_engine_proto::{ErrorCode, LeaseId, Revision, SessionId, limits, v1};
 
 use super::access::{AccessError, Denied};
+use super::journal::HistoryError;
 use super::validation::{CLIENT_CHOSEN_LEASE_ID_MAX, RAISED_REVISION_MAX};
 use crate::limits::{PLAN_ANSWER_BYTES_MAX, PLAN_KEYS_MAX};
 use crate::storage::StorageError;
@@ -272,6 +273,9 @@ pub enum KvError {
     /// A change to users or roles is invalid.
     #[error(transparent)]
     Access(#[from] AccessError),
+    /// A request about the history was rejected, or a write lacks what a history rule needs.
+    #[error(transparent)]
+    History(#[from] HistoryError),
     /// The caller is not authenticated, or lacks a permission.
     #[error(transparent)]
     Denied(#[from] Denied),
@@ -311,6 +315,7 @@ impl KvError {
             | Self::Undecodable { .. } => ErrorCode::InvalidArgument,
             Self::NoQueries => ErrorCode::Unsupported,
             Self::Access(rejected) => rejected.code(),
+            Self::History(rejected) => rejected.code(),
             Self::Denied(denied) => denied.code(),
             Self::NothingToKeep => ErrorCode::FailedPrecondition,
             Self::LeaseNotFound { .. } => ErrorCode::LeaseNotFound,

@@ -1,8 +1,8 @@
 //! Hashes of the key-value store, which members compare to detect corruption or divergence.
 //!
 //! [`Store::hash`] covers everything that members must agree on: keys with their revisions and leases, leases and
-//! sessions with their deadlines, users and roles, the revision and ID counters, and the `epoch`, which
-//! identifies the last restore from a backup. Hashing may take long, so it runs on a clone while the store keeps
+//! sessions with their deadlines, users and roles, the revision and ID counters, the journal's summary, and the `epoch`,
+//! which identifies the last restore from a backup. Hashing may take long, so it runs on a clone while the store keeps
 //! serving, and never as part of applying an entry.
 
 use std::hash::Hasher;
@@ -64,6 +64,9 @@ impl Store {
         for (id, record) in self.auth_store.records() {
             hasher.write_u64(id);
             write_bytes(&mut hasher, &record);
+        }
+        if let Some(summary) = state.journal.as_ref().filter(|summary| !summary.rules.is_empty()) {
+            write_bytes(&mut hasher, &summary.encode_to_vec());
         }
         hasher.finish()
     }

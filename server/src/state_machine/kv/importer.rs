@@ -162,7 +162,12 @@ impl StoreImporter {
             }
             is_same
         });
-        self.versions.submit(Submission { changes: Arc::new(changes), records, state: self.store.state.clone() })
+        self.versions.submit(Submission {
+            changes: Arc::new(changes),
+            records,
+            kept: Vec::new(),
+            state: self.store.state.clone(),
+        })
     }
 }
 

@@ -53,7 +53,7 @@ impl<T: AccessesKeys> AccessesKeys for Arc<T> {
 
 /// The key accesses of a command. `None` for the commands that the server proposes itself (to maintain leases, advance
 /// the store time or compare state hashes), for compactions (`Compact`, `Forget`), and for changes to users and roles
-/// (`Access`).
+/// (`Access`) or to the history.
 pub(crate) fn key_accesses_of(command: &Command) -> Option<&dyn AccessesKeys> {
     match command {
         Command::Put(put) => Some(put),
@@ -73,6 +73,7 @@ pub(crate) fn key_accesses_of(command: &Command) -> Option<&dyn AccessesKeys> {
         | Command::Compact(_)
         | Command::Forget(_)
         | Command::Access(_)
+        | Command::ChangeHistory(_)
         | Command::Tick(_)
         | Command::StateCheck(_) => None,
     }
@@ -107,6 +108,12 @@ impl AccessesKeys for v1::GetManyRequest {
 }
 
 impl AccessesKeys for v1::RangeRequest {
+    fn visit_accesses(&self, visit: Visitor<'_>) {
+        visit(KeyAccess::Read(KeyOrRange::range(self.range.as_ref())));
+    }
+}
+
+impl AccessesKeys for v1::HistoryRequest {
     fn visit_accesses(&self, visit: Visitor<'_>) {
         visit(KeyAccess::Read(KeyOrRange::range(self.range.as_ref())));
     }
@@ -211,6 +218,7 @@ impl AccessesKeys for v1::LeaseRevokeRequest {}
 impl AccessesKeys for v1::SessionRegisterRequest {}
 impl AccessesKeys for v1::SessionRenewRequest {}
 impl AccessesKeys for v1::SessionCloseRequest {}
+impl AccessesKeys for v1::ChangeHistoryRequest {}
 
 impl<'a> KeyOrRange<'a> {
     /// `None` stands for all keys.

@@ -83,6 +83,8 @@ pub struct KvStateMachine {
     /// Whether authentication is enabled, or in dry-run mode, which logs and counts denials without enforcing them.
     /// Copied here because it is read before every write.
     checks_permissions: AtomicBool,
+    /// Whether there is a history rule. Copied here because it is read before every write.
+    has_history_rules: AtomicBool,
     /// The number of leases and sessions that expired since the node started.
     expired: AtomicU64,
     puts: AtomicU64,
@@ -138,6 +140,7 @@ impl KvStateMachine {
         let (next_deadline, _) = watch::channel(store.due());
         let (auth_state, _) = watch::channel(store.auth_store().mode_and_revision());
         let checks_permissions = AtomicBool::new(store.auth_store().mode() != AccessMode::Off);
+        let has_history_rules = AtomicBool::new(!store.history_rules().is_empty());
         let change_cache = Arc::new(ChangeCache::empty_at(store.revision()));
         let bytes = AtomicU64::new(store.bytes());
         let current = Arc::new(RwLock::new(store));
@@ -160,6 +163,7 @@ impl KvStateMachine {
             bytes,
             auth_state,
             checks_permissions,
+            has_history_rules,
             expired,
             puts: AtomicU64::new(0),
             deletes: AtomicU64::new(0),
@@ -340,6 +344,12 @@ impl KvStateMachine {
         self.auth_state.subscribe()
     }
 
+    /// Whether there is a history rule. Takes no lock.
+    #[inline]
+    pub(crate) fn has_history_rules(&self) -> bool {
+        self.has_history_rules.load(Ordering::Relaxed)
+    }
+
     fn publish_auth_state(&self, state: (AccessMode, u64)) {
         if *self.auth_state.borrow() != state {
             self.checks_permissions.store(state.0 != AccessMode::Off, Ordering::Relaxed);
@@ -410,6 +420,7 @@ impl StateMachine for KvStateMachine {
         let _applying = self.applying.lock();
         let apply = |store: &mut Store| {
             let output = store.apply(entry);
+            self.has_history_rules.store(!store.history_rules().is_empty(), Ordering::Relaxed);
             #[cfg(simulation)]
             // Checks the store's invariants, and reports the entry to the simulation.
             store.inspect(entry, &output);
@@ -436,7 +447,7 @@ impl StateMachine for KvStateMachine {
             } else {
                 apply(&mut self.current.write())
             };
-        let ApplyOutput { answers, changes, records, expired, traced } = output;
+        let ApplyOutput { answers, changes, records, kept, has_erased, expired, traced } = output;
         let revision = state.revision;
         self.bytes.store(bytes, Ordering::Relaxed);
         let changes_permissions = *self.auth_state.borrow() != auth_state;
@@ -468,7 +479,11 @@ impl StateMachine for KvStateMachine {
         });
         self.puts.fetch_add(puts, Ordering::Relaxed);
         self.deletes.fetch_add(deletes, Ordering::Relaxed);
-        self.submit_to_history(Submission { changes, records, state })?;
+        self.submit_to_history(Submission { changes, records, kept, state })?;
+        if has_erased {
+            // Erased values must leave the files too, however little space that frees. No caller waits for the result.
+            drop(self.versions.load().reclaim(0));
+        }
         // After a crash, only a leader can tell this node that its last entries were committed. Until then the node
         // authorizes eventually consistent reads with the permissions on its disk, so permission changes must not stay
         // in the write buffer.
@@ -519,6 +534,7 @@ impl StateMachine for KvStateMachine {
         *self.corruption.lock() = versions.corruption_flag();
         let (revision, next_deadline, bytes, auth_state) =
             (store.revision(), store.due(), store.bytes(), store.auth_store().mode_and_revision());
+        self.has_history_rules.store(!store.history_rules().is_empty(), Ordering::Relaxed);
         let mut current = self.current.write();
         // Replace both under the lock, so that a read at a past revision finds the history that belongs to its store.
         let old_versions = self.versions.swap(Arc::new(versions));

@@ -19,6 +19,7 @@
 //!                       application's own state machine
 //! read, page            execute reads and transactions, and paginate ranges
 //! past, past_page       read at a past revision; a `ReadPoint` says whether a read is of the current store or the past
+//! journal               history rules, the changes that they keep, and pages of the history
 //! change_cache          the most recent changes, in memory
 //! etcd_range, etcd_txn  etcd's `Range` and `Txn`; `names_one_key` tells whether a range can match only one key
 //! collector             filters, sorts and limits the keys of an etcd range, within a `ReadMemoryBudget`
@@ -51,6 +52,7 @@ mod importer;
 mod inspection;
 mod interval;
 mod invariants;
+mod journal;
 mod key_access;
 mod keys;
 mod leases;
@@ -87,6 +89,8 @@ pub(crate) use importer::StoreImporter;
 #[cfg(simulation)]
 pub use inspection::{Applied, ON_APPLIED};
 pub(crate) use interval::KeyInterval;
+pub use journal::HistoryError;
+pub(crate) use journal::HistoryQuery;
 pub(crate) use key_access::{AccessesKeys, KeyAccess, KeyOrRange, any_key_access, key_accesses_of};
 pub(crate) use leases::LeaseView;
 pub(crate) use level::required_feature_level;

@@ -374,7 +374,7 @@ mod tests {
                     let writer_guard = writer_lock.lock();
                     // Update the store before the history, as the state machine does.
                     *current.write() = store;
-                    versions.submit(Submission { changes, records: Vec::new(), state }).unwrap();
+                    versions.submit(Submission { changes, records: Vec::new(), kept: Vec::new(), state }).unwrap();
                     parking_lot::MutexGuard::unlock_fair(writer_guard);
                 }
             });

@@ -45,6 +45,8 @@ pub struct Store {
     /// The number of leases and sessions that the current entry has expired; 0 between entries. Once it reaches a
     /// limit, the remaining ones that are due wait for a later entry.
     pub(super) expired_in_entry: usize,
+    /// Whether the current entry has erased history; `false` between entries.
+    pub(super) has_erased: bool,
 }
 
 /// Shows no key and no value.

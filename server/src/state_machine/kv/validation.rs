@@ -15,7 +15,7 @@ use d_engine_proto::v1::{self, command::Command, compact_request, txn_operation:
 use d_engine_proto::{LeaseId, Revision, limits};
 
 use super::error::{KeyText, KvError};
-use super::etcd_txn;
+use super::{etcd_txn, journal};
 
 const LEASE_TTL_MS: RangeInclusive<u64> = limits::LEASE_TTL_MS_MIN..=limits::LEASE_TTL_MS_MAX;
 const SESSION_TTL_MS: RangeInclusive<u64> = limits::SESSION_TTL_MS_MIN..=limits::SESSION_TTL_MS_MAX;
@@ -109,6 +109,10 @@ pub(crate) fn validate(command: &v1::Command) -> Result<(), KvError> {
         // A change to users or roles. Further validation depends on the existing ones, so it happens when the change is
         // applied.
         Command::Access(_) => reject_session(session),
+        Command::ChangeHistory(request) => {
+            reject_session(session)?;
+            journal::validate_change(request)
+        }
         // The compaction of the native API.
         Command::Compact(compact) => {
             reject_session(session)?;
@@ -258,7 +262,7 @@ fn reject_session(session: Option<&v1::SessionCall>) -> Result<(), KvError> {
 
 /// Requires an explicit range, even for all keys, so that a forgotten field cannot delete the store. The bounds may be
 /// longer than the key size limit.
-fn validate_range_bounds(range: Option<&v1::KeyRange>) -> Result<(), KvError> {
+pub(super) fn validate_range_bounds(range: Option<&v1::KeyRange>) -> Result<(), KvError> {
     let v1::KeyRange { start, end } = require_field(range, "range")?;
     if !end.is_empty() && end <= start {
         return Err(KvError::RangeReversed { start: KeyText::new(start), end: KeyText::new(end) });
@@ -266,7 +270,7 @@ fn validate_range_bounds(range: Option<&v1::KeyRange>) -> Result<(), KvError> {
     Ok(())
 }
 
-fn validate_read(read: Option<&v1::ReadOptions>) -> Result<(), KvError> {
+pub(super) fn validate_read(read: Option<&v1::ReadOptions>) -> Result<(), KvError> {
     read.map_or(Ok(()), |read| validate_enum::<v1::Consistency>(read.consistency, "consistency"))
 }
 

@@ -18,7 +18,9 @@ use rocksdb::WriteBatch;
 use super::cleaner::GarbageChunk;
 use super::encoding::{self, EPOCH_KEY, ETCD_LEVEL_KEY, INDEX_RECORD_CHANGES_MAX, IndexEntry, STATE_KEY};
 use super::write_behind::Watermark;
-use super::{Change, KeyVersion, RecordKey, RecordValue, StoreState, Submission, prefix, split_by_revision};
+use super::{
+    Change, KeptChange, KeyVersion, RecordKey, RecordValue, StoreState, Submission, journal, prefix, split_by_revision,
+};
 
 /// The smallest key of a session's record. RocksDB keys have to be written in ascending order: the records of leases,
 /// then the store's state, then the records of sessions and users. This key divides the records at that point.
@@ -67,6 +69,7 @@ pub(super) struct Batch {
     /// not kept. Mass deletions are only in `index`.
     versions: Vec<KeyVersion>,
     index: Vec<IndexPart>,
+    kept: Vec<KeptChange>,
     /// The last value of each record; `None` deletes the record.
     records: BTreeMap<RecordKey, Option<Arc<dyn RecordValue>>>,
     state: StoreState,
@@ -81,7 +84,7 @@ impl Batch {
     /// An empty batch that follows this number of submissions.
     pub(super) fn empty_after(submissions: u64) -> Self {
         let (versions, index, records) = (Vec::new(), Vec::new(), BTreeMap::new());
-        Self { versions, index, records, state: StoreState::default(), submissions, bytes: 0 }
+        Self { versions, index, kept: Vec::new(), records, state: StoreState::default(), submissions, bytes: 0 }
     }
 
     /// Appends a submission. `index` is its part of the index, and `bytes`, which is never 0, is its size in the queue.
@@ -91,6 +94,9 @@ impl Batch {
             self.versions.extend(submission.changes.iter().map(Change::written_version));
         }
         self.index.extend(index);
+        if !submission.kept.is_empty() {
+            self.kept.extend(submission.kept);
+        }
         self.records.extend(submission.records.into_iter().map(|record| (record.key, record.value)));
         self.state = submission.state;
         self.submissions += 1;
@@ -107,6 +113,11 @@ impl Batch {
 
     pub(super) fn state(&self) -> &StoreState {
         &self.state
+    }
+
+    /// The changes that history rules keep.
+    pub(super) fn kept(&self) -> &[KeptChange] {
+        &self.kept
     }
 
     pub(super) fn mass_deletions(&self) -> impl Iterator<Item = &[Change]> {
@@ -170,8 +181,8 @@ impl BatchEncoder {
         removals: &GarbageChunk,
         sink: &mut impl BatchSink,
     ) -> Result<(), rocksdb::Error> {
-        // On disk, the index sorts first, then the records and the state, and the versions last. Within the index, the
-        // removals belong to older revisions than the batch.
+        // On disk, the index sorts first, then the journal, the records and the state, and the versions last. Within the
+        // index, the removals belong to older revisions than the batch.
         removals.index_keys().try_for_each(|key| sink.delete(key))?;
         if let Some((key, record)) = removals.rewritten_index_record() {
             sink.put(key, record)?;
@@ -186,6 +197,9 @@ impl BatchEncoder {
                         .try_for_each(|encoded| sink.put(&encoded.key, &encoded.record))
                 }
             })?;
+        }
+        journal::write(batch.map_or(&[], Batch::kept), removals.journal_keys(), sink)?;
+        if let Some(batch) = batch {
             write_records(batch, ..FIRST_SESSION, sink)?;
             write_state(&batch.state, sink)?;
             write_records(batch, FIRST_SESSION.., sink)?;
@@ -331,6 +345,9 @@ fn write_state(state: &StoreState, sink: &mut impl BatchSink) -> Result<(), rock
     if state.uses_counters {
         sink.put(encoding::INCREMENT_USED_KEY, &encoding::encode_increment_marker())?;
     }
+    if state.uses_history {
+        sink.put(journal::SUMMARY_KEY, &journal::encode_summary(state.journal.as_deref()))?;
+    }
     Ok(())
 }
 
@@ -402,7 +419,7 @@ mod tests {
             let (lease, session) = (RecordKey::Lease(LeaseId(revision)), RecordKey::Session(SessionId(revision)));
             let records = [lease, session].map(|key| Record { key, value: None }).into();
             let state = StoreState { epoch: Epoch(1), uses_etcd_commands: true, ..StoreState::default() };
-            let submission = Submission { changes, records, state };
+            let submission = Submission { changes, records, kept: Vec::new(), state };
             let shared = vec![IndexPart::MassDeletion(Arc::clone(&submission.changes))];
             let index = if rng.bool() { shared } else { IndexPart::encoded(&submission) };
             batch.add(submission, index, 10);

@@ -21,6 +21,7 @@ use d_engine_proto::Revision;
 use super::database::Database;
 use super::encoding;
 use super::history::{index_read_options, index_record_at};
+use super::journal::JournalGarbage;
 use crate::storage::StorageError;
 
 /// The progress of garbage collection, which works in chunks so that its thread can do other work in between.
@@ -43,6 +44,8 @@ pub(super) struct GarbageChunk {
     /// records.
     rewritten_index_record: Option<(Vec<u8>, Vec<u8>)>,
     version_keys: Vec<Vec<u8>>,
+    /// In any order.
+    journal_keys: Vec<Vec<u8>>,
     /// The total length of the deleted keys.
     key_bytes: usize,
     /// Bytes of the values removed, which the disk gets back once the removal is flushed and RocksDB has compacted the
@@ -61,6 +64,14 @@ impl GarbageChunk {
 
     pub(super) fn version_keys(&self) -> impl Iterator<Item = &[u8]> {
         self.version_keys.iter().map(Vec::as_slice)
+    }
+
+    pub(super) fn journal_keys(&self) -> impl Iterator<Item = &[u8]> {
+        self.journal_keys.iter().map(Vec::as_slice)
+    }
+
+    pub(super) fn with_journal(self, garbage: JournalGarbage) -> Self {
+        Self { journal_keys: garbage.keys, freed_bytes: self.freed_bytes + garbage.bytes, ..self }
     }
 
     pub(super) fn freed_bytes(&self) -> usize {

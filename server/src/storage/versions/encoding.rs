@@ -10,6 +10,7 @@
 //! ```text
 //! e <revision> <key>                   checksum [, revision, length of key, key, details]*, details of the last change
 //!                                      details: put or delete, the replaced version's revision (or 0) and value length
+//! g, h, q                              the journal, in `journal`
 //! l <lease id>                         checksum, the lease
 //! m                                    checksum, the store's state: revision, applied log position, membership, etc.
 //! n                                    checksum, the epoch, which each restore from a backup raises; 0 if missing
@@ -88,6 +89,12 @@ pub(super) enum DecodeError {
     /// A key that the encoding cannot produce.
     #[error("the key is malformed")]
     Key,
+    /// Another record refers to a record that does not exist.
+    #[error("it is missing")]
+    Missing,
+    /// The protobuf message in a record is malformed.
+    #[error(transparent)]
+    Message(#[from] prost::DecodeError),
 }
 
 impl From<TryGetError> for DecodeError {
@@ -325,11 +332,14 @@ pub(super) fn encode_record(stored_key: &[u8], body: &[u8]) -> Vec<u8> {
     out
 }
 
+/// The body that was passed to [`encode_record`].
+pub(super) fn verified_body<'a>(stored_key: &[u8], mut record: &'a [u8]) -> Result<&'a [u8], DecodeError> {
+    if record.try_get_u32()? == checksum(stored_key, record) { Ok(record) } else { Err(DecodeError::Checksum) }
+}
+
 /// Decodes a record from [`encode_record`].
-pub(super) fn decode_record(stored_key: &[u8], mut record: &[u8]) -> Result<(RecordKey, Bytes), DecodeError> {
-    if record.try_get_u32()? != checksum(stored_key, record) {
-        return Err(DecodeError::Checksum);
-    }
+pub(super) fn decode_record(stored_key: &[u8], record: &[u8]) -> Result<(RecordKey, Bytes), DecodeError> {
+    let record = verified_body(stored_key, record)?;
     let (tag, id) = stored_key.split_last_chunk::<ID_BYTES>().ok_or(DecodeError::Key)?;
     let id = u64::from_be_bytes(*id);
     let key = match tag {
@@ -397,6 +407,8 @@ pub(super) fn decode_state(mut record: &[u8]) -> Result<StoreState, DecodeError>
         uses_etcd_commands: false,
         uses_auth: false,
         uses_counters: false,
+        uses_history: false,
+        journal: None,
     })
 }
 
@@ -606,6 +618,8 @@ mod tests {
             uses_etcd_commands: false,
             uses_auth: false,
             uses_counters: false,
+            uses_history: false,
+            journal: None,
             position: Some(position(17)),
             store_time: Duration::new(5, 6),
             membership: Some((position(3), Bytes::from_static(b"members"))),

@@ -13,6 +13,7 @@
 //!   garbage-collects compacted versions.
 //! - Reading: `cursor` reads keys as of one revision, `history` reads changes in revision order, `changes_by_key` reads
 //!   the changes of a narrow key range, and `loader` loads the current keys at startup.
+//! - History rules: `journal` stores the changes that they keep, and `newest_first` reads pages of changes.
 //! - Snapshots: `generations` installs a snapshot by replacing the history's directory. Each numbered directory is a
 //!   *generation*.
 //! - Export: `ordered` reads a RocksDB checkpoint in revision order, with the external merge sort in `sorter`.
@@ -27,8 +28,10 @@ mod database;
 mod encoding;
 mod generations;
 mod history;
+mod journal;
 mod key_version;
 mod loader;
+mod newest_first;
 mod ordered;
 mod sorter;
 mod store;
@@ -44,8 +47,11 @@ pub(crate) use corruption::CorruptionFlag;
 pub use cursor::{Cursor, ScanOrder};
 pub(crate) use generations::{copy_current_generation, install, is_installed_generation};
 pub(crate) use history::{ChangesPage, ChangesQuery};
+pub use journal::KeptChange;
+pub(crate) use journal::Origin;
 pub use key_version::{Change, KeyVersion, VersionNumbers};
 pub(crate) use key_version::{is_mass_deletion, prefix, split_by_revision};
+pub(crate) use newest_first::{ChangePosition, ChangeReader, ChangeSearch, ChangeSource};
 pub(crate) use ordered::CheckpointReader;
 pub(crate) use sorter::SortedRuns;
 pub use store::VersionStore;

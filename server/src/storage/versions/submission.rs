@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use d_engine_proto::{Epoch, LeaseId, Revision, SessionId};
+use d_engine_proto::{Epoch, LeaseId, Revision, SessionId, v1};
 
-use super::Change;
+use super::{Change, KeptChange};
 use crate::feature_level::FeatureLevel;
 use crate::storage::LogPosition;
 
@@ -50,6 +50,8 @@ pub struct Submission {
     pub changes: Arc<Vec<Change>>,
     /// Each record at most once.
     pub records: Vec<Record>,
+    /// The changes that history rules keep.
+    pub kept: Vec<KeptChange>,
     /// The state after the entry.
     pub state: StoreState,
 }
@@ -81,6 +83,10 @@ pub struct StoreState {
     /// Whether an `Increment` command, which atomically adds to a key's integer value (a *counter*), was ever applied.
     /// If so, every member can apply increments.
     pub uses_counters: bool,
+    /// Whether a change of the history rules was ever in the log. If so, every member supports them.
+    pub uses_history: bool,
+    /// The history rules, and the summary of the changes that they keep; `None` before the first change of them.
+    pub journal: Option<Arc<v1::StoredJournal>>,
 }
 
 impl StoreState {
@@ -88,6 +94,7 @@ impl StoreState {
     /// that a release supports, and includes all lower levels.
     pub(crate) fn feature_level(&self) -> FeatureLevel {
         match self {
+            Self { uses_history: true, .. } => FeatureLevel::History,
             Self { uses_counters: true, .. } => FeatureLevel::Counters,
             Self { uses_auth: true, .. } => FeatureLevel::Users,
             Self { uses_etcd_commands: true, .. } => FeatureLevel::Etcd,
@@ -103,6 +110,7 @@ impl StoreState {
             // `Bcrypt` needs no flag of its own: the store derives that level from its users' password hashes.
             FeatureLevel::Users | FeatureLevel::Bcrypt => (self.uses_etcd_commands, self.uses_auth) = (true, true),
             FeatureLevel::Counters => self.uses_counters = true,
+            FeatureLevel::History => self.uses_history = true,
         }
     }
 }

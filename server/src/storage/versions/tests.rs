@@ -50,7 +50,7 @@ fn put(key: &[u8], revision: u64) -> Change {
 
 /// Submits changes alone.
 fn submit(store: &VersionStore, changes: Vec<Change>, state: StoreState) -> Result<(), StorageError> {
-    store.submit(Submission { changes: Arc::new(changes), records: Vec::new(), state })
+    store.submit(Submission { changes: Arc::new(changes), records: Vec::new(), kept: Vec::new(), state })
 }
 
 fn wait(store: &VersionStore, revision: u64) {

@@ -11,6 +11,7 @@ use rocksdb::{DB, ReadOptions};
 
 use super::database::{HISTORY_FORMAT, open_error};
 use super::encoding::{self, INDEX_END_KEY, RECORD_KEY_RANGES};
+use super::journal;
 use crate::storage::{StorageError, descriptors, directory, rocksdb_options, rocksdb_records};
 
 /// Whether `path` is a history directory in a format that this version reads. Does blocking I/O.
@@ -54,6 +55,8 @@ pub(crate) fn verify_checkpoint(copy: &Path, source: &Path) -> Result<(), Storag
             encoding::decode_index_record(key, record).err()
         } else if RECORD_KEY_RANGES.iter().any(|(start, end)| is_in(start, end)) {
             encoding::decode_record(key, record).err()
+        } else if journal::is_change_record(key) {
+            encoding::verified_body(key, record).err()
         } else {
             // The store's metadata, such as its revision, which was verified when the checkpoint was made.
             None

@@ -45,7 +45,9 @@ fn alter_newest_value(state: &Path) {
     let mut value = found.value().to_vec();
     value[0] ^= 1;
     let change = Change::put(KeyVersion::new(found.key(), &value, *found), None);
-    versions.submit(Submission { changes: Arc::new(vec![change]), records: Vec::new(), state: recovered }).unwrap();
+    versions
+        .submit(Submission { changes: Arc::new(vec![change]), records: Vec::new(), kept: Vec::new(), state: recovered })
+        .unwrap();
     versions.flush().unwrap();
 }
 

@@ -36,6 +36,11 @@ async fn use_everything(client: &Client) {
     assert_eq!(next_key(&mut watch).await, "key");
     wait::until("the cache", TIMEOUT, || async { cache.get("key").unwrap() }).await;
 
+    client.keep_history("app/kept", TIMEOUT * 100).await.unwrap();
+    app.put("kept", "").await.unwrap();
+    assert!(app.history("kept").await.unwrap().changes[0].time.is_some());
+    assert!(!client.history_rules().await.unwrap().rules.is_empty());
+
     let keeper = app.keep_lease(2 * TIMEOUT).await.unwrap();
     app.put("leased", "").lease(keeper.id()).await.unwrap();
     assert_eq!(app.renew_lease(keeper.id()).await.unwrap().ttl, 2 * TIMEOUT);

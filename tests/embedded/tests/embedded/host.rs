@@ -147,7 +147,7 @@ fn flush_of_a_memtable_waits_for_file_descriptors() {
     let history = VersionStore::open("history".as_ref()).unwrap();
     let mut state = history.recovered().clone();
     state.revision = 1.into();
-    history.submit(Submission { changes: Default::default(), records: Vec::new(), state }).unwrap();
+    history.submit(Submission { changes: Default::default(), records: Vec::new(), kept: Vec::new(), state }).unwrap();
     // A reader has the submission written to the memtable.
     history.wait_written(1.into(), TIMEOUT).unwrap();
     let flush = async { tokio::task::spawn_blocking(move || history.flush()).await.unwrap() };

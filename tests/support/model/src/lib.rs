@@ -4,6 +4,8 @@
 #![allow(clippy::unwrap_used, clippy::panic, reason = "a failed step ends the test")]
 #![allow(missing_docs, missing_debug_implementations, reason = "only tests use this crate")]
 
+mod history;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -12,12 +14,16 @@ use d_engine_proto::v1::{self, command::Command, command_reply::Reply, compare, 
 use d_engine_proto::{ErrorCode, limits};
 use prost::Message;
 
+pub use history::{Journal, Rule};
+
 pub type Keys = BTreeMap<Bytes, v1::KeyValue>;
 
 #[derive(Default)]
 pub struct Model {
     pub state: State,
+    /// An erasure takes a revision with an event of the empty key, which no client sees.
     pub history: Vec<Event>,
+    pub journal: Journal,
 }
 
 /// The state that is rolled back when a command is rejected.
@@ -71,13 +77,15 @@ impl Model {
     pub fn advance(&mut self, term: u64, store_time: Duration) {
         self.state.term = term;
         self.state.now = self.state.now.max(store_time);
+        let first_event = self.history.len();
         for _ in 0..1000 {
             match self.ends_next().filter(|(deadline, ..)| *deadline <= self.state.now) {
                 Some((_, 0, lease)) => drop(self.one_revision(|step| step.revoke(lease))),
                 Some((_, _, session)) => drop(self.state.sessions.remove(&session)),
-                None => return,
+                None => break,
             }
         }
+        self.keep(first_event, None);
     }
 
     /// The earliest deadline of any lease or session.
@@ -97,12 +105,7 @@ impl Model {
     pub fn answer(&mut self, command: &v1::Command) -> v1::CommandReply {
         let reply = match self.known_answer(command) {
             Ok(Some(answer)) => return answer,
-            Ok(None) => {
-                if let Some(Command::LeaseReview(review)) = &command.command {
-                    self.review(review);
-                }
-                self.one_revision(|step| step.command(command.command.as_ref().unwrap()))
-            }
+            Ok(None) => self.execute(command),
             Err((code, outcome)) => return self.reply(Err((code, outcome))),
         };
         let reply = self.reply(reply);
@@ -110,6 +113,22 @@ impl Model {
             let session = self.state.sessions.get_mut(&call.session).unwrap();
             session.answers.insert(call.sequence, (command.payload_hash, reply.clone()));
         }
+        reply
+    }
+
+    fn execute(&mut self, command: &v1::Command) -> Result<Reply, Refusal> {
+        let first_event = self.history.len();
+        match command.command.as_ref().unwrap() {
+            Command::ChangeHistory(request) => {
+                return self.change_history(request.change.as_ref().unwrap()).map(Reply::ChangeHistory);
+            }
+            Command::LeaseReview(review) => self.review(review),
+            _ => {}
+        }
+        self.keep(first_event, None);
+        let first_event = self.history.len();
+        let reply = self.one_revision(|step| step.command(command.command.as_ref().unwrap()));
+        self.keep(first_event, Some(command.stamp.as_ref().map_or("", |stamp| &stamp.author)));
         reply
     }
 
@@ -140,6 +159,11 @@ impl Model {
     fn known_answer(&mut self, command: &v1::Command) -> Result<Option<v1::CommandReply>, Refusal> {
         if !valid(command) {
             return refuse(ErrorCode::InvalidArgument);
+        }
+        match &command.stamp {
+            Some(stamp) => self.apply_stamp(stamp),
+            None if self.needs_stamp(command.command.as_ref().unwrap()) => return refuse(ErrorCode::Unavailable),
+            None => {}
         }
         let Some(call) = command.session else { return Ok(None) };
         let Some(session) = self.state.sessions.get_mut(&call.session) else {
@@ -369,6 +393,7 @@ impl<'a> Step<'a> {
                 Reply::Compact(v1::CompactResponse { header: None, compacted_revision: revision })
             }
             Command::LeaseReview(_) | Command::Tick(_) | Command::StateCheck(_) => Reply::Ticked(v1::Ticked {}),
+            Command::ChangeHistory(_) => panic!("it is not a step"),
             Command::Plan(_) | Command::Forget(_) | Command::Access(_) => {
                 panic!("what etcd's clients ask for is compared with etcd itself")
             }
@@ -552,6 +577,9 @@ fn valid(command: &v1::Command) -> bool {
         Command::SessionRenew(renew) if renew.session != 0 => false,
         Command::SessionClose(close) if close.session != 0 => false,
         Command::Compact(v1::CompactRequest { target: Some(v1::compact_request::Target::Revision(_)) }) => false,
+        Command::ChangeHistory(v1::ChangeHistoryRequest { change: Some(change) }) if history::valid_change(change) => {
+            false
+        }
         _ => return false,
     };
     command.session.is_none_or(|call| may_have_session && call.session != 0 && call.sequence != 0)

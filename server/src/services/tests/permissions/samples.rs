@@ -137,6 +137,11 @@ fn cases(method: &str) -> Vec<Case> {
         "Kv/Get" => vec![current(json!({ "key": key })), current(json!({ "key": hidden }))],
         "Kv/GetMany" => one(json!({ "keys": [key] })),
         "Kv/Range" => one(json!({ "range": range })),
+        "History/Read" => {
+            let hidden = json!({ "start": bytes("hidden/"), "end": bytes("hidden0") });
+            vec![current(json!({ "range": range })), current(json!({ "range": hidden }))]
+        }
+        "History/Change" => one(json!({ "drop": absent })),
         "Kv/Delete" | "etcdserverpb.KV/DeleteRange" | "v3lockpb.Lock/Unlock" => one(json!({ "key": absent })),
         "Kv/DeleteRange" => one(json!({ "range": { "start": absent, "end": bytes("team/b") } })),
         "Kv/CompareAndSwap" | "etcdserverpb.KV/Put" => one(json!({ "key": key })),
@@ -164,6 +169,7 @@ fn cases(method: &str) -> Vec<Case> {
         "Lease/List"
         | "Session/Register"
         | "Access/Show"
+        | "History/Show"
         | "Maintenance/Check"
         | "etcdserverpb.Lease/LeaseLeases"
         | "etcdserverpb.Auth/AuthEnable"

@@ -45,7 +45,7 @@ fn empty_at(message: &mut Vec<u8>, path: &[u32]) {
 
 #[test]
 fn the_random_log_has_every_kind_of_command() {
-    let tested_elsewhere = ["plan", "forget", "access", "state_check", "lease_review"];
+    let tested_elsewhere = ["plan", "forget", "access", "state_check", "lease_review", "change_history"];
     let commands: Vec<_> = random_log().flat_map(|(_, commands)| commands).collect();
     for (message, path) in [("Command", &[][..]), ("TxnOperation", &IN_TXN)] {
         for kind in kinds(message).iter().filter(|kind| !tested_elsewhere.contains(&kind.name())) {

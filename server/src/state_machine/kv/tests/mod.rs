@@ -8,6 +8,7 @@ mod crash;
 mod etcd;
 mod examples;
 mod formats;
+mod history;
 mod leases;
 mod past;
 mod random;

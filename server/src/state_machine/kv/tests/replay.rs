@@ -27,7 +27,7 @@ pub(super) fn apply_to_model(model: &mut Model, entry: &CommittedEntry) -> Vec<v
 }
 
 /// Applies an entry to the model and compares the responses that the real store gave.
-fn check_answers(model: &mut Model, entry: &CommittedEntry, answers: &[Bytes], context: &str) {
+pub(super) fn check_answers(model: &mut Model, entry: &CommittedEntry, answers: &[Bytes], context: &str) {
     let mut answers = decode(answers);
     for answer in &mut answers {
         if let Some(v1::command_reply::Reply::Error(error)) = &mut answer.reply {

@@ -21,6 +21,8 @@ fn final_state() -> StoreState {
         uses_etcd_commands: false,
         uses_auth: false,
         uses_counters: false,
+        uses_history: false,
+        journal: None,
     }
 }
 
@@ -74,7 +76,9 @@ fn every_feature_level_is_stored_with_its_format() {
         let (root, mut state) = (tempfile::tempdir().unwrap(), final_state());
         state.raise_feature_level(*level);
         let store = VersionStore::open(root.path()).unwrap();
-        store.submit(Submission { changes: Arc::new(changes()), records: Vec::new(), state }).unwrap();
+        store
+            .submit(Submission { changes: Arc::new(changes()), records: Vec::new(), kept: Vec::new(), state })
+            .unwrap();
         store.flush().unwrap();
         drop(store);
         let recovered = VersionStore::open(root.path()).unwrap().recovered().feature_level();
@@ -89,7 +93,7 @@ fn writes_the_fixture() {
     let store = VersionStore::open(root.path()).unwrap();
     let value = |bytes: &Bytes| Some(Arc::new(Plain(bytes.to_vec())) as Arc<dyn RecordValue>);
     let records = records().iter().map(|(key, bytes)| Record { key: *key, value: value(bytes) }).collect();
-    store.submit(Submission { changes: Arc::new(changes()), records, state: final_state() }).unwrap();
+    store.submit(Submission { changes: Arc::new(changes()), records, kept: Vec::new(), state: final_state() }).unwrap();
     store.flush().unwrap();
     drop(store);
     fs::create_dir(FORMAT_2).unwrap();

@@ -76,7 +76,7 @@ impl Script {
         }
         let value = |value: Option<Vec<u8>>| value.map(|value| Arc::new(Plain(value)) as Arc<dyn RecordValue>);
         let records = records.into_iter().map(|(key, held)| Record { key, value: value(held) }).collect();
-        Submission { changes: Arc::new(changes), records, state: self.state.clone() }
+        Submission { changes: Arc::new(changes), records, kept: Vec::new(), state: self.state.clone() }
     }
 
     /// The next revision, which changes these keys.
