@@ -22,6 +22,7 @@ use crate::cert::CertCommand;
 use crate::compact::CompactArgs;
 use crate::console::ConsoleArgs;
 use crate::failure::{EXIT_CODES, Failure};
+use crate::history::HistoryCommand;
 use crate::import::ImportArgs;
 use crate::init::InitArgs;
 use crate::kubernetes::KubernetesCommand;
@@ -76,6 +77,9 @@ pub(crate) enum Command {
     /// Read, write, delete, copy, export and import keys
     #[command(subcommand, after_help = EXIT_CODES)]
     Kv(KvCommand),
+    /// Keep the changes below a prefix with their time and author, and erase past values
+    #[command(subcommand, after_help = EXIT_CODES)]
+    History(HistoryCommand),
     /// Watch keys for changes, starting now or at a past revision
     Watch(WatchArgs),
     /// Grant, renew, revoke and inspect leases
@@ -87,6 +91,12 @@ pub(crate) enum Command {
     Elect(ElectArgs),
     /// Keep a key present for service discovery while a command runs, or until Ctrl-C
     Register(RegisterArgs),
+    /// Fill a template from keys, and keep a file current
+    #[command(long_about = crate::render::ABOUT)]
+    Render(crate::render::RenderArgs),
+    /// Run a command with keys as environment variables
+    #[command(long_about = crate::env::ABOUT)]
+    Env(crate::env::EnvArgs),
     /// Run a scheduled command on only one of the machines that start it
     Once(OnceArgs),
     /// List scheduled jobs with their last runs

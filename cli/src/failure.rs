@@ -19,14 +19,15 @@ use crate::output;
 pub(crate) const EXIT_CODES: &str = "\
 Exit codes:
   0  success
-  1  the key, lease, user or role does not exist
+  1  the key, lease, user, role or history rule does not exist
   2  invalid usage or invalid request
   3  the condition of a `kv` command was false, or `auth can` found no permission
   4  the outcome of a write is unknown, partial or could not be printed: check before you retry
   5  the command failed, and the failed request was not applied
   6  the server could not start, or stopped after a fatal error
   7  the lock or the leadership was lost
-`lock`, `elect`, `once` and `register` exit with the code of the command that they run; see their help.";
+  8  `kv import --check` found that the keys differ from the file
+`lock`, `elect`, `once`, `register` and `env` exit with the code of the command that they run; see their help.";
 
 /// A hint that names the variable with the endpoints that do not answer: it may be left over from another cluster.
 pub(crate) fn endpoint_hint(endpoints: &[&str]) -> String {
@@ -73,6 +74,9 @@ pub(crate) enum Failure {
     /// The condition of a write did not hold. For a cas or txn, what was found is on standard output.
     #[error("{0}")]
     ConditionFailed(String),
+    /// The keys differ from a file. The differences are on standard output.
+    #[error("the keys differ from {0}")]
+    Drift(String),
     /// The cluster as a whole is not healthy. Its table is on standard output.
     #[error("{0}")]
     Unhealthy(String),
@@ -189,6 +193,7 @@ impl Failure {
             | Self::Copy { .. } => 5,
             Self::Server(_) | Self::Removed(_) => 6,
             Self::Lost { .. } => 7,
+            Self::Drift(_) => 8,
             // The codes that shells use.
             Self::Command { source, .. } if source.kind() == std::io::ErrorKind::NotFound => 127,
             Self::Command { .. } => 126,

@@ -15,8 +15,10 @@ mod cluster_directory;
 mod compact;
 mod completion;
 mod console;
+mod env;
 mod etcd;
 mod failure;
+mod follow;
 mod guarded;
 mod history;
 mod import;
@@ -33,6 +35,7 @@ mod otlp;
 mod output;
 mod password;
 mod register;
+mod render;
 mod server;
 mod settings;
 mod signals;
@@ -119,11 +122,14 @@ fn run(command: Command, args: &ClientArgs) -> Result<ExitCode, Failure> {
         Command::Completion { shell } => output::bytes(completion::script(shell).as_bytes()),
         Command::Manual(command) => manual::run(&command),
         Command::Kv(command) => block_on(kv::run(command, args)),
+        Command::History(command) => block_on(history::run(command, args)),
         Command::Watch(watch) => block_on(watch::run(watch, args)),
         Command::Lease(command) => block_on(lease::run(command, args)),
         Command::Lock(lock) => return block_on(lock::lock(lock, args)),
         Command::Elect(elect) => return block_on(lock::elect(elect, args)),
         Command::Register(register) => return block_on(register::run(register, args)),
+        Command::Render(render) => return block_on(render::run(render, args)),
+        Command::Env(env) => return block_on(env::run(env, args)),
         Command::Once(once) => return block_on(once::once(once, args)),
         Command::Jobs(jobs) => block_on(once::jobs(jobs, args)),
         Command::Supervise(work) => return block_on(async { Ok(supervisor::run(work).await?) }),

@@ -12,12 +12,14 @@ use crate::failure::Failure;
 
 /// The numbers of SIGINT and SIGQUIT, which Ctrl-C and Ctrl-\\ send to all foreground processes of the terminal.
 pub(crate) const KEYBOARD_SIGNALS: [u8; 2] = [2, 3];
+/// The number of SIGHUP.
+const HANGUP: u8 = 1;
 /// The number of SIGTERM.
 pub(crate) const TERMINATE: u8 = 15;
 
 /// The termination signals, with the numbers that exit codes are made of.
 const KINDS: [(SignalKind, u8); 4] = [
-    (SignalKind::hangup(), 1),
+    (SignalKind::hangup(), HANGUP),
     (SignalKind::interrupt(), KEYBOARD_SIGNALS[0]),
     (SignalKind::quit(), KEYBOARD_SIGNALS[1]),
     (SignalKind::terminate(), TERMINATE),
@@ -34,6 +36,16 @@ impl EndSignals {
         let listened = listened.map(|(kind, number)| Ok((signal(kind)?, number)));
         let listened: std::io::Result<Vec<_>> = listened.collect();
         Ok(Self(listened.map_err(Failure::io("cannot listen for signals"))?))
+    }
+
+    /// As [`listen`](Self::listen), but without SIGHUP where that requests a reload.
+    pub(crate) fn listen_with_reload() -> Result<(Self, Hangup), Failure> {
+        let hangup = Hangup::listen().map_err(Failure::io("cannot listen for signals"))?;
+        let mut signals = Self::listen()?;
+        if matches!(hangup, Hangup::Reload(_)) {
+            signals.0.retain(|(_, number)| *number != HANGUP);
+        }
+        Ok((signals, hangup))
     }
 
     /// Returns the number of the next signal. Dropping the future loses none.
@@ -60,7 +72,7 @@ impl EndSignals {
     }
 }
 
-/// The meaning of SIGHUP for a server.
+/// The meaning of SIGHUP for a server, or another process that runs for long.
 #[derive(Debug)]
 pub(crate) enum Hangup {
     /// Nothing: it is ignored, as `nohup` arranges.

@@ -5,7 +5,9 @@ use std::fs::File;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use tokio::signal::unix::SignalKind;
+use futures_util::stream::{self, BoxStream, StreamExt};
+use rustix::process::Signal;
+use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::Instant;
 
 /// Signals within this time are one request: `timeout` sends one to a process and another to its group, and systemd
@@ -39,6 +41,24 @@ pub fn is_ignored(signal: SignalKind) -> bool {
 /// Whether there is a terminal whose closing would send SIGHUP.
 pub fn has_terminal() -> bool {
     File::open("/dev/tty").is_ok()
+}
+
+/// Receives the signals that ask an application to reload or to reopen its logs, which from then on no longer end this
+/// process. It leaves out those that are ignored, and SIGHUP at a terminal. Must be called within a runtime.
+///
+/// # Errors
+/// If this process cannot listen for signals.
+pub fn forwarded_signals() -> std::io::Result<BoxStream<'static, Signal>> {
+    let mut streams = Vec::new();
+    for forwarded in [Signal::HUP, Signal::USR1, Signal::USR2] {
+        let kind = SignalKind::from_raw(forwarded.as_raw());
+        if is_ignored(kind) || (forwarded == Signal::HUP && has_terminal()) {
+            continue;
+        }
+        let mut received = signal(kind)?;
+        streams.push(stream::poll_fn(move |context| received.poll_recv(context)).map(move |()| forwarded));
+    }
+    Ok(stream::select_all(streams).boxed())
 }
 
 /// Bit 0 is signal 1.

@@ -1,7 +1,7 @@
 //! The hidden command `supervise`: the parent of a command that must not outlive a lock or a leadership.
 //!
 //! ```text
-//! the holder: d-engine lock, d-engine-lead agent ── supervise ── the command ── what it starts
+//! the holder: d-engine lock or env, d-engine-lead agent ── supervise ── the command ── what it starts
 //! ```
 //!
 //! It gets SIGTERM from the holder when the command must end, and also when the holder is gone, whatever ended it. Then
@@ -27,12 +27,13 @@ use std::time::Duration;
 
 use clap::Args;
 use d_engine_common::text::parse_duration;
+use futures_util::stream::{self, BoxStream, StreamExt};
 use rustix::io::Errno;
 use rustix::process::{Pid, Signal, WaitOptions, WaitStatus, getppid, kill_process, wait};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{Instant, sleep, sleep_until};
 
-use crate::signals::{StopRequest, is_ignored};
+use crate::signals::{StopRequest, forwarded_signals, is_ignored};
 use crate::units::format_duration;
 use deadline::CLOCK_CHECK_INTERVAL;
 use descendants::descendants;
@@ -57,6 +58,9 @@ pub struct SuperviseArgs {
     /// Makes the command exclusive: the longest time between the deadline and SIGKILL
     #[arg(long, value_parser = parse_duration)]
     overtime: Option<Duration>,
+    /// Pass SIGHUP, SIGUSR1 and SIGUSR2 on to the command
+    #[arg(long)]
+    forward_signals: bool,
     /// The command and its arguments
     #[arg(last = true, required = true)]
     command: Vec<OsString>,
@@ -103,11 +107,28 @@ pub fn command(
     overtime: Option<Duration>,
     words: &[impl AsRef<OsStr>],
 ) -> io::Result<Command> {
+    command_with(name, grace, overtime.map(|overtime| format!("--overtime={}", format_duration(overtime))), words)
+}
+
+/// As [`command`] without an overtime, but the supervisor passes the [`forwarded_signals`] on to the command.
+///
+/// # Errors
+/// If the path of this binary is unknown.
+pub fn forwarding_command(name: &str, grace: Duration, words: &[impl AsRef<OsStr>]) -> io::Result<Command> {
+    command_with(name, grace, Some("--forward-signals".to_owned()), words)
+}
+
+fn command_with(
+    name: &str,
+    grace: Duration,
+    option: Option<String>,
+    words: &[impl AsRef<OsStr>],
+) -> io::Result<Command> {
     let mut command = own_binary(name)?;
     command
         .args(["supervise", "--holder", &std::process::id().to_string()])
         .args(["--grace", &format_duration(grace.max(Duration::from_millis(1)))])
-        .args(overtime.map(|overtime| format!("--overtime={}", format_duration(overtime))))
+        .args(option)
         .arg("--")
         .args(words);
     Ok(command)
@@ -139,14 +160,8 @@ pub fn end(supervisor: &Child) {
 /// # Errors
 /// If the command cannot be started, or could not be supervised.
 pub async fn run(args: SuperviseArgs) -> Result<ExitCode, SuperviseError> {
-    // From here on only SIGTERM ends this process: what Ctrl-C means is decided by the command and the holder.
-    for kind in [SignalKind::hangup(), SignalKind::interrupt(), SignalKind::quit()] {
-        if !is_ignored(kind) {
-            drop(signal(kind).map_err(SuperviseError::io("cannot listen for signals"))?);
-        }
-    }
-    let mut terminate = signal(SignalKind::terminate()).map_err(SuperviseError::io("cannot listen for signals"))?;
-    let mut changes = signal(SignalKind::child()).map_err(SuperviseError::io("cannot listen for signals"))?;
+    let Signals { mut terminate, mut changes, mut forwarded } =
+        Signals::listen(args.forward_signals).map_err(SuperviseError::io("cannot listen for signals"))?;
     adopt_orphans()?;
     end_with_parent()?;
     let is_orphan = || getppid() != Pid::from_raw(args.holder);
@@ -223,6 +238,9 @@ pub async fn run(args: SuperviseArgs) -> Result<ExitCode, SuperviseError> {
         tokio::select! {
             _ = changes.recv() => {}
             () = sleep(pause) => {}
+            Some(signal) = forwarded.next(), if running.is_some() => {
+                let _ = kill_process(command, signal);
+            }
             _ = terminate.recv() => {
                 let now = Instant::now();
                 let delay = if stop_request.is_repeated(now) { Duration::ZERO } else { grace(deadline.remaining()) };
@@ -238,6 +256,28 @@ pub async fn run(args: SuperviseArgs) -> Result<ExitCode, SuperviseError> {
                 kill_at = Some(Instant::now() + POLL_INTERVAL);
             }
         }
+    }
+}
+
+struct Signals {
+    terminate: tokio::signal::unix::Signal,
+    changes: tokio::signal::unix::Signal,
+    forwarded: BoxStream<'static, Signal>,
+}
+
+impl Signals {
+    /// From here on only SIGTERM ends this process: what Ctrl-C means is decided by the command and the holder.
+    fn listen(forwards: bool) -> io::Result<Self> {
+        for kind in [SignalKind::hangup(), SignalKind::interrupt(), SignalKind::quit()] {
+            if !is_ignored(kind) {
+                drop(signal(kind)?);
+            }
+        }
+        Ok(Self {
+            terminate: signal(SignalKind::terminate())?,
+            changes: signal(SignalKind::child())?,
+            forwarded: if forwards { forwarded_signals()? } else { stream::pending().boxed() },
+        })
     }
 }
 
