@@ -8,6 +8,8 @@ mod changing_cluster;
 mod copies;
 mod dev_cluster;
 mod foreign_directory;
+mod haproxy;
+mod history;
 mod kubernetes;
 mod leader_priority;
 mod membership;

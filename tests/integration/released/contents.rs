@@ -155,7 +155,23 @@ pub(crate) async fn describe(node: &Node) -> String {
         writeln!(text, "  {sequence}, {value}: {answer}").unwrap();
     }
     text.push_str(&users(node).await);
+    text.push_str(&kept_changes(&client).await);
     assert_eq!(client.get("last").await.unwrap().header.revision, now.header.revision, "looking changed something");
+    text
+}
+
+/// The history rules with their changes; nothing if there are none, or the node is of a release without them.
+async fn kept_changes(client: &Client) -> String {
+    let mut text = String::new();
+    for rule in client.history_rules().await.map(|response| response.rules).unwrap_or_default() {
+        writeln!(text, "history of {} for {:?} after {}", escaped(&rule.prefix), rule.retention, rule.begin.revision)
+            .unwrap();
+        for change in client.history_prefix(rule.prefix).await.unwrap().changes {
+            let [new, previous] = [&change.kv, &change.previous].map(|kv| kv.as_ref().map(key_value));
+            writeln!(text, "  {}: {new:?} after {previous:?}, has a time: {}", change.revision, change.time.is_some())
+                .unwrap();
+        }
+    }
     text
 }
 

@@ -13,6 +13,7 @@ mod conversation;
 mod counters;
 mod etcd_mode;
 mod folder;
+mod history;
 mod names;
 mod passwords;
 mod peers;

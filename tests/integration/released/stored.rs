@@ -1,6 +1,7 @@
 //! What a release stored opens whole: a data directory of each log engine, and a backup.
 
 use std::process::Command;
+use std::time::Duration;
 
 use d_engine_client::{MemberRole, NodeId};
 use d_engine_proto::etcd;
@@ -13,6 +14,7 @@ use super::folder::{Release, run, same_text};
 use super::upgrade::etcd_client;
 
 const ENGINES: [&str; 2] = ["RocksDB", "Segments"];
+const CENTURY: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
 const CONTENTS: &str = "store/contents.txt";
 const BACKUP: &str = "store/backup.snapshot";
 const RESTORED: &str = "store/restored.txt";
@@ -55,10 +57,13 @@ async fn keep_new_format() {
 async fn record_store(release: &Release) {
     for engine in ENGINES {
         let mut cluster = Cluster::start_with(configured(engine)).await;
+        client(cluster.node(1)).keep_history("config/", CENTURY).await.unwrap();
         // One increment for the snapshot, and one for the log after it.
         client(cluster.node(1)).increment("visits", 40).await.unwrap();
         fill(cluster.node(1)).await;
         client(cluster.node(1)).increment("visits", 2).min(0).max(42).await.unwrap();
+        client(cluster.node(1)).delete("config/a").await.unwrap();
+        client(cluster.node(1)).put("config/a", "after the snapshot").await.unwrap();
         write_as_etcd(&cluster).await;
         add_users(cluster.node(1)).await;
         let seen = describe(cluster.node(1)).await;

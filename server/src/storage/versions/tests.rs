@@ -170,9 +170,9 @@ fn a_directory_in_use_or_not_ours_is_refused() {
 #[test]
 fn a_directory_of_a_newer_format_is_refused() {
     let directory = filled();
-    mark_as(directory.path(), "d-engine versions 7");
+    mark_as(directory.path(), "d-engine versions 8");
     let rejected = VersionStore::open(directory.path()).err();
-    assert!(matches!(rejected, Some(StorageError::NewerFormat { found: 7, supported: 6, .. })), "{rejected:?}");
+    assert!(matches!(rejected, Some(StorageError::NewerFormat { found: 8, supported: 7, .. })), "{rejected:?}");
 }
 
 /// Opening raises the directory to the current format, so that a version that supports only the old one cannot open it.
