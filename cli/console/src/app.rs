@@ -10,7 +10,6 @@ use crate::Settings;
 use crate::cluster::Observer;
 use crate::keys::MessageTypes;
 use crate::live::Streams;
-use crate::revisions::RevisionTimes;
 
 /// The state of the console. Clones share it.
 #[derive(Clone)]
@@ -19,7 +18,6 @@ pub(crate) struct App(Arc<Inner>);
 pub(crate) struct Inner {
     pub(crate) client: Client,
     pub(crate) observer: Observer,
-    pub(crate) revision_times: RevisionTimes,
     pub(crate) streams: Streams,
     pub(crate) message_types: MessageTypes,
     /// The name of the user as it was configured, and as the cluster has revealed it.
@@ -34,7 +32,6 @@ impl App {
         let app = Self(Arc::new(Inner {
             observer: Observer::start(client.clone(), endpoints, only_endpoints),
             client,
-            revision_times: RevisionTimes::default(),
             streams: Streams::default(),
             message_types,
             configured_user: user,

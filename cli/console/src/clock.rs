@@ -1,8 +1,9 @@
 //! Human-readable times and durations.
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use jiff::{SignedDuration, Zoned};
+use maud::{Markup, html};
 
 /// The local time of a moment that lies so far in the past; with the day if that is not today.
 pub(crate) fn time_of_day(age: Duration) -> String {
@@ -13,9 +14,15 @@ pub(crate) fn time_of_day(age: Duration) -> String {
     then.strftime(format).to_string()
 }
 
-/// `5 minutes ago`
-pub(crate) fn ago(age: Duration) -> String {
-    if age < Duration::from_secs(1) { "just now".to_owned() } else { format!("{} ago", duration_words(age)) }
+/// A moment in the local time zone, which its tooltip names. A line may break only between the date and the time.
+pub(crate) fn date_and_time(time: SystemTime) -> Markup {
+    html! {
+        @if let Ok(time) = Zoned::try_from(time) {
+            time datetime=(format!("{:.3}", time.timestamp())) title=(time.strftime("%Z, UTC%:z")) {
+                span { (time.strftime("%Y-%m-%d")) } " " span { (time.strftime("%H:%M:%S")) }
+            }
+        }
+    }
 }
 
 /// The longest unit of a duration, and the next one where it matters.

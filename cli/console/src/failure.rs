@@ -4,6 +4,8 @@ use axum::body::to_bytes;
 use axum::extract::State;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
+use d_engine_cli_common::review::ReviewError;
+use d_engine_cli_common::rollback::RollbackError;
 use d_engine_client::{Error, ErrorKind, Outcome};
 use maud::{Markup, html};
 
@@ -22,12 +24,24 @@ pub(crate) enum Failure {
     /// The user's input is not valid.
     #[error("{0}")]
     Request(String),
+    /// A past state cannot be read or restored.
+    #[error("{0}")]
+    Past(RollbackError),
     /// The key does not exist.
     #[error("the key does not exist; another client may have deleted it")]
     NoKey,
     /// The console may not change anything.
     #[error("to change keys, stop the console and start it with --write")]
     ReadOnly,
+}
+
+impl From<RollbackError> for Failure {
+    fn from(error: RollbackError) -> Self {
+        match error {
+            RollbackError::Review(ReviewError::Call(error)) => Self::Call(error),
+            error => Self::Past(error),
+        }
+    }
 }
 
 impl Failure {
@@ -41,6 +55,7 @@ impl Failure {
                 _ => StatusCode::BAD_GATEWAY,
             },
             Self::Request(_) => StatusCode::BAD_REQUEST,
+            Self::Past(_) => StatusCode::CONFLICT,
             Self::NoKey => StatusCode::NOT_FOUND,
             Self::ReadOnly => StatusCode::FORBIDDEN,
         }
@@ -51,6 +66,8 @@ impl Failure {
         let title = match self {
             Self::Call(error) => return explain(error),
             Self::Request(_) => "Invalid input",
+            Self::Past(RollbackError::HistoryTooShort { .. }) => "The history is too short",
+            Self::Past(_) => "Cannot return to this revision",
             Self::NoKey => "Key not found",
             Self::ReadOnly => "The console is read-only",
         };
@@ -86,7 +103,7 @@ fn explain(error: &Error) -> (&'static str, Markup) {
         ErrorKind::FailedPrecondition => ("The cluster rejected the request", html! {}),
         ErrorKind::Compacted => (
             "This revision has been compacted",
-            html! { "Choose a later one" @if let Some(oldest) = error.revision() { ": the history begins at revision " (oldest) } "." },
+            html! { "Choose a later one" @if let Some(oldest) = error.revision() { ": the oldest revision left is " (oldest) } "." },
         ),
         ErrorKind::FutureRevision => ("This revision does not exist yet", html! { "Choose an earlier one." }),
         ErrorKind::LeaseNotFound => {

@@ -1,17 +1,18 @@
 //! Scheduled jobs, each with its last run.
 
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use axum::Router;
 use axum::extract::{Query, State};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use d_engine_client::RunRecord;
-use jiff::Zoned;
+use d_engine_common::text::trim;
 use maud::{Markup, html};
 use serde::Deserialize;
 
 use crate::app::App;
+use crate::clock::date_and_time;
 use crate::failure::Failure;
 use crate::live::Live;
 use crate::page::{Section, key_bytes, layout, link, name};
@@ -68,7 +69,8 @@ impl Live for Updates {
 }
 
 async fn list(app: &App, params: &Params) -> Markup {
-    let found = app.client.namespace(key_bytes(&params.namespace)).jobs(&params.prefix).await;
+    let prefix = String::from_utf8_lossy(&key_bytes(trim(&params.prefix))).into_owned();
+    let found = app.client.namespace(key_bytes(&params.namespace)).jobs(&prefix).await;
     html! {
         section #jobs {
             @match found {
@@ -95,22 +97,18 @@ fn row(job: &str, last: &RunRecord) -> Markup {
     html! {
         tr {
             th scope="row" { (name(job.as_bytes())) }
-            td data-name="Scheduled" { (local(last.scheduled)) }
+            td data-name="Scheduled" { (date_and_time(last.scheduled)) }
             td.wraps data-name="Result" {
                 (last.status.name())
                 @if last.attempt > 1 { " (attempt " (last.attempt) ")" }
                 @if !last.error.is_empty() { small { (last.error) } }
                 @if let Some((time, reason)) = last.missed.last_key_value() {
-                    small { "missed " (local(*time)) ": " (reason.name()) }
+                    small { "missed " (date_and_time(*time)) ": " (reason.name()) }
                 }
             }
-            td data-name="Started" { (local(last.started)) }
-            td data-name="Ended" { @if let Some(ended) = last.ended { (local(ended)) } }
+            td data-name="Started" { (date_and_time(last.started)) }
+            td data-name="Ended" { @if let Some(ended) = last.ended { (date_and_time(ended)) } }
             td.wraps data-name="Holder" { (last.holder) small { "token " (last.token.to_string()) } }
         }
     }
-}
-
-fn local(time: SystemTime) -> String {
-    Zoned::try_from(time).map(|time| time.strftime("%Y-%m-%d %H:%M:%S").to_string()).unwrap_or_default()
 }

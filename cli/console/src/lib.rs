@@ -10,7 +10,6 @@
 //!   claims     leases, and the locks and elections built on them
 //!   jobs       scheduled jobs with their last runs
 //!   access     users and roles, and which keys the user may read
-//!   revisions  when a revision was the current one
 //!   live       streams of parts of a page, each with bounded memory
 //!   search     substrings of names
 //!   failure    errors, written for a page
@@ -31,7 +30,6 @@ mod jobs;
 mod keys;
 mod live;
 mod page;
-mod revisions;
 mod search;
 
 use std::future::Future;

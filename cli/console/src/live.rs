@@ -16,8 +16,8 @@ use maud::Markup;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep_until};
 
-/// How often an open page refreshes relative times, such as "5 minutes ago".
-pub(crate) const AGE_REFRESH_INTERVAL: Duration = Duration::from_secs(10);
+/// How often an open page is read again although no watch has reported a change.
+pub(crate) const REFRESH_INTERVAL: Duration = Duration::from_secs(10);
 /// Streams at the same time. A browser opens at most six connections to one server, and needs one to load pages.
 const STREAMS_MAX: usize = 5;
 /// Shortest time between two events of a stream.

@@ -152,17 +152,17 @@ pub(crate) fn key_link(key: &[u8]) -> Markup {
 }
 
 /// A part of a name. A space is written as its escape unless it stands between two words: a browser would drop it, or
-/// the reader would overlook it.
+/// the reader would overlook it. A line may break after a slash.
 pub(crate) fn spaced(text: &str, part: Range<usize>) -> Markup {
     let is_word =
         |at: Option<usize>| at.and_then(|at| text.as_bytes().get(at)).is_some_and(|byte| !b" /".contains(byte));
     let mut end = part.start;
     html! {
-        @for piece in text[part].split_inclusive(' ') {
+        @for piece in text[part].split_inclusive([' ', '/']) {
             @let () = end += piece.len();
             @match piece.strip_suffix(' ').filter(|_| !is_word(end.checked_sub(2)) || !is_word(Some(end))) {
                 Some(before) => { (before) span.mark title="space" { "\\x20" } },
-                None => (piece),
+                None => { (piece) @if piece.ends_with('/') { wbr; } },
             }
         }
     }
@@ -199,7 +199,7 @@ mod tests {
         let shown = |text: &str| {
             name(text.as_bytes()).into_string().replace("<span class=\"mark\" title=\"space\">\\x20</span>", "_")
         };
-        assert_eq!([" ", "a b", " a  b ", "a/ /<"].map(shown), ["_", "a b", "_a__b_", "a/_/&lt;"]);
+        assert_eq!([" ", "a b", " a  b ", "a/ /<"].map(shown), ["_", "a b", "_a__b_", "a/<wbr>_/<wbr>&lt;"]);
     }
 
     #[test]

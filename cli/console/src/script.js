@@ -5,34 +5,53 @@
 const address = document.body.dataset.live;
 const cutOff = document.getElementById("cut-off");
 let stream;
+let isSubmitting = false;
 
-// Replaces as little as possible, so that selections, scroll positions and clicks in progress survive an update.
+// A node is only ever updated to one with the same identity, so a link never turns into the link of another key.
+function identity(node) {
+    const link = node.matches?.("tr, li") ? node.querySelector("a") : node;
+    return `${node.nodeName} ${node.id || link?.getAttribute?.("href") || ""}`;
+}
+
+// Keeps every node that is still there, so that the focus, selections, typed text and clicks in progress survive.
 function update(old, fresh) {
     if (old.isEqualNode(fresh)) return;
-    const [olds, freshes] = [[...old.childNodes], [...fresh.childNodes]];
-    if (olds.length === freshes.length && old.cloneNode().isEqualNode(fresh.cloneNode())) {
-        olds.forEach((child, index) => update(child, freshes[index]));
+    if (old.nodeType !== Node.ELEMENT_NODE) {
+        old.nodeValue = fresh.nodeValue;
         return;
     }
-    const focusable = (node) => [...(node.querySelectorAll?.("a, button, [tabindex]") ?? [])];
-    const focused = focusable(old).indexOf(document.activeElement);
-    old.replaceWith(fresh);
-    focusable(fresh)[focused]?.focus({ preventScroll: true });
+    for (const name of old.getAttributeNames()) if (!fresh.hasAttribute(name)) old.removeAttribute(name);
+    for (const { name, value } of fresh.attributes) if (old.getAttribute(name) !== value) old.setAttribute(name, value);
+    const unused = Map.groupBy(old.childNodes, identity);
+    const children = [...fresh.childNodes].map((child) => {
+        const kept = unused.get(identity(child))?.shift();
+        if (kept) update(kept, child);
+        return kept ?? child;
+    });
+    for (const gone of [...unused.values()].flat()) gone.remove();
+    let next = old.firstChild;
+    for (const child of children) {
+        if (child === next) next = next.nextSibling;
+        else old.insertBefore(child, next);
+    }
 }
 
 // A browser opens only six connections to one server, so a hidden tab holds none, even one that was never shown.
 function listenIfVisible() {
     stream?.close();
-    if (document.hidden) return;
+    if (!address || document.hidden || isSubmitting) return;
     stream = new EventSource(address);
     stream.onopen = () => (cutOff.hidden = true);
     stream.onmessage = (event) => {
         const parts = document.createElement("template");
         parts.innerHTML = event.data;
+        const focused = document.activeElement;
         for (const part of [...parts.content.children]) {
             const old = document.getElementById(part.id);
             if (old) update(old, part);
         }
+        // An element loses the focus when it is moved.
+        if (focused !== document.activeElement) focused?.focus({ preventScroll: true });
     };
     stream.onerror = () => {
         cutOff.hidden = false;
@@ -41,10 +60,31 @@ function listenIfVisible() {
     };
 }
 
-if (address) {
+document.addEventListener("visibilitychange", listenIfVisible);
+
+// The stream is closed during a submission, or it would report the user's own change as that of another client.
+function setSubmitting(value) {
+    isSubmitting = value;
     listenIfVisible();
-    document.addEventListener("visibilitychange", listenIfVisible);
 }
+
+// A form that changes a key is sent once, until the page is shown again or the user stops the request.
+document.addEventListener("submit", (event) => {
+    if (event.target.method !== "post") return;
+    if (isSubmitting) event.preventDefault();
+    else setSubmitting(true);
+});
+window.addEventListener("pageshow", () => setSubmitting(false));
+window.navigation?.addEventListener("navigateerror", () => setSubmitting(false));
+
+// The second click of a double click may land on the next page, where it would confirm what the user has not read.
+document.addEventListener("click", (event) => {
+    if (event.detail > 1 && event.target.closest("form[method=post] button")) event.preventDefault();
+});
+
+// The name of a new key continues after the folder's prefix.
+const newKey = document.querySelector("input#key");
+newKey?.setSelectionRange(newKey.value.length, newKey.value.length);
 
 // Checks JSON while it is typed. The console checks it again when it is saved.
 const editor = document.querySelector("textarea[data-syntax]");

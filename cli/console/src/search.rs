@@ -5,7 +5,7 @@ use std::ops::Range;
 use d_engine_common::text::trim;
 use maud::{Markup, html};
 
-use crate::page::{key_text, spaced};
+use crate::page::{key_bytes, key_text, spaced};
 
 /// A substring to look for. An empty one matches everything.
 #[derive(Clone, Debug, Default)]
@@ -15,10 +15,11 @@ pub(crate) struct Search {
 }
 
 impl Search {
-    /// Ignores the spaces around a pasted text, unless there is nothing else.
+    /// Ignores the spaces around a pasted text, unless there is nothing else. An escape such as `\x20` and the
+    /// character that it stands for are the same.
     pub(crate) fn new(typed: &str) -> Self {
         let typed = Some(trim(typed)).filter(|trimmed| !trimmed.is_empty()).unwrap_or(typed);
-        Self { typed: typed.to_owned(), lower_case: lower_case(typed) }
+        Self { typed: typed.to_owned(), lower_case: lower_case(&key_text(&key_bytes(typed))) }
     }
 
     pub(crate) fn text(&self) -> &str {
@@ -66,8 +67,9 @@ mod tests {
     #[test]
     fn match_is_highlighted_in_any_case_and_stays_text() {
         let shown = |typed: &str, name: &str| Search::new(typed).highlight(name.as_bytes()).into_string();
-        assert_eq!(shown(" SETT ", "db/settings"), "db/<mark>sett</mark>ings");
-        assert_eq!(shown("ü<", "İ/GRÜ<b>"), "İ/GR<mark>Ü&lt;</mark>b&gt;");
+        assert_eq!(shown(" SETT ", "db/settings"), "db/<wbr><mark>sett</mark>ings");
+        assert_eq!(shown("ü<", "İ/GRÜ<b>"), "İ/<wbr>GR<mark>Ü&lt;</mark>b&gt;");
+        assert!(Search::new(r"a\x20\x20b").matches(b"a  b") && Search::new("a\u{a0}b").matches("a\u{a0}b".as_bytes()));
         assert_eq!(shown("", "plain"), "plain");
         assert!(!Search::new("x").matches(b"plain") && Search::new(" ").matches(b"a b"));
     }

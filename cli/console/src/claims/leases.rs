@@ -3,22 +3,23 @@
 //! The store does not record which client renews a lease. A client describes itself in the value of its key in a lock
 //! or an election, so that value is shown as the holder.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use axum::extract::{Query, State};
 use axum::response::Response;
 use d_engine_cli_common::units::format_duration;
-use d_engine_client::{Bytes, Client, LeaseId, LockStatus, Revision};
+use d_engine_client::{Bytes, Client, ErrorKind, LeaseId, LockStatus, Revision};
 use futures_util::future::join_all;
 use maud::{Markup, html};
 use serde::Deserialize;
 
-use super::lock_name_in;
-use super::scanner::{LeaseKeys, LeaseScanner, queue};
+use super::scanner::{LeaseKeys, LeaseScanner, lock_names, queue, with_keys};
+use super::{UPDATE_INTERVAL, lock_name_in};
 use crate::app::App;
 use crate::clock::duration_words;
 use crate::failure::{Failure, page_or_error};
 use crate::keys::preview;
+use crate::live::Live;
 use crate::page::{Section, count, counted, key_link, key_text, layout, link, name};
 
 const ROWS_MAX: usize = 100;
@@ -39,18 +40,44 @@ pub(super) struct Params {
 
 /// `GET /leases`
 pub(super) async fn page(State(app): State<App>, Query(params): Query<Params>) -> Response {
-    page_or_error(&app, Section::Leases, list(&app, LeaseId(params.after)).await)
+    let list = list(&app, &mut LeaseScanner::default(), LeaseId(params.after)).await;
+    let live = link("leases-live", &[("after", &params.after.to_string())]);
+    let page = list.map(|list| {
+        let body = html! {
+            h1 { "Leases" }
+            p.facts { "A lease expires unless it is renewed within its TTL. Its keys are then deleted." }
+            section #leases { (list) }
+        };
+        layout(&app, "Leases", Section::Leases, Some(&live), &body)
+    });
+    page_or_error(&app, Section::Leases, page)
 }
 
-async fn list(app: &App, after: LeaseId) -> Result<Markup, Failure> {
-    let mut scanner = LeaseScanner::default();
+/// `GET /leases-live`
+pub(super) async fn live(State(app): State<App>, Query(params): Query<Params>) -> Response {
+    app.streams.serve(LiveList { app: app.clone(), scanner: LeaseScanner::default(), after: LeaseId(params.after) })
+}
+
+struct LiveList {
+    app: App,
+    scanner: LeaseScanner,
+    after: LeaseId,
+}
+
+impl Live for LiveList {
+    async fn next(&mut self) -> Option<Markup> {
+        tokio::time::sleep(UPDATE_INTERVAL).await;
+        let list = list(&self.app, &mut self.scanner, self.after).await;
+        Some(html! { section #leases { (list.unwrap_or_else(|failure| failure.notice())) } })
+    }
+}
+
+async fn list(app: &App, scanner: &mut LeaseScanner, after: LeaseId) -> Result<Markup, Failure> {
     let page = scanner.leases(app, after, ROWS_MAX).await?;
     let times: Vec<_> =
         page.found.iter().map(|leased| app.client.lease_time_to_live(leased.lease).into_future()).collect();
     let (times, queues) = tokio::join!(join_all(times), queues_of(&app.client, &page.found));
-    let body = html! {
-        h1 { "Leases" }
-        p.facts { "A lease expires unless it is renewed within its TTL. Its keys are then deleted." }
+    Ok(html! {
         @if scanner.is_limited() {
             p.notice {
                 "Only the leases of keys that you have permission to read are listed."
@@ -80,24 +107,50 @@ async fn list(app: &App, after: LeaseId) -> Result<Markup, Failure> {
         @if let Some(last) = page.found.last().filter(|_| page.more) {
             p { a.button href=(link("leases", &[("after", &last.lease.to_string())])) rel="next" { "Next" } }
         }
-    };
-    Ok(layout(app, "Leases", Section::Leases, None, &body))
+    })
 }
 
 /// `GET /lease`
 pub(super) async fn lease(State(app): State<App>, Query(params): Query<Params>) -> Response {
-    page_or_error(&app, Section::Leases, show(&app, LeaseId(params.id)).await)
+    let (title, live) = (format!("Lease {}", params.id), link("lease-live", &[("id", &params.id.to_string())]));
+    let page = show(&app, LeaseId(params.id)).await.map(|lease| {
+        layout(&app, &title, Section::Leases, Some(&live), &html! { h1 { (title) } section #lease { (lease) } })
+    });
+    page_or_error(&app, Section::Leases, page)
+}
+
+/// `GET /lease-live`
+pub(super) async fn lease_live(State(app): State<App>, Query(params): Query<Params>) -> Response {
+    app.streams.serve(LiveLease { app: app.clone(), id: LeaseId(params.id) })
+}
+
+struct LiveLease {
+    app: App,
+    id: LeaseId,
+}
+
+impl Live for LiveLease {
+    async fn next(&mut self) -> Option<Markup> {
+        tokio::time::sleep(UPDATE_INTERVAL).await;
+        let content = match show(&self.app, self.id).await {
+            Err(Failure::Call(error)) if error.kind() == ErrorKind::LeaseNotFound => html! {
+                p.notice.attention role="status" { "This lease has expired or was revoked, and its keys were deleted." }
+            },
+            shown => shown.unwrap_or_else(|failure| failure.notice()),
+        };
+        Some(html! { section #lease { (content) } })
+    }
 }
 
 async fn show(app: &App, id: LeaseId) -> Result<Markup, Failure> {
-    let mut lease = app.client.lease_time_to_live(id).keys().await?;
-    lease.keys.truncate(KEYS_MAX);
+    let lease = app.client.lease_time_to_live(id).await?;
+    let leased = LeaseKeys { lease: id, key_count: lease.key_count, keys: Vec::new() };
+    let leased = with_keys(app.client.clone(), leased, true).await?;
+    let listed = &leased.keys[..leased.keys.len().min(KEYS_MAX)];
     // Values that are too large to be read together are left out.
-    let values = app.client.get_many(&lease.keys[..]).await.map(|response| response.kvs).unwrap_or_default();
-    let leased = LeaseKeys { lease: id, key_count: lease.key_count, keys: lease.keys };
+    let values = app.client.get_many(listed).await.map(|response| response.kvs).unwrap_or_default();
     let queues = queues_of(&app.client, std::slice::from_ref(&leased)).await;
-    let body = html! {
-        h1 { "Lease " (id) }
+    Ok(html! {
         p.facts {
             "Expires in " (duration_words(lease.remaining))
             " unless it is renewed. Its TTL is " (format_duration(lease.ttl)) "."
@@ -105,35 +158,28 @@ async fn show(app: &App, id: LeaseId) -> Result<Markup, Failure> {
         h2 { "Holder" }
         (holder(&leased, &queues))
         h2 { (counted(leased.key_count, "attached key")) }
-        @if !leased.keys.is_empty() {
+        @if !listed.is_empty() {
             table.keys {
                 thead { tr { th scope="col" { "Key" } th scope="col" colspan="2" { "Value" } } }
-                tbody { @for key in &leased.keys { tr {
+                tbody { @for key in listed { tr {
                     th scope="row" { (key_link(key)) }
                     td.preview data-name="Value" { @if let Some(kv) = values.iter().find(|kv| kv.key == key) { (preview(&kv.value)) } }
                     td {}
                 } } }
             }
         }
-        @if leased.key_count > KEYS_MAX as u64 { p.hint { "These are the first " (count(KEYS_MAX as u64)) "." } }
-    };
-    Ok(layout(app, &format!("Lease {id}"), Section::Leases, None, &body))
+        @if leased.key_count > listed.len() as u64 {
+            p.hint { @if listed.is_empty() { "There are too many to list." } @else { "These are the first " (count(KEYS_MAX as u64)) "." } }
+        }
+    })
 }
 
-/// The whole queue of each lock that these leases take part in: only the whole queue distinguishes a holder from a
-/// waiter.
+/// The queues of the locks that these leases take part in, as far as they can be read.
 async fn queues_of(client: &Client, leases: &[LeaseKeys]) -> BTreeMap<Bytes, LockStatus> {
-    let mut locks = BTreeSet::new();
-    for leased in leases {
-        for lock in leased.keys.iter().filter_map(|key| lock_name_in(key, leased.lease)) {
-            if locks.len() < LOCKS_MAX {
-                locks.insert(Bytes::copy_from_slice(lock));
-            }
-        }
-    }
+    let locks: Vec<_> = lock_names(leases).into_iter().take(LOCKS_MAX).collect();
     let reads: Vec<_> = locks.iter().map(|lock| queue(client, lock, Revision(0))).collect();
     let read = join_all(reads).await;
-    locks.into_iter().zip(read.into_iter().map(Result::unwrap_or_default)).collect()
+    locks.into_iter().zip(read).filter_map(|(lock, queue)| Some((lock, queue.ok()??))).collect()
 }
 
 fn holder(leased: &LeaseKeys, queues: &BTreeMap<Bytes, LockStatus>) -> Markup {

@@ -1,6 +1,7 @@
 //! Locks, semaphores and elections: who holds each, since when, and who waits.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::extract::{Query, State};
@@ -11,13 +12,14 @@ use futures_util::stream::{self, StreamExt, TryStreamExt};
 use maud::{Markup, html};
 use serde::Deserialize;
 
-use super::scanner::{CONCURRENT_REQUESTS_MAX, LeaseScanner, queue, queues};
+use super::UPDATE_INTERVAL;
+use super::ages::Ages;
+use super::scanner::{CONCURRENT_REQUESTS_MAX, LeaseScanner, lock_names, queue};
 use crate::app::App;
 use crate::clock::duration_words;
 use crate::failure::Failure;
 use crate::live::Live;
 use crate::page::{Section, count, key_bytes, key_text, layout, link, name};
-use crate::revisions::{Age, Times};
 use crate::search::Search;
 
 /// The limits for the leases that are searched for locks, the locks that are shown, and the holders or waiters that are
@@ -25,7 +27,6 @@ use crate::search::Search;
 const LEASES_MAX: usize = 2000;
 const LOCKS_MAX: usize = 200;
 const LISTED_MAX: usize = 20;
-const UPDATE_INTERVAL: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Debug, Default, Deserialize)]
 pub(super) struct Params {
@@ -38,28 +39,25 @@ pub(super) struct Params {
 #[derive(Clone, Debug)]
 struct Lock {
     name: Bytes,
-    queue: LockStatus,
+    /// `None` if the queue cannot be read as a whole.
+    queue: Option<LockStatus>,
     /// TTL and remaining time of the first holder's lease.
     lease: Option<(Duration, Duration)>,
-    held_since: HeldSince,
+    /// The earliest revision at which the first holder is known to have held the name.
+    held_since: Option<Revision>,
 }
 
-/// The revision from which a client has held a lock.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum HeldSince {
-    At(Revision),
-    /// Before the oldest revision that is kept.
-    Before(Revision),
-}
+/// [`Lock::held_since`] for each first holder, by its key and the revision that created the key.
+type HeldSince = HashMap<(Bytes, Revision), Revision>;
 
 /// Finds locks, and remembers since when they are held.
 struct LockFinder {
     app: App,
     search: Search,
     scanner: LeaseScanner,
-    /// Whether to look the search text up as a full name. A denied lookup is not repeated.
+    /// Whether to look the search text up as a full name. A lookup that cannot read the queue is not repeated.
     looks_up: bool,
-    held: HashMap<Bytes, HeldSince>,
+    held: Arc<HeldSince>,
 }
 
 /// The locks that match a search.
@@ -108,20 +106,20 @@ impl LockFinder {
             search: Search::new(&params.name),
             scanner: LeaseScanner::default(),
             looks_up,
-            held: HashMap::new(),
+            held: Arc::default(),
         }
     }
 
     async fn show(&mut self) -> Markup {
         let found = self.find().await;
-        let times = self.app.revision_times.get(&self.app.client).await;
+        let ages = Ages::fetch(&self.app.client).await;
         html! {
             section #locks {
                 @if self.scanner.is_limited() {
                     p.notice { "Only the locks whose keys you have permission to read are listed." }
                 }
                 @match found {
-                    Ok(found) => (table(&found, &self.search, &times)),
+                    Ok(found) => (table(&found, &self.search, &ages)),
                     Err(error) => {
                         @if error.is_permission_denied() { p { "You may not list locks, but you can search for one by its full name." } }
                         (Failure::from(error).notice())
@@ -135,71 +133,65 @@ impl LockFinder {
     async fn find(&mut self) -> Result<LockList, Error> {
         let client = self.app.client.clone();
         // A lock is found by its full name even if the user may not list leases, or if there are too many.
-        let typed = key_bytes(self.search.text());
-        let mut exact = None;
-        if self.looks_up {
-            match queue(&client, &typed, Revision(0)).await {
-                Ok(found) => exact = Some(found),
-                Err(error) if error.is_permission_denied() => self.looks_up = false,
-                Err(error) => return Err(error),
-            }
-        }
-        let (mut queues, is_partial) = match self.scanner.leases(&self.app, LeaseId(0), LEASES_MAX).await {
-            Ok(leases) => (queues(&client, &leases.found).await?, leases.more || leases.is_truncated),
-            Err(error) if error.is_permission_denied() && exact.is_some() => (Default::default(), true),
+        let typed = Bytes::from(key_bytes(self.search.text()));
+        let found = if self.looks_up { queue(&client, &typed, Revision(0)).await? } else { None };
+        self.looks_up = found.is_some();
+        let exact = found.is_some_and(|queue| !queue.holders.is_empty()).then_some(typed);
+        let (mut names, is_partial) = match self.scanner.leases(&self.app, LeaseId(0), LEASES_MAX).await {
+            Ok(leases) => (lock_names(&leases.found), leases.more || leases.is_truncated),
+            Err(error) if error.is_permission_denied() && self.looks_up => (BTreeSet::new(), true),
             Err(error) => return Err(error),
         };
-        queues.retain(|name, _| self.search.matches(name));
-        let exact = exact.filter(|queue| !queue.holders.is_empty()).map(|queue| (Bytes::from(typed), queue));
-        if let Some((name, _)) = &exact {
-            queues.remove(name);
-        }
-        let is_partial = is_partial || queues.len() > LOCKS_MAX;
-        let mut locks = Vec::new();
-        for (name, queue) in exact.into_iter().chain(queues.into_iter().take(LOCKS_MAX)) {
-            let known = queue.holders.first().and_then(|holder| self.held.get(&holder.key).copied());
-            locks.push(with_times(client.clone(), name, queue, known));
-        }
-        let locks: Vec<Lock> = stream::iter(locks).buffered(CONCURRENT_REQUESTS_MAX).try_collect().await?;
-        self.held =
-            locks.iter().filter_map(|lock| Some((lock.queue.holders.first()?.key.clone(), lock.held_since))).collect();
+        names.retain(|name| self.search.matches(name) && Some(name) != exact.as_ref());
+        let is_partial = is_partial || names.len() > LOCKS_MAX;
+        let names = exact.into_iter().chain(names.into_iter().take(LOCKS_MAX));
+        let reads: Vec<_> = names.map(|name| read_lock(client.clone(), name, Arc::clone(&self.held))).collect();
+        let mut locks: Vec<Lock> = stream::iter(reads).buffered(CONCURRENT_REQUESTS_MAX).try_collect().await?;
+        // A lock may have been released since its name was found.
+        locks.retain(|lock| lock.queue.as_ref().is_none_or(|queue| !queue.holders.is_empty()));
+        let held = |lock: &Lock| {
+            let holder = lock.queue.as_ref()?.holders.first()?;
+            Some(((holder.key.clone(), holder.token.revision), lock.held_since?))
+        };
+        self.held = Arc::new(locks.iter().filter_map(held).collect());
         Ok(LockList { locks, is_partial })
     }
 }
 
-/// Adds when the first holder's lease expires and, unless that is `known`, since when the lock is held.
-async fn with_times(client: Client, name: Bytes, queue: LockStatus, known: Option<HeldSince>) -> Result<Lock, Error> {
-    let since = match (known, queue.holders.first()) {
-        (Some(known), _) => known,
-        (None, Some(holder)) => held_since(&client, &name, holder).await?,
-        (None, None) => HeldSince::At(Revision(0)),
+/// Reads the queue, when the first holder's lease expires and, unless that is `known`, since when the lock is held.
+async fn read_lock(client: Client, name: Bytes, known: Arc<HeldSince>) -> Result<Lock, Error> {
+    let queue = queue(&client, &name, Revision(0)).await?;
+    let Some(holder) = queue.as_ref().and_then(|queue| queue.holders.first()) else {
+        return Ok(Lock { name, queue, lease: None, held_since: None });
     };
-    let lease = match queue.holders.first().and_then(|holder| holder.lease) {
+    let held_since = match known.get(&(holder.key.clone(), holder.token.revision)) {
+        Some(known) => *known,
+        None => held_since(&client, &name, holder).await?,
+    };
+    let lease = match holder.lease {
         Some(lease) => client.lease_time_to_live(lease).await.ok().map(|lease| (lease.ttl, lease.remaining)),
         None => None,
     };
-    Ok(Lock { name, queue, lease, held_since: since })
+    Ok(Lock { name, queue, lease, held_since: Some(held_since) })
 }
 
-/// Finds the first revision at which the holder held the name. From then on, it holds the name until its key is
-/// deleted, so a binary search works.
-async fn held_since(client: &Client, name: &[u8], holder: &LockClaimant) -> Result<HeldSince, Error> {
+/// Finds the first retained revision at which the holder held the name. From then on, it holds the name until its key
+/// is deleted, so a binary search works.
+async fn held_since(client: &Client, name: &[u8], holder: &LockClaimant) -> Result<Revision, Error> {
     let mut earliest = holder.token.revision;
-    let mut is_truncated = false;
     let holds = async |revision| {
         let queue = queue(client, name, revision).await?;
-        Ok::<_, Error>(queue.holders.iter().any(|found| found.key == holder.key))
+        Ok::<_, Error>(queue.is_some_and(|queue| queue.holders.iter().any(|found| found.key == holder.key)))
     };
     let was_held = match holds(earliest).await {
         Err(error) if error.kind() == ErrorKind::Compacted && error.revision().is_some() => {
             earliest = error.revision().unwrap_or(earliest);
-            is_truncated = true;
             holds(earliest).await?
         }
         answer => answer?,
     };
     if was_held {
-        return Ok(if is_truncated { HeldSince::Before(earliest) } else { HeldSince::At(earliest) });
+        return Ok(earliest);
     }
     let now = client.get(&holder.key).await?.header.revision;
     let (mut waited, mut held) = (earliest.get(), now.get());
@@ -207,10 +199,10 @@ async fn held_since(client: &Client, name: &[u8], holder: &LockClaimant) -> Resu
         let middle = waited + (held - waited) / 2;
         if holds(Revision(middle)).await? { held = middle } else { waited = middle }
     }
-    Ok(HeldSince::At(Revision(held)))
+    Ok(Revision(held))
 }
 
-fn table(found: &LockList, search: &Search, times: &Times) -> Markup {
+fn table(found: &LockList, search: &Search, ages: &Ages) -> Markup {
     html! {
         @if !found.locks.is_empty() {
             table.locks {
@@ -221,7 +213,7 @@ fn table(found: &LockList, search: &Search, times: &Times) -> Markup {
                     th scope="col" { "Lease" }
                     th scope="col" { "Waiters" }
                 } }
-                tbody { @for lock in &found.locks { (row(lock, search, times)) } }
+                tbody { @for lock in &found.locks { (row(lock, search, ages)) } }
             }
         } @else if search.is_empty() {
             p.empty { "No held lock or election found." }
@@ -232,37 +224,42 @@ fn table(found: &LockList, search: &Search, times: &Times) -> Markup {
     }
 }
 
-fn row(lock: &Lock, search: &Search, times: &Times) -> Markup {
-    let of_first = if lock.queue.holders.len() > 1 { " (first holder)" } else { "" };
+fn row(lock: &Lock, search: &Search, ages: &Ages) -> Markup {
     html! {
         tr {
             th scope="row" { a href=(link("locks", &[("name", &key_text(&lock.name))])) { (search.highlight(&lock.name)) } }
-            td.wraps data-name="Holder" { (holders(&lock.queue.holders)) }
-            td data-name="Held for" {
-                @let (age, over) = match lock.held_since {
-                    HeldSince::At(revision) => (times.age(revision), ""),
-                    HeldSince::Before(revision) => (times.age(revision), "over "),
-                };
-                @match age {
-                    Age::About(age) => { (over) (duration_words(age)) },
-                    Age::Over(age) => { "over " (duration_words(age)) },
-                    Age::Unknown => "unknown",
-                }
-                @if age != Age::Unknown { small { "since " (age.time()) (of_first) } }
+            @match &lock.queue {
+                Some(queue) => (cells(lock, queue, ages)),
+                None => td colspan="4" data-name="Holder" {
+                    "Unknown: there are too many keys below this name, or you lack permission to read all of them."
+                },
             }
-            td data-name="Lease" {
-                @if let Some((ttl, left)) = lock.lease {
-                    "expires in " (duration_words(left))
-                    small { "unless renewed; TTL " (format_duration(ttl)) (of_first) }
-                }
+        }
+    }
+}
+
+fn cells(lock: &Lock, queue: &LockStatus, ages: &Ages) -> Markup {
+    let of_first = if queue.holders.len() > 1 { " (first holder)" } else { "" };
+    html! {
+        td.wraps data-name="Holder" { (holders(&queue.holders)) }
+        td data-name="Held for" title="Time during which the cluster had no leader is not counted" {
+            @match lock.held_since.and_then(|revision| ages.at_least(revision)) {
+                Some(age) => { "at least " (duration_words(age)) (of_first) },
+                None => "unknown",
             }
-            td.wraps data-name="Waiters" {
-                @match lock.queue.waiters.len() {
-                    0 => "none",
-                    waiting => {
-                        (count(waiting as u64))
-                        (list(&lock.queue.waiters))
-                    }
+        }
+        td data-name="Lease" {
+            @if let Some((ttl, left)) = lock.lease {
+                "expires in " (duration_words(left))
+                small { "unless renewed; TTL " (format_duration(ttl)) (of_first) }
+            }
+        }
+        td.wraps data-name="Waiters" {
+            @match queue.waiters.len() {
+                0 => "none",
+                waiting => {
+                    (count(waiting as u64))
+                    (list(&queue.waiters))
                 }
             }
         }

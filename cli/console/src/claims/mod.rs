@@ -3,9 +3,12 @@
 //! Each holder or waiter of a lock or an election has a key below the lock's name, whose last part is the ID of the
 //! key's lease. The key that was created first holds the name; for a semaphore, the first few keys do.
 
+mod ages;
 mod leases;
 mod locks;
 mod scanner;
+
+use std::time::Duration;
 
 use axum::Router;
 use axum::routing::get;
@@ -13,12 +16,16 @@ use d_engine_client::{KeyValue, LeaseId};
 
 use crate::app::App;
 
+const UPDATE_INTERVAL: Duration = Duration::from_secs(2);
+
 pub(crate) fn routes() -> Router<App> {
     Router::new()
         .route("/locks", get(locks::page))
         .route("/locks-live", get(locks::live))
         .route("/leases", get(leases::page))
+        .route("/leases-live", get(leases::live))
         .route("/lease", get(leases::lease))
+        .route("/lease-live", get(leases::lease_live))
 }
 
 /// The name of the lock or election in whose queue this key is an entry.

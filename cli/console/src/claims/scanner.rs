@@ -1,31 +1,36 @@
 //! Finds the keys that are attached to leases. Locks and elections are among them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use d_engine_client::{Bytes, Client, Epoch, Error, ErrorKind, KeyRange, KeyValue, LeaseId, LockStatus, Revision};
+use d_engine_client::{Bytes, Client, Error, ErrorKind, KeyRange, KeyValue, LeaseId, LockStatus, Revision};
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 
-use super::lock_name_of;
+use super::{lock_name_in, lock_name_of};
 use crate::access::ReadableRanges;
 use crate::app::App;
 
 pub(super) const CONCURRENT_REQUESTS_MAX: usize = 64;
-/// The keys of a lease with more keys than this are not listed. The lease of a lock has one key, plus those that its
-/// holder attaches.
-const LEASE_KEYS_MAX: u64 = 100;
-/// Keys per request; see `get_many_keys_max`.
+/// Keys of leases that one scan reads. The smallest leases come first.
+const LEASED_KEYS_MAX: u64 = 50_000;
 const KEYS_PER_REQUEST: usize = 1000;
 /// The most requests with which the keys of a user with limited permissions are scanned for leases.
 const SCANS_MAX: usize = 50;
-/// Holders and waiters of one lock that are read. A semaphore may have a thousand holders.
-const QUEUE_MAX: u64 = 2000;
+/// Pages of the keys below a lock's name that are read.
+const QUEUE_PAGES_MAX: usize = 4;
 
-/// A lease, and its keys if it has few enough.
+/// A lease, and its keys unless there are too many to read.
 #[derive(Debug)]
 pub(super) struct LeaseKeys {
     pub(super) lease: LeaseId,
     pub(super) key_count: u64,
     pub(super) keys: Vec<Bytes>,
+}
+
+impl LeaseKeys {
+    /// The names of the locks and elections in whose queues the lease has a key.
+    fn lock_names(&self) -> impl Iterator<Item = &[u8]> {
+        self.keys.iter().filter_map(|key| lock_name_in(key, self.lease))
+    }
 }
 
 /// Leases by ascending id.
@@ -34,7 +39,7 @@ pub(super) struct Leases {
     pub(super) found: Vec<LeaseKeys>,
     /// Whether leases with a greater id exist.
     pub(super) more: bool,
-    /// Whether the search for leases ended before the last readable key.
+    /// Whether there were too many keys to read them all.
     pub(super) is_truncated: bool,
 }
 
@@ -67,23 +72,32 @@ impl LeaseScanner {
 /// Gets the leases from the server's list, which requires permission to read the keys of every lease in it.
 async fn listed(client: &Client, after: LeaseId, limit: usize) -> Result<Leases, Error> {
     let page = client.leases().after(after).limit(limit as u64).await?;
-    let leases: Vec<_> =
-        page.leases.iter().map(|lease| with_keys(client.clone(), lease.lease, lease.key_count)).collect();
-    let found = stream::iter(leases).buffered(CONCURRENT_REQUESTS_MAX).try_collect().await?;
-    Ok(Leases { found, more: page.more, is_truncated: false })
+    let mut leases = page.leases;
+    leases.sort_by_key(|lease| lease.key_count);
+    let (mut total, mut reads) = (0, Vec::new());
+    for lease in leases {
+        total += lease.key_count;
+        let leased = LeaseKeys { lease: lease.lease, key_count: lease.key_count, keys: Vec::new() };
+        reads.push(with_keys(client.clone(), leased, total <= LEASED_KEYS_MAX));
+    }
+    let mut found: Vec<LeaseKeys> = stream::iter(reads).buffered(CONCURRENT_REQUESTS_MAX).try_collect().await?;
+    found.sort_by_key(|leased| leased.lease);
+    let is_truncated = found.iter().any(|leased| leased.keys.is_empty() && leased.key_count > 0);
+    Ok(Leases { found, more: page.more, is_truncated })
 }
 
-async fn with_keys(client: Client, lease: LeaseId, key_count: u64) -> Result<LeaseKeys, Error> {
-    let mut keys = Vec::new();
-    if (1..=LEASE_KEYS_MAX).contains(&key_count) {
-        match client.lease_time_to_live(lease).keys().await {
-            Ok(found) => keys = found.keys,
-            // The lease has just expired.
-            Err(error) if error.kind() == ErrorKind::LeaseNotFound => {}
-            Err(error) => return Err(error),
-        }
+/// Adds the keys to a lease, if they are `wanted` and fit into a response.
+pub(super) async fn with_keys(client: Client, leased: LeaseKeys, wanted: bool) -> Result<LeaseKeys, Error> {
+    if !wanted || leased.key_count == 0 {
+        return Ok(leased);
     }
-    Ok(LeaseKeys { lease, key_count, keys })
+    match client.lease_time_to_live(leased.lease).keys().await {
+        Ok(found) => Ok(LeaseKeys { key_count: found.key_count, keys: found.keys, ..leased }),
+        // The lease has just expired.
+        Err(error) if error.kind() == ErrorKind::LeaseNotFound => Ok(LeaseKeys { key_count: 0, ..leased }),
+        Err(error) if matches!(error.kind(), ErrorKind::InvalidArgument | ErrorKind::ResourceExhausted) => Ok(leased),
+        Err(error) => Err(error),
+    }
 }
 
 /// Finds the leases by scanning the keys that the user may read.
@@ -106,30 +120,35 @@ async fn scanned(client: &Client, readable: &ReadableRanges, after: LeaseId, lim
     Ok(Leases { found: found.collect(), more, is_truncated: next.is_some() })
 }
 
-/// The queues of the locks and elections that have a key among these leases, by name.
-pub(super) async fn queues(client: &Client, leases: &[LeaseKeys]) -> Result<BTreeMap<Bytes, LockStatus>, Error> {
-    let mut keys = Vec::new();
-    for leased in leases {
-        keys.extend(leased.keys.iter().filter(|key| super::lock_name_in(key, leased.lease).is_some()).cloned());
-    }
-    let mut queues: BTreeMap<Bytes, Vec<KeyValue>> = BTreeMap::new();
-    let mut epoch = Epoch(0);
-    for keys in keys.chunks(KEYS_PER_REQUEST) {
-        let found = client.get_many(keys).await?;
-        epoch = found.header.epoch;
-        for kv in found.kvs {
-            if let Some(name) = lock_name_of(&kv) {
-                queues.entry(Bytes::copy_from_slice(name)).or_default().push(kv);
-            }
-        }
-    }
-    Ok(queues.into_iter().map(|(name, queue)| (name, LockStatus::of_keys(queue, epoch))).collect())
+/// The names of the locks and elections that have a key among these leases.
+pub(super) fn lock_names(leases: &[LeaseKeys]) -> BTreeSet<Bytes> {
+    leases.iter().flat_map(LeaseKeys::lock_names).map(Bytes::copy_from_slice).collect()
 }
 
 /// The holders and the waiters of one lock at a revision; 0: now.
-pub(super) async fn queue(client: &Client, name: &[u8], revision: Revision) -> Result<LockStatus, Error> {
-    let entries = KeyRange::prefix([name, b"/"].concat());
-    let mut page = client.range(entries).limit(QUEUE_MAX).revision(revision).page(None).await?;
-    page.kvs.retain(|kv| lock_name_of(kv) == Some(name));
-    Ok(LockStatus::of_keys(page.kvs, page.header.epoch))
+///
+/// Only the whole queue distinguishes a holder from a waiter. So this is `None` if there are too many keys below the
+/// name, or if the user may not read all of them.
+pub(super) async fn queue(client: &Client, name: &[u8], revision: Revision) -> Result<Option<LockStatus>, Error> {
+    let range = client.range(KeyRange::prefix([name, b"/"].concat())).revision(revision);
+    let (mut entries, mut cursor) = (Vec::new(), None::<String>);
+    for _ in 0..QUEUE_PAGES_MAX {
+        let page = match range.clone().page(cursor.as_deref()).await {
+            Err(error) if error.is_permission_denied() => break,
+            page => page?,
+        };
+        entries.extend(page.kvs.into_iter().filter(|kv| is_entry(name, kv)));
+        cursor = page.cursor;
+        if cursor.is_none() {
+            return Ok(Some(LockStatus::of_keys(entries, page.header.epoch)));
+        }
+    }
+    Ok(None)
+}
+
+/// Whether a key below `name/` is in the queue. One with a padded lease ID is, even if a put has detached its lease.
+fn is_entry(name: &[u8], kv: &KeyValue) -> bool {
+    let id = kv.key.get(name.len() + 1..).unwrap_or_default();
+    let is_padded = id.len() == 16 && id.iter().all(|digit| matches!(digit, b'0'..=b'9' | b'a'..=b'f'));
+    is_padded || lock_name_of(kv) == Some(name)
 }

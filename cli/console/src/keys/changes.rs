@@ -1,17 +1,15 @@
-//! The latest changes of the keys in a folder, as they happen.
+//! The latest changes of some keys, as they happen.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use d_engine_client::{Bytes, Client, Error, WatchEvent, WatchStream};
+use d_engine_client::{Bytes, Client, Error, KeyRange, Revision, WatchEvent, WatchStream};
 use futures_util::StreamExt;
 use futures_util::stream::SelectAll;
 use maud::{Markup, html};
 use tokio::time::timeout;
 
 use super::value::preview;
-use crate::access::ReadableRanges;
-use crate::clock::time_of_day;
 use crate::page::{count, key_link};
 
 const CHANGES_MAX: usize = 15;
@@ -29,16 +27,16 @@ pub(super) struct Changes {
 }
 
 struct Change {
-    time: String,
+    revision: Revision,
     key: Bytes,
     /// `None`: the key was deleted.
     value: Option<Markup>,
 }
 
 impl Changes {
-    pub(super) async fn watch(client: &Client, keys: &ReadableRanges) -> Result<Self, Error> {
+    pub(super) async fn watch(client: &Client, keys: &[KeyRange]) -> Result<Self, Error> {
         let mut watches = SelectAll::new();
-        for range in keys.ranges().iter().take(WATCHES_MAX) {
+        for range in keys.iter().take(WATCHES_MAX) {
             watches.push(client.watch_range(range.clone()).await?);
         }
         Ok(Self { watches, last: VecDeque::new(), seen: 0 })
@@ -66,7 +64,7 @@ impl Changes {
             self.last.pop_front();
         }
         let key = Bytes::copy_from_slice(event.key());
-        self.last.push_back(Change { time: time_of_day(Duration::ZERO), key, value });
+        self.last.push_back(Change { revision: event.revision(), key, value });
     }
 
     pub(super) fn show(&self) -> Markup {
@@ -87,7 +85,7 @@ fn show(last: &VecDeque<Change>, seen: u64) -> Markup {
             ol.log {
                 @for change in last.iter().rev() {
                     li {
-                        time { (change.time) }
+                        span.revision { "revision " (change.revision) }
                         (key_link(&change.key))
                         @match &change.value {
                             Some(value) => span.preview { (value) },

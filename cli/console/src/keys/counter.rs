@@ -45,5 +45,5 @@ async fn try_increment(app: &App, params: &Params) -> Result<Response, Failure> 
     let delta = integer(&params.delta).ok_or_else(|| {
         Failure::Request("the amount to add must be a signed 64-bit integer, such as 1 or -5".to_owned())
     })?;
-    Ok(redirect_to_key(&params.key, app.client.increment(key, delta).await?.header.revision))
+    Ok(redirect_to_key(&params.key, Some(app.client.increment(key, delta).await?.header.revision)))
 }

@@ -3,7 +3,7 @@
 use axum::extract::{Form, Query, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Redirect, Response};
-use d_engine_client::{Compare, KeyRange, Op, Relation, Revision, Txn};
+use d_engine_client::{KeyRange, Revision};
 use maud::html;
 use serde::Deserialize;
 
@@ -11,7 +11,7 @@ use super::listing::path;
 use super::notation::ViewOptions;
 use super::scan::folder_of;
 use super::value::block;
-use super::write::{redirect_to_key, undo_hint, writable_key};
+use super::write::{Written, redirect_to_key, replace, undo_hint, writable_key};
 use crate::app::App;
 use crate::claims::lock_name_of;
 use crate::failure::{Failure, notice, page_or_error};
@@ -54,6 +54,7 @@ pub(super) async fn confirm_key(State(app): State<App>, Query(params): Query<Key
 async fn key_page(app: &App, text: &str, problem: Option<&str>) -> Result<Response, Failure> {
     let key = writable_key(app, text)?;
     let kv = app.client.get(key).await?.kv.ok_or(Failure::NoKey)?;
+    let undo_hint = undo_hint(app, KeyRange::key(&kv.key)).await;
     let body = html! {
         h1 { "Delete this key?" }
         p.path { (path(&kv.key, true)) }
@@ -63,7 +64,7 @@ async fn key_page(app: &App, text: &str, problem: Option<&str>) -> Result<Respon
         }
         p { "This value will be deleted (" (counted(kv.value.len() as u64, "byte")) "):" }
         (block(&ViewOptions::of_key(&kv.key, &app.message_types).render(&kv.value, &app.message_types)))
-        (undo_hint(app))
+        (undo_hint)
         form.actions action="key-delete" method="post" {
             input type="hidden" name="key" value=(text);
             input type="hidden" name="revision" value=(kv.mod_revision);
@@ -82,13 +83,12 @@ pub(super) async fn key(State(app): State<App>, Form(sent): Form<Key>) -> Respon
 
 async fn delete_key(app: &App, sent: &Key) -> Result<Response, Failure> {
     let key = writable_key(app, &sent.key)?;
-    let unchanged = Compare::mod_revision(&key, Relation::Equal, Revision(sent.revision));
-    let response = app.client.txn(Txn::new().when(unchanged).then(Op::delete(&key))).await?;
-    if response.succeeded {
-        return Ok(redirect_to_key(&sent.key, response.header.revision));
-    }
     let problem = "Another client has just changed this key. Nothing was deleted: the current value is shown below.";
-    key_page(app, &sent.key, Some(problem)).await
+    match replace(&app.client, &key, Revision(sent.revision), None).await? {
+        Written::At(revision) => Ok(redirect_to_key(&sent.key, Some(revision))),
+        Written::Already => Ok(redirect_to_key(&sent.key, None)),
+        Written::Conflict(_) => key_page(app, &sent.key, Some(problem)).await,
+    }
 }
 
 /// `GET /keys-delete`
@@ -100,6 +100,7 @@ pub(super) async fn confirm_folder(State(app): State<App>, Query(params): Query<
 async fn folder_page(app: &App, text: &str, confirmed: Option<u64>) -> Result<Response, Failure> {
     let prefix = writable_key(app, text)?;
     let range = KeyRange::prefix(&prefix);
+    let undo_hint = undo_hint(app, range.clone()).await;
     let first = app.client.range(range.clone()).keys_only().limit(CHECKED_MAX).page(None).await?;
     let keys = app.client.range(range).count_only().revision(first.header.revision).await?.count.unwrap_or_default();
     let body = html! {
@@ -117,7 +118,7 @@ async fn folder_page(app: &App, text: &str, confirmed: Option<u64>) -> Result<Re
                 @for kv in first.kvs.iter().take(LISTED_MAX) { li { (key_link(&kv.key)) } }
                 @if keys > LISTED_MAX as u64 { li.hint { "and " (count(keys - LISTED_MAX as u64)) " more" } }
             }
-            (undo_hint(app))
+            (undo_hint)
             form.actions action="keys-delete" method="post" {
                 input type="hidden" name="prefix" value=(text);
                 input type="hidden" name="keys" value=(keys);

@@ -2,8 +2,8 @@
 
 use axum::extract::{Form, Query, State};
 use axum::http::StatusCode;
-use axum::response::{IntoResponse, Response};
-use d_engine_client::{KeyValue, Revision, WatchStream};
+use axum::response::{IntoResponse, Redirect, Response};
+use d_engine_client::{KeyRange, KeyValue, Revision, WatchStream};
 use maud::{Markup, html};
 use serde::Deserialize;
 
@@ -12,7 +12,7 @@ use super::json;
 use super::listing::path;
 use super::notation::ViewOptions;
 use super::value::difference;
-use super::write::{redirect_to_key, replace, revision_of, undo_hint, writable_key};
+use super::write::{Written, redirect_to_key, replace, revision_of, undo_hint, writable_key};
 use crate::app::App;
 use crate::failure::{Failure, notice, page_or_error};
 use crate::live::Live;
@@ -23,6 +23,7 @@ use crate::page::{Section, key_bytes, layout, link};
 pub(super) struct Params {
     key: String,
     prefix: String,
+    /// The revision of the value that the editor first showed.
     revision: u64,
 }
 
@@ -99,25 +100,32 @@ pub(super) async fn new(State(app): State<App>, Query(params): Query<Params>) ->
 
 /// `GET /key-edit`
 pub(super) async fn edit(State(app): State<App>, Query(params): Query<Params>) -> Response {
-    page_or_error(&app, Section::Keys, edit_page(&app, &params.key).await)
+    page_or_error(&app, Section::Keys, edit_page(&app, &params).await)
 }
 
-async fn edit_page(app: &App, text: &str) -> Result<Markup, Failure> {
+/// A browser restores a draft when the user returns to its URL, but fetches the rest of the form anew. So the revision
+/// that the draft is based on must be part of the URL.
+async fn edit_page(app: &App, Params { key: text, revision, .. }: &Params) -> Result<Response, Failure> {
     let key = writable_key(app, text)?;
-    let kv = app.client.get(key).await?.kv.ok_or(Failure::NoKey)?;
-    let (writing, value) = EditFormat::of(&kv.value);
-    let draft = Draft { key: text.to_owned(), revision: kv.mod_revision.get(), value, writing, anyway: false };
+    let kv = app.client.get(&key).await?.kv;
+    if *revision == 0 {
+        let revision = kv.ok_or(Failure::NoKey)?.mod_revision.to_string();
+        return Ok(Redirect::to(&link("key-edit", &[("key", text), ("revision", &revision)])).into_response());
+    }
+    let (writing, value) = kv.as_ref().map(|kv| EditFormat::of(&kv.value)).unwrap_or_default();
+    let draft = Draft { key: text.clone(), revision: *revision, value, writing, anyway: false };
+    let undo_hint = undo_hint(app, KeyRange::key(&key)).await;
     let body = html! {
-        h1.path { (path(&kv.key, true)) }
+        h1.path { (path(&key, true)) }
         p #meanwhile hidden {}
-        (draft.form("Save", Some(&kv)))
-        (undo_hint(app))
+        (draft.form("Save", kv.as_ref()))
+        (undo_hint)
     };
-    let live = link("key-meanwhile", &[("key", text), ("revision", &kv.mod_revision.to_string())]);
-    Ok(layout(app, &format!("Edit {text}"), Section::Keys, Some(&live), &body))
+    let live = link("key-meanwhile", &[("key", text), ("revision", &revision.to_string())]);
+    Ok(layout(app, &format!("Edit {text}"), Section::Keys, Some(&live), &body).into_response())
 }
 
-/// `GET /key-watch_conflicts`: tells the user who edits a key that another client has changed it.
+/// `GET /key-meanwhile`: tells the user who edits a key that another client has changed it.
 pub(super) async fn watch_conflicts(State(app): State<App>, Query(params): Query<Params>) -> Response {
     let stream = ConflictWatch::open(&app, params).await;
     page_or_error(&app, Section::Keys, stream.map(|stream| app.streams.serve(stream)))
@@ -147,8 +155,8 @@ impl Live for ConflictWatch {
         }
         Some(html! {
             p #meanwhile .notice.attention role="alert" {
-                "Another client has changed this key. When you save, you can compare both values before anything is "
-                "overwritten. "
+                "This key has changed since you began to edit it. When you save, you can compare both values before "
+                "anything is overwritten. "
                 a href=(link("key", &[("key", &self.key)])) target="_blank" { "View the current value" }
             }
         })
@@ -172,25 +180,24 @@ async fn try_save(app: &App, draft: &mut Draft) -> Result<Response, Failure> {
     let before = app.client.get(&key).await?.kv;
     let stored = before.as_ref().map(|kv| kv.value.clone()).unwrap_or_default();
     let value = draft.writing.read(&draft.value, &stored)?;
-    if revision_of(before.as_ref()) == Revision(draft.revision) {
-        if !draft.anyway
-            && json::document(&stored).is_some()
-            && let Err(error) = json::check(&String::from_utf8_lossy(&value))
-        {
-            draft.anyway = true;
-            let problem = format!("The stored value is JSON, but yours is not: {error}. Nothing was written.");
-            let content = html! { (notice(&problem)) (draft.form("Save", before.as_ref())) };
-            return Ok(draft.again(app, StatusCode::UNPROCESSABLE_ENTITY, "Invalid JSON", &content));
-        }
-        if let Some(revision) = replace(&app.client, &key, before.as_ref(), &value).await? {
-            return Ok(redirect_to_key(&draft.key, revision));
-        }
+    if revision_of(before.as_ref()) == Revision(draft.revision)
+        && !draft.anyway
+        && json::document(&stored).is_some()
+        && let Err(error) = json::check(&String::from_utf8_lossy(&value))
+    {
+        draft.anyway = true;
+        let problem = format!("The stored value is JSON, but yours is not: {error}. Nothing was written.");
+        let content = html! { (notice(&problem)) (draft.form("Save", before.as_ref())) };
+        return Ok(draft.again(app, StatusCode::UNPROCESSABLE_ENTITY, "Invalid JSON", &content));
     }
-    // Read again: the key may have changed only after it was read above.
-    let current = app.client.get(&key).await?.kv;
+    let current = match replace(&app.client, &key, Revision(draft.revision), Some(&value)).await? {
+        Written::At(revision) => return Ok(redirect_to_key(&draft.key, Some(revision))),
+        Written::Already => return Ok(redirect_to_key(&draft.key, None)),
+        Written::Conflict(current) => current,
+    };
     let (title, problem) = match draft.revision {
         0 => ("The key already exists", "A key with this name already exists. Nothing was written."),
-        _ => ("Edit conflict", "Another client changed this key while you were editing it. Nothing was written."),
+        _ => ("Edit conflict", "This key has changed since you began to edit it. Nothing was written."),
     };
     draft.revision = revision_of(current.as_ref()).get();
     let content = html! {

@@ -1,30 +1,26 @@
 //! The page of one key: its value, its history, and the actions on it.
 
-use std::time::Duration;
-
 use axum::extract::{Query, State};
 use axum::http::header;
 use axum::response::Response;
-use d_engine_cli_common::history;
-use d_engine_client::{Bytes, Client, Error, KeyValue, WatchEvent, WatchStream};
+use d_engine_cli_common::review::Scope;
+use d_engine_client::{Bytes, Client, KeyRange, KeyValue, Revision};
 use maud::{Markup, html};
 use serde::Deserialize;
-use tokio::time::timeout;
 
+use super::changes::Changes;
 use super::counter;
+use super::history::version_at;
 use super::listing::path;
 use super::notation::{Notation, ViewOptions};
 use super::point_in_time::{PointInTime, time_form};
 use super::value::value;
 use super::versions::Versions;
+use super::write::written_notice;
 use crate::app::App;
 use crate::failure::{Failure, page_or_error};
-use crate::live::{AGE_REFRESH_INTERVAL, Live};
+use crate::live::{Live, REFRESH_INTERVAL};
 use crate::page::{Section, key_bytes, key_text, layout, link};
-use crate::revisions::Times;
-
-/// A history of hundreds of thousands of changes takes long to read.
-const HISTORY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The query parameters of the page.
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -36,9 +32,12 @@ pub(super) struct Params {
     #[serde(default)]
     message: Option<String>,
     #[serde(default)]
-    ago: String,
+    at: String,
     #[serde(default)]
     revision: Option<u64>,
+    /// The newest revision whose change is listed.
+    #[serde(default)]
+    until: Option<u64>,
     /// The revision of a change that was just made here.
     #[serde(default)]
     written: Option<u64>,
@@ -56,76 +55,43 @@ impl Params {
     }
 }
 
-/// The live page of a key: its value and history, kept up to date by a watch.
+/// The page of a key, which is read again after the key changes.
 struct LiveKey {
     app: App,
     params: Params,
-    key: Vec<u8>,
-    current: Option<KeyValue>,
-    versions: Versions,
-    changes: WatchStream,
+    changes: Changes,
     /// Whether the page may lack a change that happened while it was loading.
     is_new: bool,
 }
 
 impl LiveKey {
     async fn open(app: App, params: Params) -> Result<Self, Failure> {
-        let key = params.key()?;
-        let current = app.client.get(&key).await?.kv;
-        let mut versions = Versions::default();
-        let (last, mut newest) = (current.as_ref().map(|kv| kv.mod_revision), None);
-        let client = app.client.within(HISTORY_TIMEOUT);
-        let reading = history::read(&client, &key, last, |event| {
-            versions.add(&event);
-            newest = Some(event);
-        });
-        let read = timeout(HISTORY_TIMEOUT, reading).await;
-        let read =
-            read.map_err(|_| Failure::Request("reading the history of this key timed out. Reload the page, or compact the history if the key changes very often".to_owned()))??;
-        versions.oldest = read.oldest;
-        // The key may have changed since it was read.
-        let current = newest.map_or(current, after);
-        Ok(Self { app, params, key, current, versions, changes: read.changes, is_new: true })
-    }
-
-    fn add(&mut self, event: &WatchEvent) {
-        self.versions.add(event);
-        self.current = after(event.clone());
-    }
-
-    async fn parts(&mut self) -> Markup {
-        let times = self.app.revision_times.get(&self.app.client).await;
-        let key = key_text(&self.key);
-        html! {
-            (current(&self.app, &self.params, &PointInTime::Now, self.current.as_ref(), &times))
-            (self.versions.show(&self.app, &key, &self.params.view_options(&self.app, &self.key), &times))
-        }
-    }
-}
-
-/// The key's value after an event.
-fn after(event: WatchEvent) -> Option<KeyValue> {
-    match event {
-        WatchEvent::Put { kv, .. } => Some(kv),
-        WatchEvent::Delete { .. } => None,
+        let changes = Changes::watch(&app.client, &[KeyRange::key(params.key()?)]).await?;
+        Ok(Self { app, params, changes, is_new: true })
     }
 }
 
 impl Live for LiveKey {
     async fn next(&mut self) -> Option<Markup> {
-        if std::mem::take(&mut self.is_new) {
-            return Some(self.parts().await);
+        if !std::mem::take(&mut self.is_new) {
+            // No watch reports that a version has left the history.
+            self.changes.receive(REFRESH_INTERVAL).await?;
         }
-        // Without a change, the page must still refresh the ages that it shows.
-        if let Ok(update) = timeout(AGE_REFRESH_INTERVAL, self.changes.next()).await {
-            update?.ok()?.events.iter().for_each(|event| self.add(event));
-        }
-        Some(self.parts().await)
+        value_and_history(&self.app, &self.params).await.ok()
     }
 }
 
+async fn value_and_history(app: &App, params: &Params) -> Result<Markup, Failure> {
+    let key = params.key()?;
+    let now = app.client.get(&key).await?;
+    let (until, options) = (params.until.map_or(now.header.revision, Revision), params.view_options(app, &key));
+    let versions = Versions { app, key: &key, current: now.kv.as_ref(), until, options: &options };
+    let history = versions.show().await;
+    Ok(html! { (current(app, params, &PointInTime::Now, now.kv.as_ref())) (history) })
+}
+
 /// The value of the key at this point in time, and the actions on it.
-fn current(app: &App, params: &Params, point: &PointInTime, kv: Option<&KeyValue>, times: &Times) -> Markup {
+fn current(app: &App, params: &Params, point: &PointInTime, kv: Option<&KeyValue>) -> Markup {
     let revision = point.parameter();
     let here = [("key", &params.key[..])];
     let same_page = [here[0], ("revision", &revision[..])];
@@ -143,7 +109,7 @@ fn current(app: &App, params: &Params, point: &PointInTime, kv: Option<&KeyValue
                 Some(kv) => {
                     div.summary {
                         p.facts {
-                            "Modified " (times.age(kv.mod_revision).ago()) " at revision " (kv.mod_revision) ". "
+                            "Modified at revision " (kv.mod_revision) ". "
                             "Version " (kv.version) ", created at revision " (kv.create_revision) "."
                             @if let Some(lease) = kv.lease {
                                 " Attached to " a href=(link("lease", &[("id", &lease.to_string())])) { "lease " (lease) } "."
@@ -174,28 +140,27 @@ pub(super) async fn page(State(app): State<App>, Query(params): Query<Params>) -
 async fn show(app: &App, params: &Params) -> Result<Markup, Failure> {
     let key = params.key()?;
     let text = key_text(&key);
-    let times = app.revision_times.get(&app.client).await;
+    let scope = Scope::Key(key.clone().into());
     // If the requested time is outside the history, the page still shows the current state.
-    let (point, problem) = match PointInTime::find(&params.ago, params.revision, &times) {
+    let (point, problem) = match PointInTime::find(&app.client, scope, &params.at, params.revision).await {
         Ok(point) => (point, None),
         Err(failure) => (PointInTime::Now, Some(failure.notice())),
     };
     let here = [("key", &text[..])];
     let content = match &point {
-        PointInTime::Now => LiveKey::open(app.clone(), params.clone()).await?.parts().await,
+        PointInTime::Now => value_and_history(app, params).await?,
         PointInTime::Past { revision, .. } => {
-            let kv = app.client.get(&key).revision(*revision).await?.kv;
-            current(app, params, &point, kv.as_ref(), &times)
+            let kv = version_at(&app.client, &key, *revision).await?;
+            current(app, params, &point, kv.as_ref())
         }
     };
-    let live = link("key-live", &[&here[..], &notation(params)].concat());
+    let until = params.until.map(|until| until.to_string()).unwrap_or_default();
+    let live = link("key-live", &[&here[..], &[("until", &until[..])], &notation(params)].concat());
     let live = (point == PointInTime::Now).then_some(&live[..]);
     let body = html! {
         div.summary { h1.path { (path(&key, true)) } div.actions { (time_form("key", &here)) } }
         @if let Some(problem) = problem { (problem) }
-        @if let Some(revision) = params.written {
-            p.notice.good role="status" { "Change applied at revision " (revision) "." }
-        }
+        (written_notice(params.written))
         (point.banner(&link("key", &here)))
         (content)
     };
@@ -225,7 +190,6 @@ pub(super) async fn download(State(app): State<App>, Query(params): Query<Params
 }
 
 async fn read(client: &Client, params: &Params) -> Result<Bytes, Failure> {
-    let revision = d_engine_client::Revision(params.revision.unwrap_or_default());
-    let answer: Result<_, Error> = client.get(params.key()?).revision(revision).await;
-    answer?.into_value().ok_or(Failure::NoKey)
+    let kv = version_at(client, &params.key()?, Revision(params.revision.unwrap_or_default())).await?;
+    kv.map(|kv| kv.value).ok_or(Failure::NoKey)
 }

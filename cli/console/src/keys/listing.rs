@@ -4,19 +4,21 @@ use std::time::{Duration, Instant};
 
 use axum::extract::{Query, State};
 use axum::response::{IntoResponse, Response};
-use d_engine_client::{Client, KeyRange, Revision};
+use d_engine_cli_common::review::Scope;
+use d_engine_client::{Client, ErrorKind, KeyRange, Revision};
 use futures_util::future::join_all;
 use maud::{Markup, html};
 use serde::Deserialize;
 
 use super::changes::{self, Changes};
 use super::point_in_time::{PointInTime, time_form};
+use super::rollback;
 use super::scan::{Row, SEPARATOR, Scan, folder_of};
 use super::value::preview;
 use crate::access::{ReadableRanges, describe};
 use crate::app::App;
 use crate::failure::{Failure, page_or_error};
-use crate::live::{AGE_REFRESH_INTERVAL, Live};
+use crate::live::{Live, REFRESH_INTERVAL};
 use crate::page::{Section, counted, key_bytes, key_link, key_text, layout, link, name};
 use crate::search::Search;
 
@@ -41,7 +43,7 @@ pub(super) struct Params {
     /// The first key of the page.
     from: String,
     view: View,
-    ago: String,
+    at: String,
     revision: Option<u64>,
     /// A part of the names to search for.
     find: String,
@@ -58,13 +60,13 @@ struct Table {
 
 /// `GET /keys`
 pub(super) async fn page(State(app): State<App>, Query(params): Query<Params>) -> Response {
-    let times = app.revision_times.get(&app.client).await;
+    let (prefix, search) = (key_bytes(&params.prefix), Search::new(&params.find));
+    let scope = Scope::Prefix(prefix.clone().into());
     // If the requested time is outside the history, the page still shows the current state.
-    let (point, problem) = match PointInTime::find(&params.ago, params.revision, &times) {
+    let (point, problem) = match PointInTime::find(&app.client, scope, &params.at, params.revision).await {
         Ok(point) => (point, None),
         Err(failure) => (PointInTime::Now, Some(failure.notice())),
     };
-    let (prefix, search) = (key_bytes(&params.prefix), Search::new(&params.find));
     let table = Table::open(app.clone(), params.clone(), point.revision()).await;
     let is_live = table.is_ok() && point == PointInTime::Now;
     let is_whole = table.as_ref().is_ok_and(|table| !table.scan.readable.is_limited);
@@ -85,6 +87,7 @@ pub(super) async fn page(State(app): State<App>, Query(params): Query<Params>) -
         div.actions {
             form.find action="keys" role="search" {
                 input type="hidden" name="prefix" value=(params.prefix);
+                @if params.view == View::List { input type="hidden" name="view" value="list"; }
                 @if !revision.is_empty() { input type="hidden" name="revision" value=(revision); }
                 input #find type="search" name="find" value=(params.find) aria-label="Part of a key name"
                     placeholder=(if prefix.is_empty() { "Search key names" } else { "Search in this folder" })
@@ -92,8 +95,12 @@ pub(super) async fn page(State(app): State<App>, Query(params): Query<Params>) -
                 button { "Search" }
             }
             (time_form("keys", &here))
-            @if app.writable && point == PointInTime::Now {
-                span.buttons {
+            span.buttons {
+                @if is_whole { a.button href=(link("keys-history", &[("prefix", &params.prefix)])) { "History" } }
+                @if is_whole && point != PointInTime::Now && !prefix.is_empty() {
+                    a.button href=(rollback::address(&params.prefix, point.revision())) { "Compare with now" }
+                }
+                @if app.writable && point == PointInTime::Now {
                     a.button href=(link("key-new", &[("prefix", &params.prefix)])) { "New key" }
                     @if can_delete {
                         a.button.danger href=(link("keys-delete", &[("prefix", &params.prefix)])) { "Delete folder" }
@@ -151,11 +158,22 @@ impl Table {
         let (prefix, from, search) = (key_bytes(&params.prefix), key_bytes(&params.from), Search::new(&params.find));
         let readable = ReadableRanges::find(&app, KeyRange::prefix(&prefix)).await?;
         let by_folder = params.view == View::Folders && search.is_empty();
-        Ok(Self { app, params, scan: Scan { prefix, readable, from, search, by_folder, revision } })
+        let omitted = if params.view == View::Folders { folder_of(&prefix).len() } else { 0 };
+        Ok(Self { app, params, scan: Scan { prefix, readable, from, search, omitted, by_folder, revision } })
     }
 
     async fn show(&self) -> Markup {
-        let content = self.content().await.unwrap_or_else(|failure| failure.notice());
+        let content = match self.content().await {
+            Err(Failure::Call(error)) if error.kind() == ErrorKind::Compacted && !self.scan.prefix.is_empty() => {
+                html! {
+                    p.empty {
+                        "This revision has been compacted, so its keys cannot be listed. If a history rule covers it, you can "
+                        a href=(rollback::address(&self.params.prefix, self.scan.revision)) { "see the keys that differ" } "."
+                    }
+                }
+            }
+            content => content.unwrap_or_else(|failure| failure.notice()),
+        };
         html! { section #keys { (content) } }
     }
 
@@ -184,7 +202,7 @@ impl Table {
                 @if !scan.from.is_empty() { ", starting at " code { (name(&scan.from)) } }
                 ". "
                 @if is_search {
-                    a href=(self.link("keys", &[prefix])) { "Clear search" }
+                    a href=(self.link("keys", &params.parameters()[..2])) { "Clear search" }
                 } @else if scan.by_folder {
                     a href=(self.link("keys", &[prefix, ("view", "list")])) { "Show as a flat list" }
                 } @else {
@@ -234,10 +252,9 @@ impl Table {
             }
             app.client.get_many(keys).revision(scan.revision).await.map(|response| response.kvs).unwrap_or_default()
         };
-        let (counts, values, times) = tokio::join!(join_all(counts), values, app.revision_times.get(&app.client));
+        let (counts, values) = tokio::join!(join_all(counts), values);
         let mut counts = counts.into_iter();
-        // A name is cut only at a separator, never in the middle of a word.
-        let cut = if scan.by_folder || !scan.search.is_empty() { folder_of(&scan.prefix).len() } else { 0 };
+        let cut = scan.omitted;
         html! {
             table.keys {
                 thead { tr { th scope="col" { "Key" } th scope="col" { "Value" } th scope="col" { "Modified" } } }
@@ -253,7 +270,7 @@ impl Table {
                                 @if key.len() == cut { em { "(key named like this folder)" } } @else { (scan.search.highlight(&key[cut..])) }
                             } }
                             td.preview data-name="Value" { @if let Some(kv) = found { (preview(&kv.value)) } }
-                            td data-name="Modified" { @if let Some(kv) = found { (times.age(kv.mod_revision).ago()) } }
+                            td data-name="Modified" { @if let Some(kv) = found { "revision " (kv.mod_revision) } }
                         },
                     }
                 } }
@@ -274,7 +291,7 @@ struct LiveTable {
 impl LiveTable {
     async fn open(app: App, params: Params) -> Result<Self, Failure> {
         let table = Table::open(app, params, Revision(0)).await?;
-        let changes = Changes::watch(&table.app.client, &table.scan.readable).await?;
+        let changes = Changes::watch(&table.app.client, table.scan.readable.ranges()).await?;
         Ok(Self { table, changes, took: None })
     }
 }
@@ -282,8 +299,8 @@ impl LiveTable {
 impl Live for LiveTable {
     async fn next(&mut self) -> Option<Markup> {
         if let Some(took) = self.took {
-            tokio::time::sleep(took.saturating_mul(REST_FACTOR).min(AGE_REFRESH_INTERVAL)).await;
-            self.changes.receive(AGE_REFRESH_INTERVAL).await?;
+            tokio::time::sleep(took.saturating_mul(REST_FACTOR).min(REFRESH_INTERVAL)).await;
+            self.changes.receive(REFRESH_INTERVAL).await?;
         }
         let begun = Instant::now();
         let table = self.table.show().await;

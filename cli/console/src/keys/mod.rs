@@ -1,10 +1,12 @@
-//! The pages for keys: listings by folder or flat, single keys with their history, and the forms that change keys.
+//! The pages for keys: listings by folder or flat, single keys, their history, and the forms that change keys.
 
 mod changes;
 mod counter;
 mod delete;
 mod edit;
 mod edit_format;
+mod folder_history;
+mod history;
 mod json;
 mod key;
 mod listing;
@@ -12,6 +14,7 @@ mod message_types;
 mod notation;
 mod point_in_time;
 mod restore;
+mod rollback;
 mod scan;
 mod value;
 mod versions;
@@ -33,6 +36,8 @@ pub(crate) fn routes() -> Router<App> {
         .route("/keys", get(listing::page))
         .route("/keys-live", get(listing::live))
         .route("/keys-delete", get(delete::confirm_folder).post(delete::folder))
+        .route("/keys-history", get(folder_history::page))
+        .route("/keys-rollback", get(rollback::confirm).post(rollback::roll_back))
         .route("/key", get(key::page))
         .route("/key-live", get(key::live))
         .route("/key-value", get(key::download))

@@ -1,17 +1,21 @@
 //! The point in time at which keys are shown: now, or a past revision that the user has chosen.
 
-use std::time::Duration;
+use std::time::SystemTime;
 
-use d_engine_client::Revision;
+use d_engine_cli_common::review::Scope;
+use d_engine_cli_common::rollback::{Rollback, Target};
+use d_engine_client::{Client, Revision};
 use d_engine_common::text::{parse_duration, trim};
+use jiff::Timestamp;
+use jiff::civil::DateTime;
+use jiff::tz::TimeZone;
 use maud::{Markup, html};
 
-use crate::clock::{duration_words, time_of_day};
+use crate::clock::date_and_time;
 use crate::failure::Failure;
-use crate::revisions::Times;
 
 /// The suggestions in the form.
-const PRESETS: [(&str, &str); 3] = [("1m", "1 minute ago"), ("5m", "5 minutes ago"), ("1h", "1 hour ago")];
+const PRESETS: [&str; 3] = ["5m ago", "1h ago", "1d ago"];
 
 /// The current state, or a past revision.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -19,31 +23,28 @@ pub(super) enum PointInTime {
     Now,
     Past {
         revision: Revision,
-        /// The description for the user: `1 hour ago, at 14:03:20`.
-        text: String,
+        /// The time that the user asked for.
+        time: Option<SystemTime>,
     },
 }
 
 impl PointInTime {
-    /// Finds the point in time that a URL names: by `ago`, such as `1h`, or by a revision. Both may be empty.
-    pub(super) fn find(ago: &str, revision: Option<u64>, times: &Times) -> Result<Self, Failure> {
-        let ago = trim(ago).trim_end_matches("ago");
-        if let Some(revision) = revision.filter(|revision| *revision > 0).map(Revision) {
-            return Ok(Self::Past { revision, text: format!("at revision {revision}") });
+    /// Finds the point in time that a URL names: by a revision, or by the text `at` that the user typed. Both may be
+    /// empty. Only the history of the keys in `scope` can turn a time into a revision.
+    pub(super) async fn find(client: &Client, scope: Scope, at: &str, revision: Option<u64>) -> Result<Self, Failure> {
+        let (revision, time) = match revision.filter(|revision| *revision > 0) {
+            Some(revision) => (Revision(revision), None),
+            None if trim(at).is_empty() => return Ok(Self::Now),
+            None => match parse(at)? {
+                Target::Revision(revision) => (revision, None),
+                target @ Target::Time(time) => (Rollback::plan(client, scope, target).await?.to, Some(time)),
+            },
+        };
+        // A read would take revision 0 for the current one.
+        if revision == Revision(0) {
+            return Err(Failure::Request("the store had no keys at that point".to_owned()));
         }
-        if ago.is_empty() {
-            return Ok(Self::Now);
-        }
-        let age = parse_duration(ago).map_err(|error| Failure::Request(error.to_string()))?;
-        match (times.revision_before(age), times.reach()) {
-            (Some(revision), _) => {
-                Ok(Self::Past { revision, text: format!("{} ago, at {}", duration_words(age), time_of_day(age)) })
-            }
-            (None, Some(reach)) => Err(Failure::Request(too_old(reach))),
-            (None, None) => Err(Failure::Request(
-                "no member reports when revisions were written. Check that the members are reachable".to_owned(),
-            )),
-        }
+        Ok(Self::Past { revision, time })
     }
 
     pub(super) fn revision(&self) -> Revision {
@@ -61,22 +62,30 @@ impl PointInTime {
     /// A banner that tells the user that the page shows a past state.
     pub(super) fn banner(&self, now: &str) -> Markup {
         html! {
-            @if let Self::Past { revision, text } = self {
-                p.notice.past { "Showing the state " (text)
-                    @if !text.contains("revision") { " (revision " (revision) ")" } ". "
-                    a href=(now) { "Back to the current state" } }
+            @if let Self::Past { revision, time } = self {
+                p.notice.past {
+                    "Showing the state at "
+                    @match time {
+                        Some(time) => { (date_and_time(*time)) " (revision " (revision) "). " },
+                        None => { "revision " (revision) ". " },
+                    }
+                    a href=(now) { "Back to the current state" }
+                }
             }
         }
     }
 }
 
-fn too_old(reach: Duration) -> String {
-    format!(
-        "the history goes back only {}, to {}. Its retention is set by raft.state_machine.history.retention_ms, and \
-         members know the times of revisions only since they started",
-        duration_words(reach),
-        time_of_day(reach)
-    )
+/// Reads a revision, an age, or a time, which is local unless it has an offset.
+fn parse(text: &str) -> Result<Target, Failure> {
+    let text = trim(text);
+    let ago = || SystemTime::now().checked_sub(parse_duration(text.trim_end_matches("ago")).ok()?);
+    let local = || TimeZone::system().to_timestamp(text.parse::<DateTime>().ok()?).ok();
+    let time = || ago().or_else(|| text.parse::<Timestamp>().ok().or_else(local).map(SystemTime::from));
+    let revision = text.parse().ok().map(|revision| Target::Revision(Revision(revision)));
+    revision.or_else(|| time().map(Target::Time)).ok_or_else(|| {
+        Failure::Request("enter a revision, an age such as 5m ago, or a time such as 2027-01-05 14:30".to_owned())
+    })
 }
 
 /// A form for choosing another point in time. `fields` are the other parameters of the page.
@@ -84,11 +93,28 @@ pub(super) fn time_form(page: &str, fields: &[(&str, &str)]) -> Markup {
     html! {
         form.moment action=(page) {
             @for (name, value) in fields { @if !value.is_empty() { input type="hidden" name=(name) value=(value); } }
-            label for="ago" { "View as of" }
-            input #ago name="ago" list="usual" size="5" placeholder="5m" required autocomplete="off";
-            datalist #usual { @for (value, text) in PRESETS { option value=(value) { (text) } } }
-            span.hint { "ago" }
+            label for="at" { "View as of" }
+            input #at name="at" list="usual" size="14" placeholder="Time or revision" required autocomplete="off";
+            datalist #usual { @for value in PRESETS { option value=(value) {} } }
             button { "Show" }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    #[test]
+    fn a_point_in_time_is_a_revision_an_age_or_a_time() {
+        assert_eq!(parse(" 42 ").unwrap(), Target::Revision(Revision(42)));
+        let time = Target::Time(SystemTime::UNIX_EPOCH + Duration::from_secs(60));
+        assert_eq!(parse("1970-01-01T01:01+01:00").unwrap(), time);
+        for text in ["5m", "1h ago", "2027-01-05 14:30", "2027-01-05"] {
+            assert!(matches!(parse(text), Ok(Target::Time(_))), "{text}");
+        }
+        assert!(parse("soon").is_err());
     }
 }

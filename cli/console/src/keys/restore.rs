@@ -3,14 +3,15 @@
 use axum::extract::{Form, Query, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
-use d_engine_client::{KeyValue, Revision};
+use d_engine_client::{KeyRange, KeyValue, Revision};
 use maud::html;
 use serde::Deserialize;
 
+use super::history::version_at;
 use super::listing::path;
 use super::notation::ViewOptions;
 use super::value::{block, difference};
-use super::write::{redirect_to_key, replace, revision_of, undo_hint, writable_key};
+use super::write::{Written, redirect_to_key, replace, revision_of, undo_hint, writable_key};
 use crate::app::App;
 use crate::failure::{Failure, notice, page_or_error};
 use crate::page::{Section, layout, link};
@@ -35,17 +36,17 @@ pub(super) async fn restore(State(app): State<App>, Form(params): Form<Params>) 
     page_or_error(&app, Section::Keys, try_restore(&app, &params).await)
 }
 
-/// The version to restore, and the current one.
-async fn versions(app: &App, params: &Params) -> Result<(KeyValue, Option<KeyValue>), Failure> {
+/// The version to restore.
+async fn earlier(app: &App, params: &Params) -> Result<KeyValue, Failure> {
     let key = writable_key(app, &params.key)?;
-    let earlier = app.client.get(&key).revision(Revision(params.from)).await?.kv;
-    let earlier =
-        earlier.ok_or_else(|| Failure::Request(format!("the key did not exist at revision {}", params.from)))?;
-    Ok((earlier, app.client.get(&key).await?.kv))
+    let earlier = version_at(&app.client, &key, Revision(params.from)).await?;
+    earlier.ok_or_else(|| Failure::Request(format!("the key did not exist at revision {}", params.from)))
 }
 
 async fn confirm_page(app: &App, params: &Params, problem: Option<&str>) -> Result<Response, Failure> {
-    let (earlier, current) = versions(app, params).await?;
+    let earlier = earlier(app, params).await?;
+    let current = app.client.get(&earlier.key).await?.kv;
+    let undo_hint = undo_hint(app, KeyRange::key(&earlier.key)).await;
     let options = ViewOptions::of_key(&earlier.key, &app.message_types);
     let body = html! {
         h1 { "Restore the value of revision " (earlier.mod_revision) "?" }
@@ -55,7 +56,7 @@ async fn confirm_page(app: &App, params: &Params, problem: Option<&str>) -> Resu
             Some(current) => {
                 p { "Restoring writes a new version, with these changes to the current value:" }
                 (difference(&current.value, &earlier.value, &options, &app.message_types))
-                (undo_hint(app))
+                (undo_hint)
             }
             None => {
                 p {
@@ -78,12 +79,11 @@ async fn confirm_page(app: &App, params: &Params, problem: Option<&str>) -> Resu
 }
 
 async fn try_restore(app: &App, params: &Params) -> Result<Response, Failure> {
-    let (earlier, current) = versions(app, params).await?;
-    if revision_of(current.as_ref()) == Revision(params.revision)
-        && let Some(revision) = replace(&app.client, &earlier.key, current.as_ref(), &earlier.value).await?
-    {
-        return Ok(redirect_to_key(&params.key, revision));
-    }
+    let earlier = earlier(app, params).await?;
     let problem = "Another client has just changed this key. Nothing was written: check the changes again.";
-    confirm_page(app, params, Some(problem)).await
+    match replace(&app.client, &earlier.key, Revision(params.revision), Some(&earlier.value)).await? {
+        Written::At(revision) => Ok(redirect_to_key(&params.key, Some(revision))),
+        Written::Already => Ok(redirect_to_key(&params.key, None)),
+        Written::Conflict(_) => confirm_page(app, params, Some(problem)).await,
+    }
 }

@@ -40,8 +40,10 @@ pub(super) struct Scan {
     pub(super) readable: ReadableRanges,
     /// The first key of the page.
     pub(super) from: Vec<u8>,
-    /// Filters the keys by the part of their name after the folder. Folders are not filtered.
+    /// Filters the keys by their names as they are listed. Folders are not filtered.
     pub(super) search: Search,
+    /// The number of leading bytes that the page omits from each name.
+    pub(super) omitted: usize,
     pub(super) by_folder: bool,
     /// The revision to read; 0 means the current one.
     pub(super) revision: Revision,
@@ -49,7 +51,7 @@ pub(super) struct Scan {
 
 impl Scan {
     pub(super) async fn read(&self, client: &Client) -> Result<Listing, Error> {
-        let (begun, folder) = (Instant::now(), folder_of(&self.prefix).len());
+        let begun = Instant::now();
         let mut rows = Vec::new();
         let mut next = Some(self.from.clone());
         while let Some(from) = &next
@@ -64,7 +66,7 @@ impl Scan {
                 fold(&self.prefix, keys, rest, &mut rows)
             } else {
                 // Copied: a key is a slice of a response, which would stay in memory as a whole.
-                let mut found = keys.filter(|key| self.search.matches(&key[folder..]));
+                let mut found = keys.filter(|key| self.search.matches(&key[self.omitted..]));
                 rows.extend(found.by_ref().take(remaining).map(|key| Row::Key(Bytes::copy_from_slice(&key))));
                 found.next().map(|key| key.to_vec()).or(rest)
             };

@@ -109,6 +109,19 @@ pub(super) fn difference(before: &[u8], after: &[u8], options: &ViewOptions, typ
     }
 }
 
+/// The diff between two versions or, if the key exists on only one side, that version.
+pub(super) fn transition(
+    before: Option<&[u8]>,
+    after: Option<&[u8]>,
+    options: &ViewOptions,
+    types: &MessageTypes,
+) -> Markup {
+    match (before, after) {
+        (Some(before), Some(after)) => difference(before, after, options, types),
+        _ => block(&options.render(before.or(after).unwrap_or_default(), types)),
+    }
+}
+
 /// At most so many bytes of a text, and whole characters.
 fn beginning(text: &str, bytes_max: usize) -> &str {
     &text[..text.floor_char_boundary(bytes_max)]

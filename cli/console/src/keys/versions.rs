@@ -1,128 +1,81 @@
-//! The latest versions of one key, each with its diff from the previous version.
+//! One page of the history of a key, with a link to restore each version.
 
-use std::collections::VecDeque;
-
-use d_engine_client::{Bytes, Revision, WatchEvent};
+use d_engine_client::{HistoryPage, KeyValue, Revision};
 use maud::{Markup, html};
 
+use super::history::{CHANGES_MAX, attribution, before, beginning, effect};
 use super::notation::ViewOptions;
-use super::value::{block, difference};
+use super::value::block;
 use crate::app::App;
-use crate::page::{counted, link};
-use crate::revisions::Times;
+use crate::failure::Failure;
+use crate::page::{key_text, link};
 
-/// Versions and bytes that are kept for a page.
-const VERSIONS_MAX: usize = 100;
-const BYTES_MAX: usize = 8 << 20;
-
-/// The last versions that are kept, the newest at the end.
-#[derive(Debug, Default)]
-pub(super) struct Versions {
-    versions: VecDeque<Version>,
-    bytes: usize,
-    /// The number of earlier versions that were dropped to stay within the limits.
-    left_out: u64,
-    /// The oldest revision that can be read. A version that was written before it is read there.
-    pub(super) oldest: Revision,
+/// The changes of a key up to a revision.
+pub(super) struct Versions<'a> {
+    pub(super) app: &'a App,
+    pub(super) key: &'a [u8],
+    pub(super) current: Option<&'a KeyValue>,
+    pub(super) until: Revision,
+    pub(super) options: &'a ViewOptions,
 }
 
-#[derive(Debug)]
-struct Version {
-    revision: Revision,
-    /// `None`: the key was deleted.
-    value: Option<Bytes>,
-    is_new: bool,
-}
-
-impl Version {
-    fn bytes(&self) -> usize {
-        self.value.as_ref().map_or(0, Bytes::len)
-    }
-}
-
-impl Versions {
-    pub(super) fn add(&mut self, event: &WatchEvent) {
-        // Copied: a value is a slice of a message, which would stay in memory as a whole.
-        let (value, is_new) = match event {
-            WatchEvent::Put { kv, .. } => (Some(Bytes::copy_from_slice(&kv.value)), kv.version == 1),
-            WatchEvent::Delete { .. } => (None, false),
-        };
-        let version = Version { revision: event.revision(), value, is_new };
-        self.bytes += version.bytes();
-        self.versions.push_back(version);
-        while self.versions.len() > VERSIONS_MAX || (self.bytes > BYTES_MAX && self.versions.len() > 1) {
-            self.bytes -= self.versions.pop_front().map_or(0, |oldest| oldest.bytes());
-            self.left_out += 1;
-        }
-    }
-
-    /// The newest first, each compared with the one before it.
-    pub(super) fn show(&self, app: &App, key: &str, options: &ViewOptions, times: &Times) -> Markup {
-        let types = &app.message_types;
-        let before = std::iter::once(None).chain(self.versions.iter().map(Some));
-        let pairs: Vec<_> = before.zip(&self.versions).collect();
+impl Versions<'_> {
+    pub(super) async fn show(&self) -> Markup {
+        let page = self.app.client.history(self.key).revision(self.until).limit(CHANGES_MAX).page(None).await;
         html! {
             section #history {
                 h2 { "History" }
-                ol.versions {
-                    @for (newer, (before, version)) in pairs.into_iter().rev().enumerate() {
-                        @let age = times.age(version.revision);
-                        @let revision = version.revision.max(self.oldest).to_string();
-                        li {
-                            div.when {
-                                strong { (age.time()) } " " (age.ago())
-                                a.hint href=(link("key", &[("key", key), ("revision", &revision)])) { "revision " (version.revision) }
-                                @if app.writable && newer > 0 && version.value.is_some() {
-                                    a.button.small href=(link("key-restore", &[("key", key), ("from", &revision)])) { "Restore" }
-                                }
-                            }
-                            @match (before.and_then(|before| before.value.as_ref()), &version.value) {
-                                (_, None) => p.deleted { "Deleted" },
-                                (Some(before), Some(value)) => (difference(before, value, options, types)),
-                                (None, Some(value)) => {
-                                    @if version.is_new { p.hint { "Created with this value:" } }
-                                    (block(&options.render(value, types)))
-                                }
-                            }
-                        }
-                    }
-                }
-                p.hint {
-                    @if self.left_out > 0 { (counted(self.left_out, "earlier version")) " not shown." }
-                    @else if self.versions.is_empty() { "The history has no version of this key." }
-                    @else if !self.versions[0].is_new { "Earlier versions have been compacted." }
+                @match page {
+                    Ok(page) => (self.list(&page)),
+                    Err(error) => (Failure::from(error).notice()),
                 }
             }
         }
     }
-}
 
-#[cfg(test)]
-mod tests {
-    use d_engine_client::KeyValue;
-
-    use super::*;
-
-    fn put(revision: u64, value: Vec<u8>) -> WatchEvent {
-        let revision = Revision(revision);
-        let kv = KeyValue {
-            key: Bytes::from_static(b"k"),
-            value: value.into(),
-            create_revision: Revision(1),
-            mod_revision: revision,
-            version: revision.get(),
-            lease: None,
-        };
-        WatchEvent::Put { kv, previous: None }
+    fn list(&self, page: &HistoryPage) -> Markup {
+        let types = &self.app.message_types;
+        let valid_until = std::iter::once(self.until).chain(page.changes.iter().map(before));
+        let oldest = page.changes.last().filter(|_| page.cursor.is_none());
+        html! {
+            (beginning(page.begin))
+            ol.versions {
+                @for (change, last) in page.changes.iter().zip(valid_until) {
+                    li id=(format!("revision-{}", change.revision)) {
+                        div.when { (attribution(change)) (self.links(change.revision, change.kv.as_ref(), last, page)) }
+                        div { (effect(change, self.options, types)) }
+                    }
+                }
+                @if let Some((oldest, kv)) = oldest.and_then(|oldest| Some((oldest, oldest.previous.as_ref()?))) {
+                    li id=(format!("revision-{}", kv.mod_revision)) {
+                        div.when { (self.links(kv.mod_revision, Some(kv), before(oldest), page)) }
+                        div { p.hint { "The value before these changes" } (block(&self.options.render(&kv.value, types))) }
+                    }
+                }
+            }
+            @match page.changes.last() {
+                None => p.empty { "The history has no change of this key." },
+                Some(oldest) if page.cursor.is_some() => {
+                    @let until = before(oldest).to_string();
+                    p { a.button href=(link("key", &[("key", &key_text(self.key)), ("until", &until)])) rel="next" { "Older changes" } }
+                },
+                Some(_) => {},
+            }
+        }
     }
 
-    #[test]
-    fn a_key_that_is_written_all_the_time_takes_bounded_memory() {
-        let mut versions = Versions::default();
-        (1..=1000).for_each(|revision| versions.add(&put(revision, vec![b'v'])));
-        assert_eq!((versions.versions.len(), versions.left_out), (VERSIONS_MAX, 1000 - VERSIONS_MAX as u64));
-        (1001..=1020).for_each(|revision| versions.add(&put(revision, vec![b'v'; 1 << 20])));
-        assert!(versions.bytes <= BYTES_MAX, "{}", versions.bytes);
-        assert_eq!(versions.versions.back().map(|newest| newest.revision), Some(Revision(1020)));
+    /// The links name a version by the `last` revision at which it was valid, which is the last to leave the history.
+    fn links(&self, written: Revision, version: Option<&KeyValue>, last: Revision, page: &HistoryPage) -> Markup {
+        let is_current = self.current.is_some_and(|current| current.mod_revision == written);
+        let is_readable = version.is_some() && !is_current && last >= page.begin.revision;
+        let (key, last) = (key_text(self.key), last.to_string());
+        html! {
+            @if is_readable {
+                a.hint href=(link("key", &[("key", &key), ("revision", &last)])) { "revision " (written) }
+                @if self.app.writable { a.button.small href=(link("key-restore", &[("key", &key), ("from", &last)])) { "Restore" } }
+            } @else {
+                span { "revision " (written) @if is_current { " (current)" } }
+            }
+        }
     }
 }

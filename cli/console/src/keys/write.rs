@@ -5,9 +5,10 @@ use std::time::Duration;
 
 use axum::response::{IntoResponse, Redirect, Response};
 use d_engine_cli_common::encoding::decode_key;
-use d_engine_client::{Client, Compare, Error, ErrorKind, KeyValue, Op, Relation, Revision, Txn};
+use d_engine_client::{Change, Client, Error, KeyRange, KeyValue, Revision};
 use maud::{Markup, html};
 
+use super::history;
 use crate::app::App;
 use crate::clock::duration_words;
 use crate::failure::Failure;
@@ -21,7 +22,8 @@ pub(super) fn writable_key(app: &App, text: &str) -> Result<Vec<u8>, Failure> {
     parse_key(text)
 }
 
-fn parse_key(text: &str) -> Result<Vec<u8>, Failure> {
+/// The key or prefix that a form names. It is never empty.
+pub(super) fn parse_key(text: &str) -> Result<Vec<u8>, Failure> {
     match decode_key(text) {
         Ok(key) if key.is_empty() => Err(Failure::Request("the key is empty".to_owned())),
         Ok(key) => Ok(key),
@@ -37,42 +39,62 @@ pub(super) fn revision_of(kv: Option<&KeyValue>) -> Revision {
     kv.map_or(Revision(0), |kv| kv.mod_revision)
 }
 
-/// Replaces `current` and returns the revision of the change; `None` if the key has changed since `current` was read.
-/// The key keeps its lease or its TTL.
+/// The result of a write that depends on the version which the user saw.
+#[derive(Debug)]
+pub(super) enum Written {
+    At(Revision),
+    /// The key has changed, to the very state that was wanted. The same form may have been sent twice.
+    Already,
+    /// The key has changed to this state, and nothing was written.
+    Conflict(Option<KeyValue>),
+}
+
+/// Writes `value`, or deletes the key if there is none, provided that the key was last changed at revision `shown`. The
+/// key keeps its lease, or the remaining time of its TTL.
 pub(super) async fn replace(
     client: &Client,
     key: &[u8],
-    current: Option<&KeyValue>,
-    value: &[u8],
-) -> Result<Option<Revision>, Error> {
-    let unchanged = Compare::mod_revision(key, Relation::Equal, revision_of(current));
-    let put = Op::put(key, value);
-    let txn = |put| Txn::new().when(unchanged.clone()).then(put);
-    let response = match current.and_then(|kv| kv.lease) {
-        None => client.txn(txn(put)).await,
-        Some(lease) => match client.txn(txn(put.clone().lease(lease))).await {
-            // A key with a TTL has a private lease, to which no put can attach a key, not even the same key again.
-            Err(error) if error.kind() == ErrorKind::LeaseNotFound => {
-                let ttl = client.lease_time_to_live(lease).await?.ttl;
-                client.txn(txn(put.ttl(ttl))).await
-            }
-            response => response,
-        },
-    }?;
-    Ok(response.succeeded.then_some(response.header.revision))
+    shown: Revision,
+    value: Option<&[u8]>,
+) -> Result<Written, Error> {
+    let change = |current: Option<&KeyValue>| match value {
+        _ if revision_of(current) != shown => Change::Keep,
+        Some(value) => Change::put(value),
+        None => Change::Delete,
+    };
+    let response = client.update(key, change).await?;
+    Ok(match response.kv {
+        _ if response.changed => Written::At(response.header.revision),
+        kv if kv.as_ref().map(|kv| &kv.value[..]) == value => Written::Already,
+        kv => Written::Conflict(kv),
+    })
 }
 
-/// Redirects to the page of a key that was just changed.
-pub(super) fn redirect_to_key(key: &str, revision: Revision) -> Response {
-    Redirect::to(&link("key", &[("key", key), ("written", &revision.to_string())])).into_response()
+/// Redirects to the page of a key that was just changed at this revision; `None` if no change was needed.
+pub(super) fn redirect_to_key(key: &str, revision: Option<Revision>) -> Response {
+    let written = revision.unwrap_or_default().to_string();
+    Redirect::to(&link("key", &[("key", key), ("written", &written)])).into_response()
 }
 
-/// Says for how long a change can be undone.
-pub(super) fn undo_hint(app: &App) -> Markup {
+/// Reports the parameter `written` of a redirect: the revision of a change, or 0 if none was needed.
+pub(super) fn written_notice(written: Option<u64>) -> Markup {
+    html! {
+        @match written {
+            None => {},
+            Some(0) => p.notice.good role="status" { "This change had already been made." },
+            Some(revision) => p.notice.good role="status" { "Change applied at revision " (revision) "." },
+        }
+    }
+}
+
+/// Says for how long a change of these keys can be undone.
+pub(super) async fn undo_hint(app: &App, keys: KeyRange) -> Markup {
+    let is_kept = history::has_rule(&app.client, keys).await;
     html! {
         p.hint {
             "An earlier value can be restored from its key's history "
             @match app.observer.history_retention() {
+                _ if is_kept => "for as long as the history rule keeps it.",
                 Some(retention) if retention > Duration::ZERO => { "for about " (duration_words(retention)) "." },
                 _ => "until the history is compacted.",
             }

@@ -1,0 +1,92 @@
+//! Reads the past of keys, and says who made a change, when, and where the history begins.
+
+use std::time::Duration;
+
+use d_engine_cli_common::rollback::{RollbackError, Target};
+use d_engine_client::{Client, ErrorKind, HistoryBegin, KeyChange, KeyRange, KeyValue, Revision};
+use maud::{Markup, html};
+
+use super::message_types::MessageTypes;
+use super::notation::ViewOptions;
+use super::value::transition;
+use crate::clock::date_and_time;
+use crate::failure::Failure;
+use crate::page::name;
+
+/// Changes on one page.
+pub(super) const CHANGES_MAX: u64 = 50;
+/// A hint is not worth a long wait.
+const HINT_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Whether history rules are known to cover all of these keys.
+pub(super) async fn has_rule(client: &Client, keys: KeyRange) -> bool {
+    let page = client.within(HINT_TIMEOUT).history_range(keys).limit(1).page(None).await;
+    page.is_ok_and(|page| page.begin.time.is_some())
+}
+
+/// The version of a key at a revision, which may have been compacted; 0 means now. `None` if the key did not exist.
+pub(super) async fn version_at(client: &Client, key: &[u8], revision: Revision) -> Result<Option<KeyValue>, Failure> {
+    match client.get(key).revision(revision).await {
+        Err(error) if error.kind() == ErrorKind::Compacted => {}
+        response => return Ok(response?.kv),
+    }
+    // Read first, so that the history has every change that this read has seen.
+    let mut version = client.get(key).await?.kv;
+    let mut pages = client.history(key).after_revision(revision).pages();
+    while let Some(mut page) = pages.next().await? {
+        if page.begin.revision > revision {
+            let target = Target::Revision(revision);
+            return Err(RollbackError::HistoryTooShort { target, begin: page.begin }.into());
+        }
+        version = page.changes.pop().map_or(version, |oldest| oldest.previous);
+    }
+    Ok(version)
+}
+
+/// The last revision before a change.
+pub(super) fn before(change: &KeyChange) -> Revision {
+    Revision(change.revision.get().saturating_sub(1))
+}
+
+/// The time and the author of a change, as far as a rule has kept them.
+pub(super) fn attribution(change: &KeyChange) -> Markup {
+    html! {
+        @if let Some(time) = change.time { strong { (date_and_time(time)) } }
+        @if let Some(author) = &change.author { span.author { "by " (name(author.as_bytes())) } }
+    }
+}
+
+/// The effect of a change on the value.
+pub(super) fn effect(change: &KeyChange, options: &ViewOptions, types: &MessageTypes) -> Markup {
+    let [before, after] = [&change.previous, &change.kv].map(|kv| kv.as_ref().map(|kv| &kv.value[..]));
+    html! {
+        @if change.expired {
+            p.deleted { "Expired with its lease or TTL" }
+        } @else if after.is_none() {
+            p.deleted { "Deleted" }
+        } @else if before.is_none() {
+            p.hint { "Created" }
+        }
+        (transition(before, after, options, types))
+    }
+}
+
+/// Says where a history begins.
+pub(super) fn beginning(begin: HistoryBegin) -> Markup {
+    html! {
+        p #begin .hint {
+            @if begin.revision == Revision(0) {
+                "The history is complete. "
+            } @else {
+                "The history begins after revision " (begin.revision) ". "
+            }
+            @match begin.time {
+                Some(time) => { "Times and authors are kept since " (date_and_time(time)) "." },
+                None => {
+                    "Without a history rule, a change has no time or author, and is kept only until it is compacted. "
+                    "An administrator can add a rule with " code { "d-engine history keep" } "."
+                },
+            }
+        }
+    }
+}
