@@ -51,7 +51,7 @@ impl Waiting {
                 (Answer { id, client_reply: Some(ClientReply::Update(lost)), ..Answer::default() }, None)
             }
             (reply, client_reply) => {
-                let is_page = matches!(client_reply, Some(ClientReply::Page(_)));
+                let is_page = matches!(client_reply, Some(ClientReply::Page(_) | ClientReply::HistoryPage(_)));
                 let opened = match client_reply {
                     Some(ClientReply::Opened(Opened { handle, .. })) => Some(handle),
                     _ => None,
@@ -89,6 +89,7 @@ fn size(answers: &[u8]) -> usize {
 #[cfg(test)]
 #[allow(clippy::unwrap_used, clippy::panic, reason = "tests")]
 mod tests {
+    use d_engine_bridge::messages::HistoryPage;
     use d_engine_proto::v1::{GetResponse, KeyValue, OperationError, PutResponse};
 
     use super::*;
@@ -148,6 +149,17 @@ mod tests {
             panic!("no error: {:?}", answers[0]);
         };
         assert_eq!(detail.outcome(), Outcome::Unknown);
+    }
+
+    #[test]
+    fn a_history_page_without_room_is_safe_to_request_again() {
+        let mut waiting = waiting(&[opened(1, ClientReply::HistoryPage(HistoryPage::default()))]);
+        waiting.refuse(String::new());
+        let answers = taken(&mut waiting, 1000);
+        let Some(Reply::Error(OperationError { detail: Some(detail), .. })) = &answers[0].reply else {
+            panic!("no error: {:?}", answers[0]);
+        };
+        assert_eq!(detail.outcome(), Outcome::NotApplied);
     }
 
     #[test]

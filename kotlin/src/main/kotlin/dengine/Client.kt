@@ -277,6 +277,64 @@ public class Client private constructor(
         return ask(RANGE, timeout, RangeRequest(keys, read, countOnly = true)::write, ::RangeResponseMessage).count ?: 0
     }
 
+    /** Reads the puts and deletions of one key, newest first. See the overload with [Keys]. */
+    public fun history(
+        key: String,
+        afterRevision: Long = 0,
+        limit: Long = 0,
+        consistency: Consistency? = null,
+        minRevision: Long = 0,
+        revision: Long = 0,
+        timeout: Duration? = null,
+    ): History = history(Keys.key(key), afterRevision, limit, consistency, minRevision, revision, timeout)
+
+    /** Like the other overload, with arbitrary bytes as the key. */
+    public fun history(
+        key: ByteArray,
+        afterRevision: Long = 0,
+        limit: Long = 0,
+        consistency: Consistency? = null,
+        minRevision: Long = 0,
+        revision: Long = 0,
+        timeout: Duration? = null,
+    ): History = history(Keys.key(key), afterRevision, limit, consistency, minRevision, revision, timeout)
+
+    /**
+     * Reads the puts and deletions of [keys], newest first, page by page as the flow is collected. It includes keys that no
+     * longer exist. If a history rule covers a key, its changes outlast compaction, and have a time and an author. Otherwise the
+     * history is what compaction has left. [History.begin] says how far back it is complete.
+     *
+     * It returns the changes after [afterRevision] and up to [revision], which may have been compacted. A [limit] of 0 means no
+     * limit, and the [timeout] applies to each page. It needs the permission to read all of the keys, and fails with
+     * [ErrorKind.UNSUPPORTED] if it reaches a member of version 0.8.0.
+     */
+    public fun history(
+        keys: Keys,
+        afterRevision: Long = 0,
+        limit: Long = 0,
+        consistency: Consistency? = null,
+        minRevision: Long = 0,
+        revision: Long = 0,
+        timeout: Duration? = null,
+    ): History =
+        History(this, HistoryRequest(keys, ReadOptions(consistency, minRevision, revision), afterRevision, limit), timeout)
+
+    /**
+     * Reads one page of a [history], with at most [limit] changes, or as many as fit if that is 0. For the next page, pass the
+     * same arguments and the [cursor][HistoryPage.cursor] of this one.
+     */
+    public suspend fun historyPage(
+        keys: Keys,
+        cursor: String? = null,
+        afterRevision: Long = 0,
+        limit: Long = 0,
+        consistency: Consistency? = null,
+        minRevision: Long = 0,
+        revision: Long = 0,
+        timeout: Duration? = null,
+    ): HistoryPage =
+        HistoryRequest(keys, ReadOptions(consistency, minRevision, revision), afterRevision, limit).page(this, cursor, timeout)
+
     /** Deletes a key. */
     public suspend fun delete(key: String, returnPrevious: Boolean = false, timeout: Duration? = null): DeleteResponse =
         delete(key.encodeToByteArray(), returnPrevious, timeout)

@@ -72,8 +72,7 @@ class ExamplesTest {
                 client.delete("settings/size")
                 client.put("settings/color", "blue").revision
             }
-            val server = System.getenv("D_ENGINE_PROGRAM") ?: "d-engine"
-            execute(server, "compact", "$last", "--timeout", "60s", "--endpoints", cluster.endpoints.single())
+            cluster.compact(last)
             execute("kill", "-CONT", "${program.pid()}")
             assertEquals(setOf("settings/color = blue", "settings/size is gone"), setOf(said.readLine(), said.readLine()))
         }

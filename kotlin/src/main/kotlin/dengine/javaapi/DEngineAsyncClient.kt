@@ -7,6 +7,8 @@ import dengine.DeleteResponse
 import dengine.ElectionLeader
 import dengine.GetManyResponse
 import dengine.GetResponse
+import dengine.History
+import dengine.HistoryPage
 import dengine.IncrementResponse
 import dengine.JobStatus
 import dengine.KeyValue
@@ -137,6 +139,38 @@ public class DEngineAsyncClient internal constructor(private val client: Client,
     @JvmOverloads
     public fun count(keys: Keys, options: GetOptions = GetOptions.builder().build()): CompletableFuture<Long> =
         future { options.count(client, keys, timeout) }
+
+    /** Like [DEngineClient.history], but reads all changes into memory. For a long history, use [historyPage]. */
+    @JvmOverloads
+    public fun history(
+        key: String,
+        options: HistoryOptions = HistoryOptions.builder().build(),
+    ): CompletableFuture<HistoryResponse> = history(Keys.key(key), options)
+
+    /** Like the other overload, with arbitrary bytes. */
+    @JvmOverloads
+    public fun history(
+        key: ByteArray,
+        options: HistoryOptions = HistoryOptions.builder().build(),
+    ): CompletableFuture<HistoryResponse> = history(Keys.key(key), options)
+
+    /** Like the history of a key, for all keys of a range. */
+    @JvmOverloads
+    public fun history(
+        keys: Keys,
+        options: HistoryOptions = HistoryOptions.builder().build(),
+    ): CompletableFuture<HistoryResponse> = future {
+        val history = History(client, options.request(keys), timeout.kotlin)
+        HistoryResponse(history.toList(), history.begin())
+    }
+
+    /** See [DEngineClient.historyPage]. */
+    @JvmOverloads
+    public fun historyPage(
+        keys: Keys,
+        cursor: String?,
+        options: HistoryOptions = HistoryOptions.builder().build(),
+    ): CompletableFuture<HistoryPage> = future { options.request(keys).page(client, cursor, timeout.kotlin) }
 
     /** See [DEngineClient.delete]. */
     @JvmOverloads

@@ -8,6 +8,8 @@ import dengine.DeleteResponse
 import dengine.ElectionLeader
 import dengine.GetManyResponse
 import dengine.GetResponse
+import dengine.History
+import dengine.HistoryPage
 import dengine.IncrementResponse
 import dengine.JobStatus
 import dengine.KeyValue
@@ -170,6 +172,35 @@ public class DEngineClient internal constructor(
     @JvmOverloads
     public fun count(keys: Keys, options: GetOptions = GetOptions.builder().build()): Long =
         wait { options.count(client, keys, timeout) }
+
+    /**
+     * Reads the puts and deletions of a key, newest first, page by page during the iteration. The timeout applies to each page.
+     *
+     * If a history rule covers the key, its changes outlast compaction, and have a time and an author. Otherwise the history is
+     * what compaction has left. [HistoryIterable.begin] says how far back it is complete. It needs the permission to read the
+     * key, and fails with `UNSUPPORTED` if it reaches a member of version 0.8.0.
+     */
+    @JvmOverloads
+    public fun history(key: String, options: HistoryOptions = HistoryOptions.builder().build()): HistoryIterable =
+        history(Keys.key(key), options)
+
+    /** Like the other overload, with arbitrary bytes. */
+    @JvmOverloads
+    public fun history(key: ByteArray, options: HistoryOptions = HistoryOptions.builder().build()): HistoryIterable =
+        history(Keys.key(key), options)
+
+    /** Like the history of a key, for all keys of a range, including those that no longer exist. */
+    @JvmOverloads
+    public fun history(keys: Keys, options: HistoryOptions = HistoryOptions.builder().build()): HistoryIterable =
+        HistoryIterable(History(client, options.request(keys), timeout.kotlin))
+
+    /**
+     * Reads one page of a [history]. Pass `null` as the [cursor] of the first page, and then the cursor of the page before, with
+     * the same [keys] and [options].
+     */
+    @JvmOverloads
+    public fun historyPage(keys: Keys, cursor: String?, options: HistoryOptions = HistoryOptions.builder().build()): HistoryPage =
+        wait { options.request(keys).page(client, cursor, timeout.kotlin) }
 
     /** Deletes a key. It is not an error if the key does not exist. */
     @JvmOverloads

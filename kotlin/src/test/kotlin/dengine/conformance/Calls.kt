@@ -144,6 +144,8 @@ internal fun Args.deletedKeys(): Keys = when {
     else -> keys()
 }
 
+internal fun Args.historyKeys(): Keys = if (has("key")) Keys.key(bytes("key")) else Keys.prefix(bytes("prefix"))
+
 internal fun Args.cursor(): String? = text("cursor").ifEmpty { null }
 
 internal fun Args.manyKeys(): Array<ByteArray> = texts("keys").map { it.toByteArray(Charsets.ISO_8859_1) }.toTypedArray()

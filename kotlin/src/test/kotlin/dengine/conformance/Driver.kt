@@ -96,7 +96,7 @@ internal class Driver(private val isJava: Boolean) {
 }
 
 private val FEATURES = listOf(
-    "cancel", "jobs", "lead", "lease_id", "namespace", "readiness", "secrets", "stop",
+    "cancel", "history", "jobs", "lead", "lease_id", "namespace", "readiness", "secrets", "stop",
     "update_key", "without_session", "write_if",
 )
 

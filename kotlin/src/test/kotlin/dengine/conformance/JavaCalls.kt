@@ -13,6 +13,7 @@ import dengine.javaapi.HeldLeadership
 import dengine.javaapi.HeldLease
 import dengine.javaapi.HeldLock
 import dengine.javaapi.HeldRun
+import dengine.javaapi.HistoryOptions
 import dengine.javaapi.Hold
 import dengine.javaapi.IncrementOptions
 import dengine.javaapi.LeaderWork
@@ -98,6 +99,8 @@ internal class JavaCalls(private val driver: Driver, private val client: DEngine
                 page(rangePage(with.keys(), with.cursor(), options.build()))
             }
         }
+        "history" -> history(with.historyKeys(), with.historyOptions()).run { answer("changes" to toList(), "begin" to begin()) }
+        "history_page" -> page(historyPage(with.historyKeys(), with.cursor(), with.historyOptions()))
         "count" -> answer("count" to count(with.keys(), with.getOptions()))
         "delete" -> response(delete(with.bytes("key"), with.deleteOptions()))
         "delete_range" -> response(deleteRange(with.deletedKeys(), with.deleteOptions()))
@@ -269,6 +272,12 @@ private fun Args.getOptions(): GetOptions {
     val options = GetOptions.builder().minRevision(number("min_revision")).revision(number("revision"))
     consistency()?.let(options::consistency)
     return options.build()
+}
+
+private fun Args.historyOptions(): HistoryOptions {
+    val options = HistoryOptions.builder().minRevision(number("min_revision")).revision(number("revision"))
+    consistency()?.let(options::consistency)
+    return options.afterRevision(number("after_revision")).limit(number("limit")).build()
 }
 
 private fun Args.campaignOptions(): CampaignOptions = CampaignOptions.builder().apply { time("ttl_ms")?.let(::ttl) }.build()

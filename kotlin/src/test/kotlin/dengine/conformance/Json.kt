@@ -8,9 +8,12 @@ import dengine.Event
 import dengine.FencingToken
 import dengine.GetManyResponse
 import dengine.GetResponse
+import dengine.HistoryBegin
+import dengine.HistoryPage
 import dengine.HoldState
 import dengine.IncrementResponse
 import dengine.JobStatus
+import dengine.KeyChange
 import dengine.KeyValue
 import dengine.Lease
 import dengine.LeaseStatus
@@ -83,6 +86,11 @@ private fun json(value: Any?): JsonElement = when (value) {
         "key" to value.key, "value" to value.value, "create_revision" to value.createRevision,
         "mod_revision" to value.modRevision, "version" to value.version, "lease" to value.lease,
     )
+    is KeyChange -> answer(
+        "key" to value.key, "revision" to value.revision, "kv" to value.kv, "previous" to value.previous,
+        "time_ms" to (value.time?.toEpochMilli() ?: 0L), "author" to value.author.orEmpty(), "expired" to value.isExpired,
+    )
+    is HistoryBegin -> answer("revision" to value.revision, "time_ms" to (value.time?.toEpochMilli() ?: 0L))
     else -> error("$value has no JSON")
 }
 
@@ -145,6 +153,9 @@ internal fun many(operation: String, found: GetManyResponse): JsonObject = when 
 }
 
 internal fun page(page: RangePage): JsonObject = answer("kvs" to page.kvs, "cursor" to page.cursor.orEmpty())
+
+internal fun page(page: HistoryPage): JsonObject =
+    answer("changes" to page.changes, "begin" to page.begin, "cursor" to page.cursor.orEmpty())
 
 internal fun swap(response: SwapResponse): JsonObject = answer(
     "revision" to response.revision,

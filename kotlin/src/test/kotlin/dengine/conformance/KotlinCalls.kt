@@ -47,6 +47,15 @@ internal class KotlinCalls(private val driver: Driver, private val client: Clien
                 answer("kvs" to found.toList())
             }
             "range_page" -> page(client.rangePage(with.keys(), with.cursor(), with.number("limit"), timeout = timeout))
+            "history" -> {
+                val (after, limit) = with.number("after_revision") to with.number("limit")
+                val history = client.history(with.historyKeys(), after, limit, consistency, minRevision, revision, timeout)
+                answer("changes" to history.toList(), "begin" to history.begin())
+            }
+            "history_page" -> {
+                val (after, limit) = with.number("after_revision") to with.number("limit")
+                page(client.historyPage(with.historyKeys(), with.cursor(), after, limit, timeout = timeout))
+            }
             "count" -> answer("count" to client.count(with.keys(), consistency, minRevision, revision, timeout))
             "delete" -> response(client.delete(with.bytes("key"), with.flag("return_previous"), timeout))
             "delete_range" -> response(client.deleteRange(with.deletedKeys(), with.flag("return_previous"), timeout))
