@@ -41,6 +41,7 @@ fn the_sessions_of_the_guides_are_true() {
     for guide in [
         "operating/authentication",
         "guides/command-line",
+        "guides/configuration",
         "guides/counters",
         "guides/run-once",
         "concepts/data-model",
@@ -135,6 +136,15 @@ fn the_example_of_an_active_replica_behind_haproxy_does_what_its_readme_shows() 
     let ordinary = r#"PATH=$(echo "$PATH" | tr : '\n' | grep -v '/sbin$' | paste -sd :)"#;
     is_true_after(ordinary, "examples/lead-haproxy/README.md", &example);
     assert!(!example.join("data").exists() && !example.join("logs").exists(), "`make clean` left something");
+}
+
+#[test]
+fn the_example_of_a_rendered_haproxy_configuration_does_what_its_readme_shows() {
+    let directory = tempfile::tempdir().unwrap();
+    let example = directory.path().join("render-haproxy");
+    copy("render-haproxy", &example);
+    is_true("examples/render-haproxy/README.md", &example);
+    assert!(!example.join("run").exists() && !example.join("logs").exists(), "`make clean` left something");
 }
 
 #[test]
