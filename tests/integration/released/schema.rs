@@ -10,7 +10,7 @@ use super::folder::{lists, promised};
 
 const LIST: &str = "protocol.txt";
 /// What differs between two runs of one and the same program.
-const OF_THE_MOMENT: [&str; 18] = [
+const OF_THE_MOMENT: [&str; 19] = [
     ".remaining_ms",
     ".uptime_ms",
     ".unix_time_ms",
@@ -26,6 +26,8 @@ const OF_THE_MOMENT: [&str; 18] = [
     // A client asks now and then, whatever else it does.
     ".MembersResponse.header",
     ".StatusResponse.version",
+    // Rises with the version.
+    ".HelloResponse.feature_level",
     ".StatusResponse.load",
     ".HelloResponse.process",
     ".HelloResponse.connected",

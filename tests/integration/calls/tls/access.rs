@@ -295,3 +295,31 @@ async fn generated_stubs_and_clients_of_etcd_may_do_the_same() {
         assert!(answer.starts_with(&format!("HTTP/1.1 {code}")), "{shown}: {call} {body}: {answer}");
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn history_follows_the_file_and_names_certificates() {
+    let (mut cluster, pki) = start_shared().await;
+    let audit = pki.path("audit.log");
+    cluster.node_mut(1).set_environment("D_ENGINE__ACCESS__AUDIT_FILE", &audit);
+    cluster.node_mut(1).restart().await;
+    let [team, member] = ["team", "n2"].map(|name| client(&cluster.addresses(), pki.showing(name)));
+    let retention = Duration::from_secs(3600);
+    member.keep_history("team/", retention).await.unwrap();
+    team.put("team/a", "1").await.unwrap();
+    member.put("team/a", "2").await.unwrap();
+
+    let changes = team.history("team/a").await.unwrap().changes;
+    let authors: Vec<_> = changes.iter().map(|change| change.author.as_deref()).collect();
+    assert_eq!(authors, [Some("n2"), Some("team")]);
+    is_forbidden("the history of other keys", team.history_prefix("t").await);
+    is_forbidden("a rule", team.keep_history("team/", retention).await);
+    is_forbidden("an erasure", team.erase_history(KeyRange::prefix("team/")).await);
+    is_forbidden("the list of rules", team.history_rules().await);
+
+    let first_line = || async {
+        let text = std::fs::read_to_string(&audit).ok()?;
+        serde_json::from_str::<serde_json::Value>(text.lines().next()?).ok()
+    };
+    let line = wait::until("the member's line", wait::TIMEOUT, first_line).await;
+    assert!(line["user"].as_str().is_some_and(|user| user.contains("n2")) && line["address"].is_string(), "{line}");
+}
