@@ -30,6 +30,20 @@ extension Watch.Event: CustomStringConvertible {
     }
 }
 
+extension KeyChange: CustomStringConvertible {
+    /// The key that changed, decoded as UTF-8. Invalid bytes become U+FFFD.
+    public var keyText: String { String(decoding: key, as: UTF8.self) }
+
+    /// All fields, with keys and values as in ``KeyValue/description``.
+    public var description: String {
+        """
+        KeyChange(key: \(quoted(key)), revision: \(revision), keyValue: \(keyValue?.description ?? "nil"), \
+        previous: \(previous?.description ?? "nil"), time: \(time?.description ?? "nil"), \
+        author: \(author?.debugDescription ?? "nil"), isExpired: \(isExpired))
+        """
+    }
+}
+
 extension KeyRange: CustomStringConvertible {
     /// The bounds, as keys are in ``KeyValue/description``.
     public var description: String { "KeyRange(start: \(quoted(start)), end: \(quoted(end)))" }

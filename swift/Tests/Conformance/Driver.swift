@@ -98,7 +98,7 @@ final class Driver: Sendable {
         let with = line.with
         switch line.do {
         case "hello":
-            let can = "cancel jobs lead lease_id namespace readiness secrets stop update_key write_if"
+            let can = "cancel history jobs lead lease_id namespace readiness secrets stop update_key write_if"
             return ["schema": 1, "can": can.components(separatedBy: " ")]
         case "open":
             let client = try await open(with)

@@ -53,7 +53,7 @@ struct Arguments: Decodable {
     var keysOnly: Bool?
     var compare: [Comparison]?
     var then, otherwise: [[String: Arguments]]?
-    var fromRevision: UInt64?
+    var fromRevision, afterRevision: UInt64?
     var previous: Bool?
     var noPuts: Bool?
     var noDeletes: Bool?

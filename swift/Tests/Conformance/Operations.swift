@@ -30,6 +30,16 @@ extension Driver {
             let page = try await client.rangePage(
                 with.range, with.read, cursor: with.cursor, limit: with.limit ?? 0, timeout: timeout)
             return ["kvs": page.keyValues.map(answer), "cursor": page.cursor ?? ""]
+        case "history":
+            let history = client.history(
+                with.key.map(KeyRange.key) ?? with.range, with.read, afterRevision: with.afterRevision ?? 0,
+                limit: with.limit ?? 0, timeout: timeout)
+            return ["changes": try await history.all().map(change), "begin": answer(try await history.begin())]
+        case "history_page":
+            let page = try await client.historyPage(
+                with.key.map(KeyRange.key) ?? with.range, cursor: with.cursor, afterRevision: with.afterRevision ?? 0,
+                limit: with.limit ?? 0, timeout: timeout)
+            return ["changes": page.changes.map(change), "begin": answer(page.begin), "cursor": page.cursor ?? ""]
         case "count":
             return ["count": try await client.count(with.range, with.read, timeout: timeout)]
         case "delete":
@@ -285,6 +295,18 @@ private func claimant(_ claimant: LockClaimant) -> [String: Any] {
         "key": text(claimant.key), "lease": claimant.lease ?? 0, "epoch": claimant.token.epoch,
         "revision": claimant.token.revision, "permits": claimant.permits, "description": claimant.description,
     ]
+}
+
+private func change(_ change: KeyChange) -> [String: Any] {
+    [
+        "key": text(change.key), "revision": change.revision, "kv": answer(change.keyValue),
+        "previous": answer(change.previous), "time_ms": unixMs(change.time), "author": change.author ?? "",
+        "expired": change.isExpired,
+    ]
+}
+
+private func answer(_ begin: HistoryBegin) -> [String: Any] {
+    ["revision": begin.revision, "time_ms": unixMs(begin.time)]
 }
 
 private func job(_ job: JobStatus) -> [String: Any] {
