@@ -54,6 +54,12 @@ CHANGES: list[Step] = [
     "deleted jobs/1",
     signal.SIGKILL,
 ]
+HISTORY: list[Step] = [
+    r"deleted at 2\d{3}-\S+Z by unknown",
+    r"4 at 2\d{3}-\S+Z by unknown",
+    r"complete after revision \d+",
+    DONE,
+]
 COMMON: dict[str, list[Step]] = {
     "Install and connect 1": [DONE, lambda: "hello" in kv("get", "greeting")],
     SECURE: [DONE, lambda: "EUR" in as_admin("kv", "get", "billing/currency")],
@@ -79,13 +85,14 @@ STEPS: dict[str, dict[str, list[Step]]] = {
         "Handle errors 1": ["not booked, and safe to repeat: .+", "the block has failed with 20"],
         "Tracing 1": [DONE],
     },
-    "kotlin": COMMON | {"Change a value safely 2": ["true", "false", DONE]},
+    "kotlin": COMMON | {"Change a value safely 2": ["true", "false", DONE], "Read the history 1": HISTORY},
     "java": COMMON
     | {
         "Change a value safely 2": ["true", "false", DONE],
         "Follow changes 1": [DONE, *CHANGES],
         # The listener prints on its own thread, so the last two lines come in any order.
         "Follow changes 2": ["dark", *[f"settings/theme has changed|{DONE}"] * 2],
+        "Read the history 1": HISTORY,
         "Spring 1": [
             SKIP,
             *[f"{LEADING}|{DONE}"] * 2,
@@ -97,6 +104,7 @@ STEPS: dict[str, dict[str, list[Step]]] = {
     "swift": COMMON
     | {
         "Change a value safely 2": ["one more line", "true false", DONE],
+        "Read the history 1": HISTORY,
         # On a busy machine, the probe may time out.
         "Check readiness, locks and jobs 1": ["ready|not ready: .+", r"held by \[\] with 0 waiting", DONE],
         "Tracing 1": [DONE],
@@ -378,6 +386,7 @@ def run(language: str, command: list[str]) -> None:
     }
     for key, value in GIVEN.items():
         kv("put", key, value)
+    cli(f"--timeout={TIMEOUT}s", "history", "keep", "config/", "--for", "90d")
     process, log = None, Path("program.log")
     with secure_server(), ExitStack() as processes:
         for number, name in enumerate(blocks(language, guide_of(language))):
