@@ -32,8 +32,8 @@ async fn a_namespace_confines_rules_and_erasure() {
     assert_eq!(prefixes(&ours).await, ["", "config/"]);
 
     assert_eq!(ours.erase_history(KeyRange::all()).await.unwrap().remaining_keys, 1);
-    assert!(!format!("{:?}", ours.history_prefix("").await.unwrap()).contains("leaked"));
-    let kept = theirs.history_prefix("").await.unwrap().changes;
+    assert!(!format!("{:?}", ours.history_prefix("config/").await.unwrap()).contains("leaked"));
+    let kept = theirs.history_prefix("config/").await.unwrap().changes;
     let oldest = kept.last().unwrap().kv.as_ref().unwrap();
     assert_eq!((&oldest.key[..], &oldest.value[..]), (&b"config/password"[..], &b"leaked"[..]));
 
