@@ -17,6 +17,7 @@
 //! - `forget_users` removes the users and roles from a restored directory, to regain access without `root`'s password.
 
 mod archive;
+mod contents;
 pub(crate) mod custom;
 mod restore;
 mod save;
@@ -32,6 +33,7 @@ use d_engine_proto::Revision;
 
 pub use archive::Archive;
 pub(crate) use archive::{FORMAT_VERSION, etcd_padding_bytes};
+pub use contents::{Contents, SavedKey};
 pub use restore::{NewNode, Restored, RevisionJump, force_recover, forget_users, recover, restore, restore_archive};
 pub(crate) use restore::{create_data_directory, reject_unfinished_restore};
 pub(crate) use save::{Backup, BackupOutput, Origin, WriteBackupFn, remove_leftover_backup_copy};
