@@ -1,7 +1,7 @@
 //! One change of one key, as it is shown: a line of text, or a JSON object.
 
 use d_engine_cli_common::encoding::Encoding;
-use d_engine_client::{Bytes, KeyValue, Revision, WatchEvent};
+use d_engine_client::{Bytes, KeyChange, KeyValue, Revision, WatchEvent};
 use serde::Serialize;
 
 use crate::output::{KeyJson, KeyValueJson};
@@ -55,6 +55,12 @@ impl<'a> Change<'a> {
             WatchEvent::Delete { .. } => (Kind::Delete, None),
         };
         Self { kind, revision: event.revision(), key: Some(event.key()), kv, previous: event.previous() }
+    }
+
+    pub(crate) fn kept(change: &'a KeyChange) -> Self {
+        let (kv, previous) = (change.kv.as_ref(), change.previous.as_ref());
+        let kind = if kv.is_some() { Kind::Put } else { Kind::Delete };
+        Self { kind, revision: change.revision, key: Some(&change.key), kv, previous }
     }
 
     /// `7 [PUT] key = value (before: other)`

@@ -1,15 +1,18 @@
 //! `d-engine kv`: reads and writes of keys.
 
 mod batch;
-mod confirm;
+pub(crate) mod confirm;
 mod copy;
 mod edit;
 mod export;
+mod history;
 mod import;
 mod incr;
 mod list;
 mod oversized;
 mod range;
+mod review;
+mod rollback;
 mod ttl;
 
 use std::fs::File;
@@ -17,9 +20,11 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use bytes::Bytes;
 use clap::{ArgGroup, Args, Subcommand, value_parser};
+use d_engine_cli_common::review::Scope;
 use d_engine_cli_common::units;
-use d_engine_client::{KeyRange, KeyValue, LeaseId, Revision};
+use d_engine_client::{Client, KeyRange, KeyValue, LeaseId, Revision};
 use d_engine_common::text::{self, parse_duration};
 use d_engine_proto::limits;
 use serde_json::json;
@@ -27,7 +32,6 @@ use serde_json::json;
 use self::range::RangeArgs;
 use crate::args::{ClientArgs, OutputFormat, path, trimmed};
 use crate::failure::Failure;
-use crate::history;
 use crate::lease::lease_id;
 use crate::output::{self, HeaderJson, KeyValueJson};
 use crate::table;
@@ -68,6 +72,9 @@ pub(crate) enum KvCommand {
     /// Write the keys from an export, from JSON of etcd or Consul, or from a .properties file
     #[command(long_about = import::ABOUT)]
     Import(import::ImportArgs),
+    /// Roll a key or a prefix back to a revision or a time; exits with 3 if it has changed since the review
+    #[command(long_about = rollback::ABOUT)]
+    Rollback(rollback::RollbackArgs),
 }
 
 /// Where a value comes from.
@@ -104,12 +111,12 @@ pub(crate) struct GetArgs {
     /// Key to read; the prefix with --prefix
     key: String,
     /// Read all keys with the prefix KEY
-    #[arg(long, conflicts_with_all = ["history", "raw"])]
+    #[arg(long, conflicts_with = "raw")]
     prefix: bool,
     /// Read at this past revision
     #[arg(long, default_value_t = 0, hide_default_value = true, value_parser = trimmed(value_parser!(u64)))]
     revision: u64,
-    /// Print every version that has not been compacted, oldest first; for a deleted key, use `watch --from`
+    /// Print the changes, oldest first, also of deleted keys; with time and author if a history rule kept them
     #[arg(long, conflicts_with_all = ["revision", "raw"])]
     history: bool,
     /// Print only the value, byte for byte
@@ -173,6 +180,7 @@ pub(crate) async fn run(command: KvCommand, args: &ClientArgs) -> Result<(), Fai
         KvCommand::Edit(edit) => edit::run(edit, args).await.map_err(Failure::after_write),
         KvCommand::Export(export) => export::run(export, args).await,
         KvCommand::Import(import) => import::run(import, args).await,
+        KvCommand::Rollback(rollback) => rollback::run(rollback, args).await,
     }
 }
 
@@ -251,13 +259,13 @@ async fn put(put: PutArgs, args: &ClientArgs) -> Result<(), Failure> {
 }
 
 async fn get(get: GetArgs, args: &ClientArgs) -> Result<(), Failure> {
+    if get.history {
+        return history::show(&scope(&get.key, get.prefix, args)?, args).await;
+    }
     let key = args.encoding.decode(&get.key)?;
     if get.prefix {
         let prefix = RangeArgs::of_prefix(get.key, get.revision);
         return if range::run(prefix, args).await? == 0 { Err(empty_prefix(&key, args)) } else { Ok(()) };
-    }
-    if get.history {
-        return history::show(&key, args).await;
     }
     let request = args.client()?.get(&key).revision(Revision(get.revision)).min_revision(args.min_revision());
     let answer = request.await.map_err(|error| match oversized::is_cause_of(&error) {
@@ -281,6 +289,37 @@ async fn get(get: GetArgs, args: &ClientArgs) -> Result<(), Failure> {
 
 fn empty_prefix(prefix: &[u8], args: &ClientArgs) -> Failure {
     Failure::NotFound(format!("a key with the prefix {}", args.encoding.encode(prefix)))
+}
+
+/// Decodes the key or the prefix in the argument with this name.
+pub(crate) fn non_empty(name: &str, typed: &str, args: &ClientArgs) -> Result<Bytes, Failure> {
+    match args.encoding.decode(typed)? {
+        key if key.is_empty() => {
+            Err(Failure::Usage(format!("{name} is empty. If it comes from a variable, check that the variable is set")))
+        }
+        key => Ok(key.into()),
+    }
+}
+
+/// The keys that the arguments KEY and --prefix select.
+pub(crate) fn scope(key: &str, is_prefix: bool, args: &ClientArgs) -> Result<Scope, Failure> {
+    non_empty("KEY", key, args).map(if is_prefix { Scope::Prefix } else { Scope::Key })
+}
+
+/// Whether the scope has neither a key nor a history, as after a typo or a forgotten --prefix.
+pub(crate) async fn is_unknown(client: &Client, scope: &Scope) -> Result<bool, Failure> {
+    Ok(client.range(scope.range()).keys_only().limit(1).await?.kvs.is_empty()
+        && client.history_range(scope.range()).limit(1).await?.changes.is_empty())
+}
+
+pub(crate) fn not_found(scope: &Scope, args: &ClientArgs) -> Failure {
+    match scope {
+        Scope::Key(key) if key.ends_with(b"/") => {
+            Failure::NotFound(format!("without --prefix, {} is a single key, which", args.encoding.encode(key)))
+        }
+        Scope::Key(key) => Failure::NotFound(format!("key {}", args.encoding.encode(key))),
+        Scope::Prefix(prefix) => empty_prefix(prefix, args),
+    }
 }
 
 async fn del(del: DelArgs, args: &ClientArgs) -> Result<(), Failure> {

@@ -1,6 +1,8 @@
 //! Times, sizes and numbers in words.
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
+
+use jiff::Timestamp;
 
 /// Those that [`format_duration`] uses, with their milliseconds, the longest first.
 const UNITS: [(&str, u64); 4] = [("d", 86_400_000), ("h", 3_600_000), ("m", 60_000), ("s", 1000)];
@@ -32,6 +34,12 @@ pub fn format_age(time: Duration) -> String {
         (0, hours, minutes, _) => format!("{hours}h{minutes:02}m"),
         (days, hours, _, _) => format!("{days}d{hours:02}h"),
     }
+}
+
+/// Formats a time as RFC 3339 in UTC. It has milliseconds, so that it tells apart the changes within a second.
+#[must_use]
+pub fn format_time(time: SystemTime) -> String {
+    format!("{:.3}", Timestamp::try_from(time).unwrap_or(Timestamp::MAX))
 }
 
 /// Formats a number of bytes.

@@ -1,11 +1,11 @@
-//! Asks a person before many keys are deleted. Without a terminal, nothing is asked and nothing is counted.
+//! Asks a person before data is lost or overwritten. Without a terminal, nothing is asked and nothing is counted.
 
 use std::io::{IsTerminal, Write, stderr, stdin, stdout};
 
 use d_engine_cli_common::units;
 use d_engine_client::{Client, KeyRange};
 use d_engine_common::text::trim;
-use rustix::process::{getpgrp, getpid};
+use rustix::process::{getpid, test_kill_process_group};
 
 use crate::failure::Failure;
 
@@ -14,8 +14,11 @@ const UNCONFIRMED_KEYS_MAX: u64 = 10;
 
 /// Whether the user typed this command. An interactive shell gives each command a process group of its own, and a script
 /// does not, even on a terminal.
-fn is_interactive() -> bool {
-    getpgrp() == getpid() && stdin().is_terminal() && stdout().is_terminal() && stderr().is_terminal()
+pub(crate) fn is_interactive() -> bool {
+    // rustix's `getpgrp` panics if the group's leader is outside the PID namespace. A group with this process's ID tells
+    // the same, but the group 1 stands for all processes.
+    let leads_group = getpid().is_init() || test_kill_process_group(getpid()).is_ok();
+    leads_group && stdin().is_terminal() && stdout().is_terminal() && stderr().is_terminal()
 }
 
 /// Fails unless the keys of this range may be deleted.
@@ -33,19 +36,20 @@ pub(super) async fn delete_range(client: &Client, range: &KeyRange) -> Result<()
 }
 
 /// Fails unless this many keys may be deleted.
-pub(super) async fn delete(count: u64) -> Result<(), Failure> {
+async fn delete(count: u64) -> Result<(), Failure> {
     match count > UNCONFIRMED_KEYS_MAX && is_interactive() {
         true => ask(&format!("Delete {}?", units::keys(count))).await,
         false => Ok(()),
     }
 }
 
-async fn ask(question: &str) -> Result<(), Failure> {
+/// Fails unless the user agrees.
+pub(crate) async fn ask(question: &str) -> Result<(), Failure> {
     write!(stderr(), "{question} [y/N] ").map_err(Failure::io("cannot ask for confirmation"))?;
     // On another thread, so that the client's connections stay alive.
     let typed = tokio::task::spawn_blocking(|| stdin().lines().next()).await;
     match typed {
         Ok(Some(Ok(line))) if matches!(trim(&line).to_lowercase().as_str(), "y" | "yes") => Ok(()),
-        _ => Err(Failure::ConditionFailed("the delete was not confirmed. Outcome: not applied".to_owned())),
+        _ => Err(Failure::ConditionFailed("the change was not confirmed. Outcome: not applied".to_owned())),
     }
 }

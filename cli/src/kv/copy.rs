@@ -3,11 +3,12 @@
 
 use bytes::Bytes;
 use clap::Args;
+use d_engine_cli_common::transactions::Change;
 use d_engine_cli_common::units;
 use d_engine_client::{Client, KeyRange, KeyValue, Revision};
 use serde_json::json;
 
-use super::batch::{self, Change};
+use super::batch;
 use crate::args::{ClientArgs, OutputFormat};
 use crate::failure::Failure;
 use crate::output;

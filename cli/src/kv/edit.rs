@@ -9,12 +9,12 @@ use std::process::Command;
 
 use bytes::Bytes;
 use clap::Args;
+use d_engine_cli_common::transactions::{Change, commit};
 use d_engine_client::Revision;
 use d_engine_common::text;
 use serde_json::json;
 use tempfile::TempDir;
 
-use super::batch::{self, Change};
 use crate::args::{ClientArgs, OutputFormat};
 use crate::failure::Failure;
 use crate::output;
@@ -66,7 +66,7 @@ pub(super) async fn run(edit: EditArgs, args: &ClientArgs) -> Result<(), Failure
         let mut change = Change::put(key.clone(), Bytes::copy_from_slice(after), lease);
         change.guards.push((key.clone(), revision));
         change.check().map_err(Failure::Usage)?;
-        let committed = signals.unless_ended(batch::commit(&client, &[change])).await?;
+        let committed = signals.unless_ended(commit(&client, &[change])).await?;
         committed.map(Some).ok_or_else(|| {
             Failure::ConditionFailed(format!(
                 "key {name} was changed or deleted while you were editing it. Outcome: not applied. Compare your edit \

@@ -2,20 +2,20 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::time::Duration;
 
 use bytes::Bytes;
 use clap::{Args, value_parser};
 use d_engine_cli_common::kv_file::{self, Document, FileFormat, JsonFormat, TextFormat, format};
+use d_engine_cli_common::review::{Difference, Plan, Scope};
+use d_engine_cli_common::units;
 use d_engine_client::{Client, KeyRange, KeyValue};
-use serde_json::{Value, json};
-use similar::{ChangeTag, TextDiff};
+use serde_json::json;
 
-use super::batch::{self, Change};
-use super::{confirm, input_name, read_text};
+use super::review::{self, ReviewArgs};
+use super::{batch, confirm, input_name, non_empty, read_text};
 use crate::args::{ClientArgs, OutputFormat, path, trimmed};
 use crate::failure::Failure;
-use crate::output::{self, KeyJson};
+use crate::output;
 
 pub(super) const ABOUT: &str = "\
 Write the keys from an export, from JSON of etcd or Consul, or from a .properties file
@@ -27,21 +27,22 @@ The whole file is validated before the first write. A key with a TTL in the file
 are written only if they differ, and keep their lease or their remaining TTL.
 
 An import is not atomic: it writes in transactions of up to 128 keys, and other clients can see it half done. If it \
-stops, run it again. --prune deletes last, and never deletes keys that have a lease or a TTL.";
+stops, run it again. --prune deletes last, and never deletes keys that have a lease or a TTL.
 
-/// The unchanged lines that a dry run shows around a change in a multi-line value.
-const CONTEXT_LINES: usize = 2;
-/// After this time, the diff of one value is no longer minimal.
-const DIFF_TIMEOUT: Duration = Duration::from_millis(200);
+To apply only what was reviewed, pass the revision of a dry run as --if-unchanged-since. It covers the prefix of the \
+file, or else its keys, and each transaction then has up to 64 keys. On a terminal, --prune shows the difference and \
+asks before it deletes, with the same protection.";
 
 #[derive(Debug, Args)]
 pub(crate) struct ImportArgs {
     /// File to import; `-` is standard input
     #[arg(default_value = "-", value_parser = path())]
     file: PathBuf,
-    /// Print the changes as a diff, and write nothing
-    #[arg(long)]
-    dry_run: bool,
+    #[command(flatten)]
+    review: ReviewArgs,
+    /// Check for drift: do a dry run, and exit with 8 if a key differs from the file
+    #[arg(long, conflicts_with = "if_unchanged_since")]
+    check: bool,
     /// Also delete the keys with the exported prefix that are not in the file
     #[arg(long)]
     prune: bool,
@@ -67,27 +68,6 @@ pub(crate) struct ImportArgs {
     /// Also import keys that have a lease in etcd's JSON, as permanent keys
     #[arg(long)]
     include_leased: bool,
-    /// On a terminal, do not ask before pruning more than 10 keys
-    #[arg(long, short)]
-    yes: bool,
-}
-
-/// A key that the import changes.
-struct Difference {
-    before: Option<KeyValue>,
-    after: Option<Bytes>,
-    /// The TTL in the file.
-    ttl: Option<Duration>,
-}
-
-impl Difference {
-    fn action(&self) -> &'static str {
-        match (&self.before, &self.after) {
-            (None, _) => "create",
-            (_, Some(_)) => "update",
-            (_, None) => "delete",
-        }
-    }
 }
 
 pub(super) async fn run(import: ImportArgs, args: &ClientArgs) -> Result<(), Failure> {
@@ -99,61 +79,70 @@ pub(super) async fn run(import: ImportArgs, args: &ClientArgs) -> Result<(), Fai
         let problem = "--prefix names what --prune deletes. To import the keys under a prefix, pass --add-prefix";
         return Err(Failure::Usage(problem.to_owned()));
     }
-    let prefix = decode_prefix("--prefix", import.prefix.as_deref(), args)?;
-    let stripped = decode_prefix("--strip-prefix", import.strip_prefix.as_deref(), args)?;
-    let added = decode_prefix("--add-prefix", import.add_prefix.as_deref(), args)?;
+    let decode =
+        |flag: &str, typed: &Option<String>| typed.as_ref().map(|typed| non_empty(flag, typed, args)).transpose();
+    let prefix = decode("--prefix", &import.prefix)?;
+    let (stripped, added) =
+        (decode("--strip-prefix", &import.strip_prefix)?, decode("--add-prefix", &import.add_prefix)?);
     if stripped.is_some() || added.is_some() {
         document.replace_prefix(&stripped.unwrap_or_default(), &added.unwrap_or_default()).map_err(invalid)?;
     }
-    let pruned = import.prune.then(|| pruned_range(&document, prefix, import.all)).transpose().map_err(invalid)?;
+    let pruned = import.prune.then(|| pruned_prefix(&document, prefix, import.all)).transpose().map_err(invalid)?;
     for warning in &document.warnings {
         output::message(&format!("d-engine: {name}: {warning}"));
     }
 
     let client = args.client()?;
-    let differences = compare(&client, args, &document, pruned, import.dry_run).await?;
-    let count = |action: &str| differences.values().filter(|difference| difference.action() == action).count();
-    let (created, updated, deleted) = (count("create"), count("update"), count("delete"));
-    let unchanged = document.entries.len() - created - updated;
-
-    let mut summary = json!({
-        "dry_run": import.dry_run, "created": created, "updated": updated, "deleted": deleted, "unchanged": unchanged,
-    });
-    if !import.dry_run {
-        if !import.yes {
-            confirm::delete(deleted as u64).await?;
-        }
-        let revision = batch::apply(&client, &changes(differences), "To finish, run the import again").await?;
-        summary["revision"] = json!(revision.map(|revision| revision.get()));
-    } else if args.output == OutputFormat::Json {
-        summary["changes"] =
-            differences.iter().map(|(key, difference)| change_json(key, difference)).collect::<Value>();
-    } else {
-        differences.iter().try_for_each(|(key, difference)| output::bytes(diff(key, difference).as_bytes()))?;
+    let (is_dry_run, may_ask) = (import.review.dry_run || import.check, import.prune && import.review.may_ask());
+    let mut plan = compare(&client, args, &document, pruned, is_dry_run || may_ask).await?;
+    if import.check {
+        // An import would renew these TTLs, but time that passes is no drift.
+        plan.differences.retain(|_, Difference { before, after, .. }| {
+            before.as_ref().is_none_or(|kv| kv.lease.is_none() || after.as_ref() != Some(&kv.value))
+        });
     }
-    let printed = match (args.output, import.dry_run) {
-        (OutputFormat::Json, _) => output::json(&summary),
-        (OutputFormat::Table, true) => output::line(&format!(
-            "dry run: {created} to create, {updated} to update, {deleted} to delete, {unchanged} unchanged"
-        )),
-        (OutputFormat::Table, false) => {
+    let [created, updated, deleted] = review::counts(&plan);
+    let unchanged = document.entries.len() - created - updated;
+    let mut summary = json!({
+        "dry_run": is_dry_run, "created": created, "updated": updated, "deleted": deleted, "unchanged": unchanged,
+    });
+    if is_dry_run {
+        if args.output == OutputFormat::Json {
+            summary["revision"] = plan.revision.get().into();
+            summary["changes"] = review::changes_json(&plan);
+            output::json(&summary)?;
+        } else {
+            review::print_diff(&plan, args.output)?;
+            output::line(&format!(
+                "dry run: {created} to create, {updated} to update, {deleted} to delete, {unchanged} unchanged"
+            ))?;
+            output::message(&format!("to apply exactly this, pass --if-unchanged-since {}", plan.revision));
+        }
+        return if import.check && !plan.differences.is_empty() { Err(Failure::Drift(name)) } else { Ok(()) };
+    }
+
+    let mut reviewed = import.review.reviewed();
+    if may_ask && deleted > 0 {
+        review::print_diff(&plan, args.output)?;
+        confirm::ask(&format!("Apply this, and delete {}?", units::keys(deleted as u64))).await?;
+        reviewed = Some(plan.revision);
+    }
+    let (changes, resume) = match reviewed {
+        Some(reviewed) => (plan.reviewed_changes(&client, reviewed).await?, "To finish, review the import again"),
+        None => (plan.overwriting_changes(), "To finish, run the import again"),
+    };
+    summary["revision"] = json!(batch::apply(&client, &changes, resume).await?.map(|revision| revision.get()));
+    let printed = match args.output {
+        OutputFormat::Json => output::json(&summary),
+        OutputFormat::Table => {
             output::line(&format!("{created} created, {updated} updated, {deleted} deleted, {unchanged} unchanged"))
         }
     };
-    if import.dry_run { printed } else { printed.map_err(Failure::after_write) }
+    printed.map_err(Failure::after_write)
 }
 
-fn decode_prefix(flag: &str, prefix: Option<&str>, args: &ClientArgs) -> Result<Option<Vec<u8>>, Failure> {
-    match prefix.map(|prefix| args.encoding.decode(prefix)).transpose()? {
-        Some(prefix) if prefix.is_empty() => {
-            Err(Failure::Usage(format!("{flag} is empty. If it comes from a variable, check that the variable is set")))
-        }
-        prefix => Ok(prefix),
-    }
-}
-
-/// The range that `--prune` makes equal to the file, unless the file is unfit for that.
-fn pruned_range(document: &Document, prefix: Option<Vec<u8>>, all: bool) -> Result<KeyRange, String> {
+/// The prefix that `--prune` makes equal to the file, unless the file is unfit for that.
+fn pruned_prefix(document: &Document, prefix: Option<Bytes>, all: bool) -> Result<Bytes, String> {
     if let Some(reason) = &document.incomplete {
         return Err(format!("--prune needs a complete file, but {reason}"));
     }
@@ -162,7 +151,7 @@ fn pruned_range(document: &Document, prefix: Option<Vec<u8>>, all: bool) -> Resu
     }
     let prefix = match (prefix, &document.prefixes[..]) {
         (Some(prefix), _) => prefix,
-        (None, prefixes) if all && prefixes.iter().all(Vec::is_empty) => return Ok(KeyRange::all()),
+        (None, prefixes) if all && prefixes.iter().all(Vec::is_empty) => return Ok(Bytes::new()),
         (None, _) if all => {
             return Err("it is the export of a prefix, so --all would delete every other key. Omit --all".to_owned());
         }
@@ -174,7 +163,7 @@ fn pruned_range(document: &Document, prefix: Option<Vec<u8>>, all: bool) -> Resu
                     .to_owned(),
             );
         }
-        (None, [prefix]) => prefix.clone(),
+        (None, [prefix]) => prefix.clone().into(),
         (None, _) => {
             return Err(
                 "it does not name a single prefix to prune. Pass --prefix, or --all for the whole store".to_owned()
@@ -188,7 +177,7 @@ fn pruned_range(document: &Document, prefix: Option<Vec<u8>>, all: bool) -> Resu
             format::escape_key(key),
             format::escape_key(&prefix)
         )),
-        None => Ok(KeyRange::prefix(prefix)),
+        None => Ok(prefix),
     }
 }
 
@@ -197,9 +186,9 @@ async fn compare(
     client: &Client,
     args: &ClientArgs,
     document: &Document,
-    pruned: Option<KeyRange>,
+    pruned: Option<Bytes>,
     with_values: bool,
-) -> Result<BTreeMap<Bytes, Difference>, Failure> {
+) -> Result<Plan, Failure> {
     let entries = document.entries.iter();
     let mut differences: BTreeMap<_, _> = entries
         .map(|(key, entry)| {
@@ -215,60 +204,25 @@ async fn compare(
             differences.insert(key.clone(), Difference { before: Some(KeyValue { key, value, ..kv }), after, ttl });
         }
     };
-    match pruned {
-        Some(range) => {
-            let mut pages = client.range(range).min_revision(args.min_revision()).through_compaction().pages();
+    let keys = || document.entries.keys().cloned();
+    let revision = match &pruned {
+        Some(prefix) => {
+            let range = client.range(KeyRange::prefix(prefix)).min_revision(args.min_revision());
+            let (mut pages, mut first) = (range.through_compaction().pages(), None);
             while let Some(page) = pages.next().await? {
+                first.get_or_insert(page.header.revision);
                 page.kvs.into_iter().for_each(&mut found);
             }
+            first.unwrap_or_default()
         }
-        None => batch::read(client, args, &document.entries.keys().cloned().collect::<Vec<_>>(), found).await?,
-    }
-    Ok(differences)
-}
-
-fn changes(differences: BTreeMap<Bytes, Difference>) -> Vec<Change> {
-    let change = |(key, Difference { before, after, ttl }): (Bytes, Difference)| match after {
-        Some(value) if ttl.is_some() => Change { ttl, ..Change::put(key, value, None) },
-        Some(value) => Change::put(key, value, before.and_then(|kv| kv.lease)),
-        None => Change {
-            delete: Some(key),
-            guards: before.map(|kv| (kv.key, kv.mod_revision)).into_iter().collect(),
-            ..Change::default()
-        },
+        None => batch::read(client, args, &keys().collect::<Vec<_>>(), found).await?,
     };
-    let mut changes: Vec<_> = differences.into_iter().map(change).collect();
-    // Keys that may expire come first, and deletes last: a renamed key is never missing under both names.
-    changes.sort_by_key(|change| (change.delete.is_some(), change.lease.is_none()));
-    changes
-}
-
-fn change_json(key: &[u8], difference: &Difference) -> Value {
-    let mut change = json!(KeyJson::of(key));
-    change["action"] = difference.action().into();
-    change
-}
-
-/// The lines of the export format that go (`-`) and come (`+`).
-fn diff(key: &[u8], difference: &Difference) -> String {
-    let before = difference.before.as_ref().map(|kv| format::entry(key, &kv.value)).unwrap_or_default();
-    let after = difference.after.as_ref().map(|value| format::entry(key, value)).unwrap_or_default();
-    let after = after + &difference.ttl.map(format::ttl).unwrap_or_default();
-    let diff = TextDiff::configure().timeout(DIFF_TIMEOUT).diff_lines(&before[..], &after[..]);
-    let mut text = String::new();
-    for group in diff.grouped_ops(CONTEXT_LINES) {
-        // A hunk from the middle of a value still names its key.
-        if let Some(line) = group.first().map(|operation| operation.old_range().start).filter(|line| *line > 0) {
-            text += &format!("  {} = (from line {line})\n", format::escape_key(key));
+    let scopes = match (pruned, &document.prefixes[..]) {
+        (Some(prefix), _) => vec![Scope::Prefix(prefix)],
+        (None, [prefix]) if !prefix.is_empty() && keys().all(|key| key.starts_with(prefix)) => {
+            vec![Scope::Prefix(prefix.clone().into())]
         }
-        for change in group.iter().flat_map(|operation| diff.iter_changes(operation)) {
-            text += match change.tag() {
-                ChangeTag::Delete => "- ",
-                ChangeTag::Insert => "+ ",
-                ChangeTag::Equal => "  ",
-            };
-            text += change.value();
-        }
-    }
-    text
+        (None, _) => keys().map(Scope::Key).collect(),
+    };
+    Ok(Plan { revision, scopes, differences })
 }

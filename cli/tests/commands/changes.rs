@@ -68,7 +68,8 @@ fn history_shows_every_version_that_is_kept() {
     assert_eq!(server.text(&["kv", "get", "b", "--history"]), table);
     let history = server.json(&["kv", "get", "b", "--history"]);
     assert_eq!(history["history"][1]["value"], "y");
-    assert_eq!(server.failure(&["kv", "get", "a", "--history"]).0, 1);
+    assert_eq!(server.json(&["kv", "get", "a", "--history"])["history"][2]["kind"], "delete");
+    assert_eq!(server.failure(&["kv", "get", "c", "--history"]).0, 1);
 
     server.text(&["kv", "put", "a", "three"]);
     assert_eq!(
@@ -87,6 +88,11 @@ fn history_shows_every_version_that_is_kept() {
          5         DELETE\n\
          6         PUT     1        three\n",
         "what revision 4 shows is still there"
+    );
+    server.text(&["compact", "6"]);
+    assert_eq!(
+        server.text(&["kv", "get", "b", "--history"]),
+        "REVISION  CHANGE  VERSION  VALUE\n4         PUT     2        y\n"
     );
 }
 

@@ -6,13 +6,16 @@ mod counters;
 mod editing;
 mod files;
 mod formats;
+mod history;
 mod moving;
 mod prefixes;
+mod review;
 mod ttls;
 
-use std::process::Output;
+use std::io::Write;
+use std::process::{Command, Output, Stdio};
 
-use crate::shell::{Server, code_and_message};
+use crate::shell::{LONG_TIMEOUT, PROGRAM, Server, code_and_message};
 
 impl Server {
     /// Starts a server and imports these lines.
@@ -58,4 +61,18 @@ fn assert_rejected(server: &Server, options: &[&str], file: &str, cause: &str) {
 /// The lines of this many keys, in byte order.
 fn numbered(prefix: &str, count: usize, value: &str) -> String {
     (0..count).map(|number| format!("{prefix}{number:05} = {value}\n")).collect()
+}
+
+/// Runs a command on a terminal, types a line, and returns what the terminal shows.
+fn on_terminal(server: &Server, arguments: &str, typed: &str) -> String {
+    shell_on_terminal(server, &format!("exec '{PROGRAM}' {LONG_TIMEOUT} {arguments}"), typed)
+}
+
+fn shell_on_terminal(server: &Server, commands: &str, typed: &str) -> String {
+    let mut script = Command::new("script");
+    script.args(["--quiet", "--command", commands, "/dev/null"]);
+    script.env("D_ENGINE_ENDPOINTS", &server.address).stdin(Stdio::piped()).stdout(Stdio::piped());
+    let mut script = script.spawn().unwrap();
+    script.stdin.as_mut().unwrap().write_all(typed.as_bytes()).unwrap();
+    String::from_utf8(script.wait_with_output().unwrap().stdout).unwrap()
 }

@@ -1,9 +1,6 @@
 //! `kv ls`, `kv get --prefix`, `kv cp`, `kv mv`, and the confirmation of deletes.
 
-use std::io::Write;
-use std::process::{Command, Stdio};
-
-use super::numbered;
+use super::{numbered, on_terminal, shell_on_terminal};
 use crate::shell::{LONG_TIMEOUT, PROGRAM, Server};
 
 #[test]
@@ -62,20 +59,6 @@ fn a_moved_key_keeps_its_lease_or_its_ttl() {
     assert_eq!(server.content(), "b/leased = 1\nb/plain = 1\nb/ttl = 1\n");
     assert_eq!((server.lease_of("b/leased"), server.lease_of("b/plain")), (Some(77), None));
     assert!(server.lease_of("b/ttl").is_some());
-}
-
-/// Runs a command on a terminal, types a line, and returns what the terminal shows.
-fn on_terminal(server: &Server, arguments: &str, typed: &str) -> String {
-    shell_on_terminal(server, &format!("exec '{PROGRAM}' {LONG_TIMEOUT} {arguments}"), typed)
-}
-
-fn shell_on_terminal(server: &Server, commands: &str, typed: &str) -> String {
-    let mut script = Command::new("script");
-    script.args(["--quiet", "--command", commands, "/dev/null"]);
-    script.env("D_ENGINE_ENDPOINTS", &server.address).stdin(Stdio::piped()).stdout(Stdio::piped());
-    let mut script = script.spawn().unwrap();
-    script.stdin.as_mut().unwrap().write_all(typed.as_bytes()).unwrap();
-    String::from_utf8(script.wait_with_output().unwrap().stdout).unwrap()
 }
 
 #[test]

@@ -1,0 +1,244 @@
+//! Differences that a person reviews before they are written, and the check that keeps them as they were reviewed.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use d_engine_client::{Client, Consistency, Error, ErrorKind, KeyChange, KeyRange, KeyValue, Revision};
+use d_engine_proto::limits;
+use futures_util::future::try_join_all;
+
+use crate::kv_file::format::escape_key;
+use crate::transactions::{Change, first_batch};
+
+/// The number of scopes that are read at the same time.
+const READS_MAX: usize = 64;
+
+/// The keys that a command is about.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Scope {
+    /// One key.
+    Key(Bytes),
+    /// All keys with this prefix.
+    Prefix(Bytes),
+}
+
+impl Scope {
+    /// The range of its keys.
+    #[must_use]
+    pub fn range(&self) -> KeyRange {
+        match self {
+            Self::Key(key) => KeyRange::key(key),
+            Self::Prefix(prefix) => KeyRange::prefix(prefix),
+        }
+    }
+}
+
+/// The write that removes a [`Difference`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Action {
+    /// A put of a key that does not exist.
+    Create,
+    /// A put of a key that exists.
+    Update,
+    /// A deletion.
+    Delete,
+}
+
+/// A key that is not as it should be.
+#[derive(Debug)]
+pub struct Difference {
+    /// The current version; `None` if the key does not exist.
+    pub before: Option<KeyValue>,
+    /// The value to write; `None` to delete the key.
+    pub after: Option<Bytes>,
+    /// The TTL to write. Without one, the key keeps its lease or its remaining TTL.
+    pub ttl: Option<Duration>,
+}
+
+impl Difference {
+    /// The write that removes it.
+    #[must_use]
+    pub fn action(&self) -> Action {
+        match (&self.before, &self.after) {
+            (None, _) => Action::Create,
+            (_, Some(_)) => Action::Update,
+            (_, None) => Action::Delete,
+        }
+    }
+
+    fn change(&self, key: &Bytes, guard_puts: bool) -> Change {
+        let guard = (key.clone(), self.before.as_ref().map_or(Revision(0), |kv| kv.mod_revision));
+        let guards = if guard_puts || self.after.is_none() { vec![guard] } else { Vec::new() };
+        let Some(value) = self.after.clone() else {
+            return Change { delete: Some(key.clone()), guards, ..Change::default() };
+        };
+        let lease = self.before.as_ref().and_then(|kv| kv.lease).filter(|_| self.ttl.is_none());
+        Change { ttl: self.ttl, guards, ..Change::put(key.clone(), value, lease) }
+    }
+}
+
+/// The differences of some keys from what they should be.
+#[derive(Debug)]
+pub struct Plan {
+    /// The revision at which the keys were compared.
+    pub revision: Revision,
+    /// The keys that were compared. They include those of all differences.
+    pub scopes: Vec<Scope>,
+    /// By key.
+    pub differences: BTreeMap<Bytes, Difference>,
+}
+
+/// Why a plan may not be what was reviewed, or cannot be written. Except after `Call`, nothing was written.
+#[derive(Debug, thiserror::Error)]
+pub enum ReviewError {
+    /// A key has changed since the review.
+    #[error("{}", describe(.0))]
+    Changed(Box<KeyChange>),
+    /// A key changed between the check and the write.
+    #[error("another client changed a key just before the write")]
+    Conflict,
+    /// Changes since the review may be missing from the history.
+    #[error(
+        "cannot tell what has changed since revision {reviewed}, because the history begins after revision {begin}"
+    )]
+    HistoryTooShort {
+        /// The revision of the review.
+        reviewed: Revision,
+        /// The revision after which the history is complete.
+        begin: Revision,
+    },
+    /// The cluster has not reached a revision.
+    #[error("revision {revision} is in the future: the cluster is at revision {current}")]
+    FutureRevision {
+        /// The revision that was named.
+        revision: Revision,
+        /// The cluster's revision.
+        current: Revision,
+    },
+    /// A put does not fit into a request together with its condition.
+    #[error("cannot write key {} conditionally: {problem}", escape_key(key))]
+    ValueTooLarge {
+        /// The key.
+        key: Bytes,
+        /// The limit that is exceeded.
+        problem: String,
+    },
+    /// A request failed.
+    #[error(transparent)]
+    Call(#[from] Error),
+}
+
+fn describe(change: &KeyChange) -> String {
+    let verb = match (&change.previous, &change.kv) {
+        (None, _) => "created",
+        (_, Some(_)) => "changed",
+        (_, None) => "deleted",
+    };
+    let author = change.author.as_ref().map(|author| format!(" by {author}")).unwrap_or_default();
+    format!("key {} was {verb}{author} at revision {}, after the review", escape_key(&change.key), change.revision)
+}
+
+impl Plan {
+    /// The number of keys with this action.
+    #[must_use]
+    pub fn count(&self, action: Action) -> usize {
+        self.differences.values().filter(|difference| difference.action() == action).count()
+    }
+
+    /// The writes, whose puts overwrite whatever the keys have by then. A deletion spares a key that has changed.
+    #[must_use]
+    pub fn overwriting_changes(&self) -> Vec<Change> {
+        self.changes(false)
+    }
+
+    /// Whether the [reviewed changes](Self::reviewed_changes) fit into one transaction.
+    #[must_use]
+    pub fn is_one_transaction(&self) -> bool {
+        let changes = self.changes(true);
+        first_batch(&changes).len() == changes.len()
+    }
+
+    /// The writes, provided that no key in the scopes was created, changed or deleted after the revision `reviewed`.
+    /// Keys with a lease or a TTL come and go, so they count only if the plan writes them.
+    ///
+    /// Each write is conditional on its key, so a change after this check is not overwritten either. If one transaction
+    /// has room for it, it is also conditional on the other keys that exist.
+    ///
+    /// # Errors
+    /// [`ReviewError`], except `Conflict`.
+    pub async fn reviewed_changes(&self, client: &Client, reviewed: Revision) -> Result<Vec<Change>, ReviewError> {
+        let mut changes = self.changes(true);
+        for change in &changes {
+            change.check().map_err(|problem| {
+                let key = change.put.as_ref().map(|(key, _)| key.clone()).unwrap_or_default();
+                ReviewError::ValueTooLarge { key, problem }
+            })?;
+        }
+        // Before the check, which then also covers these revisions.
+        let guards = self.other_keys(client).await?;
+        for scopes in self.scopes.chunks(READS_MAX) {
+            let checks: Vec<_> = scopes.iter().map(|scope| self.check(client, scope, reviewed)).collect();
+            try_join_all(checks).await?;
+        }
+        changes.push(Change { guards, ..Change::default() });
+        let has_room = first_batch(&changes).len() == changes.len();
+        if let (Some(others), Some(first)) = (changes.pop().filter(|_| has_room), changes.first_mut()) {
+            first.guards.extend(others.guards);
+        }
+        Ok(changes)
+    }
+
+    fn changes(&self, guard_puts: bool) -> Vec<Change> {
+        let mut changes: Vec<_> =
+            self.differences.iter().map(|(key, difference)| difference.change(key, guard_puts)).collect();
+        // Keys that may expire come first, and deletes last: a renamed key is never missing under both names.
+        changes.sort_by_key(|change| (change.delete.is_some(), change.lease.is_none()));
+        changes
+    }
+
+    /// The permanent keys that the plan leaves alone, with their revisions; not all, if no transaction could hold them.
+    async fn other_keys(&self, client: &Client) -> Result<Vec<(Bytes, Revision)>, Error> {
+        let mut keys = Vec::new();
+        if self.differences.is_empty() || self.scopes.len() as u64 > limits::TXN_OPERATIONS_MAX {
+            return Ok(keys);
+        }
+        for scope in &self.scopes {
+            let range = client.range(scope.range()).keys_only().limit(limits::TXN_OPERATIONS_MAX);
+            let kvs = range.consistency(Consistency::Linearizable).await?.kvs.into_iter();
+            let others = kvs.filter(|kv| kv.lease.is_none() && !self.differences.contains_key(&kv.key));
+            keys.extend(others.map(|kv| (kv.key, kv.mod_revision)));
+        }
+        Ok(keys)
+    }
+
+    async fn check(&self, client: &Client, scope: &Scope, reviewed: Revision) -> Result<(), ReviewError> {
+        // If this very plan was reviewed, the conditions of its writes suffice where there is no history.
+        let needs_history = reviewed != self.revision;
+        // A stale read may have made the plan older than the review.
+        let since = reviewed.min(self.revision);
+        let history = client.history_range(scope.range()).after_revision(since);
+        let mut pages = history.consistency(Consistency::Linearizable).pages();
+        let mut begin = Revision(0);
+        loop {
+            let page = match pages.next().await {
+                Ok(Some(page)) => page,
+                Ok(None) => break,
+                Err(error) if error.kind() == ErrorKind::Unsupported && !needs_history => break,
+                Err(error) => return Err(error.into()),
+            };
+            if reviewed > page.header.revision {
+                return Err(ReviewError::FutureRevision { revision: reviewed, current: page.header.revision });
+            }
+            let counts = |change: &KeyChange| {
+                change.kv.iter().chain(&change.previous).any(|kv| kv.lease.is_none())
+                    || self.differences.contains_key(&change.key)
+            };
+            if let Some(change) = page.changes.into_iter().find(counts) {
+                return Err(ReviewError::Changed(Box::new(change)));
+            }
+            begin = page.begin.revision;
+        }
+        if begin > since && needs_history { Err(ReviewError::HistoryTooShort { reviewed, begin }) } else { Ok(()) }
+    }
+}

@@ -1,0 +1,185 @@
+//! `d-engine kv rollback`: shows how keys differ from an earlier state, and writes that state again.
+
+use std::time::SystemTime;
+
+use clap::Args;
+use d_engine_cli_common::rollback::{Rollback, RollbackError, Target};
+use d_engine_cli_common::units;
+use d_engine_client::Revision;
+use d_engine_common::text::trim;
+use jiff::civil::{DateTime, Time};
+use jiff::{Span, Timestamp, Zoned};
+use serde_json::json;
+
+use super::review::{self, ReviewArgs};
+use super::{batch, confirm};
+use crate::args::{ClientArgs, OutputFormat};
+use crate::failure::Failure;
+use crate::output::{self, KeyJson};
+
+pub(super) const ABOUT: &str = "\
+Roll a key or a prefix back to a revision or a time; exits with 3 if it has changed since the review
+
+The command prints the difference, asks on a terminal, and writes the old values as a new change. It also deletes keys \
+that were created since. It skips and names keys that have had a lease or a TTL since then.
+
+It writes nothing if the history does not reach back that far, or if a key changes after the difference was computed. \
+A time needs a history rule: see `d-engine history keep`.";
+
+#[derive(Debug, Args)]
+pub(crate) struct RollbackArgs {
+    /// Key to roll back; the prefix with --prefix
+    key: String,
+    /// Roll back all keys with the prefix KEY
+    #[arg(long)]
+    prefix: bool,
+    /// Revision or time to return to, such as 42, '10m ago', 14:30, '2027-01-05 14:30' (local) or 2027-01-05T13:30:00Z
+    #[arg(long, value_name = "REVISION|TIME", value_parser = |typed: &str| target(typed, &Zoned::now()))]
+    to: Target,
+    /// Use several transactions for more than 64 keys or 1 MiB; other clients can see the rollback half done
+    #[arg(long)]
+    allow_split: bool,
+    #[command(flatten)]
+    review: ReviewArgs,
+}
+
+/// Parses a revision, or a time that is not after `now`. A time without an offset is in the time zone of `now`.
+fn target(typed: &str, now: &Zoned) -> Result<Target, String> {
+    const EXPECTED: &str =
+        "expected a revision, or a time such as '10m ago', 14:30, '2027-01-05 14:30' or 2027-01-05T13:30:00Z";
+    let text = trim(typed);
+    let local = |time: DateTime| {
+        let zoned = now.time_zone().to_ambiguous_zoned(time).unambiguous();
+        zoned.map_err(|_| format!("the clocks were changed around {time}: add the offset from UTC, such as +01:00"))
+    };
+    // The parsers of local times would ignore an offset or a time zone.
+    let time = if text.bytes().all(|byte| byte.is_ascii_digit()) {
+        return text.parse().map(|revision| Target::Revision(Revision(revision))).map_err(|_| EXPECTED.to_owned());
+    } else if let Ok(time) = text.parse::<Timestamp>() {
+        time
+    } else if let Ok(time) = text.parse::<Zoned>() {
+        time.timestamp()
+    } else if let Some(span) = text.to_lowercase().parse::<Span>().ok().filter(|span| span.is_negative()) {
+        now.checked_add(span).map_err(|error| error.to_string())?.timestamp()
+    } else if let Some(time) = text.parse::<DateTime>().ok().filter(|_| !text.contains('[')) {
+        local(time)?.timestamp()
+    } else if let Some(time) = text.parse::<Time>().ok().filter(|_| !text.contains(['+', '-', '['])) {
+        local(now.date().to_datetime(time))?.timestamp()
+    } else {
+        return Err(EXPECTED.to_owned());
+    };
+    match time > now.timestamp() {
+        true => Err(format!("{time} is in the future: it is now {:.0}", now.timestamp())),
+        false => Ok(Target::Time(SystemTime::from(time))),
+    }
+}
+
+impl From<RollbackError> for Failure {
+    fn from(error: RollbackError) -> Self {
+        let explain = |remedy: &str| format!("{error}. Outcome: not applied. {remedy}");
+        match error {
+            RollbackError::Review(error) => error.into(),
+            RollbackError::HistoryTooShort { .. } => Self::Stopped(explain(
+                "Choose a revision that the history reaches, or import the keys from `kv export --from-backup`",
+            )),
+            RollbackError::TooLarge { .. } => Self::Usage(explain(
+                "Choose a longer prefix, or pass --allow-split if other clients may see the rollback half done",
+            )),
+        }
+    }
+}
+
+pub(super) async fn run(command: RollbackArgs, args: &ClientArgs) -> Result<(), Failure> {
+    let RollbackArgs { key, prefix, to, allow_split, review } = command;
+    let scope = super::scope(&key, prefix, args)?;
+    if review.reviewed().is_some() && matches!(to, Target::Time(_)) {
+        let problem = "a time such as '10m ago' may no longer mean what was reviewed. With --if-unchanged-since, pass \
+                       the revision that the dry run printed as --to";
+        return Err(Failure::Usage(problem.to_owned()));
+    }
+    let client = args.client()?;
+    let rollback = Rollback::plan(&client, scope.clone(), to).await?;
+    let Rollback { to, plan, skipped } = &rollback;
+    if plan.differences.is_empty() && super::is_unknown(&client, &scope).await? {
+        return Err(super::not_found(&scope, args));
+    }
+    if !review.dry_run && !allow_split {
+        rollback.check_size()?;
+    }
+    let asks = review.may_ask() && !review.dry_run && !plan.differences.is_empty();
+    if args.output == OutputFormat::Table || asks {
+        review::print_diff(plan, args.output)?;
+    }
+    for key in skipped {
+        output::message(&format!(
+            "d-engine: skipped key {}: it has or had a lease or a TTL",
+            args.encoding.encode(key)
+        ));
+    }
+    if asks {
+        confirm::ask(&format!("Roll back {} to revision {to}?", units::keys(plan.differences.len() as u64))).await?;
+    }
+
+    let [created, updated, deleted] = review::counts(plan);
+    let (revision, summary) = if review.dry_run {
+        (Some(plan.revision), format!("dry run: {created} to create, {updated} to update, {deleted} to delete"))
+    } else {
+        let changes = plan.reviewed_changes(&client, review.reviewed().unwrap_or(plan.revision)).await?;
+        let written = batch::apply(&client, &changes, &format!("To finish, roll back again with --to {to}")).await?;
+        let counts = format!("{created} created, {updated} updated, {deleted} deleted");
+        let summary = written.map(|written| format!("rolled back to revision {to}: {counts} at revision {written}"));
+        (written, summary.unwrap_or_else(|| format!("nothing to roll back to revision {to}")))
+    };
+    let printed = match args.output {
+        OutputFormat::Table => output::line(&summary),
+        OutputFormat::Json => output::json(&json!({
+            "dry_run": review.dry_run, "to": to.get(), "revision": revision.map(|revision| revision.get()),
+            "created": created, "updated": updated, "deleted": deleted, "changes": review::changes_json(plan),
+            "skipped": skipped.iter().map(|key| KeyJson::of(key)).collect::<Vec<_>>(),
+        })),
+    };
+    if review.dry_run && args.output == OutputFormat::Table && !plan.differences.is_empty() {
+        let split = if plan.is_one_transaction() { "" } else { " --allow-split" };
+        output::message(&format!(
+            "to apply exactly this, pass --to {to} --if-unchanged-since {}{split}",
+            plan.revision
+        ));
+    }
+    if review.dry_run { printed } else { printed.map_err(Failure::after_write) }
+}
+
+#[cfg(test)]
+mod tests {
+    use jiff::tz::TimeZone;
+
+    use super::*;
+
+    fn parse(typed: &str) -> Result<Target, String> {
+        let berlin = TimeZone::posix("CET-1CEST,M3.5.0,M10.5.0/3").unwrap();
+        target(typed, &"2027-01-05T15:00:00Z".parse::<Timestamp>().unwrap().to_zoned(berlin))
+    }
+
+    #[test]
+    fn times_are_read_as_people_type_them() {
+        assert_eq!(parse(" 1430\r"), Ok(Target::Revision(Revision(1430))));
+        for (typed, expected) in [
+            ("10m ago", "2027-01-05T14:50:00Z"),
+            ("1 Day 2 hours ago", "2027-01-04T13:00:00Z"),
+            ("14:30", "2027-01-05T13:30:00Z"),
+            ("2027-01-05", "2027-01-04T23:00:00Z"),
+            ("2026-07-01 14:30", "2026-07-01T12:30:00Z"),
+            ("2027-01-05T13:30:00.123Z", "2027-01-05T13:30:00.123Z"),
+            ("2027-01-05 08:30:00-05:00", "2027-01-05T13:30:00Z"),
+        ] {
+            assert_eq!(parse(typed), Ok(Target::Time(expected.parse::<Timestamp>().unwrap().into())), "{typed}");
+        }
+    }
+
+    #[test]
+    fn unclear_and_future_times_are_rejected() {
+        for typed in ["", "-1", "10m", "16:30", "14:30+05:00", "2026-10-25 02:30", "2027-01-05 14:30[No/Where]", "soon"]
+        {
+            assert!(parse(typed).is_err(), "{typed}: {:?}", parse(typed));
+        }
+    }
+}
