@@ -12,7 +12,7 @@ Write the certificates and configuration files of a new, secure cluster
 
 The command contacts no host, and overwrites no file. It writes two CAs, a directory for each member and one for the \
 administrator, and prints the remaining steps. Only the members and the administrator can reach the cluster's data, \
-until you add an application with `d-engine cert client`.
+until you add an application with `d-engine cert client`. The members write an audit log.
 
 A member's monitoring port is 100 above its port. If all hosts are the same, or are loopback addresses, the members run \
 on this machine from their directories. Otherwise their files are for /etc/d-engine and the systemd unit. With \

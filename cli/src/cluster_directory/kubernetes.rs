@@ -89,6 +89,10 @@ tls:
   clientCASecret: {name}-tls
   clientCAKey: {client_ca}
 config:
+  access:
+    # The kubelet rotates the output of a container.
+    audit_file: /dev/stdout
+    audit: writes
   tls:
     crl_file: {MOUNTED}/{REVOCATION_LIST}
     access_file: {MOUNTED}/{ACCESS}

@@ -4,7 +4,7 @@ use d_engine_common::variables;
 
 use super::authority::{PEER_NAME, Role};
 use super::hosts::{Host, Members};
-use super::{ACCESS, ADMIN, CERTIFICATE, KEY, NewFile, REVOCATION_LIST};
+use super::{ACCESS, ADMIN, CERTIFICATE, KEY, NewFile, REVOCATION_LIST, audit};
 use crate::output::quoted;
 
 /// The configuration of the member `id`, whose other files are in `home`.
@@ -19,6 +19,7 @@ pub(super) fn configuration(members: &Members, id: u32, quota: u64, home: &str, 
     let [certificate, key, peer_ca, client_ca, list_file, access] =
         [CERTIFICATE, KEY, &Role::Member.ca_file(), &Role::Client.ca_file(), REVOCATION_LIST, ACCESS]
             .map(|file| toml::Value::from(format!("{home}/{file}")));
+    let audit = audit::section(members.share_a_machine().then_some(home));
     format!(
         r#"# Member {id}, written by d-engine. docs/reference/configuration.md explains all keys.
 [cluster]
@@ -45,6 +46,7 @@ client_auth = "required"
 crl_file = {list_file}
 access_file = {access}
 
+{audit}
 [monitoring]
 # Plain HTTP, with no keys or values. Keep this port off public networks.
 listen_address = "{monitoring}"

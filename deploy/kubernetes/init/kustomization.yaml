@@ -18,3 +18,6 @@ patches:
                   - { name: D_ENGINE__TLS__CLIENT_CA_FILE, value: /var/run/secrets/d-engine/tls/client-ca.pem }
                   - { name: D_ENGINE__TLS__ACCESS_FILE, value: /var/run/secrets/d-engine/tls/access.toml }
                   - { name: D_ENGINE__TLS__CRL_FILE, value: /var/run/secrets/d-engine/tls/crl.pem }
+                  # The kubelet rotates the output of a container.
+                  - { name: D_ENGINE__ACCESS__AUDIT_FILE, value: /dev/stdout }
+                  - { name: D_ENGINE__ACCESS__AUDIT, value: writes }
