@@ -99,13 +99,34 @@ impl Browser {
         let process = session["capabilities"]["goog:processID"].as_i64().unwrap();
         browser.process = Pid::from_raw(process.try_into().unwrap());
         browser.session += &format!("/{}", session["sessionId"].as_str().unwrap());
-        browser.ask("POST", "/window/rect", &json!({ "width": 1200, "height": 860 })).await.unwrap();
+        browser.resize(1200).await;
         browser
     }
 
     /// Opens a URL, as if it was typed.
     pub(crate) async fn visit(&self, url: &str) {
         self.ask("POST", "/url", &json!({ "url": url })).await.unwrap();
+    }
+
+    /// Presses the Back button.
+    pub(crate) async fn back(&self) {
+        self.ask("POST", "/back", &json!({})).await.unwrap();
+    }
+
+    /// Sets the width of the window in pixels.
+    pub(crate) async fn resize(&self, width: u32) {
+        self.ask("POST", "/window/rect", &json!({ "width": width, "height": 860 })).await.unwrap();
+    }
+
+    /// Types wherever the caret is.
+    pub(crate) async fn type_text(&self, text: &str) {
+        self.devtools("Input.insertText", &json!({ "text": text })).await;
+    }
+
+    /// Waits until a JavaScript expression is true.
+    pub(crate) async fn until(&self, expression: &str) {
+        let script = format!("return {expression}");
+        wait::until(expression, TIMEOUT, || async { (self.run(&script).await == true).then_some(()) }).await;
     }
 
     /// Sends a command to the browser; the error is its name.

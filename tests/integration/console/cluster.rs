@@ -83,11 +83,11 @@ async fn console_is_read_only_by_default_and_explains_errors() {
     browser.go("key", &[("key", "kept")]).await;
     browser.see("#current", "as it is").await;
     assert!(!browser.text("main").await.unwrap().contains("Edit"));
-    let post = "return Promise.all(['key-save', 'key-delete', 'key-restore', 'keys-delete'].map(async (page) => {
-        const body = new URLSearchParams({ key: 'kept', prefix: 'k', keys: 1, revision: 1, from: 1, value: 'changed' });
+    let post = "return Promise.all(['key-save', 'key-delete', 'key-restore', 'keys-delete', 'keys-rollback'].map(async (page) => {
+        const body = new URLSearchParams({ key: 'kept', prefix: 'k', keys: 1, revision: 1, from: 1, to: 0, value: 'changed' });
         return (await fetch(page, { method: 'POST', body })).status;
     }))";
-    assert_eq!(browser.run(post).await, serde_json::json!([403, 403, 403, 403]));
+    assert_eq!(browser.run(post).await, serde_json::json!([403, 403, 403, 403, 403]));
     assert_eq!(client.get("kept").await.unwrap().kv.unwrap().version, 1);
     browser.go("key-edit", &[("key", "kept")]).await;
     browser.see("main", "start it with --write").await;

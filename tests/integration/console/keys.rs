@@ -21,7 +21,7 @@ async fn edits_deletions_and_restores_overwrite_only_what_was_shown() {
     browser.fill("textarea", "10\n30").await;
 
     client.put("config/limit", "11\n20").await.unwrap();
-    browser.see("#meanwhile", "Another client has changed this key").await;
+    browser.see("#meanwhile", "This key has changed").await;
     browser.click("button.main").await;
     browser.see("h1", "Edit conflict").await;
     browser.see("del", "11").await;
@@ -101,8 +101,10 @@ async fn markup_stays_text_wherever_it_is_shown() {
         ("key-delete", vec![("key", &key[..])], "pre", SCRIPT_SHOWN),
         ("key-restore", vec![("key", &key[..]), ("from", "1")], ".path", SCRIPT_SHOWN),
         ("keys-delete", vec![("prefix", SCRIPT)], "ul", SCRIPT_SHOWN),
+        ("keys-history", vec![], ".key", SCRIPT_SHOWN),
+        ("keys-rollback", vec![("prefix", SCRIPT), ("to", "0")], "pre", SCRIPT_SHOWN),
         ("keys", vec![("find", SCRIPT)], "mark", SCRIPT_SHOWN),
-        ("keys", vec![("ago", SCRIPT)], ".notice.bad", "Invalid input"),
+        ("keys", vec![("at", SCRIPT)], ".notice.bad", "Invalid input"),
         ("key", vec![("key", "json")], ".json-string", SCRIPT_SHOWN),
         ("users", vec![], "#roles", SCRIPT_SHOWN),
         ("leases", vec![], "table", SCRIPT_SHOWN),

@@ -7,14 +7,14 @@ use d_engine_tests::wait::TIMEOUT;
 
 use crate::browser::Browser;
 
-const PASSWORD: &str = "correct horse";
+pub(crate) const PASSWORD: &str = "correct horse";
 
-fn user(name: &str) -> Change {
+pub(crate) fn user(name: &str) -> Change {
     let password = Some(v1::Password { form: Some(v1::password::Form::Text(PASSWORD.to_owned())) });
     Change::AddUser(v1::UserPassword { user: name.to_owned(), password, ..v1::UserPassword::default() })
 }
 
-fn role_of(user: &str, role: &str) -> Change {
+pub(crate) fn role_of(user: &str, role: &str) -> Change {
     Change::GiveRole(v1::UserRole { user: user.to_owned(), role: role.to_owned() })
 }
 
