@@ -5,6 +5,7 @@ use std::time::Duration;
 use d_engine_client::Client;
 use d_engine_tests::cluster::Cluster;
 use d_engine_tests::wait::{self, TIMEOUT};
+use serde_json::json;
 
 use crate::browser::Browser;
 
@@ -12,11 +13,11 @@ const HOUR: Duration = Duration::from_secs(3600);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn forms_write_what_the_user_saw_exactly_once() {
-    let mut cluster = Cluster::start_stable(1).await;
+    let cluster = Cluster::start(1).await;
     let client = cluster.client(TIMEOUT);
     let browser = Browser::open(&cluster, &["--write"]).await;
     restored_draft_overwrites_no_newer_change(&browser, &client).await;
-    double_click_is_one_change(&browser, &client, &mut cluster).await;
+    double_click_is_one_change(&browser, &client).await;
     repeated_form_is_no_conflict(&browser, &client).await;
     edit_keeps_the_remaining_ttl(&browser, &client).await;
     name_of_a_new_key_continues_the_prefix(&browser, &client).await;
@@ -40,7 +41,7 @@ async fn restored_draft_overwrites_no_newer_change(browser: &Browser, client: &C
     assert_eq!(client.get("draft").await.unwrap().into_value().unwrap(), "theirs");
 }
 
-async fn double_click_is_one_change(browser: &Browser, client: &Client, cluster: &mut Cluster) {
+async fn double_click_is_one_change(browser: &Browser, client: &Client) {
     for (page, button, expected) in [
         ("key-edit", "button.main", Some("7")),
         ("key", "#increment button", Some("8")),
@@ -49,15 +50,15 @@ async fn double_click_is_one_change(browser: &Browser, client: &Client, cluster:
         let before = client.put("twice", "7").await.unwrap().header.revision;
         browser.go(page, &[("key", "twice")]).await;
         browser.see(button, "").await;
-        let clicks =
-            format!("for (const ms of [0, 100]) setTimeout(() => document.querySelector('{button}').click(), ms)");
-        // The second click comes while the first request waits for the server.
-        let server = cluster.node_mut(1).process();
-        server.pause();
-        tokio::join!(browser.run(&clicks), async {
-            wait::pass(Duration::from_millis(500)).await;
-            server.resume();
-        });
+        // Whether a second request would do harm depends on timing, so the submissions themselves are counted.
+        let double_click = format!(
+            "const [button, sent] = [document.querySelector('{button}'), []];
+            addEventListener('submit', (event) => sent.push(!event.defaultPrevented));
+            button.click();
+            button.click();
+            return sent"
+        );
+        assert_eq!(browser.run(&double_click).await, json!([true, false]), "{page}");
         browser.see(".notice.good", &format!("Change applied at revision {}.", before.next())).await;
         let after = client.get("twice").await.unwrap();
         assert_eq!(after.header.revision, before.next(), "{page}");
