@@ -85,14 +85,14 @@ STEPS: dict[str, dict[str, list[Step]]] = {
         "Handle errors 1": ["not booked, and safe to repeat: .+", "the block has failed with 20"],
         "Tracing 1": [DONE],
     },
-    "kotlin": COMMON | {"Change a value safely 2": ["true", "false", DONE], "Read the history 1": HISTORY},
+    "kotlin": COMMON | {"Change a value safely 2": ["true", "false", DONE], "Read the history of a key 1": HISTORY},
     "java": COMMON
     | {
         "Change a value safely 2": ["true", "false", DONE],
         "Follow changes 1": [DONE, *CHANGES],
         # The listener prints on its own thread, so the last two lines come in any order.
         "Follow changes 2": ["dark", *[f"settings/theme has changed|{DONE}"] * 2],
-        "Read the history 1": HISTORY,
+        "Read the history of a key 1": HISTORY,
         "Spring 1": [
             SKIP,
             *[f"{LEADING}|{DONE}"] * 2,
@@ -104,7 +104,7 @@ STEPS: dict[str, dict[str, list[Step]]] = {
     "swift": COMMON
     | {
         "Change a value safely 2": ["one more line", "true false", DONE],
-        "Read the history 1": HISTORY,
+        "Read the history of a key 1": HISTORY,
         # On a busy machine, the probe may time out.
         "Check readiness, locks and jobs 1": ["ready|not ready: .+", r"held by \[\] with 0 waiting", DONE],
         "Tracing 1": [DONE],
