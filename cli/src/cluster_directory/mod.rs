@@ -7,7 +7,6 @@
 //! monitoring/  for Prometheus and Grafana
 //! ```
 
-mod audit;
 mod authority;
 mod hosts;
 mod kubernetes;
@@ -219,9 +218,8 @@ impl ClusterDirectory {
             return format!("d-engine server --config {config} 2>{log} &");
         }
         let install = format!(
-            "mkdir -p {INSTALLED} && tar -xC {INSTALLED} && {} && chown -R d-engine: {INSTALLED} && systemctl enable \
-             --now d-engine d-engine-backup.timer",
-            audit::install_command()
+            "mkdir -p {INSTALLED} && tar -xC {INSTALLED} && chown -R d-engine: {INSTALLED} && systemctl enable --now \
+             d-engine d-engine-backup.timer"
         );
         format!("tar -cC {} . | {}", self.word(&name), members.host(id).ssh(&install))
     }
@@ -284,7 +282,7 @@ impl ClusterDirectory {
             false => (INSTALLED.to_owned(), INSTALLED_DATA.to_owned()),
         };
         let holder = Holder::member(&name, members, id)?;
-        let mut files = vec![
+        Ok(vec![
             (CONFIGURATION.to_owned(), templates::configuration(members, id, quota, &home, &data)),
             (ACCESS.to_owned(), access),
             (ENVIRONMENT.to_owned(), templates::environment(members, &home)),
@@ -292,11 +290,7 @@ impl ClusterDirectory {
             (KEY.to_owned(), holder.private_key()),
             peers.certificate_file(),
             clients.certificate_file(),
-        ];
-        if !members.share_a_machine() && members.stateful_set().is_none() {
-            files.extend(audit::systemd_files());
-        }
-        Ok(files)
+        ])
     }
 
     fn client_files(

@@ -1,11 +1,15 @@
 //! The content of the files that are not certificates or keys.
 
+use std::path::Path;
+
 use d_engine_common::variables;
 
 use super::authority::{PEER_NAME, Role};
 use super::hosts::{Host, Members};
-use super::{ACCESS, ADMIN, CERTIFICATE, KEY, NewFile, REVOCATION_LIST, audit};
+use super::{ACCESS, ADMIN, CERTIFICATE, KEY, NewFile, REVOCATION_LIST};
 use crate::output::quoted;
+
+const AUDIT_BYTES_MAX: u64 = 256 << 20;
 
 /// The configuration of the member `id`, whose other files are in `home`.
 pub(super) fn configuration(members: &Members, id: u32, quota: u64, home: &str, data: &str) -> String {
@@ -15,11 +19,12 @@ pub(super) fn configuration(members: &Members, id: u32, quota: u64, home: &str, 
     let listen = if members.share_a_machine() { own.clone() } else { Host { name: everywhere.to_owned(), ..*own } };
     let monitoring = listen.monitoring();
     let list = members.ids().map(|id| format!("    {{ id = {id}, address = \"{}\" }},\n", members.host(id)));
+    // The systemd unit and the image both let the node write beside its data directory.
+    let audit_file = toml::Value::from(&*Path::new(data).with_file_name("audit.log").to_string_lossy());
     let (list, data) = (list.collect::<String>(), toml::Value::from(data));
     let [certificate, key, peer_ca, client_ca, list_file, access] =
         [CERTIFICATE, KEY, &Role::Member.ca_file(), &Role::Client.ca_file(), REVOCATION_LIST, ACCESS]
             .map(|file| toml::Value::from(format!("{home}/{file}")));
-    let audit = audit::section(members.share_a_machine().then_some(home));
     format!(
         r#"# Member {id}, written by d-engine. docs/reference/configuration.md explains all keys.
 [cluster]
@@ -46,7 +51,12 @@ client_auth = "required"
 crl_file = {list_file}
 access_file = {access}
 
-{audit}
+[access]
+audit_file = {audit_file}
+audit = "writes"
+# At this size, the file replaces audit.log.1.
+audit_max_bytes = {AUDIT_BYTES_MAX}
+
 [monitoring]
 # Plain HTTP, with no keys or values. Keep this port off public networks.
 listen_address = "{monitoring}"

@@ -123,21 +123,13 @@ fn openssl_accepts_each_certificate_for_its_own_host_and_purpose_only() {
 }
 
 #[test]
-fn the_audit_log_is_enabled_together_with_its_rotation() {
-    let directory = TempDir::new().unwrap();
-    assert!(printed(&directory, "init db1.example.org").contains("/etc/d-engine/audit.conf"));
-    assert!(read(&directory, "n1/audit.conf").contains("AUDIT_FILE=/var/log/d-engine/audit.log\n"));
-    // The image has no /var/log, and runs with the same configuration.
-    assert!(!read(&directory, "n1/node.toml").contains("/var/log"));
-
-    let unit = read(&directory, "n1/d-engine-audit.service");
-    let rotate =
-        unit.lines().find_map(|line| line.strip_prefix("ExecStart=")).unwrap().replace("/var/log/d-engine", ".");
-    for (bytes, is_rotated) in [(1 << 20, false), (257 << 20, true)] {
-        let log = directory.path().join("audit.log");
-        fs::File::create(&log).unwrap().set_len(bytes).unwrap();
-        assert!(Command::new("sh").args(["-c", &rotate]).current_dir(&directory).status().unwrap().success());
-        assert_eq!((!log.exists(), log.with_extension("log.1").exists()), (is_rotated, is_rotated));
+fn the_audit_log_is_enabled_with_a_size_limit() {
+    for (host, file) in [("db1.example.org", "/var/lib/d-engine/audit.log"), ("127.0.0.1", "/n1/audit.log")] {
+        let directory = TempDir::new().unwrap();
+        printed(&directory, &format!("init {host}"));
+        let access = &read(&directory, "n1/node.toml").parse::<toml::Table>().unwrap()["access"];
+        assert!(access["audit_file"].as_str().unwrap().ends_with(file), "{access:?}");
+        assert_eq!(access["audit_max_bytes"].as_integer(), Some(256 << 20));
     }
 }
 

@@ -111,6 +111,7 @@ keys! {
     "access.trust_same_host" => access.trust_same_host;
     "access.audit_file" => access.audit_file;
     "access.audit" => access.audit_scope;
+    "access.audit_max_bytes" => access.audit_max_bytes;
     "access.token_ttl_ms" => access.token_ttl;
     "access.token_idle_timeout_ms" => access.token_idle_timeout;
     "access.jwt_key_file" => access.jwt_key_file;

@@ -491,6 +491,8 @@ pub struct AccessConfig {
     pub audit_file: Option<PathBuf>,
     /// `audit`: which requests the audit log records.
     pub audit_scope: AuditScope,
+    /// The size at which the audit log is renamed to `NAME.1`, in place of the previous one. Zero: never.
+    pub audit_max_bytes: u64,
     /// `token_ttl_ms`: a token expires this long after it was issued; by default, a day. Zero: never.
     pub token_ttl: Duration,
     /// `token_idle_timeout_ms`: a token expires on a member that has not seen it for this long. Zero: never.
@@ -512,6 +514,7 @@ impl Default for AccessConfig {
             trust_same_host: true,
             audit_file: None,
             audit_scope: AuditScope::default(),
+            audit_max_bytes: 0,
             token_ttl: Duration::from_hours(24),
             token_idle_timeout: Duration::ZERO,
             jwt_key_file: None,

@@ -69,12 +69,13 @@ impl AuditLog {
     pub(in crate::engine) fn open(
         path: &Path,
         scope: AuditScope,
+        max_bytes: u64,
         node: NodeId,
         metrics: Arc<Metrics>,
     ) -> io::Result<Self> {
         let (lines, receiver) = sync_channel(AUDIT_LINES_WAITING_MAX);
         let lost_lines = Arc::new(LostLines::new(metrics));
-        let writer = Writer::open(path, Arc::clone(&lost_lines))?;
+        let writer = Writer::open(path, max_bytes, Arc::clone(&lost_lines))?;
         let writer = std::thread::Builder::new().name("d-engine-audit".into()).spawn(move || writer.run(&receiver))?;
         Ok(Self { scope, node, lines, lost_lines, writer: Mutex::new(Some(writer)) })
     }
@@ -106,9 +107,9 @@ fn timestamp() -> String {
 
 impl Engine {
     /// Opens the audit log of this node. Unless this is called, the node writes no audit log.
-    pub(crate) fn open_audit_log(&self, path: &Path, scope: AuditScope) -> io::Result<()> {
+    pub(crate) fn open_audit_log(&self, path: &Path, scope: AuditScope, max_bytes: u64) -> io::Result<()> {
         let metrics = Arc::clone(&self.inner.metrics);
-        let audit = AuditLog::open(path, scope, self.inner.consensus.node_id(), metrics)?;
+        let audit = AuditLog::open(path, scope, max_bytes, self.inner.consensus.node_id(), metrics)?;
         // Only the first call has an effect.
         let _ = self.inner.audit_log.set(audit);
         Ok(())

@@ -72,7 +72,7 @@ async fn the_audit_log_has_who_did_what_but_no_value_and_no_secret() {
     let node = Node::start().await;
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("audit.log");
-    node.engine.open_audit_log(&path, AuditScope::Writes).unwrap();
+    node.engine.open_audit_log(&path, AuditScope::Writes, 0).unwrap();
     // A real node opens the audit log before it does this. It is not a request, so it gets no line.
     within(node.engine.enable_etcd_commands()).await;
     add_users(&node).await;

@@ -44,6 +44,8 @@ impl LostLines {
 pub(super) struct Writer {
     path: PathBuf,
     file: File,
+    /// The size at which the file is rotated; 0: never.
+    max_bytes: u64,
     /// Whether the file ends with a part of a line, which the next line must not continue.
     is_torn: bool,
     /// Whether the last write failed. Only the first failure in a row is logged.
@@ -53,8 +55,9 @@ pub(super) struct Writer {
 
 impl Writer {
     /// Opens the file, and creates it if it does not exist.
-    pub(super) fn open(path: &Path, lost_lines: Arc<LostLines>) -> io::Result<Self> {
-        Ok(Self { path: path.to_owned(), file: open(path)?, is_torn: is_torn(path), is_failing: false, lost_lines })
+    pub(super) fn open(path: &Path, max_bytes: u64, lost_lines: Arc<LostLines>) -> io::Result<Self> {
+        let file = open(path)?;
+        Ok(Self { path: path.to_owned(), file, max_bytes, is_torn: is_torn(path), is_failing: false, lost_lines })
     }
 
     /// Writes lines until an empty message arrives, which is the signal to stop, or until the channel closes.
@@ -104,6 +107,7 @@ impl Writer {
         if lines.is_empty() {
             return Ok(());
         }
+        self.rotate_if_full()?;
         self.follow_rotation()?;
         if self.is_torn {
             self.file.write_all(b"\n")?;
@@ -137,6 +141,17 @@ impl Writer {
         self.file.set_len(end.saturating_sub(bytes))
     }
 
+    /// Renames a full file to `NAME.1`, in place of the previous one. A link, such as `/dev/stdout`, is never renamed.
+    fn rotate_if_full(&self) -> io::Result<()> {
+        let is_full = |file: std::fs::Metadata| file.is_file() && file.len() >= self.max_bytes;
+        if self.max_bytes == 0 || !std::fs::symlink_metadata(&self.path).is_ok_and(is_full) {
+            return Ok(());
+        }
+        let mut previous = self.path.clone().into_os_string();
+        previous.push(".1");
+        std::fs::rename(&self.path, previous)
+    }
+
     /// Reopens the path if log rotation has renamed or removed the open file.
     fn follow_rotation(&mut self) -> io::Result<()> {
         let (open_file, at_path) = (self.file.metadata()?, std::fs::metadata(&self.path));
@@ -163,13 +178,35 @@ fn is_torn(path: &Path) -> bool {
 mod tests {
     use super::*;
 
+    fn write(path: &Path, max_bytes: u64, batches: &[&str]) {
+        let mut writer = Writer::open(path, max_bytes, Arc::new(LostLines::new(Arc::default()))).unwrap();
+        for batch in batches {
+            writer.write_batch(batch.as_bytes()).unwrap();
+        }
+    }
+
+    #[test]
+    fn only_a_full_regular_file_is_rotated_and_one_predecessor_is_kept() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = |name: &str| directory.path().join(name);
+        let read = |name: &str| std::fs::read_to_string(path(name)).ok();
+        std::os::unix::fs::symlink("target", path("link")).unwrap();
+        let all = "1\n2\n3\n4\n5\n";
+        for (name, max_bytes, current, previous) in
+            [("limited", 4, "5\n", Some("3\n4\n")), ("unlimited", 0, all, None), ("link", 4, all, None)]
+        {
+            write(&path(name), max_bytes, &["1\n", "2\n", "3\n", "4\n", "5\n"]);
+            assert_eq!(read(name).as_deref(), Some(current));
+            assert_eq!(read(&format!("{name}.1")).as_deref(), previous);
+        }
+    }
+
     #[test]
     fn torn_last_line_is_terminated_before_appending() {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&file, "{\"a\":1}\n{\"b\"").unwrap();
         for _ in 0..2 {
-            let mut writer = Writer::open(file.path(), Arc::new(LostLines::new(Arc::default()))).unwrap();
-            writer.write_batch(b"{}\n").unwrap();
+            write(file.path(), 0, &["{}\n"]);
         }
         assert_eq!(std::fs::read_to_string(&file).unwrap(), "{\"a\":1}\n{\"b\"\n{}\n{}\n");
     }

@@ -194,7 +194,7 @@ impl Member {
             Consensus::start(consensus_config, storage, held, metrics.clone(), None).await.unwrap();
         let engine_config = EngineConfig { data_directories: vec![directory.path().to_owned()], ..engine_config() };
         let engine = Engine::new(consensus, kv.clone(), engine_config, metrics.clone());
-        engine.open_audit_log(&path("audit"), AuditScope::All).unwrap();
+        engine.open_audit_log(&path("audit"), AuditScope::All, 0).unwrap();
         // The `SubjectPublicKeyInfo` of an Ed25519 key, as in RFC 8410.
         let key =
             [&b"\x30\x2a\x30\x05\x06\x03\x2b\x65\x70\x03\x21\x00"[..], signing_key().public_key().as_ref()].concat();
