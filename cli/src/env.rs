@@ -21,7 +21,8 @@ pub(crate) const ABOUT: &str = "\
 Run a command with keys as environment variables
 
 A variable's name is the key without PREFIX, in upper case and with `_` for punctuation: below app/, the key \
-app/db/host sets DB_HOST. It overrides an inherited variable. No shell is involved.
+app/db/host sets DB_HOST. It overrides an inherited variable. Text loses its byte-order mark, and the line break after \
+a single line. No shell is involved.
 
 COMMAND does not start if no key has the prefix, if two keys give one name, or if a value contains a NUL byte. The same \
 holds for names that make programs load or run code, such as PATH, LD_PRELOAD and NODE_OPTIONS. With --restart, such a \

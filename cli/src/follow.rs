@@ -37,6 +37,7 @@ pub(crate) struct FollowArgs {
 #[derive(Debug)]
 pub(crate) struct Snapshot {
     pub(crate) revision: Revision,
+    /// Each is a [`setting`].
     pub(crate) values: BTreeMap<Bytes, Bytes>,
 }
 
@@ -95,7 +96,7 @@ impl Prefixes {
                 kvs.retain(|kv| kv.mod_revision <= revision);
                 (kvs, self.client.watch_range(range).from(revision.next()).await?)
             };
-            snapshot.values.extend(kvs.into_iter().map(|kv| (kv.key, kv.value)));
+            snapshot.values.extend(kvs.into_iter().map(|kv| (kv.key, setting(kv.value))));
             watches.push(watch);
         }
         Ok((snapshot, watches))
@@ -118,8 +119,12 @@ impl Prefixes {
                 Err(error) if is_first && is_rejection(&error) => return Err(error),
                 Err(error) => {
                     if reported.replace(error.kind()) != Some(error.kind()) {
+                        let remedy = match error.kind() {
+                            ErrorKind::WrongCluster => " With --follow-restore, a restore needs no restart.",
+                            _ => "",
+                        };
                         output::message(&visible(&format!(
-                            "d-engine: {consequence} until the keys can be read: {error}"
+                            "d-engine: {consequence} until the keys can be read: {error}{remedy}"
                         )));
                     }
                 }
@@ -136,6 +141,14 @@ impl Prefixes {
         let quiet = async { while timeout(self.debounce, updates.next()).await.is_ok() {} };
         let _ = timeout(self.debounce.saturating_mul(DEBOUNCE_PERIODS_MAX), quiet).await;
     }
+}
+
+/// A value without what `echo` or an editor adds to text: a byte-order mark, and the line break after a single line.
+fn setting(value: Bytes) -> Bytes {
+    let Ok(text) = str::from_utf8(&value) else { return value };
+    let text = text.strip_prefix('\u{feff}').unwrap_or(text);
+    let line = text.strip_suffix("\r\n").or(text.strip_suffix('\n')).filter(|line| !line.contains('\n'));
+    value.slice_ref(line.unwrap_or(text).as_bytes())
 }
 
 fn is_rejection(error: &Error) -> bool {

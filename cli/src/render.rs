@@ -34,8 +34,10 @@ Fill a template from keys, and keep a file current
 
 TEMPLATE is in the Jinja language. It reads keys below the --prefix options, all at one revision. key(\"a/b\") is a \
 value, and key(\"a/b\", \"x\") has a default. keys(\"a/\") maps the names after a prefix to their values. Beside Jinja's \
-filters, there are `fromjson`, `quote` for a shell, and the test `is address` for HOST:PORT. A value with a line break \
-or another control character is printed only with `| safe`, so that it cannot add a line to the file.
+filters, there are `bool`, `fromjson`, `quote` for a shell, and the test `is address` for HOST:PORT.
+
+Values are text, without a byte-order mark and without the line break after a single line. A value with several lines or \
+a control character is printed only with `| safe` or `| tojson`, so that it cannot add a line to the file.
 
 FILE is replaced atomically, and only if it differs. It keeps its mode, owner and ACL, and a new file has mode 0600. A \
 symbolic link is followed. A missing key, a failed check or an outage leaves the last good file. A failed reload is \

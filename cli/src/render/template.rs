@@ -9,9 +9,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use d_engine_cli_common::arguments;
+use d_engine_cli_common::encoding::Encoding;
 use d_engine_common::text;
 use minijinja::syntax::SyntaxConfig;
-use minijinja::value::{Kwargs, Serde, ValueKind};
+use minijinja::value::{Kwargs, Rest, Serde, ValueKind, ValueOrKwargs, from_args};
 use minijinja::{AutoEscape, Environment, Error, ErrorKind, HtmlEscape, Output, State, UndefinedBehavior, Value};
 
 use crate::failure::Failure;
@@ -34,6 +35,11 @@ pub(super) struct Template {
 #[error("key {0}")]
 struct MissingKey(String);
 
+/// Text that was not printed because of a character in it. It may be a secret.
+#[derive(Debug, thiserror::Error)]
+#[error("unsafe text")]
+struct UnsafeText(String);
+
 impl Template {
     /// Reads and compiles a template that may read the keys below `prefixes`.
     pub(super) fn load(path: &Path, prefixes: &[Bytes]) -> Result<Self, Failure> {
@@ -41,7 +47,7 @@ impl Template {
         let unreadable = |cause: String| Failure::Usage(format!("cannot read the template {name}: {cause}"));
         let bytes = std::fs::read(path).map_err(|error| unreadable(error.to_string()))?;
         let source = text::decode(&bytes).map_err(|error| unreadable(error.to_string()))?;
-        let environment = compile(name.clone(), source).map_err(|error| failure(&name, &error))?;
+        let environment = compile(name.clone(), source).map_err(|error| failure(&name, &error, None))?;
         Ok(Self { path: path.to_owned(), prefixes: prefixes.into(), environment })
     }
 
@@ -58,23 +64,33 @@ impl Template {
     pub(super) fn render(&self, snapshot: &Arc<Snapshot>) -> Result<String, Failure> {
         let for_key = Keys { prefixes: Arc::clone(&self.prefixes), snapshot: Arc::clone(snapshot) };
         let for_keys = for_key.clone();
-        let key = move |name: &str, default: Option<Value>, named: Kwargs| -> Result<Value, Error> {
-            let default = default.or(named.get::<Option<Value>>("default")?);
-            named.assert_all_used()?;
-            for_key.value(name, default)
+        let key = move |name: &str, rest: Rest<ValueOrKwargs>| -> Result<Value, Error> {
+            for_key.value(name, default_argument(&rest.into_values())?)
         };
         let keys = move |prefix: &str| -> Result<Value, Error> { for_keys.below(prefix) };
         let context = Value::from_pairs([("key", Value::from_function(key)), ("keys", Value::from_function(keys))]);
         let name = text::path(&self.path);
         let rendered = self.environment.get_template(&name).and_then(|template| template.render(context));
-        rendered.map_err(|error| failure(&name, &error))
+        rendered.map_err(|error| failure(&name, &error, Some(snapshot)))
     }
+}
+
+/// An `Option` as a parameter would take the default `none` for no default.
+fn default_argument(arguments: &[Value]) -> Result<Option<Value>, Error> {
+    let (positional, named): (&[Value], Kwargs) = from_args(arguments)?;
+    let default = match positional {
+        [] => named.has("default").then(|| named.get::<Value>("default")).transpose()?,
+        [default] => Some(default.clone()),
+        _ => return Err(ErrorKind::TooManyArguments.into()),
+    };
+    named.assert_all_used().map(|()| default)
 }
 
 fn compile(name: String, source: String) -> Result<Environment<'static>, Error> {
     let mut environment = Environment::new();
-    let syntax = SyntaxConfig::builder().trim_blocks(true).lstrip_blocks(true).keep_trailing_newline(true).build()?;
-    environment.set_syntax(syntax);
+    // Not `trim_blocks`: it joins a line that ends with `{% endif %}` to the next one.
+    environment.set_syntax(SyntaxConfig::builder().keep_trailing_newline(true).build()?);
+    environment.set_unknown_method_callback(minijinja_contrib::pycompat::unknown_method_callback);
     environment.set_undefined_behavior(UndefinedBehavior::Strict);
     // Errors then name the expression that is undefined.
     environment.set_debug(true);
@@ -86,6 +102,7 @@ fn compile(name: String, source: String) -> Result<Environment<'static>, Error> 
     environment.add_filter("escape", escape);
     environment.add_filter("e", escape);
     environment.add_filter("quote", quote);
+    environment.add_filter("bool", boolean);
     environment.add_filter("fromjson", from_json);
     environment.add_filter("tojson", to_json);
     environment.add_test("address", is_address);
@@ -93,7 +110,7 @@ fn compile(name: String, source: String) -> Result<Environment<'static>, Error> 
     Ok(environment)
 }
 
-fn failure(name: &str, error: &Error) -> Failure {
+fn failure(name: &str, error: &Error, snapshot: Option<&Snapshot>) -> Failure {
     let location = error.line().map_or_else(|| name.to_owned(), |line| format!("{name}:{line}"));
     if let Some(missing) = error.source().and_then(|source| source.downcast_ref::<MissingKey>()) {
         return Failure::NotFound(format!("cannot render {location}: {missing}"));
@@ -104,7 +121,12 @@ fn failure(name: &str, error: &Error) -> Failure {
         (kind, Some(detail)) => format!("{kind}: {detail}"),
         (kind, None) => kind.to_string(),
     };
-    Failure::Usage(format!("cannot render {location}: {cause}"))
+    let unsafe_text = error.source().and_then(|source| source.downcast_ref::<UnsafeText>());
+    let origin = unsafe_text.zip(snapshot).and_then(|(UnsafeText(text), snapshot)| {
+        let (key, _) = snapshot.values.iter().find(|(_, value)| value[..] == *text.as_bytes())?;
+        Some(format!("key {}: ", Encoding::default().encode(key)))
+    });
+    Failure::Usage(format!("cannot render {location}: {}{cause}", origin.unwrap_or_default()))
 }
 
 /// The message must not contain a value, which may be a secret.
@@ -164,7 +186,13 @@ fn check_printable(value: &Value, depth: usize) -> Result<(), Error> {
 }
 
 fn text_of(value: &Value) -> Result<String, Error> {
-    check_printable(value, 0).map(|()| value.to_string())
+    check_printable(value, 0)?;
+    // The library prints `True` and `None`, as Python does. Hardly any configuration format reads those.
+    match value.kind() {
+        ValueKind::Bool => Ok(value.is_true().to_string()),
+        ValueKind::None => Err(invalid("a value is none: test it with `is none`, or write `| tojson`")),
+        _ => Ok(value.to_string()),
+    }
 }
 
 fn print(out: &mut Output<'_>, _: &mut State<'_, '_>, value: &Value) -> Result<(), Error> {
@@ -175,9 +203,10 @@ fn print(out: &mut Output<'_>, _: &mut State<'_, '_>, value: &Value) -> Result<(
     match text.chars().find(|c| !value.is_safe() && is_unsafe(*c)) {
         None => Ok(out.write_str(&text)?),
         Some(character) => Err(invalid(format!(
-            "a value contains {character:?}, which could change the structure of the file. Write `| trim` to remove a \
-             final line break, or `| safe` if you trust every writer of the key"
-        ))),
+            "a value contains {character:?}, which could change the structure of the file. Write `| tojson` for a \
+             quoted string, or `| safe` if you trust every writer of the key"
+        ))
+        .with_source(UnsafeText(text))),
     }
 }
 
@@ -193,6 +222,15 @@ fn escape(value: &Value) -> Result<String, Error> {
 /// One word for a POSIX shell.
 fn quote(value: &Value) -> Result<String, Error> {
     Ok(output::quoted(&text_of(value)?))
+}
+
+/// The library's filter takes the text `false` for true.
+fn boolean(value: &Value) -> Result<bool, Error> {
+    match text_of(value)?.trim().to_ascii_lowercase().as_str() {
+        "true" | "yes" | "on" | "1" => Ok(true),
+        "false" | "no" | "off" | "0" => Ok(false),
+        _ => Err(invalid("a value is not a boolean: expected true, false, yes, no, on, off, 1 or 0")),
+    }
 }
 
 fn from_json(value: &Value) -> Result<Value, Error> {
@@ -255,9 +293,13 @@ mod tests {
             ("{{ keys('a/empty/') | length }}", "0"),
             ("{% macro two(x) %}{{ x }}\n{{ x }}{% endmacro %}{{ two(1) }}", "1\n1"),
             (
-                "  {% for n, v in keys('b/') | items if v is address %}\n{{ n }} {{ v }}\n{% endfor %}\n",
-                "1 10.0.0.1:80\n",
+                "  {%- for n, v in keys('b/').items() if v is address %}\n{{ n }} {{ v }}\n{%- endfor %}\n",
+                "\n1 10.0.0.1:80\n",
             ),
+            ("a{% if true %} b{% endif %}\nc", "a b\nc"),
+            ("{{ key('b/1').split(':')[1] }} {{ keys('b/').get('9', 'x') }}", "80 x"),
+            ("{{ key('a/none', none) is none }} {{ key('a/none', default=none) is none }}", "true true"),
+            ("{{ 'False' | bool }} {{ 'on' | bool }} {{ key('a/none', false) | bool }}", "false true false"),
         ] {
             assert_eq!(render(source).as_deref(), Ok(expected), "{source}");
         }
@@ -275,7 +317,12 @@ mod tests {
             ("{% if typo %}{% endif %}", 2, "`typo` is undefined"),
             ("{{ {'x': [keys('a/').typo]} | tojson }}", 2, "undefined"),
             ("{{ typo | safe }}", 2, "undefined"),
-            ("{{ key('a/lines') }}", 2, r"contains '\n'"),
+            ("{{ key('a/lines') }}", 2, r"key a/lines: a value contains '\n'"),
+            ("{{ 'x {}'.format(key('a/lines')) }}", 2, r"contains '\n'"),
+            ("{{ ('\n' | safe).join([key('a/lines')]) }}", 2, r"contains '\n'"),
+            ("{{ key('a/lines') | bool }}", 2, "not a boolean"),
+            ("{{ key('a/none', none) }}", 2, "a value is none"),
+            ("{{ key('a/none', 1, 2) }}", 2, "too many arguments"),
             ("{{ 'x' ~ key('a/lines') | upper }}", 2, r"contains '\n'"),
             ("{% macro m(x) %}{{ x }}{% endmacro %}{{ m(key('a/lines')) }}", 2, r"contains '\n'"),
             ("{{ [key('a/lines')] | join('\n' | safe) }}", 2, r"contains '\n'"),

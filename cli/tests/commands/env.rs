@@ -42,6 +42,17 @@ fn keys_become_variables_byte_for_byte() {
 }
 
 #[test]
+fn text_loses_what_echo_or_an_editor_has_added() {
+    let server = Server::start();
+    for (value, expected) in
+        [("30s\n", "30s"), ("\u{feff}30s \r\n", "30s "), ("\n", ""), ("a\nb\n", "a\nb\n"), ("a\n\n", "a\n\n")]
+    {
+        assert!(server.run_with_input(&["kv", "put", "a/x", "-"], value.as_bytes()).status.success());
+        assert_eq!(server.text(&["env", "a/", "--", "printenv", "X"]), format!("{expected}\n"));
+    }
+}
+
+#[test]
 fn keys_that_cannot_become_variables_start_no_command() {
     let server = Server::start();
     let fails = |prefix: &str, code: i32, words: &str| {

@@ -87,7 +87,7 @@ fn a_file_is_replaced_and_reloaded_only_if_it_differs() {
     let inode = || fixture.path("file").metadata().unwrap().ino();
     assert_eq!(fixture.once(&["--reload", RECORD]).0, 0);
     let first = inode();
-    fixture.put("1");
+    fixture.put("1\n");
     assert_eq!((fixture.once(&["--reload", RECORD]).0, inode()), (0, first));
     fixture.put("$(touch injected)");
     assert_eq!(fixture.once(&["--reload", RECORD]).0, 0);
@@ -152,7 +152,7 @@ fn failures_leave_the_last_good_file_and_have_their_exit_codes() {
     fails(&["--check", r#"grep -q 2 "$D_ENGINE_FILE""#], 3, "the check of revision 1 failed");
     fails(&["--check", "sleep 600", "--command-timeout", "100ms"], 3, "timed out");
     fixture.put("1\nmore");
-    fails(&[], 2, "template:1: a value contains");
+    fails(&[], 2, "template:1: key a/x: a value contains");
     fixture.server.text(&["kv", "del", "a/x"]);
     fails(&[], 1, "key a/x does not exist");
     for (file, prefix) in [("file", ""), ("template", "a/"), (".", "a/")] {
