@@ -112,6 +112,12 @@ pub(crate) const AUDIT_KEY_BYTES_MAX: usize = 256;
 /// Bytes of the author of a kept change. A longer name in a certificate is cut.
 pub(crate) const STAMP_AUTHOR_BYTES_MAX: usize = 256;
 
+/// The longest time that a new leader holds back a stamped write until it knows the voters' clocks.
+pub(crate) const STAMP_CLOCK_WAIT_MAX: Duration = Duration::from_secs(2);
+
+/// How often the leader looks for the voters' clocks meanwhile.
+pub(crate) const STAMP_CLOCK_PAUSE: Duration = Duration::from_millis(20);
+
 /// Spans of one history rule, which bounds the memory of the journal's summary. Members must agree on it.
 pub(crate) const HISTORY_SPANS_MAX: usize = 256;
 

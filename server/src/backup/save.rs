@@ -83,15 +83,17 @@ pub(crate) struct Backup {
 }
 
 impl Backup {
-    /// Copies the state of `kv` into the new directory `into`, on the same file system. Takes as long as a flush; the
-    /// store can be used meanwhile.
+    /// Copies the state of `kv` into the new directory `into`, on the same file system. Takes as long as a flush, or
+    /// after an erasure as a defragmentation; the store can be used meanwhile.
     ///
     /// # Errors
     /// [`BackupError`].
     pub(crate) fn begin(kv: &KvStateMachine, into: &Path, origin: Origin) -> Result<Self, BackupError> {
+        let history = kv.history();
+        // The copy shares the store's files, so erased values must have left them.
+        history.wait_purged();
         // The counts in the manifest are approximate: the checkpoint may include a few later entries.
         let store_for_counts = kv.current();
-        let history = kv.history();
         check_space(history.path(), history.usage())?;
         let (directory, source) = (into.to_owned(), history.path().to_owned());
         let (store, corruption) = (kv.weak_store_handle(), history.corruption_flag());

@@ -4,6 +4,7 @@ mod alarms;
 mod behind;
 mod counters;
 mod forwarding;
+mod history;
 mod member_changes;
 mod pacing;
 mod pipeline;

@@ -5,9 +5,9 @@
 //! the cluster's data yet. Large responses are *charged* to a memory pool until they are sent, and the pool may
 //! abort those whose clients read too slowly.
 //!
-//! The submodules are `history` (pages of changes), `joining` (the check on a new member), `local` (reads by callers in this process), `responses`
-//! (the memory pools), `rule` (whether a read can be served now, must wait, or needs the history) and `watches` (opens
-//! and authorizes watches).
+//! The submodules are `history` (pages of changes), `joining` (the check on a new member), `local` (reads by callers
+//! in this process), `responses` (the memory pools), `rule` (whether a read can be served now, must wait, or needs the
+//! history) and `watches` (opens and authorizes watches).
 
 mod history;
 pub(super) mod joining;

@@ -14,7 +14,7 @@ use crate::consensus::Role;
 use crate::engine::Pipeline;
 
 /// A leader that has written a key, and a learner.
-async fn start(gate: &ApplyGate) -> Cluster {
+pub(super) async fn start(gate: &ApplyGate) -> Cluster {
     let cluster = Cluster::start_beside(None, 2, &config(), Some((2, gate))).await;
     let leader = &cluster.0[0];
     within(leader.engine.consensus().leading_changes().wait_for(|is_leading| *is_leading)).await.unwrap();

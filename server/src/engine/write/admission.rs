@@ -42,6 +42,7 @@ pub(in crate::engine) struct AdmittedWrite {
     /// Whether this is an etcd transaction, which is proposed again if the transactions before it in the same log entry
     /// have used up their shared limit on keys and bytes.
     pub(super) is_etcd_txn: bool,
+    pub(super) is_stamped: bool,
     #[cfg(fault_points)]
     pub(super) method: &'static str,
 }
@@ -87,14 +88,15 @@ impl Engine {
                 self.check_quota(command)?;
             }
         }
+        let stamp = matches!(source, WriteSource::Caller { .. }).then(|| self.stamp_if_needed(command)).flatten();
         Ok(AdmittedWrite {
+            is_stamped: stamp.is_some() || write.stamp.is_some(),
             level: required_feature_level(command),
             is_etcd_txn: matches!(command, Command::Plan(_)),
             #[cfg(fault_points)]
             method: crate::engine::operation::method_of_command(command),
             encoded: match source {
                 WriteSource::Caller { trace, buffer, .. } => {
-                    let stamp = self.stamp_if_needed(command);
                     sessions::encode(v1::Command { trace, stamp, ..write }, buffer)
                 }
                 WriteSource::Forwarded { encoded } => encoded,

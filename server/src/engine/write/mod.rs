@@ -117,7 +117,7 @@ impl Engine {
             // Boxed, to keep the futures of other writes small.
             Box::pin(self.commit_on_leader(&write, on_follower, deadline)).instrument(span).await
         } else {
-            // The leader shares the log fairly between connections. `fair_queue_flow` identifies the caller's connection.
+            // The leader shares the log fairly between connections. `fair_queue_flow` identifies the caller's.
             self.decode_command_reply(self.commit(self.fair_queue_flow(), &write, deadline).instrument(span).await?)
         };
         match replied {

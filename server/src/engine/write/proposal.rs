@@ -21,16 +21,18 @@ impl Engine {
     /// Proposes a write, and waits for the encoded reply. The plans (etcd transactions) of one log entry share a
     /// resource budget. If other plans have used it up, a plan is proposed once more, as the first plan of an entry,
     /// which has the whole budget.
-    pub(super) async fn commit(
+    pub(in crate::engine) async fn commit(
         &self,
         flow: ProposalFlow,
         write: &AdmittedWrite,
         deadline: Deadline,
     ) -> Result<Bytes, EngineError> {
+        // Boxed, to keep the futures of other writes small.
+        let restamped = if write.is_stamped { Box::pin(self.restamp(write, deadline)).await } else { None };
         let propose = |must_be_first| {
             self.consensus().propose_in_flow(
                 flow,
-                write.encoded.clone(),
+                restamped.as_ref().unwrap_or(&write.encoded).clone(),
                 EntryRequirements { level: write.level, must_be_first, term: None },
             )
         };

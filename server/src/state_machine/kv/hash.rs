@@ -1,9 +1,9 @@
 //! Hashes of the key-value store, which members compare to detect corruption or divergence.
 //!
 //! [`Store::hash`] covers everything that members must agree on: keys with their revisions and leases, leases and
-//! sessions with their deadlines, users and roles, the revision and ID counters, the journal's summary, and the `epoch`,
-//! which identifies the last restore from a backup. Hashing may take long, so it runs on a clone while the store keeps
-//! serving, and never as part of applying an entry.
+//! sessions with their deadlines, users and roles, the revision and ID counters, the journal's summary, and the
+//! `epoch`, which identifies the last restore from a backup. Hashing may take long, so it runs on a clone while the
+//! store keeps serving, and never as part of applying an entry.
 
 use std::hash::Hasher;
 

@@ -481,8 +481,7 @@ impl StateMachine for KvStateMachine {
         self.deletes.fetch_add(deletes, Ordering::Relaxed);
         self.submit_to_history(Submission { changes, records, kept, state })?;
         if has_erased {
-            // Erased values must leave the files too, however little space that frees. No caller waits for the result.
-            drop(self.versions.load().reclaim(0));
+            self.versions.load().purge_erased();
         }
         // After a crash, only a leader can tell this node that its last entries were committed. Until then the node
         // authorizes eventually consistent reads with the permissions on its disk, so permission changes must not stay

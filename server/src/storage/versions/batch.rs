@@ -181,8 +181,8 @@ impl BatchEncoder {
         removals: &GarbageChunk,
         sink: &mut impl BatchSink,
     ) -> Result<(), rocksdb::Error> {
-        // On disk, the index sorts first, then the journal, the records and the state, and the versions last. Within the
-        // index, the removals belong to older revisions than the batch.
+        // On disk, the index sorts first, then the journal, the records and the state, and the versions last. Within
+        // the index, the removals belong to older revisions than the batch.
         removals.index_keys().try_for_each(|key| sink.delete(key))?;
         if let Some((key, record)) = removals.rewritten_index_record() {
             sink.put(key, record)?;

@@ -1,7 +1,7 @@
 //! Reads the changes of a key interval newest first, from the journal or from the versions that compaction has left.
 //!
-//! Both are stored by key and by revision. A search first walks the interval's keys, which costs nothing for the changes
-//! of other keys. If there are too many, it walks back through the revisions instead, and skips the other keys.
+//! Both are stored by key and by revision. A search first walks the interval's keys, which costs nothing for the
+//! changes of other keys. If there are too many, it walks back through the revisions instead, and skips the other keys.
 
 use std::collections::BTreeSet;
 
@@ -53,7 +53,8 @@ pub(crate) struct ChangeSearch<'a> {
 pub(crate) struct FoundChanges {
     /// Newest first.
     pub(crate) positions: Vec<ChangePosition>,
-    /// The `before` of the search that continues this one; `None` if nothing is left.
+    /// The `before` of the search that continues this one; `None` if nothing is left. It names no key outside the
+    /// interval, because it reaches a client that may not read such keys.
     pub(crate) resume: Option<ChangePosition>,
 }
 
@@ -158,12 +159,15 @@ impl ChangeReader<'_> {
                 return false;
             }
             // The deletion of the empty key only takes up a revision.
-            if !key.is_empty() && key >= search.start && search.end.is_none_or(|end| key < end) {
+            let is_before_start = key.is_empty() || key < search.start;
+            let passed_end = search.end.filter(|end| key >= *end);
+            if !is_before_start && passed_end.is_none() {
                 found.positions.push((revision, key.to_vec()));
             }
             cost += BY_REVISION_COST + key.len();
             if found.positions.len() >= search.count_max || cost > WALK_COST_MAX {
-                found.resume = Some((revision, key.to_vec()));
+                let resume_key = if is_before_start { &[][..] } else { passed_end.unwrap_or(key) };
+                found.resume = Some((revision, resume_key.to_vec()));
             }
             found.resume.is_none()
         };

@@ -273,6 +273,21 @@ impl VersionStore {
         self.open.as_ref().map_or_else(|| oneshot::channel().1, |open| open.write_behind.reclaim(garbage_bytes_min))
     }
 
+    /// Removes the values that the submissions so far have erased from the files, in the background. A failure is
+    /// logged.
+    pub(crate) fn purge_erased(&self) {
+        if let Some(open) = &self.open {
+            open.write_behind.purge_erased();
+        }
+    }
+
+    /// Blocks until the work of all earlier calls of [`purge_erased`](Self::purge_erased) has ended.
+    pub(crate) fn wait_purged(&self) {
+        if let Some(open) = &self.open {
+            open.write_behind.wait_purged();
+        }
+    }
+
     /// Bytes in memory of all versions that were replaced or deleted since the store was opened.
     pub(crate) fn replaced_bytes(&self) -> u64 {
         self.open.as_ref().map_or(0, |open| open.write_behind.replaced_bytes())

@@ -18,7 +18,10 @@ use crate::storage::versions::Change;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum HistoryError {
     /// The prefix of a rule is empty or too long.
-    #[error("the prefix has {0} bytes: that of a history rule must have 1 to {max}", max = limits::HISTORY_PREFIX_BYTES_MAX)]
+    #[error(
+        "the prefix has {0} bytes: that of a history rule must have 1 to {max}",
+        max = limits::HISTORY_PREFIX_BYTES_MAX
+    )]
     Prefix(usize),
     /// The retention of a rule, in milliseconds, is out of bounds.
     #[error("the retention is {0} ms: it must be between one second and 100 years")]

@@ -6,11 +6,12 @@ use d_engine_model::Model;
 use d_engine_proto::v1::change_history_request::Change;
 use d_engine_proto::v1::command::Command;
 use d_engine_proto::v1::command_reply::Reply;
-use d_engine_proto::{ErrorCode, Revision, limits};
+use d_engine_proto::{ErrorCode, NodeId, Revision, limits};
 use fastrand::Rng;
 
 use super::replay::check_answers;
 use super::*;
+use crate::backup::{Backup, Origin};
 use crate::seed::seed;
 use crate::state_machine::StateMachine;
 use crate::state_machine::kv::{HistoryQuery, KvStateMachine, verify_snapshot};
@@ -235,4 +236,70 @@ fn erased_value_leaves_the_history_and_the_files() {
     assert_eq!(read_all(&machine, b"c/other", b"c/other\0").1.revision, 0);
     assert!(machine.at(Revision(3)).is_err());
     assert!(!is_on_disk());
+}
+
+#[test]
+fn backup_right_after_an_erasure_lacks_the_erased_value() {
+    let directory = tempfile::tempdir().unwrap();
+    let machine = open(&directory.path().join("state"));
+    let is_in_backup = || {
+        let (origin, mut archive) = (Origin { cluster_id: 1, node_id: NodeId(1), unix_ms: 0 }, Vec::new());
+        Backup::begin(&machine, &directory.path().join("copy"), origin).unwrap().write(&mut archive).unwrap();
+        archive.windows(7).any(|bytes| bytes == b"hunter2")
+    };
+    run(&machine, &[admin(keep(b"c/", 1_000_000))]);
+    for value in ["hunter2", "rotated"] {
+        run(&machine, &[stamped(Command::Put(put(b"c/secret", value.as_bytes())))]);
+    }
+    assert!(is_in_backup());
+    run(&machine, &[admin(Change::Erase(key_range(b"c/secret", b"c/secret\0")))]);
+    assert!(!is_in_backup());
+}
+
+/// The client may lack the permission to read other keys.
+#[test]
+fn page_token_names_no_key_outside_the_range() {
+    for prefix in [&b"m/"[..], b"m", b"unrelated/"] {
+        let directory = tempfile::tempdir().unwrap();
+        let machine = open(directory.path());
+        run(&machine, &[admin(keep(prefix, 1_000_000))]);
+        for (folder, count) in [("m/", 30), ("m-hidden/", 200), ("m/", 30), ("m0hidden/", 200)] {
+            let write = |key| stamped(Command::Put(put(format!("{folder}{key}").as_bytes(), b"")));
+            run(&machine, &(0..count).map(write).collect::<Vec<_>>());
+        }
+        let mut request = v1::HistoryRequest { range: Some(key_range(b"m/", b"m0")), ..Default::default() };
+        let (newest, mut count) = (machine.current().revision(), 0);
+        loop {
+            let page = machine.read_history(&HistoryQuery::new(&request).unwrap(), newest, LONG_TIMEOUT).unwrap();
+            assert!(!page.next_page.windows(6).any(|bytes| bytes == b"hidden"), "{:?}", page.next_page);
+            (count, request.page) = (count + page.changes.len(), page.next_page);
+            if request.page.is_empty() {
+                break;
+            }
+        }
+        assert_eq!(count, 60);
+    }
+}
+
+#[test]
+fn corrupt_kept_change_fails_reads_and_snapshots() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("state");
+    let machine = open(&path);
+    run(&machine, &[admin(keep(b"c/", 1_000_000)), stamped(Command::Put(put(b"c/a", b"1")))]);
+    machine.flush().unwrap();
+    drop(machine);
+    let rocks = rocksdb::DB::open_default(&path).unwrap();
+    let (key, mut record) = rocks.prefix_iterator(b"h").next().unwrap().unwrap();
+    *record.last_mut().unwrap() ^= 1;
+    rocks.put(key, record).unwrap();
+    rocks.flush().unwrap();
+    drop(rocks);
+
+    let machine = open(&path);
+    let request = v1::HistoryRequest { range: Some(key_range(b"c/", b"c0")), ..Default::default() };
+    assert!(machine.read_history(&HistoryQuery::new(&request).unwrap(), Revision(1), LONG_TIMEOUT).is_err());
+    assert!(machine.corruption().is_set());
+    let snapshot = tempfile::tempdir_in(directory.path()).unwrap();
+    assert!(machine.save(snapshot.path()).is_err() || verify_snapshot(snapshot.path()).is_err());
 }

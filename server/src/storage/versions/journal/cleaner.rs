@@ -56,7 +56,7 @@ impl JournalCleaner {
         cleaner
     }
 
-    /// Allows removing what is invisible in `state`. The batch with that state and with `added` must already be written.
+    /// Allows removing what is invisible in `state`. The batch with that state and with `added` must be written.
     pub(in crate::storage::versions) fn note_written(&mut self, state: &StoreState, added: &[KeptChange]) {
         self.summary.clone_from(&state.journal);
         for kept in added {

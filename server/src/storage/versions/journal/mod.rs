@@ -1,5 +1,5 @@
-//! The records of the *journal*: the changes that history rules keep, independently of compaction. Each rule has its own
-//! copy of a change, under the rule's *slot*.
+//! The records of the *journal*: the changes that history rules keep, independently of compaction. Each rule has its
+//! own copy of a change, under the rule's *slot*.
 //!
 //! ```text
 //! g <slot> <revision> <key>                    checksum

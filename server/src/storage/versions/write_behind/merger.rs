@@ -43,6 +43,9 @@ pub(super) struct DefragState {
     pub(super) awaits_gc: bool,
     pub(super) is_running: bool,
     requests: Vec<Request>,
+    /// The number of erasures, and of those for which a defragmentation has ended.
+    erasures: u64,
+    purged_erasures: u64,
 }
 
 impl DefragState {
@@ -76,6 +79,24 @@ impl WriteBehind {
         result
     }
 
+    /// Has the values that the submissions so far have erased removed from the files, however little space that frees.
+    pub(in super::super) fn purge_erased(&self) {
+        // A simulation has no defragmenter.
+        if !cfg!(simulation) {
+            self.shared.progress.lock().defrag.erasures += 1;
+            self.shared.wake_defragmenter.notify_one();
+        }
+    }
+
+    /// Blocks until the work of all earlier calls of [`purge_erased`](Self::purge_erased) has ended.
+    pub(in super::super) fn wait_purged(&self) {
+        let mut progress = self.shared.progress.lock();
+        let target = progress.defrag.erasures;
+        self.shared.progressed.wait_while(&mut progress, |progress| {
+            progress.defrag.purged_erasures < target && !progress.stopping && progress.failure.is_none()
+        });
+    }
+
     /// The disk usage of the history. Blocks on the disk.
     pub(in super::super) fn usage(&self) -> HistoryUsage {
         let database = &self.shared.database;
@@ -96,14 +117,24 @@ impl Shared {
     pub(super) fn run_defragmenter(&self) {
         let mut progress = self.progress.lock();
         loop {
-            let is_idle = |progress: &mut Progress| progress.defrag.requests.is_empty() && !progress.stopping;
+            let is_idle = |Progress { defrag, stopping, .. }: &mut Progress| {
+                defrag.requests.is_empty() && defrag.purged_erasures == defrag.erasures && !*stopping
+            };
             self.wake_defragmenter.wait_while_for(&mut progress, is_idle, CHECK_INTERVAL);
             if progress.stopping {
                 return;
             }
             let requests = mem::take(&mut progress.defrag.requests);
-            if let Some(garbage_bytes_min) = requests.iter().map(|request| request.garbage_bytes_min).min() {
+            let erasures = progress.defrag.erasures;
+            let is_purge = erasures > progress.defrag.purged_erasures;
+            let thresholds = requests.iter().map(|request| request.garbage_bytes_min).chain(is_purge.then_some(0));
+            if let Some(garbage_bytes_min) = thresholds.min() {
                 let result = self.reclaim(&mut progress, garbage_bytes_min);
+                if is_purge && let Err(error) = &result {
+                    tracing::warn!(%error, "erased values may remain in this member's files and backups: erase again");
+                }
+                progress.defrag.purged_erasures = erasures;
+                self.progressed.notify_all();
                 for request in requests {
                     // The caller may be gone.
                     let _ = request.done.send(result.clone());
