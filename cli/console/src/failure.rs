@@ -5,11 +5,12 @@ use axum::extract::State;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use d_engine_cli_common::review::ReviewError;
-use d_engine_cli_common::rollback::RollbackError;
-use d_engine_client::{Error, ErrorKind, Outcome};
+use d_engine_cli_common::rollback::{RollbackError, Target};
+use d_engine_client::{Error, ErrorKind, HistoryBegin, Outcome};
 use maud::{Markup, html};
 
 use crate::app::App;
+use crate::clock::date_and_time;
 use crate::page::{self, Section, plain, sentence};
 
 /// Bytes of the reason that the web framework gives for rejecting a request.
@@ -66,7 +67,7 @@ impl Failure {
         let title = match self {
             Self::Call(error) => return explain(error),
             Self::Request(_) => "Invalid input",
-            Self::Past(RollbackError::HistoryTooShort { .. }) => "The history is too short",
+            Self::Past(RollbackError::HistoryTooShort { target, begin }) => return explain_too_short(*target, *begin),
             Self::Past(_) => "Cannot return to this revision",
             Self::NoKey => "Key not found",
             Self::ReadOnly => "The console is read-only",
@@ -78,6 +79,21 @@ impl Failure {
     pub(crate) fn notice(&self) -> Markup {
         let (title, text) = self.explain();
         html! { div.notice.bad role="alert" { strong { (title) } (text) } }
+    }
+}
+
+fn explain_too_short(target: Target, begin: HistoryBegin) -> (&'static str, Markup) {
+    match (target, begin.time) {
+        (Target::Time(_), None) => (
+            "These keys have no times",
+            html! { p { "No history rule covers all of them. Enter a revision, or open a folder that has a rule." } },
+        ),
+        (Target::Time(_), Some(time)) => {
+            ("The history is too short", html! { p { "Choose a time after " (date_and_time(time)) "." } })
+        }
+        (Target::Revision(_), _) => {
+            ("The history is too short", html! { p { "Choose revision " (begin.revision) " or a later one." } })
+        }
     }
 }
 

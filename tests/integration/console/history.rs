@@ -40,6 +40,8 @@ async fn history_is_shown_and_restored_after_compaction_and_an_outage() {
     deleted_key_has_times_and_authors(&browser, &root, begin).await;
     compacted_versions_are_viewed_and_restored(&browser, &root).await;
     folder_is_rolled_back_as_shown(&browser, &root, &alice).await;
+    quiet_folder_is_listed_as_of_a_time(&browser, &root).await;
+    key_that_got_a_ttl_is_not_reported_as_written(&browser, &root).await;
     long_history_has_pages(&browser, &root).await;
     restore_without_a_rule_outlasts_a_compaction(&browser, &root).await;
 }
@@ -121,6 +123,38 @@ async fn folder_is_rolled_back_as_shown(browser: &Browser, root: &Client, alice:
     browser.see("ins", "broken").await;
     browser.go("keys-rollback", &[("prefix", "config/"), ("to", "0")]).await;
     browser.see("h1", "The history is too short").await;
+}
+
+async fn quiet_folder_is_listed_as_of_a_time(browser: &Browser, root: &Client) {
+    root.put("config/quiet/key", "unchanged for long").await.unwrap();
+    compact(root).await;
+    browser.go("key", &[("key", "config/quiet/key")]).await;
+    let time = browser.run("return document.querySelector('.when time').dateTime").await;
+    let at = ("at", time.as_str().unwrap());
+    browser.go("keys", &[("prefix", "config/quiet/"), at]).await;
+    browser.see("table.keys", "unchanged for long").await;
+    root.put("config/quiet/key", "changed").await.unwrap();
+    browser.go("keys", &[("prefix", "config/quiet/"), at]).await;
+    browser.see("table.keys", "unchanged for long").await;
+
+    browser.go("keys", &[at]).await;
+    browser.see(".notice.bad", "Enter a revision, or open a folder that has a rule").await;
+    browser.go("keys", &[("prefix", "config/quiet/"), ("at", "9000-01-01")]).await;
+    browser.see(".notice.bad", "in the future").await;
+}
+
+async fn key_that_got_a_ttl_is_not_reported_as_written(browser: &Browser, root: &Client) {
+    let good = root.put("config/late/key", "good").await.unwrap().header.revision;
+    root.put("config/late/key", "bad").await.unwrap();
+    browser.go("keys-rollback", &[("prefix", "config/late/"), ("to", &good.to_string())]).await;
+    root.put("config/late/key", "worse").ttl(DAY).await.unwrap();
+    browser.click("button.main").await;
+    browser.see("#skipped", "config/late/key").await;
+
+    browser.go("key-new", &[("prefix", "config/late/key")]).await;
+    browser.fill("textarea", "worse").await;
+    browser.click("button.main").await;
+    browser.see("h1", "The key already exists").await;
 }
 
 async fn long_history_has_pages(browser: &Browser, root: &Client) {

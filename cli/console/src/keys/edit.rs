@@ -203,7 +203,7 @@ async fn try_save(app: &App, draft: &mut Draft) -> Result<Response, Failure> {
     let content = html! {
         (notice(problem))
         @match &current {
-            None => p { "The key was deleted. Saving creates it again." },
+            None => p { "The key was deleted or has expired. Saving creates it again, without a lease or a TTL." },
             Some(current) => {
                 p { "Saving would make these changes to the current value (revision " (current.mod_revision) "):" }
                 (difference(&current.value, &value, &ViewOptions::default(), &app.message_types))

@@ -11,6 +11,7 @@ use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
 use maud::{Markup, html};
 
+use super::history::before;
 use crate::clock::date_and_time;
 use crate::failure::Failure;
 
@@ -37,7 +38,7 @@ impl PointInTime {
             None if trim(at).is_empty() => return Ok(Self::Now),
             None => match parse(at)? {
                 Target::Revision(revision) => (revision, None),
-                target @ Target::Time(time) => (Rollback::plan(client, scope, target).await?.to, Some(time)),
+                Target::Time(time) => (revision_at(client, scope, time).await?, Some(time)),
             },
         };
         // A read would take revision 0 for the current one.
@@ -76,16 +77,35 @@ impl PointInTime {
     }
 }
 
-/// Reads a revision, an age, or a time, which is local unless it has an offset.
+/// The last revision at which the keys were as at `time`. Of all such revisions, it is the last to be compacted.
+async fn revision_at(client: &Client, scope: Scope, time: SystemTime) -> Result<Revision, Failure> {
+    let history = client.history_range(scope.range());
+    let Rollback { to, plan, .. } = Rollback::plan(client, scope, Target::Time(time)).await?;
+    let mut last = plan.revision;
+    let mut pages = history.after_revision(to).revision(last).pages();
+    while let Some(page) = pages.next().await? {
+        // A change that has just left the history may have been the first after that time.
+        if page.begin.revision > to {
+            return Ok(to);
+        }
+        last = page.changes.last().map_or(last, before);
+    }
+    Ok(last)
+}
+
+/// Reads a revision, an age, or a past time, which is local unless it has an offset.
 fn parse(text: &str) -> Result<Target, Failure> {
     let text = trim(text);
     let ago = || SystemTime::now().checked_sub(parse_duration(text.trim_end_matches("ago")).ok()?);
     let local = || TimeZone::system().to_timestamp(text.parse::<DateTime>().ok()?).ok();
     let time = || ago().or_else(|| text.parse::<Timestamp>().ok().or_else(local).map(SystemTime::from));
     let revision = text.parse().ok().map(|revision| Target::Revision(Revision(revision)));
-    revision.or_else(|| time().map(Target::Time)).ok_or_else(|| {
-        Failure::Request("enter a revision, an age such as 5m ago, or a time such as 2027-01-05 14:30".to_owned())
-    })
+    let problem = match revision.or_else(|| time().map(Target::Time)) {
+        Some(Target::Time(time)) if time > SystemTime::now() => "this time is in the future",
+        Some(target) => return Ok(target),
+        None => "enter a revision, an age such as 5m ago, or a time such as 2027-01-05 14:30",
+    };
+    Err(Failure::Request(problem.to_owned()))
 }
 
 /// A form for choosing another point in time. `fields` are the other parameters of the page.
@@ -112,9 +132,9 @@ mod tests {
         assert_eq!(parse(" 42 ").unwrap(), Target::Revision(Revision(42)));
         let time = Target::Time(SystemTime::UNIX_EPOCH + Duration::from_secs(60));
         assert_eq!(parse("1970-01-01T01:01+01:00").unwrap(), time);
-        for text in ["5m", "1h ago", "2027-01-05 14:30", "2027-01-05"] {
+        for text in ["5m", "1h ago", "2020-01-05 14:30", "2020-01-05"] {
             assert!(matches!(parse(text), Ok(Target::Time(_))), "{text}");
         }
-        assert!(parse("soon").is_err());
+        assert!(parse("soon").is_err() && parse("9000-01-05").is_err());
     }
 }

@@ -50,6 +50,10 @@ async fn plan(app: &App, prefix: Vec<u8>, to: u64) -> Result<Rollback, RollbackE
 
 async fn try_roll_back(app: &App, params: &Params) -> Result<Response, Failure> {
     let rollback = plan(app, writable_key(app, &params.prefix)?, params.to).await?;
+    // A key that was shown may have got a lease since, and would then not be rolled back.
+    if rollback.plan.differences.is_empty() && !rollback.skipped.is_empty() {
+        return confirm_page(app, params, None).await;
+    }
     // Without a difference, the same form may have been sent twice, and its first rollback is no conflict.
     let applied = match rollback.plan.differences.is_empty() {
         true => Ok(None),

@@ -65,6 +65,8 @@ pub(super) async fn replace(
     let response = client.update(key, change).await?;
     Ok(match response.kv {
         _ if response.changed => Written::At(response.header.revision),
+        // A key that the console creates never expires.
+        Some(kv) if shown == Revision(0) && kv.lease.is_some() => Written::Conflict(Some(kv)),
         kv if kv.as_ref().map(|kv| &kv.value[..]) == value => Written::Already,
         kv => Written::Conflict(kv),
     })
