@@ -7,7 +7,7 @@ use clap::Subcommand;
 use d_engine_cli_common::encoding::base64;
 use d_engine_cli_common::review::Scope;
 use d_engine_cli_common::units::{self, format_duration, format_size, format_time};
-use d_engine_client::{Client, Header, HistoryBegin, HistoryRule};
+use d_engine_client::{Client, ErrorKind, Header, HistoryBegin, HistoryRule};
 use d_engine_common::text::{parse_duration, trim};
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -55,6 +55,9 @@ pub(crate) enum HistoryCommand {
         /// Erase the history of all keys with the prefix KEY
         #[arg(long)]
         prefix: bool,
+        /// Erase although the keys exist: their current values are not secret, and may stay
+        #[arg(long)]
+        keep_current: bool,
         /// On a terminal, do not ask for confirmation
         #[arg(long, short)]
         yes: bool,
@@ -93,7 +96,9 @@ pub(crate) async fn run(command: HistoryCommand, args: &ClientArgs) -> Result<()
         HistoryCommand::Keep { prefix, retention, yes } => keep(&prefix, retention, asks(yes), args).await,
         HistoryCommand::List => return list(args).await,
         HistoryCommand::Drop { prefix, yes } => drop_rule(&prefix, asks(yes), args).await,
-        HistoryCommand::Erase { key, prefix, yes } => erase(&kv::scope(&key, prefix, args)?, asks(yes), args).await,
+        HistoryCommand::Erase { key, prefix, keep_current, yes } => {
+            erase(&kv::scope(&key, prefix, args)?, keep_current, asks(yes), args).await
+        }
         HistoryCommand::Limit { size, yes } => limit(size, asks(yes), args).await,
     }
     .map_err(Failure::after_write)
@@ -151,7 +156,7 @@ async fn drop_rule(typed: &str, asks: bool, args: &ClientArgs) -> Result<(), Fai
     print_done(header, &format!("dropped the history rule for {name}"), json!({}), args)
 }
 
-async fn erase(scope: &Scope, asks: bool, args: &ClientArgs) -> Result<(), Failure> {
+async fn erase(scope: &Scope, keeps_current: bool, asks: bool, args: &ClientArgs) -> Result<(), Failure> {
     let client = args.client()?;
     // After a typo or a forgotten --prefix, a success would suggest that the secret is gone.
     if kv::is_unknown(&client, scope).await? {
@@ -161,13 +166,20 @@ async fn erase(scope: &Scope, asks: bool, args: &ClientArgs) -> Result<(), Failu
         Scope::Key(key) => format!("key {}", args.encoding.encode(key)),
         Scope::Prefix(prefix) => format!("all keys with the prefix {}", args.encoding.encode(prefix)),
     };
+    if !keeps_current && !client.range(scope.range()).keys_only().limit(1).await?.kvs.is_empty() {
+        return Err(Failure::Rejected {
+            cause: format!("erasing {name} would leave a current value, which the next change adds to the history"),
+            remedy: "Delete the secret first, or replace it and pass --keep-current".to_owned(),
+            kind: ErrorKind::FailedPrecondition,
+        });
+    }
     if asks {
         confirm::ask(&format!("Erase the history of {name}, and compact the whole store?")).await?;
     }
     let erased = client.erase_history(scope.range()).await?;
     let done = format!("erased the history of {name}, and compacted the store; earlier backups still have it");
     print_done(erased.header, &done, json!({ "remaining_keys": erased.remaining_keys }), args)?;
-    if erased.remaining_keys > 0 {
+    if erased.remaining_keys > 0 && !keeps_current {
         output::message(&format!(
             "d-engine: the current value of {} remains. If it is the secret, replace it, and then erase again",
             units::keys(erased.remaining_keys)

@@ -3,34 +3,17 @@
 //! The history alone gives the plan: a key's newest change has its current version, and its oldest change after the
 //! target has the version to return to.
 
+mod target;
+
 use std::collections::BTreeMap;
-use std::fmt;
-use std::time::SystemTime;
 
 use bytes::Bytes;
 use d_engine_client::{Client, Consistency, Error, HistoryBegin, KeyChange, KeyValue, Revision};
 
+pub use self::target::Target;
 use crate::review::{Difference, Plan, ReviewError, Scope};
 use crate::transactions::commit;
 use crate::units::{self, format_time};
-
-/// The state to return to. Every later change is undone.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Target {
-    /// The state after this revision. At revision 0, the store was empty.
-    Revision(Revision),
-    /// The state at this time, by the leader's clock.
-    Time(SystemTime),
-}
-
-impl fmt::Display for Target {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Revision(revision) => write!(f, "revision {revision}"),
-            Self::Time(time) => f.write_str(&format_time(*time)),
-        }
-    }
-}
 
 /// Why keys cannot be rolled back. Nothing was written, unless the outcome of a failed request says otherwise.
 #[derive(Debug, thiserror::Error)]

@@ -1,14 +1,8 @@
 //! `d-engine kv rollback`: shows how keys differ from an earlier state, and writes that state again.
 
-use std::time::SystemTime;
-
 use clap::Args;
 use d_engine_cli_common::rollback::{Rollback, RollbackError, Target};
 use d_engine_cli_common::units;
-use d_engine_client::Revision;
-use d_engine_common::text::trim;
-use jiff::civil::{DateTime, Time};
-use jiff::{Span, Timestamp, Zoned};
 use serde_json::json;
 
 use super::review::{self, ReviewArgs};
@@ -34,44 +28,13 @@ pub(crate) struct RollbackArgs {
     #[arg(long)]
     prefix: bool,
     /// Revision or time to return to, such as 42, '10m ago', 14:30, '2027-01-05 14:30' (local) or 2027-01-05T13:30:00Z
-    #[arg(long, value_name = "REVISION|TIME", value_parser = |typed: &str| target(typed, &Zoned::now()))]
+    #[arg(long, value_name = "REVISION|TIME")]
     to: Target,
     /// Use several transactions for more than 64 keys or 1 MiB; other clients can see the rollback half done
     #[arg(long)]
     allow_split: bool,
     #[command(flatten)]
     review: ReviewArgs,
-}
-
-/// Parses a revision, or a time that is not after `now`. A time without an offset is in the time zone of `now`.
-fn target(typed: &str, now: &Zoned) -> Result<Target, String> {
-    const EXPECTED: &str =
-        "expected a revision, or a time such as '10m ago', 14:30, '2027-01-05 14:30' or 2027-01-05T13:30:00Z";
-    let text = trim(typed);
-    let local = |time: DateTime| {
-        let zoned = now.time_zone().to_ambiguous_zoned(time).unambiguous();
-        zoned.map_err(|_| format!("the clocks were changed around {time}: add the offset from UTC, such as +01:00"))
-    };
-    // The parsers of local times would ignore an offset or a time zone.
-    let time = if text.bytes().all(|byte| byte.is_ascii_digit()) {
-        return text.parse().map(|revision| Target::Revision(Revision(revision))).map_err(|_| EXPECTED.to_owned());
-    } else if let Ok(time) = text.parse::<Timestamp>() {
-        time
-    } else if let Ok(time) = text.parse::<Zoned>() {
-        time.timestamp()
-    } else if let Some(span) = text.to_lowercase().parse::<Span>().ok().filter(|span| span.is_negative()) {
-        now.checked_add(span).map_err(|error| error.to_string())?.timestamp()
-    } else if let Some(time) = text.parse::<DateTime>().ok().filter(|_| !text.contains('[')) {
-        local(time)?.timestamp()
-    } else if let Some(time) = text.parse::<Time>().ok().filter(|_| !text.contains(['+', '-', '['])) {
-        local(now.date().to_datetime(time))?.timestamp()
-    } else {
-        return Err(EXPECTED.to_owned());
-    };
-    match time > now.timestamp() {
-        true => Err(format!("{time} is in the future: it is now {:.0}", now.timestamp())),
-        false => Ok(Target::Time(SystemTime::from(time))),
-    }
 }
 
 impl From<RollbackError> for Failure {
@@ -146,40 +109,4 @@ pub(super) async fn run(command: RollbackArgs, args: &ClientArgs) -> Result<(), 
         ));
     }
     if review.dry_run { printed } else { printed.map_err(Failure::after_write) }
-}
-
-#[cfg(test)]
-mod tests {
-    use jiff::tz::TimeZone;
-
-    use super::*;
-
-    fn parse(typed: &str) -> Result<Target, String> {
-        let berlin = TimeZone::posix("CET-1CEST,M3.5.0,M10.5.0/3").unwrap();
-        target(typed, &"2027-01-05T15:00:00Z".parse::<Timestamp>().unwrap().to_zoned(berlin))
-    }
-
-    #[test]
-    fn times_are_read_as_people_type_them() {
-        assert_eq!(parse(" 1430\r"), Ok(Target::Revision(Revision(1430))));
-        for (typed, expected) in [
-            ("10m ago", "2027-01-05T14:50:00Z"),
-            ("1 Day 2 hours ago", "2027-01-04T13:00:00Z"),
-            ("14:30", "2027-01-05T13:30:00Z"),
-            ("2027-01-05", "2027-01-04T23:00:00Z"),
-            ("2026-07-01 14:30", "2026-07-01T12:30:00Z"),
-            ("2027-01-05T13:30:00.123Z", "2027-01-05T13:30:00.123Z"),
-            ("2027-01-05 08:30:00-05:00", "2027-01-05T13:30:00Z"),
-        ] {
-            assert_eq!(parse(typed), Ok(Target::Time(expected.parse::<Timestamp>().unwrap().into())), "{typed}");
-        }
-    }
-
-    #[test]
-    fn unclear_and_future_times_are_rejected() {
-        for typed in ["", "-1", "10m", "16:30", "14:30+05:00", "2026-10-25 02:30", "2027-01-05 14:30[No/Where]", "soon"]
-        {
-            assert!(parse(typed).is_err(), "{typed}: {:?}", parse(typed));
-        }
-    }
 }

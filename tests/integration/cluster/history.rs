@@ -10,6 +10,7 @@ use d_engine_tests::cluster::process::d_engine;
 use d_engine_tests::cluster::{Cluster, Shape};
 use d_engine_tests::wait::{self, TIMEOUT};
 use futures_util::future::{join, join_all};
+use k8s_openapi::jiff::Timestamp;
 use serde_json::{Value, json};
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
@@ -54,7 +55,7 @@ async fn changes_keep_author_and_time_through_compaction_crash_snapshot_and_rest
     let behind = cluster.leader(&[]).await % 3 + 1;
     cluster.node_mut(behind).kill();
 
-    let start = SystemTime::now() - Duration::from_secs(60);
+    let start = SystemTime::from(Timestamp::now()) - Duration::from_secs(60);
     alice.put("config/a", "1").await.unwrap();
     bob.increment("config/a", 1).await.unwrap();
     alice.txn(Txn::new().then(Op::put("config/b", "1"))).await.unwrap();
@@ -109,7 +110,8 @@ async fn writes_that_race_a_new_rule_succeed_and_are_kept() {
             for _ in 0..10 {
                 let put = kv.put(etcd::PutRequest { key: key.clone().into(), ..Default::default() });
                 let (by_etcd, pipelined) = join(put, client.put(key.clone(), "").into_future()).await;
-                (by_etcd.unwrap(), pipelined.unwrap());
+                by_etcd.unwrap();
+                pipelined.unwrap();
             }
         };
         let keep = client.keep_history(format!("config/{round}/"), DAY).into_future();

@@ -5,10 +5,7 @@ use std::time::SystemTime;
 use d_engine_cli_common::review::Scope;
 use d_engine_cli_common::rollback::{Rollback, Target};
 use d_engine_client::{Client, Revision};
-use d_engine_common::text::{parse_duration, trim};
-use jiff::Timestamp;
-use jiff::civil::DateTime;
-use jiff::tz::TimeZone;
+use d_engine_common::text::trim;
 use maud::{Markup, html};
 
 use super::history::before;
@@ -36,7 +33,7 @@ impl PointInTime {
         let (revision, time) = match revision.filter(|revision| *revision > 0) {
             Some(revision) => (Revision(revision), None),
             None if trim(at).is_empty() => return Ok(Self::Now),
-            None => match parse(at)? {
+            None => match at.parse().map_err(Failure::Request)? {
                 Target::Revision(revision) => (revision, None),
                 Target::Time(time) => (revision_at(client, scope, time).await?, Some(time)),
             },
@@ -93,21 +90,6 @@ async fn revision_at(client: &Client, scope: Scope, time: SystemTime) -> Result<
     Ok(last)
 }
 
-/// Reads a revision, an age, or a past time, which is local unless it has an offset.
-fn parse(text: &str) -> Result<Target, Failure> {
-    let text = trim(text);
-    let ago = || SystemTime::now().checked_sub(parse_duration(text.trim_end_matches("ago")).ok()?);
-    let local = || TimeZone::system().to_timestamp(text.parse::<DateTime>().ok()?).ok();
-    let time = || ago().or_else(|| text.parse::<Timestamp>().ok().or_else(local).map(SystemTime::from));
-    let revision = text.parse().ok().map(|revision| Target::Revision(Revision(revision)));
-    let problem = match revision.or_else(|| time().map(Target::Time)) {
-        Some(Target::Time(time)) if time > SystemTime::now() => "this time is in the future",
-        Some(target) => return Ok(target),
-        None => "enter a revision, an age such as 5m ago, or a time such as 2027-01-05 14:30",
-    };
-    Err(Failure::Request(problem.to_owned()))
-}
-
 /// A form for choosing another point in time. `fields` are the other parameters of the page.
 pub(super) fn time_form(page: &str, fields: &[(&str, &str)]) -> Markup {
     html! {
@@ -118,23 +100,5 @@ pub(super) fn time_form(page: &str, fields: &[(&str, &str)]) -> Markup {
             datalist #usual { @for value in PRESETS { option value=(value) {} } }
             button { "Show" }
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::time::Duration;
-
-    use super::*;
-
-    #[test]
-    fn a_point_in_time_is_a_revision_an_age_or_a_time() {
-        assert_eq!(parse(" 42 ").unwrap(), Target::Revision(Revision(42)));
-        let time = Target::Time(SystemTime::UNIX_EPOCH + Duration::from_secs(60));
-        assert_eq!(parse("1970-01-01T01:01+01:00").unwrap(), time);
-        for text in ["5m", "1h ago", "2020-01-05 14:30", "2020-01-05"] {
-            assert!(matches!(parse(text), Ok(Target::Time(_))), "{text}");
-        }
-        assert!(parse("soon").is_err() && parse("9000-01-05").is_err());
     }
 }

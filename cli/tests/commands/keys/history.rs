@@ -105,7 +105,8 @@ fn an_erased_secret_is_neither_shown_nor_restored() {
     server.imported(&[], "app/password = new");
     assert_eq!(server.failure(&["history", "erase", "app/"]).0, 1, "--prefix is missing");
     let (code, message) = server.failure(&["history", "erase", "app/password"]);
-    assert!(code == 0 && message.contains("current value of 1 key remains"), "{message}");
+    assert!(code == 5 && message.contains("--keep-current"), "{message}");
+    server.text(&["history", "erase", "app/password", "--keep-current"]);
     assert!(!server.text(&["kv", "get", "app/", "--prefix", "--history", "-o", "json"]).contains("leaked"));
     assert_eq!(server.roll_back(&["--to", &leaked]).0, 5);
     assert_eq!(server.content(), "app/password = new\n");

@@ -134,7 +134,7 @@ impl Model {
             }
             Change::Drop(prefix) => response.existed = journal.rules.remove(prefix).is_some(),
             Change::LimitBytes(bytes) => {
-                journal.lowest_limit = Some(journal.lowest_limit.unwrap_or(*bytes).min(*bytes))
+                journal.lowest_limit = Some(journal.lowest_limit.unwrap_or(*bytes).min(*bytes));
             }
             Change::Erase(range) => {
                 state.revision += 1;
