@@ -150,12 +150,11 @@ fn with_zig_shim(x: &Checkout) -> Result<Checkout> {
 }
 
 /// The directory with the tools of rustc's own LLVM. Those of another version cannot read its profiles.
-fn llvm_tools(x: &Checkout) -> Result<PathBuf> {
+pub fn llvm_tools(x: &Checkout) -> Result<PathBuf> {
     let tools = PathBuf::from(cmd!(x, "rustc --print target-libdir").read()?).with_file_name("bin");
     if !tools.join("llvm-profdata").exists() {
         let installed = cmd!(x, "rustup component add llvm-tools").run();
-        installed
-            .context("PGO=1 needs rustup's component llvm-tools: install Rust with rustup, or build without PGO")?;
+        installed.context("PGO=1 and coverage need rustup's component llvm-tools: install Rust with rustup")?;
     }
     Ok(tools)
 }

@@ -79,7 +79,7 @@ const HARNESS: &[&str] = &[".config", "tests/Cargo.toml", "tests/harness", "test
 const SIMULATED: Inputs = &[
     COMMON,
     HARNESS,
-    &["server", "tests/simulation", "tests/linearizability", "tests/released/*/peers/*.gz", "xtask/src/simulation.rs"],
+    &["server", "tests/simulation", "tests/linearizability", "tests/released/*/peers/*.gz", "xtask/src/simulation"],
 ];
 const UPGRADED: Inputs = &[COMMON, BINARY, HARNESS, &["tests/integration/released", "xtask/src/compatibility.rs"]];
 /// What the clients in other languages share. The server is not among it: `conformance` tests them against each new server.

@@ -3,6 +3,8 @@
 //! It is selected by `--cfg simulation`, which a wrapper of rustc adds. A feature would not do: cargo unifies the
 //! features of a workspace, so real servers would get the simulated network.
 
+mod coverage;
+
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
@@ -15,8 +17,8 @@ use crate::checkout::Checkout;
 use crate::languages::go;
 use crate::suite;
 
-const SELECTION: [&str; 5] =
-    ["--workspace", "--bin", "d-engine-simulation", "--features", "d-engine-simulation/simulation"];
+const BINARY: &str = "d-engine-simulation";
+const SELECTION: [&str; 5] = ["--workspace", "--bin", BINARY, "--features", "d-engine-simulation/simulation"];
 const GUARDS: &str = "tests/simulation/guards.md";
 
 #[derive(Subcommand)]
@@ -27,12 +29,19 @@ pub enum Task {
         /// Names from tests/simulation/guards.md; all by default
         names: Vec<String>,
     },
+    /// Runs ten minutes of seeds, and prints the code of the server and the Rust client that none has reached
+    Coverage {
+        /// Options of `simulate`, such as `--minutes 1`
+        #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
+        arguments: Vec<String>,
+    },
 }
 
 impl Task {
     pub fn run(self, x: &Checkout) -> Result<()> {
         match self {
             Self::Guards { names } => guards(x, &names),
+            Self::Coverage { arguments } => coverage::measure(x, &arguments),
         }
     }
 }
@@ -40,9 +49,16 @@ impl Task {
 /// Builds the simulation, and returns its binary. Unless OPTIMISED is set, it reuses most dependencies of the usual
 /// build.
 pub fn build(x: &Checkout) -> Result<PathBuf> {
+    let binary = compile(x, "tests/simulation/rustc")?;
+    go::build_checker(x, &binary.with_file_name(""))?;
+    Ok(binary)
+}
+
+/// Compiles the workspace's crates through this `wrapper` of rustc, and returns the binary.
+fn compile(x: &Checkout, wrapper: &str) -> Result<PathBuf> {
     let (profile, directory) =
         if x.setting("OPTIMISED").is_some() { ("simulation", "simulation") } else { ("dev", "debug") };
-    let cargo = cargo::prepare(x, Rocksdb::Prebuilt)?.with("RUSTC_WORKSPACE_WRAPPER", x.path("tests/simulation/rustc"));
+    let cargo = cargo::prepare(x, Rocksdb::Prebuilt)?.with("RUSTC_WORKSPACE_WRAPPER", x.path(wrapper));
     // These are compiled for the simulation anyway, and a seed takes many times as long without optimisation. An
     // incremental build hardly inlines, so only the simulation's own code has one.
     let set = |name: &str, setting: &str| format!("--config=profile.dev.package.d-engine-{name}.{setting}");
@@ -52,9 +68,7 @@ pub fn build(x: &Checkout) -> Result<PathBuf> {
         optimised.extend(settings.map(|setting| set(name, setting)));
     }
     cmd!(cargo, "cargo build --quiet --profile {profile} {optimised...} {SELECTION...}").run()?;
-    let built = x.target.join(directory);
-    go::build_checker(x, &built)?;
-    Ok(built.join("d-engine-simulation"))
+    Ok(x.target.join(directory).join(BINARY))
 }
 
 /// The stage `simulation`: the scenarios, and then five minutes of seeds.
@@ -67,7 +81,7 @@ pub fn test(x: &Checkout) -> Result<()> {
 
 /// The stage `quick_simulation`: a few seeds, but only if that needs no build.
 pub fn test_if_built(x: &Checkout) -> Result<()> {
-    let built = x.debug().join("d-engine-simulation");
+    let built = x.debug().join(BINARY);
     // Cargo lists the sources there, as a rule for make.
     let rule = x.read_file(built.with_extension("d")).unwrap_or_default().replace("\\ ", "\0");
     let sources = rule.split_whitespace().skip(1).map(|source| PathBuf::from(source.replace('\0', " ")));
