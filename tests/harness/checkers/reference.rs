@@ -10,6 +10,10 @@ use bytes::Bytes;
 use d_engine_client::{KeyRange, KeyValue, WatchEvent};
 use d_engine_proto::v1;
 
+/// One transaction may change a key with this prefix twice, and only the last change is reported. So such a key may be
+/// deleted although it did not exist, or created although it did. No test may do that to other keys.
+pub const SHARED_PREFIX: &str = "shared/";
+
 /// The state of a key.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Held {
@@ -245,7 +249,10 @@ impl ReferenceHistory {
 /// Whether a change can follow the key's state before.
 fn follows(change: &Change, before: Option<&Held>) -> Result<(), String> {
     let Change { revision, key, after, .. } = change;
+    let may_change_twice = key.starts_with(SHARED_PREFIX.as_bytes());
     match (after, before) {
+        (None, None) if may_change_twice => Ok(()),
+        (Some(after), Some(_)) if may_change_twice && after.version == 1 => follows(change, None),
         (None, None) => Err(format!("revision {revision} deleted {key:?}, which did not exist")),
         (None, Some(_)) => Ok(()),
         (Some(after), _) => {
@@ -353,6 +360,14 @@ pub(crate) mod tests {
         let mut ghost = sample();
         ghost.push(delete(&[], 8, "a/1"));
         is_refused(ghost, "did not exist");
+    }
+
+    #[test]
+    fn only_a_shared_key_may_be_created_again_within_a_revision() {
+        let recreated = |key| vec![put(&[], 1, key, "one"), put(&[], 2, key, "two")];
+        ReferenceHistory::new(0, State::new(), recreated("shared/a")).unwrap();
+        ReferenceHistory::new(0, State::new(), vec![delete(&[], 1, "shared/a")]).unwrap();
+        is_refused(recreated("a/1"), "revision 2 left");
     }
 
     #[test]

@@ -290,15 +290,18 @@ impl Cluster {
         Endpoints { clients: self.ids().map(client_address).collect(), nodes }
     }
 
+    /// The simulated network has no TLS, and the scheme lets a client send passwords over it.
+    pub(crate) fn urls(&self) -> impl Iterator<Item = String> {
+        self.ids().map(|id| format!("http://{}", client_address(id)))
+    }
+
     /// A new client with all permissions.
     pub(crate) fn client(&self) -> Client {
         self.client_with_timeout(OPERATOR_TIMEOUT)
     }
 
     pub(crate) fn client_with_timeout(&self, timeout: Duration) -> Client {
-        // The simulated network has no TLS, and the scheme lets the client send passwords over it.
-        let endpoints = self.ids().map(|id| format!("http://{}", client_address(id)));
-        let mut builder = Client::builder().endpoints(endpoints).call_timeout(timeout);
+        let mut builder = Client::builder().endpoints(self.urls()).call_timeout(timeout);
         if self.ledger.borrow().has_authentication {
             builder = builder.user(access::ROOT).password(access::PASSWORD);
         }

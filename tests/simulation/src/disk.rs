@@ -29,6 +29,8 @@ pub(crate) enum Condition {
     Broken,
     /// Reads and writes work, and every sync fails.
     FailingSync,
+    /// The process may die at a write that truncates or purges the log, before or after that write.
+    Fatal,
 }
 
 #[derive(Default)]
@@ -38,6 +40,8 @@ struct Content {
     condition: Condition,
     /// When the disk is sound again.
     condition_end: Duration,
+    /// How many processes have died by [`Condition::Fatal`].
+    deaths: u64,
     written: MemoryStorageEngine,
     synced: MemoryStorageEngine,
     unsynced: Vec<StorageOperation>,
@@ -128,6 +132,10 @@ impl Disk {
         (content.condition, content.condition_end) = (condition, end);
     }
 
+    pub(crate) fn deaths(&self) -> u64 {
+        self.0.lock().deaths
+    }
+
     /// Whether it has had a fault since then.
     pub(crate) fn was_faulty_since(&self, time: Duration) -> bool {
         self.0.lock().condition_end > time
@@ -203,8 +211,16 @@ impl StorageEngine for Mounted {
         self.with(|content| {
             content.refuse_if_full()?;
             content.fail_if_broken("write to")?;
+            let removes =
+                |it: &StorageOperation| matches!(it, StorageOperation::TruncateAfter(_) | StorageOperation::PurgeTo(_));
+            let dies = content.is(Condition::Fatal) && operations.iter().any(removes) && fastrand::bool();
+            let operations = if dies { &operations[..fastrand::usize(..=operations.len())] } else { operations };
             content.written.write(operations, durability)?;
             content.unsynced.extend_from_slice(operations);
+            if dies {
+                (content.mounts, content.deaths) = (content.mounts + 1, content.deaths + 1);
+                return Err(failure("use", "the process has ended"));
+            }
             if durability == Durability::Fsync { content.sync() } else { Ok(()) }
         })
     }

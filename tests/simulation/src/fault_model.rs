@@ -229,9 +229,12 @@ impl FaultModel {
         if self.twins(machines).iter().any(|twin| twin.configuration().voters() == 1) {
             self.exceed("the only voter may have a clone");
         }
+        // A founder may have heard from an empty machine that has started in this very step.
+        let empty = machines.iter().filter(|machine| machine.cluster_id().is_none());
+        self.last_empty.extend(empty.map(|machine| (machine.id, clock::elapsed())));
         for machine in machines {
             match machine.cluster_id() {
-                None => drop(self.last_empty.insert(machine.id, clock::elapsed())),
+                None => {}
                 Some(id) if *self.cluster_id.get_or_insert(id) == id || self.is_exceeded => {}
                 Some(_) => self.observe_second_cluster(cluster, machine)?,
             }

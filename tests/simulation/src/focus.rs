@@ -35,6 +35,10 @@ pub(crate) enum Variant {
     Stability,
     Delays,
     TypedMachine,
+    Compaction,
+    AccessModes,
+    TokenTtl,
+    LargeValues,
 }
 
 impl Variant {
@@ -70,7 +74,8 @@ pub(crate) fn check(names: &[String]) -> Result<(), String> {
     {
         return Err(format!("the action {} needs the variant liveness", action.name));
     }
-    match actions::AUTHENTICATED_REQUESTS.iter().find(|action| names.iter().any(|name| name == action.name)) {
+    let mut authenticated = actions::AUTHENTICATED_REQUESTS.iter().chain(actions::ACCESS_CHANGES);
+    match authenticated.find(|action| names.iter().any(|name| name == action.name)) {
         Some(action) if !is_named(&Variant::Authentication) => {
             Err(format!("the action {} needs the variant authentication", action.name))
         }

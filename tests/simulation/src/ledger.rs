@@ -38,4 +38,6 @@ impl Ledger {
 pub(crate) struct Job {
     pub(crate) wins: BTreeMap<FencingToken, Win>,
     pub(crate) skips: Vec<Skip>,
+    /// Whether the work has succeeded, for each run that has tried to record a result.
+    pub(crate) results: BTreeMap<FencingToken, bool>,
 }

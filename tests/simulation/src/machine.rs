@@ -67,6 +67,8 @@ pub(crate) struct Machine {
     process: RefCell<Option<Process<Result<(), NodeError>>>>,
     engine: RefCell<Option<Engine>>,
     skips_pre_vote: Cell<bool>,
+    /// The files that [`corrupt_snapshots`](Self::corrupt_snapshots) has changed, with their true content.
+    corrupt_files: RefCell<Vec<(PathBuf, Vec<u8>)>>,
     told_to_stop: Notify,
 }
 
@@ -103,6 +105,7 @@ impl Machine {
             process: RefCell::default(),
             engine: RefCell::default(),
             skips_pre_vote: Cell::new(false),
+            corrupt_files: RefCell::default(),
             told_to_stop: Notify::new(),
         })
     }
@@ -156,6 +159,28 @@ impl Machine {
         self.disk.kill();
         self.engine.take();
         self.process.take();
+        self.repair_files();
+    }
+
+    /// The running node misreads a file of each snapshot. The stored data stays intact, so the next start reads it well.
+    pub(crate) fn corrupt_snapshots(&self) {
+        self.repair_files();
+        let (snapshots, is_cut) = (fs::read_dir(self.directory.join("snapshots")), fastrand::bool());
+        let snapshots = snapshots.into_iter().flatten().flatten();
+        for snapshot in snapshots.filter(|it| it.file_name().to_string_lossy().starts_with("snapshot-")) {
+            let file = snapshot.path().join("state/CURRENT");
+            let Ok(content) = fs::read(&file) else { continue };
+            let wrong = if is_cut { Vec::new() } else { content.to_ascii_lowercase() };
+            // It may be a hard link.
+            fs::remove_file(&file).and_then(|()| fs::write(&file, wrong)).expect("the file can be replaced");
+            self.corrupt_files.borrow_mut().push((file, content));
+        }
+    }
+
+    fn repair_files(&self) {
+        for (file, content) in self.corrupt_files.take().into_iter().filter(|(file, _)| file.exists()) {
+            fs::write(file, content).expect("the file can be written");
+        }
     }
 
     /// As SIGTERM.
@@ -269,6 +294,7 @@ impl Machine {
     /// Copies the data as a snapshot of the volume would, also while the node runs. `None` before the first start.
     pub(crate) fn take_image(&self) -> Option<Image> {
         self.incarnation()?;
+        self.repair_files();
         let directory = self.directory.with_extension(format!("image-{}", fastrand::u64(..)));
         copy(&self.directory, &directory).expect("the directory can be copied");
         Some(Image { directory, log: self.disk.image() })

@@ -11,7 +11,8 @@ use fastrand::Rng;
 use futures_util::future::join;
 
 use crate::actions::{
-    AUTHENTICATED_REQUESTS, Action, DELAYS, FAULTS, REQUESTS, WORKLOAD, access, operator, read_index,
+    ACCESS_CHANGES, AUTHENTICATED_REQUESTS, Action, COMPACTIONS, DELAYS, FAULTS, REQUESTS, WORKLOAD, access, operator,
+    read_index,
 };
 use crate::cluster::Cluster;
 use crate::focus::{self, Variant};
@@ -20,6 +21,7 @@ use crate::process::Process;
 use crate::restore::OldClient;
 use crate::scenarios::Scenario;
 use crate::settings::{Joining, Settings, one_in, time_between};
+use crate::workload::users;
 use crate::{clock, host, liveness, network, oracle, recovery, restore, stability, trace, typed};
 
 /// An episode gives up after a minute without progress, so faults must end well before.
@@ -133,7 +135,11 @@ impl Run {
             while cluster.ledger.borrow().backups.is_empty() {
                 operator::save_backup(cluster, &cluster.any()).await;
             }
-            is_up = self.round_with_workload(number, duration).await?;
+            is_up = if Variant::Compaction.is_drawn(4) {
+                self.round_with_compactions(REQUESTS, duration).await?
+            } else {
+                self.round_with_episode(number, duration).await?
+            };
             if !is_up || settings.has_disasters {
                 let watched = self.seen.histories.iter().flat_map(|history| &history.watched);
                 let references: Vec<_> = watched.map(|watched| &watched.reference).collect();
@@ -141,18 +147,15 @@ impl Run {
                 is_up = self.form().await?;
             }
         }
-        // The workload has no credentials.
+        // An episode's clients have no credentials.
         if is_up && settings.has_authentication {
             access::enable(cluster).await.map_err(|error| format!("authentication cannot be enabled: {error}"))?;
-            is_up = self.round(AUTHENTICATED_REQUESTS, duration).await?;
-            if is_up {
-                recovery::check_stores(cluster).await?;
-            }
+            is_up = self.round_with_users(duration).await?;
         }
-        if is_up && Variant::Liveness.is_drawn(4) {
-            liveness::round(cluster).await?;
-        } else if is_up && !cluster.has_leftover() && Variant::Stability.is_drawn(4) {
+        if is_up && settings.checks_stability && !cluster.has_leftover() {
             stability::round(cluster).await?;
+        } else if is_up && Variant::Liveness.is_drawn(3) {
+            liveness::round(cluster).await?;
         }
         Ok(self.seen)
     }
@@ -182,19 +185,19 @@ impl Run {
         recovery::recover(self.cluster).await
     }
 
-    async fn round_with_workload(&mut self, number: usize, duration: Duration) -> Result<bool, String> {
+    async fn round_with_episode(&mut self, number: usize, duration: Duration) -> Result<bool, String> {
         let cluster = self.cluster;
         let (endpoints, volume) = (cluster.endpoints(), cluster.settings.volume(number));
         let episode = Episode::start(&endpoints, volume, number, Instant::now() + duration, Rng::new()).await;
         // A watch "from now" must open before a restart sets its node behind the history that the checker has.
         wait::pass(Duration::from_millis(300)).await;
-        let backup = async {
-            if cluster.settings.has_disasters && !one_in(3) {
-                wait::pass(duration.mul_f64(fastrand::f64())).await;
-                operator::save_backup(cluster, &cluster.any()).await;
+        let workload = async {
+            // Only while nothing is written can a node that was partitioned for a moment be elected.
+            if focus::is_set() || fastrand::bool() {
+                self.workload(duration).await;
             }
         };
-        let is_up = tokio::join!(self.round(REQUESTS, duration), self.workload(duration), backup).0?;
+        let is_up = tokio::join!(self.round(REQUESTS, duration), workload, self.backup(duration)).0?;
         if is_up {
             cluster.workload.finish(cluster).await?;
         }
@@ -210,14 +213,49 @@ impl Run {
         Ok(is_up)
     }
 
-    async fn workload(&self, duration: Duration) {
-        // Only while nothing is written can a node that was partitioned for a moment be elected.
-        if !focus::is_set() && one_in(3) {
-            return;
+    /// It has no episode, whose checkers need the whole history.
+    async fn round_with_compactions(&self, requests: &'static [Action], duration: Duration) -> Result<bool, String> {
+        let cluster = self.cluster;
+        let compactions = Generator::draw(cluster, COMPACTIONS, Pace::every(time_between(300, 9600)));
+        let compactions = compactions.run(clock::elapsed() + duration);
+        let (round, workload) = (self.round(requests, duration), self.workload(duration));
+        let is_up = tokio::join!(round, workload, compactions, self.backup(duration)).0?;
+        if is_up {
+            cluster.workload.finish(cluster).await?;
         }
+        cluster.workload.kill();
+        if is_up {
+            recovery::check_stores(cluster).await?;
+        }
+        Ok(is_up)
+    }
+
+    async fn round_with_users(&self, duration: Duration) -> Result<bool, String> {
         let (cluster, end) = (self.cluster, clock::elapsed() + duration);
+        let changes = Generator::draw(cluster, ACCESS_CHANGES, Pace::every(time_between(200, 3200)));
+        let changes_mode = Variant::AccessModes.is_drawn(3);
+        let modes = async {
+            if changes_mode {
+                let _ = tokio::time::timeout(duration, users::keep_changing_mode(cluster)).await;
+            }
+        };
+        // These requests rely on authentication.
+        let requests = if changes_mode { &[] } else { AUTHENTICATED_REQUESTS };
+        tokio::join!(self.round_with_compactions(requests, duration), changes.run(end), modes).0
+    }
+
+    async fn backup(&self, duration: Duration) {
+        if self.cluster.settings.has_disasters && !one_in(3) {
+            wait::pass(duration.mul_f64(fastrand::f64())).await;
+            operator::save_backup(self.cluster, &self.cluster.any()).await;
+        }
+    }
+
+    async fn workload(&self, duration: Duration) {
+        let (cluster, end) = (self.cluster, clock::elapsed() + duration);
+        cluster.workload.has_large_values.set(Variant::LargeValues.is_drawn(12));
         let actions =
-            Generator::with_draws(cluster, WORKLOAD, Pace::every(time_between(100, 800)), fastrand::usize(4..24));
+            Generator::with_draws(cluster, WORKLOAD, Pace::every(time_between(100, 800)), fastrand::usize(4..28));
         let delays = async {
             if Variant::Delays.is_drawn(2) {
                 Generator::draw(cluster, DELAYS, Pace::of_delays()).run(end).await;

@@ -44,6 +44,8 @@ pub(crate) struct Settings {
     pub(crate) has_authentication: bool,
     /// `access.token_ttl_ms`
     pub(crate) token_ttl: Duration,
+    /// `access.token_idle_timeout_ms`
+    pub(crate) token_idle_timeout: Duration,
     /// Actions do not try to stay within the fault model.
     pub(crate) is_reckless: bool,
     /// The feature level of the nodes that are not upgraded yet, if the run has any.
@@ -54,6 +56,8 @@ pub(crate) struct Settings {
     /// Logs are synced later, so the power may not fail.
     pub(crate) syncs_later: bool,
     pub(crate) lease: Duration,
+    /// The run ends with a stability round, so its nodes always have the default lease.
+    pub(crate) checks_stability: bool,
     /// Snapshots are made all the time.
     pub(crate) has_snapshots: bool,
     /// `cluster.self_replacement`
@@ -74,12 +78,14 @@ impl Settings {
         grows: false,
         has_authentication: false,
         token_ttl: Duration::ZERO,
+        token_idle_timeout: Duration::ZERO,
         is_reckless: false,
         old_level: None,
         step: Duration::from_millis(5),
         load: Load::Quiet,
         syncs_later: false,
         lease: Duration::from_millis(d_engine_server::limits::LEASE_MS_DEFAULT),
+        checks_stability: false,
         has_snapshots: false,
         has_self_replacement: false,
         has_names: false,
@@ -95,21 +101,27 @@ impl Settings {
             false => Load::Quiet,
         };
         let upgrades = fastrand::choice(RELEASES).filter(|_| nodes == 3 && Variant::Release.is_drawn(4));
+        // The recordings of releases have users of their own.
+        let has_authentication = upgrades.is_none() && Variant::Authentication.is_drawn(3);
+        let tokens_expire = has_authentication && Variant::TokenTtl.is_drawn(3);
+        let token_ttl = if tokens_expire { time_between(5000, 20_000) } else { Duration::ZERO };
+        let checks_stability = Variant::Stability.is_drawn(5);
         Self {
             nodes,
             upgrades,
             has_early_faults: Variant::EarlyFaults.is_drawn(4),
             has_disasters: Variant::Restores.is_drawn(5),
             grows: upgrades.is_none() && Variant::Growth.is_drawn(6),
-            // The recordings of releases have users of their own.
-            has_authentication: upgrades.is_none() && Variant::Authentication.is_drawn(4),
-            token_ttl: Duration::ZERO,
+            has_authentication,
+            token_ttl,
+            token_idle_timeout: if fastrand::bool() { token_ttl / 2 } else { Duration::ZERO },
             is_reckless: Variant::Reckless.is_drawn(8),
             old_level: (upgrades.is_none() && Variant::OldLevel.is_drawn(8)).then(|| fastrand::u32(3..=4)),
             step: Duration::from_millis(if load == Load::Quiet { fastrand::u64(5..=10) } else { fastrand::u64(3..=6) }),
             load,
             syncs_later: Variant::MemFirst.is_drawn(4),
-            lease: Duration::from_millis(fastrand::u64(100..500)),
+            lease: draw_lease(checks_stability),
+            checks_stability,
             has_snapshots: Variant::Snapshots.is_drawn(2),
             has_self_replacement: Variant::SelfReplacement.is_drawn(3),
             has_names: Variant::Names.is_drawn(3),
@@ -119,8 +131,7 @@ impl Settings {
 
     /// What may change when a node is restarted.
     pub(crate) fn redrawn(self) -> Self {
-        let Self { lease, has_snapshots, .. } = Self::draw();
-        Self { lease, has_snapshots, ..self }
+        Self { lease: draw_lease(self.checks_stability), has_snapshots: Variant::Snapshots.is_drawn(2), ..self }
     }
 
     /// Every other round is quiet in all runs.
@@ -145,7 +156,7 @@ impl Settings {
     pub(crate) fn config(self, id: u32, directory: PathBuf, placement: &Placement) -> RaftNodeConfig {
         let mut config = RaftNodeConfig::dev(directory);
         config.cluster.node_id = id;
-        config.access.token_ttl = self.token_ttl;
+        (config.access.token_ttl, config.access.token_idle_timeout) = (self.token_ttl, self.token_idle_timeout);
         config.cluster.listen_address = Some(format!("0.0.0.0:{PORT}"));
         // Every node has a host of its own, and TLS is not simulated.
         config.access.insecure = true;
@@ -179,6 +190,10 @@ impl Settings {
         }
         config.validate().expect("the configuration is valid")
     }
+}
+
+fn draw_lease(is_default: bool) -> Duration {
+    if is_default { Settings::DEFAULT.lease } else { Duration::from_millis(fastrand::u64(100..500)) }
 }
 
 /// The addresses in the configuration of a node.

@@ -4,13 +4,14 @@ use std::future::ready;
 use std::rc::Rc;
 use std::time::Duration;
 
+use d_engine_client::NodeId;
 use d_engine_tests::wait;
 use futures_util::future::join_all;
 
 use crate::cluster::Cluster;
 use crate::machine::{Machine, RECONNECT_TIME};
 use crate::progress::Progress;
-use crate::settings::{LEASE_MAX, Settings, one_in, time_between};
+use crate::settings::{one_in, time_between};
 use crate::{clock, recovery, trace};
 
 const PAUSE_MAX_MS: u64 = 800;
@@ -21,15 +22,19 @@ const ROUND: Duration = Duration::from_secs(15);
 /// Needs a complete cluster, and must be the last round of its run.
 pub(crate) async fn round(cluster: &'static Cluster) -> Result<(), String> {
     trace::count("stability round");
-    for machine in cluster.machines() {
-        machine.kill(clock::elapsed() + LEASE_MAX);
-        machine.settings.update(|settings| Settings { lease: Settings::DEFAULT.lease, ..settings });
+    let priority = |id: u32| cluster.settings.priorities[id as usize - 1];
+    if cluster.ids().all(|id| priority(id) == priority(1)) {
+        // The members keep whatever these transfers and the earlier rounds have left in their memory.
+        for _ in 0..fastrand::u8(..4) {
+            let _ = cluster.client().transfer_leadership().to(NodeId(cluster.any().id)).await;
+        }
+    } else {
+        // A transfer by priority would change the term, and earlier transfers can put it off for ten minutes.
+        cluster.machines().iter().for_each(|machine| machine.kill(clock::elapsed()));
     }
     if !recovery::recover(cluster).await? {
         return Ok(());
     }
-    // A transfer by priority would change the term.
-    let priority = |id: u32| cluster.settings.priorities[id as usize - 1];
     let highest = cluster.ids().map(priority).max();
     let preferred = || ready(cluster.leader().filter(|leader| Some(priority(leader.id)) == highest));
     wait::until("a leader of the highest priority", 2 * wait::TIMEOUT, preferred).await;

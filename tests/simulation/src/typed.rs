@@ -1,5 +1,5 @@
-//! A run of three [`Replica`]s of an application's own state machine, through crashes, pauses, partitions and a rolling
-//! upgrade. The machine checks each command that any node applies against the first node that has applied it.
+//! A run of three [`Replica`]s of an application's own state machine, through faults of nodes, disks and links, and a
+//! rolling upgrade. The machine checks each command that any node applies against the first node that has applied it.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,6 +17,7 @@ use d_engine_tests::wait;
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 
+use crate::actions::links;
 use crate::clock::{self, Until};
 use crate::disk::Disk;
 use crate::host::Host;
@@ -153,8 +154,17 @@ async fn run<const VERSION: u32>(config: RaftNodeConfig, log: StorageHandle) -> 
             while !has_ended() && append(0, Some(leader.term()), execute).await {}
         }
     };
+    let read = async {
+        while !has_ended() {
+            let least = RECORD.with_borrow(|record| record.applied.len() as u64);
+            if let Ok(length) = replica.read(|journal| journal.length).await {
+                demand(length >= least, || format!("a read has found {length} of {least} applied commands"));
+            }
+            wait::pass(time_between(10, 1000)).await;
+        }
+    };
     let work = async {
-        tokio::join!(join_all((0..WRITERS_PER_NODE).map(write)), decide);
+        tokio::join!(join_all((0..WRITERS_PER_NODE).map(write)), decide, read);
         while !append(VERSION, None, async |command| replica.execute(command).await).await {}
         if VERSION > 0 && replica.wait_for(|journal| journal.timers.is_empty().then_some(())).await.is_ok() {
             RECORD.with_borrow_mut(|record| record.finished += 1);
@@ -226,18 +236,40 @@ impl Node {
 
     fn disturb(&mut self, end: Duration) {
         let host = self.host.number;
-        let fault = match (fastrand::u32(..4), &self.process) {
+        let other = (host + fastrand::u16(..2)) % 3 + 1;
+        let fault = match (fastrand::u32(..11), &self.process) {
             (0, Some(process)) => {
                 process.pause.extend(end);
                 "is paused"
             }
-            (1, _) => {
-                network::disturb(Effect::Hold, end, move |route| route.touches(host));
+            (1..4, _) => {
+                links::cut_hosts(vec![host], other, end, |_| true);
                 "is partitioned"
             }
-            (2, _) => {
+            (4, _) => {
+                links::cut_hosts(vec![host], other, end, move |beyond| beyond == other);
+                "loses a link"
+            }
+            (5, _) => {
+                network::disturb(Effect::Delay(time_between(50, 1000)), end, move |route| route.touches(host));
+                "has slow links"
+            }
+            (6, _) => {
                 network::reset(|route| route.touches(host));
                 "loses its connections"
+            }
+            (7, _) => {
+                self.host.hung_disk.extend(end);
+                "has a hung disk"
+            }
+            (8, _) => {
+                self.host.hung_state_machine.extend(end);
+                "has a hung state machine"
+            }
+            (9, _) => {
+                self.kill(end);
+                self.disk.cut_power();
+                "loses power"
             }
             _ => {
                 self.kill(end);
@@ -276,7 +308,7 @@ fn step_to_the_end(nodes: &mut [Node], end: Duration) -> Result<(), String> {
             return Err(format!("the nodes have not recovered {RECOVERY_MAX:?} after the last fault"));
         } else if (next_fault..end).contains(&now) {
             nodes[fastrand::usize(..nodes.len())].disturb(end.min(now + time_between(100, 6000)));
-            next_fault = now + time_between(500, 6000);
+            next_fault = now + time_between(200, 6000);
         }
         STEPS.fetch_add(1, Ordering::Relaxed);
         network::deliver();

@@ -56,6 +56,11 @@ impl Store {
         self.sessions.records().collect()
     }
 
+    /// An encoded `StoredAccess` for the authentication mode, each user and each role, with its ID.
+    pub fn access_records(&self) -> Vec<(u64, Vec<u8>)> {
+        self.auth_store().records()
+    }
+
     /// Whether authentication is enabled.
     #[must_use]
     pub fn has_authentication(&self) -> bool {

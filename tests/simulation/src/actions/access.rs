@@ -18,6 +18,7 @@ use super::{Turn, sessions, unique};
 use crate::cluster::{Cluster, OPERATOR_TIMEOUT};
 use crate::machine::Machine;
 use crate::settings::time_between;
+use crate::workload::users;
 use crate::{clock, trace};
 
 pub(crate) const ROOT: &str = "root";
@@ -38,6 +39,7 @@ pub(crate) async fn enable(cluster: &Cluster) -> Result<(), d_engine_client::Err
         client.change_access(Change::AddRole(name.into())).await?;
         client.change_access(Change::GiveRole(v1::UserRole { user: name.into(), role: name.into() })).await?;
     }
+    users::restore(cluster).await?;
     client.change_access(Change::SetMode(v1::AccessMode::On.into())).await?;
     cluster.ledger.borrow_mut().has_authentication = true;
     trace::count("authentication");
@@ -200,6 +202,19 @@ pub(super) async fn lock_out(Turn { cluster, victim, .. }: Turn) {
     }
 }
 
+/// No wrong password is accepted, however many are tried.
+pub(super) async fn guess_passwords(Turn { cluster, victim, .. }: Turn) {
+    let guess = async |_| {
+        let user = [ROOT, USER, "unknown"][fastrand::usize(..3)];
+        let password = [String::new(), "wrong".to_owned(), unique(PASSWORD)][fastrand::usize(..3)].clone();
+        let login = victim.direct.timed(v1::LoginRequest { user: user.into(), password });
+        AccessClient::new(victim.direct.channel()).login(login).await.is_ok()
+    };
+    if join_all((0..1 << fastrand::u8(..6)).map(guess)).await.contains(&true) {
+        cluster.report(format!("{victim} has accepted a wrong password"));
+    }
+}
+
 /// A user tries to use a session of root, and one from before authentication was enabled.
 pub(super) async fn borrow_session(Turn { cluster, .. }: Turn) {
     let borrow = async {
@@ -207,10 +222,16 @@ pub(super) async fn borrow_session(Turn { cluster, .. }: Turn) {
         let (root, user) = (Token::of(ROOT, &node).await?, Token::of(USER, &node).await?);
         let of_root = node.session().register(root.sign(v1::SessionRegisterRequest::default())).await.ok()?;
         let session = fastrand::choice([of_root.get_ref().session, *cluster.ledger.borrow().sessions.last()?])?;
-        node.session().renew(user.sign(v1::SessionRenewRequest { session })).await.ok().map(|_| session)
+        if fastrand::bool() {
+            return node.session().renew(user.sign(v1::SessionRenewRequest { session })).await.ok().map(|_| session);
+        }
+        let session = of_root.get_ref().session;
+        node.session().close(user.sign(v1::SessionCloseRequest { session })).await.ok()?;
+        let renewal = node.session().renew(root.sign(v1::SessionRenewRequest { session })).await.err()?;
+        (DetailedStatus::from_status(&renewal)?.code() == Some(ErrorCode::SessionExpired)).then_some(session)
     };
     if let Ok(Some(session)) = timeout(OPERATOR_TIMEOUT, borrow).await {
-        cluster.report(format!("a user has renewed session {session}, which another client has opened"));
+        cluster.report(format!("a user has renewed or closed session {session}, which another client has opened"));
     }
 }
 
@@ -237,16 +258,17 @@ fn grant_of(key: &str) -> v1::RoleGrant {
     v1::RoleGrant { role: USER.to_owned(), grant: Some(grant) }
 }
 
-fn add_user(name: &str) -> Change {
+pub(crate) fn add_user(name: &str) -> Change {
     Change::AddUser(with_password(name, PASSWORD))
 }
 
-fn with_password(user: &str, text: &str) -> v1::UserPassword {
+pub(crate) fn with_password(user: &str, text: &str) -> v1::UserPassword {
     let password = Some(v1::Password { form: Some(v1::password::Form::Text(text.to_owned())) });
     v1::UserPassword { user: user.into(), password, keep_old: false }
 }
 
 /// The credentials for requests that the Rust client would not send.
+#[derive(Clone)]
 pub(crate) struct Token(String);
 
 impl Token {
@@ -256,7 +278,10 @@ impl Token {
     }
 
     pub(crate) fn sign<T>(&self, message: T) -> Request<T> {
-        let mut request = DirectNode::unforwarded(message);
+        self.attach(DirectNode::unforwarded(message))
+    }
+
+    pub(crate) fn attach<T>(&self, mut request: Request<T>) -> Request<T> {
         request.metadata_mut().insert("token", self.0.parse().expect("a token is ASCII"));
         request
     }

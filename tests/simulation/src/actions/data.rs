@@ -14,7 +14,7 @@ use super::{Turn, links, unique};
 use crate::cluster::Cluster;
 use crate::fault_model::FaultModel;
 use crate::machine::Machine;
-use crate::settings::one_in;
+use crate::settings::{one_in, time_between};
 use crate::{clock, network, trace};
 
 /// Machines beyond one for each member. Each makes the run slower.
@@ -103,6 +103,21 @@ pub(super) async fn diverge(Turn { cluster, victim, .. }: Turn) {
         state.apply(&CommittedEntry { position, content }).and_then(|_| state.flush()).expect("it can be written");
         cluster.model.borrow_mut().note_divergence(&victim);
         trace::say(&format!("the state of {victim} diverges"));
+    }
+}
+
+/// The leader cannot read its snapshots, while a follower falls behind and may need one.
+pub(super) async fn corrupt_snapshot(turn: Turn) {
+    let end = turn.end.min(clock::elapsed() + time_between(1000, 8000));
+    links::isolate(Turn { end, ..turn.clone() }).await;
+    wait::pass(end.saturating_sub(clock::elapsed())).await;
+    // It has no snapshot left to install.
+    let has_applied_all = |it: &Rc<Machine>| {
+        it.leads() && it.node().map(|node| node.progress()).is_some_and(|it| it.applied == it.last_log)
+    };
+    if let Some(leader) = turn.cluster.leader().filter(has_applied_all) {
+        trace::say(&format!("the snapshots of {leader} are corrupt"));
+        leader.corrupt_snapshots();
     }
 }
 

@@ -1,6 +1,7 @@
 //! Faults of the network.
 
 use std::rc::Rc;
+use std::time::Duration;
 
 use d_engine_tests::wait;
 use fastrand::Rng;
@@ -77,21 +78,28 @@ pub(super) async fn fast_network(turn: Turn) {
 }
 
 fn cut(turn: &Turn, side: &[Rc<Machine>], is_beyond: impl Fn(u16) -> bool + Send + 'static) {
+    for machine in side {
+        trace::say(&format!("{machine} is partitioned"));
+        machine.disturbance.extend(turn.end);
+    }
+    let side = side.iter().map(|machine| machine.host.number).collect();
+    cut_hosts(side, turn.group(2)[1].host.number, turn.end, is_beyond);
+}
+
+/// Separates one `side` from the hosts beyond it until `end`: fully, in one direction, or except for the connections that
+/// the host `spared` opens.
+pub(crate) fn cut_hosts(side: Vec<u16>, spared: u16, end: Duration, is_beyond: impl Fn(u16) -> bool + Send + 'static) {
     let cut = match fastrand::u8(..10) {
         0 => Cut::SentPackets,
         1 => Cut::ReceivedPackets,
         2 => Cut::OutgoingConnections,
         3 => Cut::IncomingConnections,
-        4 | 5 => Cut::AllButCallsOf(turn.group(2)[1].host.number),
+        4 | 5 => Cut::AllButCallsOf(spared),
         _ => Cut::Everything,
     };
-    for machine in side {
-        trace::say(&format!("{machine} is partitioned: {cut:?}"));
-        machine.disturbance.extend(turn.end);
-    }
-    let side: Vec<u16> = side.iter().map(|machine| machine.host.number).collect();
+    trace::say(&format!("the partition holds back {cut:?}"));
     let leaves = move |route: Route| side.contains(&route.from) && !side.contains(&route.to) && is_beyond(route.to);
-    network::disturb(Effect::Hold, turn.end, move |route| {
+    network::disturb(Effect::Hold, end, move |route| {
         let from_caller = if route.is_from_caller { route } else { route.reversed() };
         match cut {
             Cut::AllButCallsOf(host) if from_caller.from == host => false,

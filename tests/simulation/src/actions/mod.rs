@@ -5,7 +5,7 @@ pub(crate) mod access;
 mod data;
 mod etcd;
 pub(crate) mod lasting;
-mod links;
+pub(crate) mod links;
 pub(crate) mod moves;
 mod neighbours;
 mod nodes;
@@ -25,7 +25,10 @@ use futures_util::future::LocalBoxFuture;
 use crate::clock;
 use crate::cluster::Cluster;
 use crate::machine::Machine;
-use crate::workload::{self, leases, reads, recipes, registrations, with_client, writes};
+use crate::workload::{
+    self, caches, compactions, elections, jobs, leases, locks, reads, registrations, updates, users, with_client,
+    writes,
+};
 
 pub(crate) struct Action {
     pub(crate) name: &'static str,
@@ -45,6 +48,8 @@ pub(crate) const FAULTS: &[Action] = actions! {
     "crash",              6, nodes::crash;
     "restart",            4, nodes::restart;
     "crash-all",          2, nodes::crash_all;
+    "crash-at-cut",       3, nodes::crash_at_cut;
+    "outdate",            3, nodes::outdate;
     "reconfigure",        4, nodes::reconfigure;
     "upgrade",            1, nodes::upgrade;
     "pause",              8, nodes::pause;
@@ -69,6 +74,7 @@ pub(crate) const FAULTS: &[Action] = actions! {
     "slow-network",       3, links::slow_network;
     "client-outage",      2, sessions::client_outage;
     "diverge",            2, data::diverge;
+    "corrupt-snapshot",   2, data::corrupt_snapshot;
     "wipe",               6, data::wipe;
     "successor",          8, data::successor;
     "unmount",            4, data::unmount;
@@ -115,22 +121,42 @@ pub(crate) const REQUESTS: &[Action] = actions! {
 pub(crate) const WORKLOAD: &[Action] = actions! {
     "writes",             6, with_client(writes::burst);
     "increment",          1, with_client(writes::increment);
+    "many-keys",          1, with_client(writes::many_keys);
     "evict",              5, with_client(writes::evict);
     "reads",              3, with_client(reads::burst);
+    "update",             2, with_client(updates::update);
+    "pages",              1, with_client(reads::pages);
+    "lease-list",         1, with_client(leases::list);
     "client-watch",       2, with_client(workload::watches::by_client);
-    "cache",              1, with_client(workload::watches::cache);
+    "cache",              2, with_client(caches::cache);
     "keep-lease",         3, with_client(leases::keep);
-    "lock",               2, with_client(recipes::lock);
-    "semaphore",          1, with_client(recipes::semaphore);
-    "election",           1, with_client(recipes::election);
-    "once",               1, with_client(recipes::once);
+    "lock",               2, with_client(locks::lock);
+    "semaphore",          1, with_client(locks::semaphore);
+    "election",           1, with_client(elections::campaign);
+    "lead",               2, with_client(elections::lead);
+    "once",               2, with_client(jobs::once);
     "register",           4, with_client(registrations::register);
     "lease",              1, leases::lease;
     "renew",              2, leases::renew_any;
     "node-watch",         3, workload::watches::at_node;
-    "etcd",               2, workload::etcd::request;
+    "etcd",               3, workload::etcd::request;
     "pause-client",       1, workload::pause_client;
     "end-client",         1, workload::end_client;
+};
+
+/// The compactions of history that the [`WORKLOAD`] may still need.
+pub(crate) const COMPACTIONS: &[Action] = actions! {
+    "compact-recent",     4, compactions::by_revision;
+    "compact-by-age",     1, compactions::by_age;
+    "raise-revision",     1, compactions::raise_revision;
+};
+
+/// What happens to the users of the [`WORKLOAD`].
+pub(crate) const ACCESS_CHANGES: &[Action] = actions! {
+    "change-grants",      6, users::change_grants;
+    "change-roles",       2, users::change_roles;
+    "change-users",       2, users::change_users;
+    "show-access",        1, with_client(users::show);
 };
 
 /// The [`FAULTS`] that widen the workload's races. They are brief, so that leaders and leases outlast most of them.
@@ -150,6 +176,7 @@ pub(crate) const AUTHENTICATED_REQUESTS: &[Action] = actions! {
     "retry-revoked",      1, access::retry_revoked;
     "dismiss",            2, access::dismiss;
     "lock-out",           1, access::lock_out;
+    "guess-passwords",    1, access::guess_passwords;
     "borrow-session",     1, access::borrow_session;
     "share-lease",        1, access::share_lease;
 };
@@ -184,7 +211,7 @@ pub(crate) const INTERRUPTIONS: &[Action] = actions! {
 };
 
 pub(crate) fn names() -> impl Iterator<Item = &'static str> {
-    [FAULTS, REQUESTS, WORKLOAD, AUTHENTICATED_REQUESTS, SLOWNESS, BREAKDOWNS]
+    [FAULTS, REQUESTS, WORKLOAD, COMPACTIONS, ACCESS_CHANGES, AUTHENTICATED_REQUESTS, SLOWNESS, BREAKDOWNS]
         .into_iter()
         .flatten()
         .map(|action| action.name)

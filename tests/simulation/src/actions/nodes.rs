@@ -1,6 +1,13 @@
 //! Faults of a process or its machine that leave the synced data intact.
 
-use super::Turn;
+use std::time::Duration;
+
+use d_engine_tests::wait;
+use futures_util::future::join_all;
+use futures_util::{StreamExt, stream};
+use tokio::time::timeout;
+
+use super::{Turn, links, requests};
 use crate::clock::{self, ClockError};
 use crate::disk::Condition;
 use crate::fault_model::FaultModel;
@@ -30,6 +37,43 @@ pub(super) async fn crash_all(turn: Turn) {
     }
 }
 
+/// Any node may crash when it truncates or purges its log, which is how it ends the installation of a snapshot.
+pub(super) async fn crash_at_cut(turn: Turn) {
+    let machines = turn.group(if fastrand::bool() { 1 } else { usize::MAX });
+    join_all(machines.into_iter().map(|victim| crash_victim_at_cut(Turn { victim, ..turn }))).await;
+}
+
+async fn crash_victim_at_cut(turn: Turn) {
+    let disk = &turn.disturbed_victim().disk;
+    let mut deaths = disk.deaths();
+    disk.turn(Condition::Fatal, turn.end);
+    loop {
+        let is_last = turn.remaining().is_zero();
+        if std::mem::replace(&mut deaths, disk.deaths()) < deaths {
+            trace::count("crash at a cut of the log");
+            crash(Turn { end: turn.end.min(clock::elapsed() + time_between(10, 1000)), ..turn.clone() }).await;
+        }
+        if is_last {
+            return;
+        }
+        wait::pass(Duration::from_millis(1)).await;
+    }
+}
+
+/// The leader is partitioned while every leader gets writes. Its log then conflicts with that of its successor, which may
+/// have only a snapshot to replace it with. It often crashes when it catches up.
+pub(super) async fn outdate(turn: Turn) {
+    let turn = Turn { victim: turn.cluster.leader().unwrap_or(turn.victim), ..turn };
+    let partition = Turn { end: turn.end.min(clock::elapsed() + time_between(2000, 4000)), ..turn.clone() };
+    links::isolate(partition.clone()).await;
+    let moments = stream::repeat(()).then(|()| wait::pass(time_between(15, 60)));
+    let writes = moments.for_each_concurrent(None, |()| requests::write(turn.clone()));
+    let _ = timeout(partition.remaining(), writes).await;
+    if !one_in(4) {
+        crash_victim_at_cut(turn).await;
+    }
+}
+
 /// The node is stopped, and comes back with another lease and snapshot interval.
 pub(super) async fn reconfigure(Turn { victim, .. }: Turn) {
     victim.disturbance.extend(clock::elapsed() + LEASE_MAX);
@@ -50,7 +94,11 @@ pub(super) async fn hang_state_machine(turn: Turn) {
     turn.disturbed_victim().host.hung_state_machine.extend(turn.end);
 }
 
+/// Tokens expire by the wall clock.
 pub(super) async fn step_clock(turn: Turn) {
+    if !turn.cluster.settings.token_ttl.is_zero() {
+        return;
+    }
     turn.victim.host.clock.update(|error| ClockError { wall_seconds: fastrand::i64(-86_400..86_400), ..error });
 }
 

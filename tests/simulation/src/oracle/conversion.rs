@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
+use d_engine_model::access::Access;
 use d_engine_model::{Event, Lease, Session, State};
-use d_engine_proto::v1::{self, command_reply::Reply};
+use d_engine_proto::v1::{self, command_reply::Reply, stored_access::Record};
 use d_engine_server::state_machine::kv::Store;
 use d_engine_server::storage::versions::{Change, KeyVersion};
 use prost::Message;
@@ -45,6 +46,18 @@ pub(super) fn state_of(store: &Store) -> State {
         sessions: store.session_records().iter().map(|(id, record)| (id.get(), session_of(record))).collect(),
         last_session: counters.last_session.get(),
     }
+}
+
+pub(super) fn access_of(store: &Store) -> Access {
+    let mut access = Access::default();
+    for (id, record) in store.access_records() {
+        match decode::<v1::StoredAccess>(&record).record.expect("the server has encoded it") {
+            Record::Switch(switch) => access.switch = switch,
+            Record::User(user) => drop(access.users.insert(id, user)),
+            Record::Role(role) => drop(access.roles.insert(id, role)),
+        }
+    }
+    access
 }
 
 fn lease_of(record: &[u8]) -> Lease {

@@ -17,6 +17,8 @@ pub(crate) struct Lifetimes {
 pub(crate) struct Lifetime {
     lease: u64,
     pub(crate) ttl: Duration,
+    /// Whether a put with a TTL has made it.
+    pub(crate) is_of_one_key: bool,
     /// When it was granted, or when a renewal last reached a leader while it was alive.
     renewed: Duration,
     /// Until when a client has been told that it lives.
@@ -27,6 +29,10 @@ pub(crate) struct Lifetime {
 impl Lifetimes {
     pub(crate) fn get(&mut self, lease: u64) -> Result<&mut Lifetime, String> {
         self.all.get_mut(&lease).ok_or_else(|| format!("a client has lease {lease}, which was never granted"))
+    }
+
+    pub(crate) fn find(&self, lease: u64) -> Option<&Lifetime> {
+        self.all.get(&lease)
     }
 
     /// Checks a response by which the lease does not exist.
@@ -47,8 +53,14 @@ impl Lifetimes {
     pub(super) fn follow(&mut self, state: &State, origin: Origin) -> Result<(), String> {
         for (&lease, granted) in &state.leases {
             if self.alive.insert(lease) {
-                let new =
-                    Lifetime { lease, ttl: granted.ttl, renewed: origin.time, promised: Duration::ZERO, end: None };
+                let new = Lifetime {
+                    lease,
+                    ttl: granted.ttl,
+                    is_of_one_key: granted.own,
+                    renewed: origin.time,
+                    promised: Duration::ZERO,
+                    end: None,
+                };
                 self.all.insert(lease, new);
             }
         }
@@ -69,7 +81,7 @@ impl Lifetime {
     }
 
     fn check(&self) -> Result<(), String> {
-        let Self { lease, ttl, renewed, promised, end } = *self;
+        let Self { lease, ttl, renewed, promised, end, .. } = *self;
         let problem = match end {
             Some(Origin { time, cause: Cause::Expiry }) if time < promised => format!("it has expired at {time:?}"),
             _ if renewed + ttl < promised => {

@@ -5,6 +5,7 @@
 
 mod conversion;
 mod lifetimes;
+pub(crate) mod permissions;
 mod requests;
 
 use std::cell::RefCell;
@@ -15,12 +16,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use d_engine_model::{Event, Keys, Model, State};
-use d_engine_proto::v1::{self, command::Command};
+use d_engine_proto::{limits, v1};
 use d_engine_server::state_machine::EntryContent;
 use d_engine_server::state_machine::kv::{Applied, ON_APPLIED};
+use prost::Message;
 
-use self::conversion::{decode, event_of, reply_of, state_of};
+use self::conversion::{access_of, decode, event_of, reply_of, state_of};
 use self::lifetimes::Lifetimes;
+use self::permissions::Permissions;
 use self::requests::Requests;
 use crate::machine::Machine;
 use crate::{clock, host, trace};
@@ -79,6 +82,7 @@ pub(crate) struct Oracle {
     /// By log index: the hash of the state, and the responses.
     results: BTreeMap<u64, (u64, Vec<Bytes>)>,
     pub(crate) leases: Lifetimes,
+    pub(crate) permissions: Permissions,
     pub(crate) requests: Requests,
 }
 
@@ -137,6 +141,8 @@ impl Oracle {
             _ => {
                 self.model = Model { state: state_of(&applied.store), history: Vec::new() };
                 self.first_revision = self.state().revision;
+                self.permissions = Permissions::default();
+                self.permissions.note(index, self.first_revision, access_of(&applied.store));
                 self.note_changes(Cause::Write)?;
             }
         }
@@ -150,27 +156,26 @@ impl Oracle {
         let (before, state) = (self.state().revision, state_of(store));
         self.model.advance(entry.position.term.get(), store_time.0);
         self.note_changes(Cause::Expiry)?;
-        let is_modelled = !store.has_authentication() && commands.iter().all(is_modelled);
+        let mut access = self.permissions.current().clone();
         for (command, reply) in commands.iter().zip(replies) {
             let reply = reply_of(reply);
             let cause = self.requests.note_applied(command, &reply)?;
-            if is_modelled {
-                expect(command, &reply, &self.model.answer(command))?;
-                self.note_changes(cause)?;
-            }
+            expect(command, &reply, &self.model.answer_with(&mut access, command))?;
+            self.note_changes(cause)?;
+            self.permissions.note(entry.position.index.get(), self.model.state.revision, access.clone());
         }
         let events: Vec<_> = changes.iter().map(event_of).collect();
-        if !is_modelled {
-            let known = std::mem::replace(&mut self.model.state, state).revision;
-            self.model.history.extend(events.into_iter().filter(|event| event.revision > known));
-            return self.note_changes(Cause::Write);
-        }
+        // The store keeps only the fact that it has sent a large response.
+        let mut sessions = self.state().sessions.clone();
+        let responses = sessions.values_mut().flat_map(|session| session.answers.values_mut()).map(|(_, reply)| reply);
+        responses.filter(|it| it.encoded_len() as u64 > limits::SESSION_ANSWER_BYTES_MAX).for_each(Message::clear);
         let counters = |it: &State| (it.revision, it.compacted, it.now, it.last_lease, it.last_session);
         expect("the changes", &events[..], self.events_after(before))?;
         expect("the counters", &counters(&state), &counters(self.state()))?;
         expect("the keys", &state.keys, &self.state().keys)?;
         expect("the leases", &state.leases, &self.state().leases)?;
-        expect("the sessions", &state.sessions, &self.state().sessions)
+        expect("the users and roles", &access_of(store), &access)?;
+        expect("the sessions", &state.sessions, &sessions)
     }
 
     /// Attributes what has changed in the model since the last call.
@@ -182,12 +187,12 @@ impl Oracle {
     }
 }
 
-/// The model knows neither permissions nor the commands of etcd's API. After those, it takes over the store's state.
-fn is_modelled(command: &v1::Command) -> bool {
-    !matches!(command.command, Some(Command::Plan(_) | Command::Forget(_) | Command::Access(_)))
-}
-
 /// Compares what the product has with what it must have.
 pub(crate) fn expect<T: Debug + PartialEq + ?Sized>(what: impl Debug, found: &T, expected: &T) -> Result<(), String> {
-    if found == expected { Ok(()) } else { Err(format!("{what:?}: found {found:?}, but expected {expected:?}")) }
+    if found == expected {
+        return Ok(());
+    }
+    // Large values are padded with spaces.
+    let message = format!("{what:?}: found {found:?}, but expected {expected:?}");
+    Err(message.split_whitespace().collect::<Vec<_>>().join(" "))
 }

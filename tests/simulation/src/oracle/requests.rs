@@ -63,7 +63,11 @@ impl Requests {
     pub(super) fn note_applied(&mut self, logged: &v1::Command, reply: &v1::CommandReply) -> Result<Cause, String> {
         let command = logged.command.as_ref().ok_or("a command is empty")?;
         let Some(tally) = self.tallies.get_mut(&encode(command)) else {
-            return Ok(if matches!(command, Command::LeaseReview(_)) { Cause::Expiry } else { Cause::Recipe });
+            return Ok(match command {
+                Command::LeaseReview(_) => Cause::Expiry,
+                Command::Plan(_) => Cause::Write,
+                _ => Cause::Recipe,
+            });
         };
         if !matches!(reply.reply, Some(Reply::Error(_)))
             && logged.session.is_none_or(|call| self.applied.insert((call.session, call.sequence)))

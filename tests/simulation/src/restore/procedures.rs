@@ -62,8 +62,8 @@ fn on_one_machine(
     for machine in cluster.machines().iter().filter(|machine| **machine != first) {
         machine.placement.borrow_mut().joining = Joining::Itself;
     }
-    // Only the first restore tolerates a wrong clock.
-    let is_unset = cluster.ledger.borrow().epoch == 0 && one_in(4);
+    // Only the first restore tolerates a wrong clock, and tokens that expire do not.
+    let is_unset = cluster.ledger.borrow().epoch == 0 && cluster.settings.token_ttl.is_zero() && one_in(4);
     first.host.clock.set(if is_unset { ClockError::UNSET } else { ClockError::default() });
     let node = new_node(first.id, first.directory.clone());
     let backup::Restored { epoch, revision, revision_before, .. } = first.host.enter(|| restore(&node))?;

@@ -11,9 +11,10 @@ use futures_util::future::LocalBoxFuture;
 use tokio::sync::{Notify, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 
+use crate::actions::access::PASSWORD;
 use crate::cluster::Cluster;
 use crate::process::Process;
-use crate::settings::{client_address, one_in, time_between};
+use crate::settings::{one_in, time_between};
 use crate::{clock, host};
 
 const TASKS_MAX: usize = 32;
@@ -29,10 +30,11 @@ pub(super) struct Application {
     tasks: mpsc::Sender<(Label, Task)>,
     running: Rc<RefCell<Vec<Label>>>,
     told_to_close: Rc<Notify>,
+    pub(super) is_closing: bool,
 }
 
 impl Application {
-    pub(super) fn start(cluster: &'static Cluster) -> Self {
+    pub(super) fn start(cluster: &'static Cluster, user: &'static str) -> Self {
         let (tasks, queue) = mpsc::channel(TASKS_MAX);
         let (running, told_to_close) = (Rc::<RefCell<Vec<Label>>>::default(), Rc::new(Notify::new()));
         let (labels, closing) = (Rc::clone(&running), Rc::clone(&told_to_close));
@@ -41,7 +43,10 @@ impl Application {
             let builder =
                 Client::builder().call_timeout(time_between(200, 6400)).monotonic_reads(true).pipelined(!one_in(8));
             let builder = if one_in(6) { builder.calls_in_flight_max(fastrand::u32(2..8)) } else { builder };
-            let client = builder.endpoints(cluster.ids().map(client_address)).build().expect("the options are valid");
+            let has_users = cluster.ledger.borrow().has_authentication;
+            let builder = if has_users { builder.user(user).password(PASSWORD) } else { builder };
+            let client =
+                builder.endpoints(cluster.urls()).sessions(!one_in(12)).build().expect("the options are valid");
             let run = async |(label, task): (Label, Task)| {
                 task(client.clone()).await;
                 labels.borrow_mut().retain(|other| *other != label);
@@ -58,7 +63,7 @@ impl Application {
                 () = close => {}
             }
         };
-        Self { process: Process::start(host::current(), main), tasks, running, told_to_close }
+        Self { process: Process::start(host::current(), main), tasks, running, told_to_close, is_closing: false }
     }
 
     /// Starts a task, unless the application has enough.
@@ -70,7 +75,8 @@ impl Application {
         }
     }
 
-    pub(super) fn close(&self) {
+    pub(super) fn close(&mut self) {
+        self.is_closing = true;
         self.told_to_close.notify_one();
     }
 

@@ -9,6 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use d_engine_client::{FencingToken, HoldState, LeaseId, LossReason};
 
+use super::users;
 use crate::clock;
 use crate::cluster::Cluster;
 use crate::oracle::{Cause, Oracle, expect};
@@ -20,6 +21,7 @@ pub(super) struct Holder {
     pub(super) lease: u64,
     place: Option<QueueEntry>,
     acquired: Duration,
+    may_lose_permission: bool,
     /// `None` once the application has dropped its handle.
     belief: Box<dyn Fn() -> Option<Belief>>,
 }
@@ -39,9 +41,13 @@ impl QueueEntry {
             return Err(format!("the fencing token {token} is not the revision that created {key:?}"));
         }
         expect("the epoch of a fencing token", &token.epoch.get(), &oracle.epoch)?;
+        expect("a fencing token, printed and parsed", &token.to_string().parse(), &Ok(*token))?;
         let queue = &key[..=key.iter().rposition(|byte| *byte == b'/').unwrap_or(0)];
         let earlier =
             oracle.state().keys.values().filter(|kv| kv.key.starts_with(queue) && kv.create_revision < created);
+        if *permits == Some(2) && earlier.clone().any(|kv| !kv.value.starts_with(b"d-engine semaphore, 2 permits")) {
+            return Err(format!("{key:?} holds a permit beside the claimant of a lock"));
+        }
         let is_held =
             |lease| holders.iter().any(|it| it.lease == lease && matches!((it.belief)(), Some((HoldState::Held, _))));
         match earlier.filter(|kv| permits.is_some() || is_held(kv.lease)).count() {
@@ -65,7 +71,8 @@ impl Holder {
         });
         let (lease, handle) = (lease.get(), Rc::downgrade(handle));
         let belief = Box::new(move || handle.upgrade().map(|handle| ask(&handle)));
-        cluster.workload.holders.borrow_mut().push(Self { lease, place, acquired: clock::elapsed(), belief });
+        let (acquired, may_lose_permission) = (clock::elapsed(), users::is_restricted(cluster));
+        cluster.workload.holders.borrow_mut().push(Self { lease, place, acquired, may_lose_permission, belief });
         cluster.workload.leases.borrow_mut().push(lease);
     }
 
@@ -87,6 +94,7 @@ impl Holder {
             }
             HoldState::Lost(LossReason::Revoked) => lifetime.end.is_some(),
             HoldState::Lost(LossReason::KeyDeleted) => deletion.is_some(),
+            HoldState::Lost(LossReason::PermissionLost) => self.may_lose_permission,
             HoldState::Released | HoldState::Lost(LossReason::Expired | LossReason::ClientClosed) => true,
             _ => false,
         };

@@ -13,9 +13,11 @@ use d_engine_tests::wait;
 use futures_util::future::join_all;
 use futures_util::{StreamExt, stream};
 use tokio::time::timeout;
+use tonic::Request;
 
 use super::holders::Holder;
-use super::{pass_or_race, random};
+use super::users::Caller;
+use super::{pass_or_race, random, working_time};
 use crate::actions::Turn;
 use crate::cluster::Cluster;
 use crate::settings::{one_in, time_between};
@@ -26,7 +28,10 @@ const RENEWING_TIME: Duration = Duration::from_secs(6);
 
 /// Grants a lease. Its ID must be new.
 pub(crate) async fn grant(cluster: &Cluster, client: &Client, ttl: Duration) -> Option<LeaseId> {
-    let lease = client.grant_lease(ttl).await.ok()?.lease;
+    // So far ahead that no other lease gets it meanwhile.
+    let chosen =
+        if one_in(8) { cluster.oracle.borrow().state().last_lease + fastrand::u64(1 << 16..1 << 32) } else { 0 };
+    let lease = client.grant_lease(ttl).id(LeaseId(chosen)).await.ok()?.lease;
     if !cluster.ledger.borrow_mut().leases.insert(lease.get()) {
         cluster.report(format!("lease {lease} was granted twice"));
     }
@@ -42,12 +47,46 @@ async fn keep_one(turn: &Turn, client: &Client) -> Result<(), Error> {
     let keeper = Rc::new(if one_in(4) {
         client.keep_alive(client.grant_lease(random::ttl()).await?.lease).await?
     } else {
-        client.keep_lease(random::ttl()).await?
+        client.keep_lease(random::ttl()).timeout(working_time()).await?
     });
     Holder::add(turn.cluster, keeper.id(), None, &keeper, |it| (it.hold_state(), it.remaining()));
-    let put = client.put(random::key(), random::value()).lease(keeper.id());
+    let _running = if one_in(4) { Some(keeper.begin_work()?) } else { None };
+    let put = client.put(random::key(), random::value(turn.cluster)).lease(keeper.id());
     let _ = tokio::join!(put.into_future(), timeout(turn.remaining().max(keeper.ttl()), keeper.lost()));
-    if fastrand::bool() { keeper.revoke().await.map(drop) } else { Ok(()) }
+    match fastrand::u8(..4) {
+        0 => keeper.revoke().await?,
+        1 => keeper.revoke_within(working_time()).await?,
+        _ => return Ok(()),
+    };
+    turn.cluster.check(|oracle| oracle.leases.check_gone(keeper.id().get()));
+    Ok(())
+}
+
+/// A page has the granted leases after an ID that existed throughout the request, and none that had ended before.
+pub(crate) async fn list(Turn { cluster, .. }: Turn, client: Client) -> Result<(), Error> {
+    let (after, limit) = (if fastrand::bool() { random::lease(cluster) } else { 0 }, fastrand::u64(..5));
+    let (began, before) = (clock::elapsed(), cluster.oracle.borrow().state().leases.clone());
+    let request = client.leases().after(LeaseId(after)).limit(limit);
+    let listed = if fastrand::bool() { request.all().await? } else { request.await?.leases };
+    let ids: Vec<_> = listed.iter().map(|it| it.lease.get()).collect();
+    cluster.check(|oracle| {
+        for summary in &listed {
+            let lifetime = oracle.leases.get(summary.lease.get())?;
+            let has_ended = lifetime.end.is_some_and(|end| end.time < began);
+            if has_ended || lifetime.is_of_one_key || summary.ttl != lifetime.ttl || summary.remaining > summary.ttl {
+                return Err(format!("a list of {began:?} has {summary:?}, whose end is {:?}", lifetime.end));
+            }
+        }
+        let last = ids.last().copied().filter(|_| ids.len() as u64 == limit).unwrap_or(u64::MAX);
+        let is_due = |id: u64| after < id && id <= last && oracle.state().leases.contains_key(&id);
+        let missing = before.iter().find(|(id, lease)| !lease.own && is_due(**id) && !ids.contains(id));
+        let is_in_order = [after].iter().chain(&ids).is_sorted_by(|a, b| a < b);
+        if missing.is_some() || !is_in_order || limit != 0 && ids.len() as u64 > limit {
+            return Err(format!("up to {limit} leases after {after} are listed as {ids:?}, without {missing:?}"));
+        }
+        Ok(())
+    });
+    Ok(())
 }
 
 /// Renews a new lease for a while, often at the last moment or always at one node.
@@ -88,6 +127,7 @@ pub(crate) async fn renew_any(turn: Turn) {
 
 /// Returns whether the lease exists. A lease or a holder's `key` that is confirmed must have existed during the request.
 pub(super) async fn renew(cluster: &Cluster, node: &DirectNode, lease: u64, key: Option<v1::KeyValue>) -> Option<bool> {
+    let caller = Caller::draw(cluster, node).await;
     let sent = clock::elapsed();
     let deletion = key.as_ref().and_then(|kv| cluster.oracle.borrow().deletion(&kv.key, kv.create_revision));
     // So old that it never supersedes the real holder.
@@ -98,7 +138,7 @@ pub(super) async fn renew(cluster: &Cluster, node: &DirectNode, lease: u64, key:
         nonce: 0,
         age_ms: u32::MAX.into(),
     });
-    let result = send_renewal(node, lease, holder).await?;
+    let result = send_renewal(node, &caller, lease, holder).await.filter(|result| !result.denied)?;
     trace::count("renewal checked");
     cluster.check(|oracle| match deletion {
         _ if result.ttl_ms == 0 => oracle.leases.check_gone(lease),
@@ -114,22 +154,30 @@ pub(super) async fn renew(cluster: &Cluster, node: &DirectNode, lease: u64, key:
 }
 
 /// Uses any API that can carry the renewal.
-async fn send_renewal(node: &DirectNode, lease: u64, holder: Option<v1::LockHolder>) -> Option<v1::RenewalResult> {
+async fn send_renewal(
+    node: &DirectNode,
+    caller: &Caller,
+    lease: u64,
+    holder: Option<v1::LockHolder>,
+) -> Option<v1::RenewalResult> {
     let request = v1::LeaseRenewRequest { lease };
     let ttl_ms = match holder.is_none().then(|| fastrand::u8(..4)) {
-        Some(0) => node.lease().renew(node.timed(request)).await.ok()?.get_ref().ttl_ms,
+        Some(0) => node.lease().renew(caller.sign(node.timed(request))).await.ok()?.get_ref().ttl_ms,
         Some(1) => {
-            node.lease().keep_alive(stream::iter([request])).await.ok()?.into_inner().message().await.ok()??.ttl_ms
+            let requests = caller.sign(Request::new(stream::iter([request])));
+            node.lease().keep_alive(requests).await.ok()?.into_inner().message().await.ok()??.ttl_ms
         }
         Some(2) => {
             let requests = stream::iter([etcd::LeaseKeepAliveRequest { id: lease.cast_signed() }]);
-            let responses = etcd::lease_client::LeaseClient::new(node.channel()).lease_keep_alive(requests).await;
+            let responses = etcd::lease_client::LeaseClient::new(node.channel())
+                .lease_keep_alive(caller.sign(Request::new(requests)))
+                .await;
             // It is rounded to seconds, so it only shows that the lease exists, and 0 may also mean that it is short.
             (responses.ok()?.into_inner().message().await.ok()??.ttl > 0).then_some(1)?
         }
         _ => {
             let requests = stream::iter([v1::ControlRequest { renewals: vec![v1::Renewal { id: 1, lease, holder }] }]);
-            let responses = ControlClient::new(node.channel()).exchange(requests).await;
+            let responses = ControlClient::new(node.channel()).exchange(caller.sign(Request::new(requests))).await;
             return responses.ok()?.into_inner().message().await.ok()??.results.pop();
         }
     };

@@ -2,17 +2,24 @@
 //! what has happened, so an action can check its results whatever the others do.
 
 mod application;
+pub(crate) mod caches;
+pub(crate) mod compactions;
+pub(crate) mod elections;
 pub(crate) mod etcd;
+mod etcd_messages;
 mod holders;
+pub(crate) mod jobs;
 pub(crate) mod leases;
+pub(crate) mod locks;
 mod random;
 pub(crate) mod reads;
-pub(crate) mod recipes;
 pub(crate) mod registrations;
+pub(crate) mod updates;
+pub(crate) mod users;
 pub(crate) mod watches;
 pub(crate) mod writes;
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::future::{Ready, ready};
 use std::time::Duration;
 
@@ -38,13 +45,29 @@ pub(crate) struct Workload {
     holders: RefCell<Vec<Holder>>,
     /// The leases that actions have got, in order.
     leases: RefCell<Vec<u64>>,
+    /// The index of the application that runs, and whether it has been told to close its client.
+    running: Cell<(usize, bool)>,
+    pub(crate) has_large_values: Cell<bool>,
 }
 
 impl Workload {
     pub(crate) fn step(&self, step: Duration) {
-        for application in self.applications.borrow_mut().iter_mut() {
-            application.take_if(|application| application.process.step(step).is_some());
+        for (index, application) in self.applications.borrow_mut().iter_mut().enumerate() {
+            application.take_if(|application| {
+                self.running.set((index, application.is_closing));
+                application.process.step(step).is_some()
+            });
         }
+    }
+
+    /// The user of the application that runs.
+    fn user(&self) -> &'static str {
+        users::USERS[self.running.get().0]
+    }
+
+    /// Whether the application that runs closes its client.
+    fn is_closing(&self) -> bool {
+        self.running.get().1
     }
 
     /// To be called after every step. Also asks the holders that are paused, because they could resume now.
@@ -55,6 +78,9 @@ impl Workload {
 
     /// Once the cluster has recovered, every task must end, and then every lease, although the clients are still open.
     pub(crate) async fn finish(&self, cluster: &Cluster) -> Result<(), String> {
+        if cluster.ledger.borrow().has_authentication {
+            wait::until("the users", wait::TIMEOUT, || async { users::restore(cluster).await.ok() }).await;
+        }
         let end = clock::elapsed() + wait::TIMEOUT;
         while let Some(rest) = self.unfinished(cluster) {
             if clock::elapsed() > end {
@@ -88,9 +114,10 @@ where
     move |turn| {
         let one = fastrand::usize(..APPLICATIONS);
         let chosen = if one_in(4) { 0..APPLICATIONS } else { one..one + 1 };
-        for application in &mut turn.cluster.workload.applications.borrow_mut()[chosen] {
-            let (application, turn) =
-                (application.get_or_insert_with(|| Application::start(turn.cluster)), turn.clone());
+        for index in chosen {
+            let (mut applications, turn) = (turn.cluster.workload.applications.borrow_mut(), turn.clone());
+            let application =
+                applications[index].get_or_insert_with(|| Application::start(turn.cluster, users::USERS[index]));
             application
                 .run(std::any::type_name::<T>(), Box::new(move |client| task(turn, client).map(drop).boxed_local()));
         }
@@ -123,4 +150,9 @@ async fn pass_or_race(cluster: &Cluster, time: Duration, prefix: &[u8]) {
     while clock::elapsed() < end && !has_changed() {
         wait::pass(POLL_INTERVAL).await;
     }
+}
+
+/// For how long a holder works, or a claimant waits.
+fn working_time() -> Duration {
+    time_between(100, 5000)
 }

@@ -6,13 +6,17 @@ use bytes::Bytes;
 use d_engine_client::KeyRange;
 use d_engine_proto::v1::{self, compare::Target, txn_operation::Operation};
 
+use d_engine_tests::checkers::reference::SHARED_PREFIX;
+
 use crate::cluster::Cluster;
 use crate::settings::{one_in, time_between};
 
 /// The prefix of all keys of the workload, except those of jobs.
-pub(super) const PREFIX: &str = "shared/";
+pub(super) const PREFIX: &str = SHARED_PREFIX;
 /// The keys that are written directly. The queues of the recipes lie between them.
 pub(super) const KEYS: [&str; 6] = ["shared/a", "shared/a\0", "shared/aa", "shared/f", "shared/m", "shared/z"];
+/// No registration uses it, because a write that keeps its value would pass for that of the registration.
+pub(super) const UNREGISTERED_KEY: &str = KEYS[5];
 /// No lease of the workload has a longer TTL.
 pub(super) const TTL_MAX: Duration = Duration::from_secs(3);
 /// No lease has this ID.
@@ -22,9 +26,14 @@ pub(super) fn key() -> Bytes {
     KEYS[fastrand::usize(..KEYS.len())].into()
 }
 
-/// A number, so that it can be incremented.
-pub(super) fn value() -> Bytes {
+pub(super) fn number() -> Bytes {
     fastrand::u64(..1 << 48).to_string().into()
+}
+
+/// A number, so that it can be incremented. A large one has spaces after it.
+pub(super) fn value(cluster: &Cluster) -> Bytes {
+    let is_large = cluster.workload.has_large_values.get() && one_in(4);
+    [number().into(), vec![b' '; if is_large { 1000 << fastrand::u32(4..10) } else { 0 }]].concat().into()
 }
 
 pub(super) fn ttl() -> Duration {
@@ -83,7 +92,7 @@ fn current(cluster: &Cluster, key: &Bytes) -> Option<v1::KeyValue> {
 pub(super) fn put(cluster: &Cluster, key: Bytes) -> v1::PutRequest {
     let lease = lease_or_none(cluster);
     let ttl_ms = if lease == 0 { ttl_ms_or_none() } else { 0 };
-    v1::PutRequest { key, value: value(), lease, ttl_ms, return_previous: one_in(3), session: None }
+    v1::PutRequest { key, value: value(cluster), lease, ttl_ms, return_previous: one_in(3), session: None }
 }
 
 pub(super) fn delete(key: Bytes) -> v1::DeleteRequest {
@@ -96,7 +105,7 @@ pub(super) fn delete_range(range: KeyRange) -> v1::DeleteRangeRequest {
 
 pub(super) fn compare_and_swap(cluster: &Cluster, key: Bytes) -> v1::CompareAndSwapRequest {
     let expected = current(cluster, &key).map(|kv| kv.value).filter(|_| !one_in(4));
-    v1::CompareAndSwapRequest { key, expected, value: value(), lease: lease_or_none(cluster), session: None }
+    v1::CompareAndSwapRequest { key, expected, value: value(cluster), lease: lease_or_none(cluster), session: None }
 }
 
 /// Its bounds are often just met or just missed.
@@ -119,10 +128,11 @@ pub(super) fn range() -> v1::RangeRequest {
     }
 }
 
-/// A transaction that writes each of the `writable` keys at most once, since the watch checker expects that.
+/// A transaction that may write if any key is `writable`. It rarely puts one of them twice, which is invalid, but it may
+/// also delete a key that it puts.
 pub(super) fn txn(cluster: &Cluster, writable: &mut Vec<Bytes>, depth: u32) -> v1::TxnRequest {
     let compare = (0..fastrand::usize(..3)).map(|_| compare(cluster)).collect();
-    let [then, otherwise] = [3, 2].map(|length_max| {
+    let [then, otherwise] = [4, 2].map(|length_max| {
         let operations = (0..fastrand::usize(1..=length_max)).map(|_| operation(cluster, writable, depth));
         operations.map(|operation| v1::TxnOperation { operation: Some(operation) }).collect()
     });
@@ -132,9 +142,10 @@ pub(super) fn txn(cluster: &Cluster, writable: &mut Vec<Bytes>, depth: u32) -> v
 /// The first one is a write, if any key is `writable`.
 fn operation(cluster: &Cluster, writable: &mut Vec<Bytes>, depth: u32) -> Operation {
     let writes = writable.len() == KEYS.len() || fastrand::bool();
-    match (writable.pop_if(|_| writes), fastrand::u8(..6)) {
-        (Some(key), 0) => Operation::Delete(delete(key)),
-        (Some(key), 1) => Operation::DeleteRange(delete_range(KeyRange::key(key))),
+    let written = if one_in(24) { writable.last().cloned() } else { writable.pop_if(|_| writes) };
+    match (written, fastrand::u8(..7)) {
+        (Some(_), 0) => Operation::Delete(delete(key())),
+        (Some(_), 1 | 3) => Operation::DeleteRange(delete_range(key_range())),
         (Some(key), 2) => Operation::Increment(increment(cluster, key)),
         (Some(key), _) => Operation::Put(put(cluster, key)),
         (None, 0 | 1) if depth < 2 => Operation::Txn(txn(cluster, writable, depth + 1)),
@@ -143,7 +154,7 @@ fn operation(cluster: &Cluster, writable: &mut Vec<Bytes>, depth: u32) -> Operat
     }
 }
 
-fn compare(cluster: &Cluster) -> v1::Compare {
+pub(super) fn compare(cluster: &Cluster) -> v1::Compare {
     let key = key();
     let kv = current(cluster, &if one_in(3) { self::key() } else { key.clone() }).unwrap_or_default();
     let target = fastrand::choice([

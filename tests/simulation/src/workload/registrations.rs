@@ -7,27 +7,41 @@ use d_engine_proto::v1;
 use d_engine_tests::wait;
 use futures_util::FutureExt;
 
-use super::{POLL_INTERVAL, pass_or_race, random};
+use super::{POLL_INTERVAL, pass_or_race, random, working_time};
 use crate::actions::{Turn, unique};
 use crate::oracle::{Cause, Oracle};
 use crate::settings::{one_in, time_between};
 use crate::trace;
 
+/// The beginning of every value that a registration writes.
+pub(super) const OWNER: &str = "owner";
+
 /// Registers a key, updates it for a while, and closes the registration at once or when it has settled.
 pub(crate) async fn register(turn: Turn, client: Client) -> Result<(), Error> {
-    let (cluster, key, name) = (turn.cluster, random::key(), unique("owner"));
+    let (cluster, key, name) = (turn.cluster, random::key(), unique(OWNER));
+    if key == random::UNREGISTERED_KEY {
+        return Ok(());
+    }
     let revision = || cluster.oracle.borrow().state().revision;
     // Registrations with the same TTL share a lease.
     let (ttl, began) = (random::TTL_MAX / fastrand::u32(1..=2), revision());
-    let registration = client.register(&key, &name).ttl(ttl).await?;
-    let (value, confirmed) = (name.clone(), name.clone());
-    let mut owner = Owner { registration, key, name, value, confirmed, began, registered: revision() };
+    let (request, if_absent) = (client.register(&key, &name).ttl(ttl), one_in(4));
+    let request = if one_in(4) { request.timeout(working_time()) } else { request };
+    let registration = if if_absent { request.if_absent().await? } else { request.await? };
+    // Only the first write may take the key over.
+    let (confirmed, registered) = if if_absent { (None, began) } else { (Some(name.clone()), revision()) };
+    let mut owner = Owner { registration, key, value: name.clone(), name, confirmed, began, registered };
     while !turn.remaining().is_zero() && !one_in(8) {
         if fastrand::bool() {
             owner.value = unique(&owner.name);
             owner.registration.update(&owner.value)?;
         }
-        pass_or_race(cluster, time_between(10, 2560), &owner.key).await;
+        let (time, state) = (time_between(10, 2560), owner.registration.state());
+        if one_in(4) {
+            let _ = tokio::time::timeout(time, owner.registration.next_state(state)).await;
+        } else {
+            pass_or_race(cluster, time, &owner.key).await;
+        }
         cluster.check(|oracle| owner.check(oracle));
     }
     if one_in(3) {
@@ -57,8 +71,8 @@ struct Owner {
     name: String,
     value: String,
     /// The last value that it has reported as written.
-    confirmed: String,
-    /// The store's revision before and after `register`.
+    confirmed: Option<String>,
+    /// The store's revision before `register`, and after its first write.
     began: u64,
     registered: u64,
 }
@@ -78,7 +92,7 @@ impl Owner {
 
     fn check(&mut self, oracle: &Oracle) -> Result<(), String> {
         if matches!(self.registration.wait_registered().now_or_never(), Some(Ok(()))) {
-            self.confirmed = self.value.clone();
+            self.confirmed = Some(self.value.clone());
         }
         let events: Vec<_> = oracle.events_after(self.began).iter().filter(|event| event.key == self.key).collect();
         let is_own = |kv: &Option<v1::KeyValue>| kv.as_ref().is_some_and(|kv| self.has_written(kv));
@@ -86,13 +100,15 @@ impl Owner {
         let is_deleted =
             |it: &Event, cause| is_own(&it.before) && it.after.is_none() && oracle.origin(it).cause == cause;
         let takes_back = |it: &&Event| it.revision > self.registered && is_foreign(&it.before) && is_own(&it.after);
-        let written = events.iter().position(|it| it.after.as_ref().is_some_and(|kv| kv.value == self.confirmed));
+        let position =
+            |value: &String| events.iter().position(|it| it.after.as_ref().is_some_and(|kv| kv.value == value));
+        let written = self.confirmed.as_ref().map(position);
         let problem = match (self.registration.state(), written) {
             (RegistrationState::Closed, _) => return Ok(()),
-            (_, None) => "has confirmed a value that was never written",
+            (_, Some(None)) => "has confirmed a value that was never written",
             _ if events.iter().any(|event| is_deleted(event, Cause::Recipe)) => "has lost its key to another's cleanup",
             _ if events.iter().any(takes_back) => "has taken the key back from its successor",
-            (RegistrationState::Superseded, Some(written))
+            (RegistrationState::Superseded, Some(Some(written)))
                 if !events[written..].iter().any(|it| is_foreign(&it.after)) =>
             {
                 "is superseded, although nobody else has written its key"

@@ -1,18 +1,22 @@
-//! Watches and caches that begin at any revision. Each update must have exactly the model's changes since the last one.
+//! Watches that begin at any revision. Each update must have exactly the model's changes since the last one.
 
 use std::time::Duration;
 
-use d_engine_client::{Client, Error, ErrorKind, Revision, Watch};
+use d_engine_client::{Client, Error, ErrorKind, Revision, Watch, WatchStream};
 use d_engine_model::Event;
+use d_engine_model::access::Need;
 use d_engine_proto::v1::{self, watch_request::Action, watch_response::Kind};
-use d_engine_tests::checkers::reference::{Change, View, contains, state};
+use d_engine_tests::checkers::reference::{Change, View, state};
 use d_engine_tests::checkers::watched::{Assembler, Delivery};
 use d_engine_tests::load::watchers::create;
+use d_engine_tests::wait;
 use futures_util::future::join_all;
 use futures_util::{StreamExt, stream};
 use tokio::time::timeout;
+use tonic::Request;
 
-use super::random;
+use super::users::{self, Caller};
+use super::{caches, random};
 use crate::actions::Turn;
 use crate::cluster::Cluster;
 use crate::oracle::{Oracle, expect};
@@ -20,6 +24,7 @@ use crate::settings::{one_in, time_between};
 use crate::trace;
 
 /// A watch's filters, and how far it has come.
+#[derive(Clone)]
 pub(super) struct Cursor {
     pub(super) view: View,
     pub(super) revision: u64,
@@ -40,15 +45,18 @@ impl Cursor {
     }
 
     /// The revision of the last change that must be delivered by now.
-    fn goal(&self, cluster: &Cluster) -> u64 {
+    pub(super) fn goal(&self, cluster: &Cluster) -> u64 {
         self.undelivered(&cluster.oracle.borrow()).last().map_or(0, |change| change.revision)
     }
 
-    pub(super) fn advance(&mut self, cluster: &Cluster, Delivery { through, changes }: Delivery) {
+    pub(super) fn advance(&mut self, cluster: &Cluster, user: &str, Delivery { through, changes }: Delivery) {
         trace::count("watch update checked");
         cluster.check(|oracle| {
             let expected = self.undelivered(oracle).take_while(|change| change.revision <= through).collect();
             expect(format_args!("a watch with {:?} after revision {}", self.view, self.revision), &changes, &expected)?;
+            if let Some(last) = changes.last() {
+                oracle.permissions.check_may_see(user, &Need::Read(self.view.range.clone().into()), last.revision)?;
+            }
             if through > oracle.state().revision.max(self.revision) {
                 return Err(format!("a watch has come to revision {through}, which no member has applied"));
             }
@@ -58,31 +66,70 @@ impl Cursor {
     }
 }
 
-/// Watches for a while, and then until it has caught up. Only a compaction may end it earlier.
+/// Watches for a while, and then until it has caught up. Only a compaction or a lost permission may end it earlier.
 pub(crate) async fn by_client(turn: Turn, client: Client) -> Result<(), Error> {
-    let (cluster, mut cursor) = (turn.cluster, Cursor::draw(turn.cluster));
+    // Equal watches of one client share their messages.
+    let cursors = vec![Cursor::draw(turn.cluster); if one_in(4) { 3 } else { 1 }];
+    join_all(cursors.into_iter().map(|cursor| follow(&turn, &client, cursor))).await.into_iter().collect()
+}
+
+/// Begins at the cursor, now, or after a list of the keys.
+async fn open(cluster: &Cluster, client: &Client, cursor: &mut Cursor) -> Result<WatchStream, Error> {
+    let (View { range, previous, .. }, applied) = (cursor.view.clone(), cluster.oracle.borrow().state().revision);
+    if one_in(6) {
+        let list = client.watch_from_snapshot(range.clone());
+        let list = if previous { list.previous().await? } else { list.await? };
+        *cursor = Cursor { view: View { previous, ..View::of(range.clone()) }, revision: list.revision.get() };
+        cluster.check(|oracle| caches::check_content(oracle, &range, cursor.revision.max(applied), &state(list.kvs)));
+        return Ok(list.watch);
+    }
     let options = [
-        (cursor.view.previous, Watch::previous as fn(_) -> _),
+        (previous, Watch::previous as fn(_) -> _),
         (cursor.view.no_deletes, Watch::puts_only),
         (cursor.view.no_puts, Watch::deletes_only),
         (cursor.view.keys_only, Watch::keys_only),
         (fastrand::bool(), Watch::progress),
         (one_in(4), |watch| watch.mailbox_bytes_max(256)),
     ];
-    let watch = client.watch_range(cursor.view.range.clone()).from(Revision(cursor.revision + 1));
-    let mut updates = options.iter().filter(|(is_set, _)| *is_set).fold(watch, |watch, (_, set)| set(watch)).await?;
+    let chosen = options.iter().filter(|(is_set, _)| *is_set);
+    let watch = chosen.fold(client.watch_range(range), |watch, (_, set)| set(watch));
+    if !one_in(3) {
+        return watch.from(Revision(cursor.revision + 1)).await;
+    }
+    let seen = client.get(cursor.view.range.start()).await?.header.revision;
+    let updates = watch.await?;
+    if updates.cursor() < seen {
+        cluster.report(format!("a watch begins after revision {}, and its client has seen {seen}", updates.cursor()));
+    }
+    cursor.revision = updates.cursor().get();
+    Ok(updates)
+}
+
+async fn follow(turn: &Turn, client: &Client, mut cursor: Cursor) -> Result<(), Error> {
+    let cluster = turn.cluster;
+    let mut updates = open(cluster, client, &mut cursor).await?;
+    // The mailbox of a slow reader overflows.
+    if one_in(4) {
+        wait::pass(turn.remaining().min(time_between(100, 6400))).await;
+    }
     let mut goal = None;
     while goal.is_none_or(|goal| cursor.revision < goal) {
         match timeout(goal.map_or(turn.remaining(), |_| Duration::MAX), updates.next()).await {
             Err(_) => goal = Some(cursor.goal(cluster)),
             Ok(Some(Ok(update))) => {
                 let changes = update.events.into_iter().map(Change::from).collect();
-                cursor.advance(cluster, Delivery { through: update.revision.get(), changes });
+                cursor.advance(cluster, cluster.workload.user(), Delivery { through: update.revision.get(), changes });
             }
             Ok(end) => {
                 cluster.check(|oracle| match &end {
-                    Some(Err(error)) if error.kind() == ErrorKind::Closed => Ok(()),
-                    _ if cursor.revision < oracle.state().compacted => Ok(()),
+                    Some(Err(error)) if error.kind() == ErrorKind::Closed || users::is_locked_out(cluster, error) => {
+                        Ok(())
+                    }
+                    Some(Err(error))
+                        if error.kind() == ErrorKind::Compacted && cursor.revision < oracle.state().compacted =>
+                    {
+                        Ok(())
+                    }
                     _ => Err(format!("a watch has ended after revision {} with {end:?}", cursor.revision)),
                 });
                 break;
@@ -102,7 +149,8 @@ async fn watch_at_node(turn: &Turn) -> Option<()> {
     let (mut cursor, mut assembler) = (Cursor::draw(turn.cluster), Assembler::default());
     let action = Some(Action::Create(create(&cursor.view, cursor.revision + 1)));
     let requests = stream::iter([v1::WatchRequest { watch_id: 1, action }]).chain(stream::pending());
-    let mut responses = turn.victim.direct.watch().watch(requests).await.ok()?.into_inner();
+    let caller = Caller::draw(turn.cluster, &turn.victim.direct).await;
+    let mut responses = turn.victim.direct.watch().watch(caller.sign(Request::new(requests))).await.ok()?.into_inner();
     while let Some(response) = responses.message().await.ok()? {
         let delivery = match response.kind? {
             Kind::Events(events) => assembler.events(events),
@@ -110,33 +158,8 @@ async fn watch_at_node(turn: &Turn) -> Option<()> {
             Kind::Created(_) | Kind::Ended(_) => continue,
         };
         if let Some(delivery) = delivery.map_err(|wrong| turn.cluster.report(wrong)).ok()? {
-            cursor.advance(turn.cluster, delivery);
+            cursor.advance(turn.cluster, caller.user, delivery);
         }
     }
     Some(())
-}
-
-/// A cache always shows the keys as of its revision, never goes back, and catches up in the end.
-pub(crate) async fn cache(turn: Turn, client: Client) -> Result<(), Error> {
-    let (cluster, range) = (turn.cluster, random::key_range());
-    let cache = client.cache(range.clone()).await?;
-    let (mut changes, mut cursor) = (cache.changes(), Cursor { view: View::of(range.clone()), revision: 0 });
-    let check = |cursor: &mut Cursor| {
-        let view = cache.view()?;
-        let revision = view.revision().get();
-        cluster.check(|oracle| {
-            if std::mem::replace(&mut cursor.revision, revision) > revision {
-                return Err(format!("the cache of {range:?} has gone back to revision {revision}"));
-            }
-            let Some(keys) = oracle.at(revision)? else { return Ok(()) };
-            let expected = state(keys.into_values().filter(|kv| contains(&range, &kv.key)).map(Into::into));
-            expect(format_args!("the cache of {range:?} at {revision}"), &state(view.iter().cloned()), &expected)
-        });
-        Ok::<_, Error>(())
-    };
-    while let Ok(Some(_)) = timeout(turn.remaining(), changes.next_batch()).await {
-        check(&mut cursor)?;
-    }
-    cache.wait_for(Revision(cursor.goal(cluster))).await?;
-    check(&mut cursor)
 }

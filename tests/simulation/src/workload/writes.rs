@@ -3,14 +3,18 @@
 use bytes::Bytes;
 use d_engine_client::{Client, Error, KeyRange, Outcome};
 use d_engine_model::State;
-use d_engine_proto::v1::{self, answer, command::Command, command_reply::Reply, operation::Request};
+use d_engine_model::access::needs;
+use d_engine_proto::v1::{
+    self, answer, command::Command, command_reply::Reply, operation::Request, txn_operation::Operation,
+};
 use d_engine_tests::wait;
 use futures_util::future::join_all;
 use tokio::time::timeout;
 
-use super::{POLL_INTERVAL, leases, random, reads};
+use super::{POLL_INTERVAL, leases, random, reads, users};
 use crate::actions::Turn;
 use crate::cluster::Cluster;
+use crate::oracle::permissions::Decision;
 use crate::settings::one_in;
 use crate::{clock, trace};
 
@@ -61,6 +65,29 @@ pub(crate) async fn increment(Turn { cluster, .. }: Turn, client: Client) -> Res
     Ok(())
 }
 
+/// Fills the store's tree with enough keys for several nodes, in any order, and deletes them in a few ranges.
+pub(crate) async fn many_keys(Turn { cluster, .. }: Turn, client: Client) -> Result<(), Error> {
+    // Every entry is checked against the whole store, which gets slow meanwhile.
+    if !one_in(8) {
+        return Ok(());
+    }
+    let key = |number: u16| Bytes::from(format!("{}many/{number:04}", random::PREFIX));
+    let fill = |_| {
+        let (start, lease) = (fastrand::u16(..400), random::lease_or_none(cluster));
+        let put = |key| v1::PutRequest { key, value: random::number(), lease, ..Default::default() };
+        let keys = fastrand::choose_multiple(start..start + 200, fastrand::usize(40..=120)).into_iter().map(key);
+        let then = keys.map(|key| v1::TxnOperation { operation: Some(Operation::Put(put(key))) }).collect();
+        write(cluster, &client, Command::Txn(v1::TxnRequest { then, ..Default::default() }))
+    };
+    join_all((0..fastrand::u8(1..5)).map(fill)).await;
+    let start = fastrand::u16(..300);
+    for (start, end) in [(start, start + fastrand::u16(1..300)), (0, 600)] {
+        let deletion = random::delete_range(KeyRange::between(key(start), key(end)));
+        write(cluster, &client, Command::DeleteRange(deletion)).await?;
+    }
+    Ok(())
+}
+
 fn any_command(cluster: &Cluster) -> Command {
     let key = random::key();
     match fastrand::u8(..20) {
@@ -69,7 +96,7 @@ fn any_command(cluster: &Cluster) -> Command {
         2..4 => Command::Delete(random::delete(key)),
         4..6 => Command::CompareAndSwap(random::compare_and_swap(cluster, key)),
         6..8 => Command::Increment(random::increment(cluster, key)),
-        8..13 => {
+        8..14 => {
             let mut keys = random::KEYS.map(Bytes::from).to_vec();
             fastrand::shuffle(&mut keys);
             Command::Txn(random::txn(cluster, &mut keys, 0))
@@ -86,7 +113,9 @@ fn revocation(lease: u64) -> Command {
 async fn write(cluster: &Cluster, client: &Client, command: Command) -> Result<u64, Error> {
     let sent = clock::elapsed();
     cluster.oracle.borrow_mut().requests.note_sent(&command);
+    let attempt = users::begin(cluster);
     let result = client.request(request_of(command.clone())).await.map(reply_of);
+    attempt.end(&needs(&command), users::decision(&result, Decision::Served));
     match &result {
         Ok(reply) => cluster.check(|oracle| oracle.requests.check_reply(&command, sent, reply)),
         Err(error) if error.outcome() == Outcome::NotApplied => {

@@ -4,6 +4,9 @@
 #![allow(clippy::unwrap_used, clippy::panic, reason = "a failed step ends the test")]
 #![allow(missing_docs, missing_debug_implementations, reason = "only tests use this crate")]
 
+pub mod access;
+pub mod etcd;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -101,6 +104,9 @@ impl Model {
                 if let Some(Command::LeaseReview(review)) = &command.command {
                     self.review(review);
                 }
+                if let Some(Command::Forget(v1::Forget { before, raise: true })) = command.command {
+                    self.raise(before);
+                }
                 self.one_revision(|step| step.command(command.command.as_ref().unwrap()))
             }
             Err((code, outcome)) => return self.reply(Err((code, outcome))),
@@ -111,6 +117,14 @@ impl Model {
             session.answers.insert(call.sequence, (command.payload_hash, reply.clone()));
         }
         reply
+    }
+
+    /// The history shows the new revision as a deletion of the empty key.
+    fn raise(&mut self, revision: u64) {
+        if revision > self.state.revision {
+            (self.state.revision, self.state.compacted) = (revision, revision);
+            self.history.push(Event { revision, key: Bytes::new(), after: None, before: None });
+        }
     }
 
     fn review(&mut self, review: &v1::LeaseReview) {
@@ -359,20 +373,26 @@ impl<'a> Step<'a> {
             }
             Command::Compact(compact) => {
                 let Some(v1::compact_request::Target::Revision(revision)) = compact.target else { panic!() };
-                if revision < self.state.compacted {
-                    return refuse(ErrorCode::Compacted);
-                }
-                if revision > self.state.revision {
-                    return refuse(ErrorCode::FutureRevision);
-                }
-                self.state.compacted = revision;
-                Reply::Compact(v1::CompactResponse { header: None, compacted_revision: revision })
+                self.compact(revision)?
             }
+            Command::Forget(forget) if forget.raise => self.compact(self.state.compacted)?,
+            Command::Forget(forget) if forget.before == self.state.compacted => return refuse(ErrorCode::Compacted),
+            Command::Forget(forget) => self.compact(forget.before)?,
+            Command::Plan(plan) => Reply::Plan(self.plan(plan)?),
             Command::LeaseReview(_) | Command::Tick(_) | Command::StateCheck(_) => Reply::Ticked(v1::Ticked {}),
-            Command::Plan(_) | Command::Forget(_) | Command::Access(_) => {
-                panic!("what etcd's clients ask for is compared with etcd itself")
-            }
+            Command::Access(_) => panic!("only `answer_with` knows users"),
         })
+    }
+
+    fn compact(&mut self, revision: u64) -> Result<Reply, Refusal> {
+        if revision < self.state.compacted {
+            return refuse(ErrorCode::Compacted);
+        }
+        if revision > self.state.revision {
+            return refuse(ErrorCode::FutureRevision);
+        }
+        self.state.compacted = revision;
+        Ok(Reply::Compact(v1::CompactResponse { header: None, compacted_revision: revision }))
     }
 
     fn put(&mut self, put: &v1::PutRequest) -> Result<v1::PutResponse, Refusal> {
@@ -552,6 +572,7 @@ fn valid(command: &v1::Command) -> bool {
         Command::SessionRenew(renew) if renew.session != 0 => false,
         Command::SessionClose(close) if close.session != 0 => false,
         Command::Compact(v1::CompactRequest { target: Some(v1::compact_request::Target::Revision(_)) }) => false,
+        Command::Plan(_) | Command::Forget(_) | Command::Access(_) => false,
         _ => return false,
     };
     command.session.is_none_or(|call| may_have_session && call.session != 0 && call.sequence != 0)
