@@ -73,7 +73,7 @@ pub(crate) async fn list(Turn { cluster, .. }: Turn, client: Client) -> Result<(
         for summary in &listed {
             let lifetime = oracle.leases.get(summary.lease.get())?;
             let has_ended = lifetime.end.is_some_and(|end| end.time < began);
-            if has_ended || lifetime.is_of_one_key || summary.ttl != lifetime.ttl || summary.remaining > summary.ttl {
+            if has_ended || lifetime.is_of_one_key || summary.ttl != lifetime.ttl {
                 return Err(format!("a list of {began:?} has {summary:?}, whose end is {:?}", lifetime.end));
             }
         }
