@@ -17,6 +17,7 @@ thread_local! {
     /// `None` on threads that do not simulate.
     static ELAPSED: Cell<Option<Duration>> = const { Cell::new(None) };
     static RANDOM: Cell<u64> = const { Cell::new(0) };
+    static HAS_WRONG_WALL_CLOCK: Cell<bool> = const { Cell::new(false) };
     /// Of the host whose code runs.
     static ERROR: Cell<ClockError> = const { Cell::new(ClockError::NONE) };
 }
@@ -64,6 +65,17 @@ pub(crate) fn set_elapsed(elapsed: Duration) {
 /// From now on, the clocks have this error.
 pub(crate) fn set_error(error: ClockError) {
     ERROR.set(error);
+    HAS_WRONG_WALL_CLOCK.set(has_wrong_wall_clock() || error.wall_seconds != 0);
+}
+
+/// The true time since 1970.
+pub(crate) fn wall_time() -> Duration {
+    Duration::from_secs(WALL_SECONDS.cast_unsigned()) + START + elapsed()
+}
+
+/// Whether any host has ever run with a wall clock that was set wrongly.
+pub(crate) fn has_wrong_wall_clock() -> bool {
+    HAS_WRONG_WALL_CLOCK.get()
 }
 
 /// The end of a fault. Faults of one kind may overlap, so it never moves back.

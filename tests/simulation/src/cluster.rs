@@ -280,8 +280,11 @@ impl Cluster {
         }
         self.leftovers.replace(self.machines.take());
         self.invariants.take();
+        let oracle = self.oracle.take();
+        if self.has_one_history() {
+            self.ledger.borrow_mut().former_clusters.push(oracle);
+        }
         self.model.take();
-        self.oracle.take();
     }
 
     pub(crate) fn endpoints(&self) -> Endpoints {
@@ -308,11 +311,24 @@ impl Cluster {
         builder.build().expect("the options are valid")
     }
 
+    fn has_one_history(&self) -> bool {
+        self.model.borrow().promises_safety() && !self.model.borrow().has_divergence()
+    }
+
     /// Fails the run if the oracle contradicts a client. It knows nothing once the members may have different states.
     pub(crate) fn check(&self, check: impl FnOnce(&mut Oracle) -> Result<(), String>) {
-        let has_one_history = self.model.borrow().promises_safety() && !self.model.borrow().has_divergence();
-        if has_one_history && let Err(violation) = check(&mut self.oracle.borrow_mut()) {
+        if self.has_one_history()
+            && let Err(violation) = check(&mut self.oracle.borrow_mut())
+        {
             trace::fail(violation);
+        }
+    }
+
+    /// Checks a command that needs a feature level, and has succeeded after these were the `members`.
+    pub(crate) fn check_level(&self, members: &Membership, level: u32, feature: &str) {
+        let is_old = |it: &Rc<Machine>| it.host.old_level.get().is_some_and(|old| old < level) && it.is_in(members);
+        if let Some(old) = self.ids().filter_map(|id| self.holder(id)).find(is_old) {
+            self.report(format!("the cluster uses {feature}, although {old} does not support them"));
         }
     }
 

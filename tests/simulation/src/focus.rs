@@ -74,6 +74,11 @@ pub(crate) fn check(names: &[String]) -> Result<(), String> {
     {
         return Err(format!("the action {} needs the variant liveness", action.name));
     }
+    if let Some(action) = actions::COMPACTIONS.iter().find(|action| names.iter().any(|name| name == action.name))
+        && ![Variant::Compaction, Variant::Authentication].iter().any(is_named)
+    {
+        return Err(format!("the action {} needs the variant compaction or authentication", action.name));
+    }
     let mut authenticated = actions::AUTHENTICATED_REQUESTS.iter().chain(actions::ACCESS_CHANGES);
     match authenticated.find(|action| names.iter().any(|name| name == action.name)) {
         Some(action) if !is_named(&Variant::Authentication) => {

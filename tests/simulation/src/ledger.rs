@@ -6,6 +6,8 @@ use std::path::PathBuf;
 use d_engine_client::FencingToken;
 use d_engine_tests::checkers::schedule::{Skip, Win};
 
+use crate::oracle::Oracle;
+
 #[derive(Default)]
 pub(crate) struct Ledger {
     /// The highest revision in any response to a write or a consistent read.
@@ -23,6 +25,8 @@ pub(crate) struct Ledger {
     /// The storage format that the acknowledged commands need.
     pub(crate) format: u32,
     pub(crate) has_authentication: bool,
+    /// What is known of each cluster that a restore has replaced.
+    pub(crate) former_clusters: Vec<Oracle>,
     /// The files of all backups, also from before a restore.
     pub(crate) backups: Vec<PathBuf>,
 }

@@ -116,7 +116,7 @@ impl Settings {
             token_ttl,
             token_idle_timeout: if fastrand::bool() { token_ttl / 2 } else { Duration::ZERO },
             is_reckless: Variant::Reckless.is_drawn(8),
-            old_level: (upgrades.is_none() && Variant::OldLevel.is_drawn(8)).then(|| fastrand::u32(3..=4)),
+            old_level: (upgrades.is_none() && Variant::OldLevel.is_drawn(8)).then(|| fastrand::u32(3..=5)),
             step: Duration::from_millis(if load == Load::Quiet { fastrand::u64(5..=10) } else { fastrand::u64(3..=6) }),
             load,
             syncs_later: Variant::MemFirst.is_drawn(4),

@@ -57,13 +57,14 @@ impl Store {
     }
 
     /// An encoded `StoredAccess` for the authentication mode, each user and each role, with its ID.
+    #[must_use]
     pub fn access_records(&self) -> Vec<(u64, Vec<u8>)> {
         self.auth_store().records()
     }
 
-    /// Whether authentication is enabled.
+    /// The history rules, and the summary of the changes that they keep.
     #[must_use]
-    pub fn has_authentication(&self) -> bool {
-        self.auth_store().mode() == v1::AccessMode::On
+    pub fn stored_journal(&self) -> Option<&v1::StoredJournal> {
+        self.state.journal.as_deref()
     }
 }

@@ -26,8 +26,8 @@ use crate::clock;
 use crate::cluster::Cluster;
 use crate::machine::Machine;
 use crate::workload::{
-    self, caches, compactions, elections, jobs, leases, locks, reads, registrations, updates, users, with_client,
-    writes,
+    self, caches, compactions, elections, history, jobs, leases, locks, reads, registrations, updates, users,
+    with_client, writes,
 };
 
 pub(crate) struct Action {
@@ -127,6 +127,8 @@ pub(crate) const WORKLOAD: &[Action] = actions! {
     "update",             2, with_client(updates::update);
     "pages",              1, with_client(reads::pages);
     "lease-list",         1, with_client(leases::list);
+    "history",            3, with_client(history::read);
+    "history-rules",      3, history::change_rules;
     "client-watch",       2, with_client(workload::watches::by_client);
     "cache",              2, with_client(caches::cache);
     "keep-lease",         3, with_client(leases::keep);
@@ -148,6 +150,7 @@ pub(crate) const WORKLOAD: &[Action] = actions! {
 pub(crate) const COMPACTIONS: &[Action] = actions! {
     "compact-recent",     4, compactions::by_revision;
     "compact-by-age",     1, compactions::by_age;
+    "erase-history",      2, history::erase;
     "raise-revision",     1, compactions::raise_revision;
 };
 

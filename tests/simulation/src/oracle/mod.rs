@@ -15,8 +15,12 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use d_engine_model::{Event, Keys, Model, State};
-use d_engine_proto::{limits, v1};
+use d_engine_model::access::Access;
+use d_engine_model::{Event, Journal, Keys, Model, State};
+use d_engine_proto::{
+    limits,
+    v1::{self, command::Command},
+};
 use d_engine_server::state_machine::EntryContent;
 use d_engine_server::state_machine::kv::{Applied, ON_APPLIED};
 use prost::Message;
@@ -27,6 +31,11 @@ use self::permissions::Permissions;
 use self::requests::Requests;
 use crate::machine::Machine;
 use crate::{clock, host, trace};
+
+/// A member knows the clocks of the others only up to a round trip.
+const STAMP_AHEAD_MAX: Duration = Duration::from_secs(30);
+/// Clocks are slow, and an entry may be committed long after its stamp was made.
+const STAMP_AGE_MAX: Duration = Duration::from_secs(180);
 
 thread_local! {
     static OBSERVED: RefCell<Observed> = RefCell::default();
@@ -74,6 +83,8 @@ pub(crate) struct Origin {
 #[derive(Default)]
 pub(crate) struct Oracle {
     model: Model,
+    /// The model as it was before each change of the history rules, limit or erasures.
+    earlier_models: Vec<Model>,
     pub(crate) epoch: u64,
     /// The history is known after this revision.
     pub(crate) first_revision: u64,
@@ -101,6 +112,16 @@ impl Oracle {
 
     pub(crate) fn events_after(&self, revision: u64) -> &[Event] {
         &self.model.history[self.model.history.partition_point(|event| event.revision <= revision)..]
+    }
+
+    /// How often an administrator has changed the history.
+    pub(crate) fn history_changes(&self) -> usize {
+        self.earlier_models.len()
+    }
+
+    /// The model after so many [`history_changes`](Self::history_changes) and after each later one, as late as possible.
+    pub(crate) fn models_since(&self, changes: usize) -> impl Iterator<Item = &Model> {
+        self.earlier_models.iter().skip(changes).chain([&self.model])
     }
 
     pub(crate) fn origin(&self, event: &Event) -> Origin {
@@ -139,7 +160,9 @@ impl Oracle {
             Some(last) if index == last + 1 => self.apply(applied)?,
             // A member has begun with the state of a release or a backup.
             _ => {
-                self.model = Model { state: state_of(&applied.store), history: Vec::new() };
+                let state = state_of(&applied.store);
+                let journal = Journal::resumed(applied.store.stored_journal(), state.revision);
+                self.model = Model { state, history: Vec::new(), journal };
                 self.first_revision = self.state().revision;
                 self.permissions = Permissions::default();
                 self.permissions.note(index, self.first_revision, access_of(&applied.store));
@@ -160,6 +183,10 @@ impl Oracle {
         for (command, reply) in commands.iter().zip(replies) {
             let reply = reply_of(reply);
             let cause = self.requests.note_applied(command, &reply)?;
+            if let Some(Command::ChangeHistory(_)) = command.command {
+                self.earlier_models.push(self.model.clone());
+            }
+            check_stamp(command, &access)?;
             expect(command, &reply, &self.model.answer_with(&mut access, command))?;
             self.note_changes(cause)?;
             self.permissions.note(entry.position.index.get(), self.model.state.revision, access.clone());
@@ -185,6 +212,20 @@ impl Oracle {
         self.origins.extend(new.map(|event| (event.revision, origin)));
         self.leases.follow(&self.model.state, origin)
     }
+}
+
+/// A stamp names the user whose credentials the command has, and has about the true time unless a clock was set.
+fn check_stamp(command: &v1::Command, access: &Access) -> Result<(), String> {
+    let Some(stamp) = &command.stamp else { return Ok(()) };
+    if let Some(user) = access.author(command.author) {
+        expect("the author of a stamp", &stamp.author, &user.name)?;
+    }
+    let (time, now) = (Duration::from_millis(stamp.time_unix_ms), clock::wall_time());
+    let is_wrong = time > now + STAMP_AHEAD_MAX || time + STAMP_AGE_MAX < now;
+    if is_wrong && !time.is_zero() && !clock::has_wrong_wall_clock() {
+        return Err(format!("a stamp has the time {time:?} at {now:?}"));
+    }
+    Ok(())
 }
 
 /// Compares what the product has with what it must have.

@@ -16,7 +16,7 @@ pub(crate) use self::procedures::new_node;
 use crate::actions::sessions;
 use crate::cluster::{Cluster, OPERATOR_TIMEOUT};
 use crate::trace;
-use crate::workload::leases;
+use crate::workload::{history, leases};
 
 /// Every backup has this key.
 const KEY: &str = "round";
@@ -74,6 +74,9 @@ pub(crate) async fn restore(cluster: &Cluster, histories: &[&ReferenceHistory], 
         reference
             .check_state(revision, &KeyRange::all(), &found)
             .map_err(|wrong| format!("the restored store: {wrong}"))?;
+    }
+    if restored.is_of_backup {
+        history::check_restored(cluster, &client, revision).await?;
     }
     if revision > 0 && client.range(KeyRange::all()).revision(restored.revision_before).await.is_ok() {
         return Err(format!("the restored cluster serves revision {revision} of the old one"));

@@ -26,6 +26,8 @@ pub(super) struct Restored {
     pub(super) revision: Revision,
     /// The last revision of the old data.
     pub(super) revision_before: Revision,
+    /// Whether it has exactly what a backup had, with its history.
+    pub(super) is_of_backup: bool,
 }
 
 type Outcome = Result<Restored, Box<dyn Error>>;
@@ -42,7 +44,8 @@ pub(super) async fn follow_any(cluster: &Cluster) -> Result<Restored, String> {
             let image = survivor.take_image().expect("it has started");
             on_one_machine(cluster, |node| backup::force_recover(image.write_log(), node))
         }
-        _ => on_one_machine(cluster, |node| backup::restore(&backup, node)),
+        _ => on_one_machine(cluster, |node| backup::restore(&backup, node))
+            .map(|it| Restored { is_of_backup: true, ..it }),
     };
     restored.map_err(|error| format!("the restore failed: {error}"))
 }
@@ -69,7 +72,7 @@ fn on_one_machine(
     let backup::Restored { epoch, revision, revision_before, .. } = first.host.enter(|| restore(&node))?;
     first.move_log_to_disk();
     trace::say(&format!("revision {revision_before} is restored on {first}"));
-    Ok(Restored { epoch, revision, revision_before })
+    Ok(Restored { epoch, revision, revision_before, is_of_backup: false })
 }
 
 pub(crate) fn new_node(id: u32, data_directory: PathBuf) -> NewNode {
@@ -142,7 +145,7 @@ fn on_all_machines(cluster: &Cluster, data: &EtcdData, bump: u64) -> Outcome {
     }
     let (migrated, revision_before) = (last.expect("there are machines"), data.summary().revision);
     trace::say(&format!("revision {revision_before} is restored on all members"));
-    Ok(Restored { epoch: migrated.epoch, revision: migrated.revision, revision_before })
+    Ok(Restored { epoch: migrated.epoch, revision: migrated.revision, revision_before, is_of_backup: false })
 }
 
 /// The new machines are empty, and start once the lease of the `leftover` has expired.

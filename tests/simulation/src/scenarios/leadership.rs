@@ -13,6 +13,8 @@ use crate::progress::Progress;
 
 /// The documented 0.4 s, and the simulated network's time for two rounds of votes.
 const FAILOVER_MAX: Duration = Duration::from_millis(500);
+/// After five seconds a slow leader counts as hung, and would be replaced for that reason.
+const SLOW_LEADER_MAX: Duration = Duration::from_secs(4);
 
 /// Takes the median, because a split vote can delay any one failover.
 pub(super) async fn failover_is_fast(cluster: &'static Cluster) -> Result<(), String> {
@@ -45,11 +47,16 @@ pub(super) async fn slow_disks_elect_a_leader(cluster: &'static Cluster) -> Resu
 }
 
 pub(super) async fn leader_with_slow_disk_is_replaced(cluster: &'static Cluster) -> Result<(), String> {
-    replace_leader(cluster, Delays { sync: 3 * SECOND, ..Delays::default() }).await
+    replace_leader(cluster, Delays { sync: 3 * SECOND, ..Delays::default() }, SLOW_LEADER_MAX).await
+}
+
+/// No entry waits for as long as the leader timeout, so only the sum of the lag calls for a transfer.
+pub(super) async fn leader_with_slightly_slow_disk_is_replaced(cluster: &'static Cluster) -> Result<(), String> {
+    replace_leader(cluster, Delays { sync: Duration::from_millis(450), ..Delays::default() }, 15 * SECOND).await
 }
 
 pub(super) async fn leader_that_applies_slowly_is_replaced(cluster: &'static Cluster) -> Result<(), String> {
-    replace_leader(cluster, Delays { apply: 2 * SECOND, ..Delays::default() }).await
+    replace_leader(cluster, Delays { apply: 2 * SECOND, ..Delays::default() }, SLOW_LEADER_MAX).await
 }
 
 pub(super) async fn priority_does_not_restore_a_slow_leader(cluster: &'static Cluster) -> Result<(), String> {
@@ -117,11 +124,11 @@ pub(super) async fn slow_links_do_not_rotate_slow_leaders(cluster: &'static Clus
 }
 
 /// Only the leader gets slow.
-async fn replace_leader(cluster: &'static Cluster, delays: Delays) -> Result<(), String> {
+async fn replace_leader(cluster: &'static Cluster, delays: Delays, timeout: Duration) -> Result<(), String> {
     let mut progress = Progress::start(cluster, 1).await;
     let [leader, followers @ ..] = members(cluster);
     slow_down(&[leader], |_| delays);
-    elect(&followers, 20 * SECOND).await;
+    elect(&followers, timeout).await;
     assert_reached("transfer/slow-leader");
     progress.demand(&followers).await
 }

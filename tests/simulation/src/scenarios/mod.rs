@@ -51,6 +51,7 @@ pub(crate) const SCENARIOS: &[Scenario] = scenarios! {
     leadership::slow_disks_elect_a_leader,               DEFAULT,    ["election-backoff"];
     leadership::very_slow_disks_commit,                  DEFAULT,    ["append-timeout"];
     leadership::leader_with_slow_disk_is_replaced,       DEFAULT,    ["slow-leader"];
+    leadership::leader_with_slightly_slow_disk_is_replaced, DEFAULT, ["slow-leader"];
     leadership::leader_that_applies_slowly_is_replaced,  DEFAULT,    ["slow-leader"];
     leadership::priority_does_not_restore_a_slow_leader, PRIORITIES, ["slow-leader"];
     leadership::equally_slow_members_keep_their_leader,  DEFAULT,    [];

@@ -6,8 +6,8 @@ use d_engine_tests::checkers::reference::{State, View, contains, state};
 use d_engine_tests::wait;
 use tokio::time::timeout;
 
+use super::random;
 use super::watches::Cursor;
-use super::{random, users};
 use crate::actions::Turn;
 use crate::cluster::Cluster;
 use crate::oracle::{Oracle, expect};
@@ -37,13 +37,10 @@ pub(crate) async fn cache(turn: Turn, client: Client) -> Result<(), Error> {
             wait::pass(time_between(100, 1600)).await;
         }
     }
-    // It recovers once its user has the permission again.
+    // It recovers from an error, such as a lost permission, once the cause is gone.
     let goal = Revision(cursor.goal(cluster));
     while let Err(error) = cache.wait_for(goal).await {
-        if !users::is_locked_out(cluster, &error) {
-            if !cluster.workload.is_closing() {
-                cluster.report(format!("the cache of {range:?} has ended: {error}"));
-            }
+        if cluster.workload.is_closing() {
             return Err(error);
         }
         wait::pass(time_between(100, 1600)).await;

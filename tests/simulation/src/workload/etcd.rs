@@ -1,6 +1,6 @@
 //! Random requests through etcd's API, which any member serves. Each is drawn in the form that it has in the log.
 
-use d_engine_model::access::{Need, needs};
+use d_engine_model::access::{Need, needs, one};
 use d_engine_model::etcd::{read_plan, select};
 use d_engine_proto::etcdserverpb::{self as etcd, watch_request::RequestUnion};
 use d_engine_proto::v1::{
@@ -9,6 +9,7 @@ use d_engine_proto::v1::{
 use d_engine_tests::checkers::reference::{Change, View};
 use d_engine_tests::checkers::watched::Delivery;
 use d_engine_tests::cluster::direct::DirectNode;
+use futures_util::future::join_all;
 use futures_util::{StreamExt, stream};
 use tokio::time::timeout;
 use tonic::{Code, Request, Status};
@@ -41,7 +42,7 @@ pub(crate) async fn request(turn: Turn) {
         1 => timeout(turn.remaining(), connection.watch()).await.unwrap_or(Ok(())),
         2 | 3 => connection.range().await,
         4 => connection.read_txn().await,
-        _ => connection.write_txn().await,
+        _ => join_all((0..fastrand::u8(1..4)).map(|_| connection.write_txn())).await.into_iter().collect(),
     };
 }
 
@@ -67,7 +68,9 @@ impl Connection<'_> {
         let command = Command::Plan(plan.clone());
         cluster.oracle.borrow_mut().requests.note_sent(&command);
         let (revision, reply) = self.txn(&plan).await.inspect_err(|status| {
-            if matches!(status.code(), Code::NotFound | Code::InvalidArgument | Code::PermissionDenied) {
+            // etcd also has this code for missing credentials, and promises no outcome then.
+            let has_users = cluster.ledger.borrow().has_authentication;
+            if status.code() == Code::NotFound || status.code() == Code::InvalidArgument && !has_users {
                 cluster.check(|oracle| oracle.requests.check_not_applied(&command));
             }
         })?;
@@ -186,7 +189,7 @@ fn draw_plan(cluster: &Cluster, writes: bool, depth: u32) -> v1::Plan {
     let step = |_| match fastrand::u8(..6) {
         0 if writes => draw_put(cluster),
         1 if writes => Step::Delete(v1::PlanDeletion {
-            range: Some(random::key_range().into()),
+            range: Some(if one_in(3) { random::key_range().into() } else { one(&random::key()) }),
             return_previous: fastrand::bool(),
         }),
         2 if depth < 2 => Step::Plan(draw_plan(cluster, writes, depth + 1)),
@@ -211,7 +214,7 @@ fn draw_put(cluster: &Cluster) -> Step {
 fn draw_check(cluster: &Cluster) -> v1::PlanCheck {
     use v1::compare::Target as Native;
     let v1::Compare { key, relation, target } = random::compare(cluster);
-    let range = if one_in(3) { random::key_range().into() } else { d_engine_model::access::one(&key) };
+    let range = if one_in(3) { random::key_range().into() } else { one(&key) };
     let target = target.map(|target| match target {
         Native::Value(value) => Target::Value(value),
         Native::Version(number) => Target::Version(number.cast_signed()),

@@ -7,6 +7,7 @@ pub(crate) mod compactions;
 pub(crate) mod elections;
 pub(crate) mod etcd;
 mod etcd_messages;
+pub(crate) mod history;
 mod holders;
 pub(crate) mod jobs;
 pub(crate) mod leases;

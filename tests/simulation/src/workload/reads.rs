@@ -146,7 +146,8 @@ async fn read_lease(cluster: &Cluster, client: &Client) -> Result<(), Error> {
     {
         Ok(found) => {
             let needs: Vec<_> = found.keys.iter().map(|key| Need::Read(one(key))).collect();
-            attempt.end(&needs, Decision::Served);
+            // Only the keys are authorized after the read.
+            attempt.end(&needs, if needs.is_empty() { Decision::ServedLocally } else { Decision::Served });
             cluster.check(|oracle| {
                 if let Some(end) = oracle.leases.get(lease)?.end.filter(|end| end.time < began) {
                     return Err(format!("a read of {began:?} has found lease {lease} after its end: {end:?}"));

@@ -18,7 +18,8 @@ use crate::oracle::permissions::Decision;
 use crate::settings::one_in;
 use crate::{clock, trace};
 
-/// The storage format of a store that has counters.
+/// The feature level and the storage format of a store that has counters.
+const LEVEL_FOR_COUNTERS: u32 = 5;
 const FORMAT_FOR_COUNTERS: u32 = 6;
 
 /// Writes that are sent together share a log entry. Their client must see them from then on, at any member.
@@ -53,15 +54,12 @@ pub(crate) async fn evict(turn: Turn, client: Client) -> Result<(), Error> {
     tokio::join!(write(cluster, &client, command), timeout(random::TTL_MAX, renewal)).0.map(drop)
 }
 
-/// An increment needs the latest feature level.
+/// An increment needs a feature level that old members lack.
 pub(crate) async fn increment(Turn { cluster, .. }: Turn, client: Client) -> Result<(), Error> {
     let members = cluster.members();
     write(cluster, &client, Command::Increment(random::increment(cluster, random::key()))).await?;
     cluster.ledger.borrow_mut().require_format(FORMAT_FOR_COUNTERS);
-    let mut holders = cluster.ids().filter_map(|id| cluster.holder(id));
-    if let Some(old) = holders.find(|holder| holder.host.old_level.get().is_some() && holder.is_in(&members)) {
-        cluster.report(format!("a counter was incremented, although {old} does not support counters"));
-    }
+    cluster.check_level(&members, LEVEL_FOR_COUNTERS, "counters");
     Ok(())
 }
 

@@ -52,7 +52,7 @@ impl Model {
         let reply = self.reply(Ok(Reply::Error(error)));
         // A client that lacks credentials may retry with them.
         if let Some(call) = command.session.filter(|_| denial == Denial::Right)
-            && let Ok(None) = self.known_answer(command)
+            && let Ok(None) = self.session_answer(command)
         {
             let session = self.state.sessions.get_mut(&call.session).unwrap();
             session.answers.insert(call.sequence, (command.payload_hash, reply.clone()));
@@ -64,6 +64,12 @@ impl Model {
 impl Access {
     pub fn user(&self, name: &str) -> Option<&v1::StoredUser> {
         self.users.values().find(|user| user.name == name)
+    }
+
+    /// The user that has this ID, or a password with it.
+    pub fn author(&self, id: u64) -> Option<&v1::StoredUser> {
+        let has_password = |user: &&v1::StoredUser| user.passwords.iter().any(|password| password.number == id);
+        self.users.get(&id).or_else(|| self.users.values().find(has_password))
     }
 
     /// Whether the user's roles give the permission, whatever the mode is.
@@ -90,15 +96,10 @@ impl Access {
         if self.switch.mode() != AccessMode::On || author == TRUSTED || is_internal {
             return None;
         }
-        let has_id = |(id, user): &(&u64, &v1::StoredUser)| {
-            **id == author || user.passwords.iter().any(|password| password.number == author)
-        };
-        match self.users.iter().find(has_id) {
+        match self.author(author) {
             None if author == 0 => Some(Denial::Nobody),
             None => Some(Denial::Token),
-            Some((_, user)) => {
-                needs(command).iter().any(|need| !self.allows(state, user, need)).then_some(Denial::Right)
-            }
+            Some(user) => needs(command).iter().any(|need| !self.allows(state, user, need)).then_some(Denial::Right),
         }
     }
 

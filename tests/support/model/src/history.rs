@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use d_engine_proto::v1::{self, change_history_request::Change, command::Command, txn_operation::Operation};
+use d_engine_proto::v1::{
+    self, change_history_request::Change, command::Command, plan_step::Step, txn_operation::Operation,
+};
 use d_engine_proto::{ErrorCode, defaults, limits};
 
 use crate::{Event, Model, Refusal, millis, refuse, valid_range, within};
@@ -41,6 +43,29 @@ struct Origin {
 }
 
 impl Journal {
+    /// Continues from the summary of a store at this revision. Its earlier changes are unknown.
+    pub fn resumed(summary: Option<&v1::StoredJournal>, revision: u64) -> Self {
+        let Some(summary) = summary else { return Self::default() };
+        let rule = |it: &v1::StoredRule| Rule { retention: Duration::from_millis(it.retention_ms), begin: revision };
+        Self {
+            rules: summary.rules.iter().map(|it| (it.prefix.clone(), rule(it))).collect(),
+            stamp: (summary.stamp_unix_ms, summary.stamp_store_ms),
+            latest_unix_ms: summary.latest_unix_ms,
+            bytes: summary.rules.iter().flat_map(|rule| &rule.spans).map(|span| span.bytes).sum(),
+            lowest_limit: Some(summary.limit_bytes),
+            ..Self::default()
+        }
+    }
+
+    fn may_be_changed_by_plan(&self, plan: &v1::Plan) -> bool {
+        plan.then.iter().chain(&plan.otherwise).any(|step| match step.step.as_ref().unwrap() {
+            Step::Put(put) => self.covers(&put.key),
+            Step::Delete(delete) => self.touches(&delete.range),
+            Step::Plan(nested) => self.may_be_changed_by_plan(nested),
+            Step::Select(_) => false,
+        })
+    }
+
     fn covers(&self, key: &[u8]) -> bool {
         self.rules.keys().any(|prefix| key.starts_with(prefix))
     }
@@ -68,6 +93,16 @@ impl Journal {
 }
 
 impl Model {
+    /// A few minutes after a backup of this state was restored. A restore compacts the store, and keeps the journal.
+    #[must_use]
+    pub fn restored(&self) -> Self {
+        let mut restored = self.clone();
+        restored.state.compacted = u64::MAX;
+        restored.state.now += Duration::from_secs(300);
+        restored.apply_stamp(&v1::Stamp::default());
+        restored
+    }
+
     /// Whether a valid command is rejected without a stamp.
     pub(crate) fn needs_stamp(&self, command: &Command) -> bool {
         match command {
@@ -77,6 +112,7 @@ impl Model {
             | Command::Increment(v1::IncrementRequest { key, .. }) => self.journal.covers(key),
             Command::DeleteRange(delete) => self.journal.touches(&delete.range),
             Command::Txn(txn) => self.journal.may_be_changed_by(txn),
+            Command::Plan(plan) => self.journal.may_be_changed_by_plan(plan),
             Command::LeaseRevoke(revoke) => self.state.keys_of(revoke.lease).iter().any(|key| self.journal.covers(key)),
             Command::ChangeHistory(_) => true,
             _ => false,
@@ -134,7 +170,7 @@ impl Model {
             }
             Change::Drop(prefix) => response.existed = journal.rules.remove(prefix).is_some(),
             Change::LimitBytes(bytes) => {
-                journal.lowest_limit = Some(journal.lowest_limit.unwrap_or(*bytes).min(*bytes))
+                journal.lowest_limit = Some(journal.lowest_limit.unwrap_or(*bytes).min(*bytes));
             }
             Change::Erase(range) => {
                 state.revision += 1;

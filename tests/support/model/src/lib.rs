@@ -20,7 +20,7 @@ pub use history::{Journal, Rule};
 
 pub type Keys = BTreeMap<Bytes, v1::KeyValue>;
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct Model {
     pub state: State,
     /// An erasure takes a revision with an event of the empty key, which no client sees.
@@ -176,6 +176,10 @@ impl Model {
             None if self.needs_stamp(command.command.as_ref().unwrap()) => return refuse(ErrorCode::Unavailable),
             None => {}
         }
+        self.session_answer(command)
+    }
+
+    fn session_answer(&mut self, command: &v1::Command) -> Result<Option<v1::CommandReply>, Refusal> {
         let Some(call) = command.session else { return Ok(None) };
         let Some(session) = self.state.sessions.get_mut(&call.session) else {
             return refuse(ErrorCode::SessionExpired);
