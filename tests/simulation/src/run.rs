@@ -253,7 +253,7 @@ impl Run {
 
     async fn workload(&self, duration: Duration) {
         let (cluster, end) = (self.cluster, clock::elapsed() + duration);
-        cluster.workload.has_large_values.set(Variant::LargeValues.is_drawn(12));
+        cluster.workload.has_large_values.set(Variant::LargeValues.is_drawn(8));
         let actions =
             Generator::with_draws(cluster, WORKLOAD, Pace::every(time_between(100, 800)), fastrand::usize(4..28));
         let delays = async {

@@ -59,8 +59,28 @@ struct Journal<const VERSION: u32> {
 
 #[derive(Serialize, Deserialize)]
 enum Command {
-    Append { id: u64, version: u32, decided_in: Option<u64>, timer: Option<Duration> },
+    Append { id: u64, version: u32, decided_in: Option<u64>, timer: Option<Duration>, payload: Payload },
     Fire(StoreTime),
+}
+
+/// Has each shape that the log must encode without loss.
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
+enum Payload {
+    Nothing,
+    Optional(Option<Box<Self>>),
+    Pair(i8, String),
+    Map(BTreeMap<u64, Vec<Self>>),
+}
+
+impl Payload {
+    fn of(id: u64) -> Self {
+        match id % 4 {
+            0 => Self::Nothing,
+            1 => Self::Optional((id > 4).then(|| Box::new(Self::of(id / 4)))),
+            2 => Self::Pair(-1, id.to_string()),
+            _ => Self::Map(BTreeMap::from([(id, vec![Self::of(id / 4)])])),
+        }
+    }
 }
 
 impl<const VERSION: u32> Machine for Journal<VERSION> {
@@ -76,7 +96,10 @@ impl<const VERSION: u32> Machine for Journal<VERSION> {
 
     fn apply(&mut self, command: Command, context: &Context) -> u64 {
         let (id, version, decided_in, timer) = match command {
-            Command::Append { id, version, decided_in, timer } => (id, version, decided_in, timer),
+            Command::Append { id, version, decided_in, timer, payload } => {
+                demand(payload == Payload::of(id), || format!("command {id} has arrived with {payload:?}"));
+                (id, version, decided_in, timer)
+            }
             Command::Fire(due) => {
                 demand(context.time >= due, || format!("the timer for {due:?} has fired early, at {context:?}"));
                 self.timers.remove(&due);
@@ -120,7 +143,7 @@ async fn append(
         record.last_id
     });
     let timer = (one_in(10) && !has_ended()).then(|| time_between(10, 5000));
-    let result = execute(Command::Append { id, version, decided_in, timer }).await;
+    let result = execute(Command::Append { id, version, decided_in, timer, payload: Payload::of(id) }).await;
     trace::include(&(id, &result));
     RECORD.with_borrow_mut(|record| match &result {
         Ok(response) => {

@@ -13,8 +13,8 @@ use crate::progress::Progress;
 
 /// The documented 0.4 s, and the simulated network's time for two rounds of votes.
 const FAILOVER_MAX: Duration = Duration::from_millis(500);
-/// After five seconds a slow leader counts as hung, and would be replaced for that reason.
-const SLOW_LEADER_MAX: Duration = Duration::from_secs(4);
+/// The leader timeout and a transfer. After five seconds a slow leader counts as hung, and would be replaced for that reason.
+const SLOW_LEADER_MAX: Duration = Duration::from_secs(3);
 
 /// Takes the median, because a split vote can delay any one failover.
 pub(super) async fn failover_is_fast(cluster: &'static Cluster) -> Result<(), String> {
@@ -52,7 +52,7 @@ pub(super) async fn leader_with_slow_disk_is_replaced(cluster: &'static Cluster)
 
 /// No entry waits for as long as the leader timeout, so only the sum of the lag calls for a transfer.
 pub(super) async fn leader_with_slightly_slow_disk_is_replaced(cluster: &'static Cluster) -> Result<(), String> {
-    replace_leader(cluster, Delays { sync: Duration::from_millis(450), ..Delays::default() }, 15 * SECOND).await
+    replace_leader(cluster, Delays { sync: Duration::from_millis(450), ..Delays::default() }, 10 * SECOND).await
 }
 
 pub(super) async fn leader_that_applies_slowly_is_replaced(cluster: &'static Cluster) -> Result<(), String> {

@@ -127,8 +127,7 @@ impl Connection<'_> {
         cluster.check(|oracle| {
             let revision =
                 if selection.revision == 0 { revision_of(response.header).max(least) } else { selection.revision };
-            // etcd's API shows an empty store at revision 1.
-            let Some(keys) = oracle.at(revision)?.filter(|_| revision > 1) else { return Ok(()) };
+            let Some(keys) = oracle.at(revision)? else { return Ok(()) };
             expect(&selection, &selected(response), &select(&keys, &selection))
         });
         Ok(())

@@ -84,7 +84,7 @@ impl Step<'_> {
         let v1::PlanPut { key, value, lease, return_previous, keep_value, keep_lease } = put.clone();
         if (keep_value || keep_lease) && !before.keys.contains_key(&key) {
             let is_attachable = lease == 0 || before.leases.get(&lease).is_some_and(|lease| !lease.own);
-            return refuse(if is_attachable { ErrorCode::InvalidArgument } else { ErrorCode::LeaseNotFound });
+            return refuse(if is_attachable { ErrorCode::FailedPrecondition } else { ErrorCode::LeaseNotFound });
         }
         let mut request = v1::PutRequest { key, value, lease, return_previous, ..Default::default() };
         if let Some(held) = self.state.keys.get(&request.key) {

@@ -125,7 +125,11 @@ impl Model {
                 return self.change_history(request.change.as_ref().unwrap()).map(Reply::ChangeHistory);
             }
             Command::LeaseReview(review) => self.review(review),
-            Command::Forget(forget) if forget.raise => self.raise(forget.before),
+            Command::Forget(forget) if forget.raise && forget.before > self.state.revision => {
+                self.skip_to(forget.before);
+                self.state.compacted = forget.before;
+            }
+            Command::Plan(_) if self.state.revision == 0 => self.skip_to(1),
             _ => {}
         }
         self.keep(first_event, None);
@@ -136,11 +140,9 @@ impl Model {
     }
 
     /// The history shows the new revision as a deletion of the empty key.
-    fn raise(&mut self, revision: u64) {
-        if revision > self.state.revision {
-            (self.state.revision, self.state.compacted) = (revision, revision);
-            self.history.push(Event { revision, key: Bytes::new(), after: None, before: None });
-        }
+    fn skip_to(&mut self, revision: u64) {
+        self.state.revision = revision;
+        self.history.push(Event { revision, key: Bytes::new(), after: None, before: None });
     }
 
     fn review(&mut self, review: &v1::LeaseReview) {
