@@ -39,6 +39,7 @@ pub(crate) enum Variant {
     AccessModes,
     TokenTtl,
     LargeValues,
+    KeptHistory,
 }
 
 impl Variant {

@@ -21,7 +21,7 @@ use crate::process::Process;
 use crate::restore::OldClient;
 use crate::scenarios::Scenario;
 use crate::settings::{Joining, Settings, one_in, time_between};
-use crate::workload::users;
+use crate::workload::{history, users};
 use crate::{clock, host, liveness, network, oracle, recovery, restore, stability, trace, typed};
 
 /// An episode gives up after a minute without progress, so faults must end well before.
@@ -255,13 +255,18 @@ impl Run {
         let (cluster, end) = (self.cluster, clock::elapsed() + duration);
         cluster.workload.has_large_values.set(Variant::LargeValues.is_drawn(8));
         let actions =
-            Generator::with_draws(cluster, WORKLOAD, Pace::every(time_between(100, 800)), fastrand::usize(4..28));
+            Generator::with_draws(cluster, WORKLOAD, Pace::every(time_between(50, 800)), fastrand::usize(4..28));
         let delays = async {
             if Variant::Delays.is_drawn(2) {
                 Generator::draw(cluster, DELAYS, Pace::of_delays()).run(end).await;
             }
         };
-        join(actions.run(end), delays).await;
+        let rule = async {
+            if Variant::KeptHistory.is_drawn(2) {
+                history::keep_all(cluster).await;
+            }
+        };
+        tokio::join!(actions.run(end), delays, rule);
     }
 
     /// Returns false if the cluster is lost.

@@ -119,7 +119,7 @@ pub(crate) const REQUESTS: &[Action] = actions! {
 
 /// What happens to the keys and leases that all clients share.
 pub(crate) const WORKLOAD: &[Action] = actions! {
-    "writes",             6, with_client(writes::burst);
+    "writes",             9, with_client(writes::burst);
     "increment",          1, with_client(writes::increment);
     "many-keys",          1, with_client(writes::many_keys);
     "evict",              5, with_client(writes::evict);
@@ -128,7 +128,7 @@ pub(crate) const WORKLOAD: &[Action] = actions! {
     "pages",              1, with_client(reads::pages);
     "lease-list",         1, with_client(leases::list);
     "history",            3, with_client(history::read);
-    "history-rules",      3, history::change_rules;
+    "history-rules",      2, history::change_rules;
     "client-watch",       2, with_client(workload::watches::by_client);
     "cache",              2, with_client(caches::cache);
     "keep-lease",         3, with_client(leases::keep);

@@ -28,8 +28,13 @@ pub(crate) async fn change_rules(Turn { cluster, .. }: Turn) {
         0 | 1 => root.drop_history(prefix()).await.map(drop),
         2 => root.limit_history(limits::HISTORY_BYTES_MIN << fastrand::u32(..4)).await.map(drop),
         3 | 4 => list(cluster, &root).await,
-        _ => keep(cluster, &root).await,
+        _ => keep(cluster, &root, prefix()).await,
     };
+}
+
+/// Tries to add a rule for all shared keys.
+pub(crate) async fn keep_all(cluster: &Cluster) {
+    let _ = keep(cluster, &cluster.client(), random::PREFIX).await;
 }
 
 /// It also compacts the whole store.
@@ -41,10 +46,10 @@ fn prefix() -> &'static str {
     PREFIXES[fastrand::usize(..PREFIXES.len())]
 }
 
-async fn keep(cluster: &Cluster, root: &Client) -> Result<(), Error> {
+async fn keep(cluster: &Cluster, root: &Client, prefix: &str) -> Result<(), Error> {
     let members = cluster.members();
     let retention = if fastrand::bool() { Duration::from_secs(86_400) } else { time_between(1000, 32_000) };
-    root.keep_history(prefix(), retention).await?;
+    root.keep_history(prefix, retention).await?;
     trace::count("history rule");
     cluster.ledger.borrow_mut().require_format(FORMAT_FOR_HISTORY);
     cluster.check_level(&members, LEVEL_FOR_HISTORY, "history rules");
@@ -66,9 +71,6 @@ async fn list(cluster: &Cluster, root: &Client) -> Result<(), Error> {
 
 /// Reads a history at once, or in small pages while its keys change.
 pub(crate) async fn read(Turn { cluster, .. }: Turn, client: Client) -> Result<(), Error> {
-    if cluster.oracle.borrow().models_since(usize::MAX).all(|model| model.journal.rules.is_empty()) && one_in(3) {
-        keep(cluster, &cluster.client()).await?;
-    }
     let range = if one_in(4) { KeyRange::prefix(prefix()) } else { random::key_range() };
     let [after, newest] = [3, 6].map(|chance| if one_in(chance) { random::revision(cluster) } else { 0 });
     let history = client.history_range(range.clone()).after_revision(Revision(after)).revision(Revision(newest));

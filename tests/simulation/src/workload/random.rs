@@ -30,7 +30,7 @@ pub(super) fn number() -> Bytes {
     fastrand::u64(..1 << 48).to_string().into()
 }
 
-/// A number, so that it can be incremented. A large one has spaces after it.
+/// A number, so that it can be incremented, unless spaces make it large.
 pub(super) fn value(cluster: &Cluster) -> Bytes {
     let is_large = cluster.workload.has_large_values.get() && one_in(4);
     [number().into(), vec![b' '; if is_large { 1000 << fastrand::u32(4..10) } else { 0 }]].concat().into()

@@ -455,7 +455,8 @@ impl<'a> Step<'a> {
             return refuse(ErrorCode::InvalidArgument);
         }
         let text = self.state.keys.get(&key).map_or("0".into(), |held| String::from_utf8_lossy(&held.value));
-        let Ok(current) = text.trim().parse::<i64>() else { return refuse(ErrorCode::NotANumber) };
+        let number = text.trim().parse::<i64>().ok().filter(|_| text.len() <= 64);
+        let Some(current) = number else { return refuse(ErrorCode::NotANumber) };
         let sum = i128::from(current) + i128::from(delta);
         if !bounds.contains(&sum) {
             return refuse(ErrorCode::OutOfBounds);
