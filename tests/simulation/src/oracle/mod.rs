@@ -29,6 +29,7 @@ use self::conversion::{access_of, decode, event_of, reply_of, state_of};
 use self::lifetimes::Lifetimes;
 use self::permissions::Permissions;
 use self::requests::Requests;
+pub(crate) use self::requests::empty_cut_ranges;
 use crate::machine::Machine;
 use crate::{clock, host, trace};
 

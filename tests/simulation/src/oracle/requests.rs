@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use d_engine_proto::v1::{self, command::Command, command_reply::Reply};
+use d_engine_proto::v1::{self, command::Command, command_reply::Reply, txn_operation::Operation, txn_result};
 
 use super::Cause;
 use crate::clock;
@@ -72,7 +72,11 @@ impl Requests {
         if !matches!(reply.reply, Some(Reply::Error(_)))
             && logged.session.is_none_or(|call| self.applied.insert((call.session, call.sequence)))
         {
-            tally.replies.push((clock::elapsed(), reply.clone()));
+            let mut reply = reply.clone();
+            if let (Command::Txn(txn), Some(Reply::Txn(response))) = (command, &mut reply.reply) {
+                empty_cut_ranges(txn, response);
+            }
+            tally.replies.push((clock::elapsed(), reply));
             tally.close_one(command)?;
         }
         Ok(Cause::Write)
@@ -87,6 +91,23 @@ impl Tally {
             return Err(format!("{command:?} was applied twice, or although it was reported as not applied"));
         }
         Ok(())
+    }
+}
+
+/// The client shows no keys of a range that the page of a transaction has cut short.
+pub(crate) fn empty_cut_ranges(request: &v1::TxnRequest, response: &mut v1::TxnResponse) {
+    let branch = if response.succeeded { &request.then } else { &request.otherwise };
+    for (operation, result) in branch.iter().zip(&mut response.results) {
+        match (&operation.operation, &mut result.result) {
+            (Some(Operation::Txn(request)), Some(txn_result::Result::Txn(nested))) => empty_cut_ranges(request, nested),
+            (Some(Operation::Range(request)), Some(txn_result::Result::Range(range)))
+                if range.more && (request.limit == 0 || (range.kvs.len() as u64) < request.limit) =>
+            {
+                range.kvs.clear();
+                range.next.clear();
+            }
+            _ => {}
+        }
     }
 }
 

@@ -10,10 +10,13 @@ use futures_util::future::join_all;
 use super::{pass_or_race, random, users};
 use crate::actions::Turn;
 use crate::cluster::Cluster;
-use crate::oracle::expect;
 use crate::oracle::permissions::Decision;
+use crate::oracle::{empty_cut_ranges, expect};
 use crate::settings::{one_in, time_between};
 use crate::{clock, trace};
+
+/// A range may have hundreds of keys, and its reader must end soon after the round.
+const PAGES_MAX: usize = 12;
 
 pub(crate) async fn burst(Turn { cluster, .. }: Turn, client: Client) -> Result<(), Error> {
     let reads = join_all((0..fastrand::usize(1..5)).map(|_| read(cluster, &client, 0)));
@@ -87,7 +90,7 @@ pub(crate) async fn pages(Turn { cluster, .. }: Turn, client: Client) -> Result<
     range = if descends { range.descending() } else { range };
     range = if goes_on { range.through_compaction() } else { range };
     let (mut cursor, mut first, mut last_key) = (None::<String>, None, None);
-    loop {
+    for _ in 0..PAGES_MAX {
         let page = range.clone().page(cursor.as_deref()).await?;
         let revision = page.header.revision.get();
         cluster.check(|oracle| {
@@ -116,13 +119,17 @@ pub(crate) async fn pages(Turn { cluster, .. }: Turn, client: Client) -> Result<
         }
         pass_or_race(cluster, time_between(10, 1280), random::PREFIX.as_bytes()).await;
     }
+    Ok(())
 }
 
 fn response_of_model(keys: &Keys, request: &Request) -> Option<Reply> {
     match request {
         Request::Get(get) => Some(Reply::Get(model::get(keys, get))),
         Request::GetMany(get) => model::get_many(keys, get).map(Reply::GetMany),
-        Request::Txn(txn) => model::read_txn(keys, txn).map(Reply::Txn),
+        Request::Txn(txn) => model::read_txn(keys, txn).map(|mut response| {
+            empty_cut_ranges(txn, &mut response);
+            Reply::Txn(response)
+        }),
         Request::Range(range) => Some(Reply::Range(model::range(keys, range, &mut Page::default()))),
         _ => None,
     }

@@ -197,6 +197,7 @@ impl Model {
             return match reply {
                 _ if *hash != command.payload_hash => refuse(ErrorCode::InvalidArgument),
                 reply if kept(reply) => Ok(Some(reply.clone())),
+                _ if has_comparison(command) => Err((ErrorCode::AlreadyAcknowledged, v1::Outcome::Unknown)),
                 _ => Err((ErrorCode::AlreadyAcknowledged, v1::Outcome::Applied)),
             };
         }
@@ -549,6 +550,13 @@ impl<'a> Step<'a> {
     fn end_own_leases(&mut self) {
         let State { leases, keys, .. } = self.state;
         leases.retain(|id, lease| !lease.own || keys.values().any(|kv| kv.lease == *id));
+    }
+}
+
+fn has_comparison(command: &v1::Command) -> bool {
+    match command.command.as_ref().unwrap() {
+        Command::Txn(txn) => !txn.compare.is_empty(),
+        other => matches!(other, Command::CompareAndSwap(_)),
     }
 }
 
