@@ -280,8 +280,11 @@ impl Cluster {
         }
         self.leftovers.replace(self.machines.take());
         self.invariants.take();
+        let oracle = self.oracle.take();
+        if self.has_one_history() {
+            self.ledger.borrow_mut().former_clusters.push(oracle);
+        }
         self.model.take();
-        self.oracle.take();
     }
 
     pub(crate) fn endpoints(&self) -> Endpoints {
@@ -290,26 +293,42 @@ impl Cluster {
         Endpoints { clients: self.ids().map(client_address).collect(), nodes }
     }
 
+    /// The simulated network has no TLS, and the scheme lets a client send passwords over it.
+    pub(crate) fn urls(&self) -> impl Iterator<Item = String> {
+        self.ids().map(|id| format!("http://{}", client_address(id)))
+    }
+
     /// A new client with all permissions.
     pub(crate) fn client(&self) -> Client {
         self.client_with_timeout(OPERATOR_TIMEOUT)
     }
 
     pub(crate) fn client_with_timeout(&self, timeout: Duration) -> Client {
-        // The simulated network has no TLS, and the scheme lets the client send passwords over it.
-        let endpoints = self.ids().map(|id| format!("http://{}", client_address(id)));
-        let mut builder = Client::builder().endpoints(endpoints).call_timeout(timeout);
+        let mut builder = Client::builder().endpoints(self.urls()).call_timeout(timeout);
         if self.ledger.borrow().has_authentication {
             builder = builder.user(access::ROOT).password(access::PASSWORD);
         }
         builder.build().expect("the options are valid")
     }
 
+    fn has_one_history(&self) -> bool {
+        self.model.borrow().promises_safety() && !self.model.borrow().has_divergence()
+    }
+
     /// Fails the run if the oracle contradicts a client. It knows nothing once the members may have different states.
     pub(crate) fn check(&self, check: impl FnOnce(&mut Oracle) -> Result<(), String>) {
-        let has_one_history = self.model.borrow().promises_safety() && !self.model.borrow().has_divergence();
-        if has_one_history && let Err(violation) = check(&mut self.oracle.borrow_mut()) {
+        if self.has_one_history()
+            && let Err(violation) = check(&mut self.oracle.borrow_mut())
+        {
             trace::fail(violation);
+        }
+    }
+
+    /// Checks a command that needs a feature level, and has succeeded after these were the `members`.
+    pub(crate) fn check_level(&self, members: &Membership, level: u32, feature: &str) {
+        let is_old = |it: &Rc<Machine>| it.host.old_level.get().is_some_and(|old| old < level) && it.is_in(members);
+        if let Some(old) = self.ids().filter_map(|id| self.holder(id)).find(is_old) {
+            self.report(format!("the cluster uses {feature}, although {old} does not support them"));
         }
     }
 

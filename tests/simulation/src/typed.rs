@@ -1,5 +1,5 @@
-//! A run of three [`Replica`]s of an application's own state machine, through crashes, pauses, partitions and a rolling
-//! upgrade. The machine checks each command that any node applies against the first node that has applied it.
+//! A run of three [`Replica`]s of an application's own state machine, through faults of nodes, disks and links, and a
+//! rolling upgrade. The machine checks each command that any node applies against the first node that has applied it.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,6 +17,7 @@ use d_engine_tests::wait;
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 
+use crate::actions::links;
 use crate::clock::{self, Until};
 use crate::disk::Disk;
 use crate::host::Host;
@@ -58,8 +59,28 @@ struct Journal<const VERSION: u32> {
 
 #[derive(Serialize, Deserialize)]
 enum Command {
-    Append { id: u64, version: u32, decided_in: Option<u64>, timer: Option<Duration> },
+    Append { id: u64, version: u32, decided_in: Option<u64>, timer: Option<Duration>, payload: Payload },
     Fire(StoreTime),
+}
+
+/// Has each shape that the log must encode without loss.
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
+enum Payload {
+    Nothing,
+    Optional(Option<Box<Self>>),
+    Pair(i8, String),
+    Map(BTreeMap<u64, Vec<Self>>),
+}
+
+impl Payload {
+    fn of(id: u64) -> Self {
+        match id % 4 {
+            0 => Self::Nothing,
+            1 => Self::Optional((id > 4).then(|| Box::new(Self::of(id / 4)))),
+            2 => Self::Pair(-1, id.to_string()),
+            _ => Self::Map(BTreeMap::from([(id, vec![Self::of(id / 4)])])),
+        }
+    }
 }
 
 impl<const VERSION: u32> Machine for Journal<VERSION> {
@@ -75,7 +96,10 @@ impl<const VERSION: u32> Machine for Journal<VERSION> {
 
     fn apply(&mut self, command: Command, context: &Context) -> u64 {
         let (id, version, decided_in, timer) = match command {
-            Command::Append { id, version, decided_in, timer } => (id, version, decided_in, timer),
+            Command::Append { id, version, decided_in, timer, payload } => {
+                demand(payload == Payload::of(id), || format!("command {id} has arrived with {payload:?}"));
+                (id, version, decided_in, timer)
+            }
             Command::Fire(due) => {
                 demand(context.time >= due, || format!("the timer for {due:?} has fired early, at {context:?}"));
                 self.timers.remove(&due);
@@ -119,7 +143,7 @@ async fn append(
         record.last_id
     });
     let timer = (one_in(10) && !has_ended()).then(|| time_between(10, 5000));
-    let result = execute(Command::Append { id, version, decided_in, timer }).await;
+    let result = execute(Command::Append { id, version, decided_in, timer, payload: Payload::of(id) }).await;
     trace::include(&(id, &result));
     RECORD.with_borrow_mut(|record| match &result {
         Ok(response) => {
@@ -153,8 +177,17 @@ async fn run<const VERSION: u32>(config: RaftNodeConfig, log: StorageHandle) -> 
             while !has_ended() && append(0, Some(leader.term()), execute).await {}
         }
     };
+    let read = async {
+        while !has_ended() {
+            let least = RECORD.with_borrow(|record| record.applied.len() as u64);
+            if let Ok(length) = replica.read(|journal| journal.length).await {
+                demand(length >= least, || format!("a read has found {length} of {least} applied commands"));
+            }
+            wait::pass(time_between(10, 1000)).await;
+        }
+    };
     let work = async {
-        tokio::join!(join_all((0..WRITERS_PER_NODE).map(write)), decide);
+        tokio::join!(join_all((0..WRITERS_PER_NODE).map(write)), decide, read);
         while !append(VERSION, None, async |command| replica.execute(command).await).await {}
         if VERSION > 0 && replica.wait_for(|journal| journal.timers.is_empty().then_some(())).await.is_ok() {
             RECORD.with_borrow_mut(|record| record.finished += 1);
@@ -226,18 +259,40 @@ impl Node {
 
     fn disturb(&mut self, end: Duration) {
         let host = self.host.number;
-        let fault = match (fastrand::u32(..4), &self.process) {
+        let other = (host + fastrand::u16(..2)) % 3 + 1;
+        let fault = match (fastrand::u32(..11), &self.process) {
             (0, Some(process)) => {
                 process.pause.extend(end);
                 "is paused"
             }
-            (1, _) => {
-                network::disturb(Effect::Hold, end, move |route| route.touches(host));
+            (1..4, _) => {
+                links::cut_hosts(vec![host], other, end, |_| true);
                 "is partitioned"
             }
-            (2, _) => {
+            (4, _) => {
+                links::cut_hosts(vec![host], other, end, move |beyond| beyond == other);
+                "loses a link"
+            }
+            (5, _) => {
+                network::disturb(Effect::Delay(time_between(50, 1000)), end, move |route| route.touches(host));
+                "has slow links"
+            }
+            (6, _) => {
                 network::reset(|route| route.touches(host));
                 "loses its connections"
+            }
+            (7, _) => {
+                self.host.hung_disk.extend(end);
+                "has a hung disk"
+            }
+            (8, _) => {
+                self.host.hung_state_machine.extend(end);
+                "has a hung state machine"
+            }
+            (9, _) => {
+                self.kill(end);
+                self.disk.cut_power();
+                "loses power"
             }
             _ => {
                 self.kill(end);
@@ -276,7 +331,7 @@ fn step_to_the_end(nodes: &mut [Node], end: Duration) -> Result<(), String> {
             return Err(format!("the nodes have not recovered {RECOVERY_MAX:?} after the last fault"));
         } else if (next_fault..end).contains(&now) {
             nodes[fastrand::usize(..nodes.len())].disturb(end.min(now + time_between(100, 6000)));
-            next_fault = now + time_between(500, 6000);
+            next_fault = now + time_between(200, 6000);
         }
         STEPS.fetch_add(1, Ordering::Relaxed);
         network::deliver();

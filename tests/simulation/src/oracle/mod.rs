@@ -5,6 +5,7 @@
 
 mod conversion;
 mod lifetimes;
+pub(crate) mod permissions;
 mod requests;
 
 use std::cell::RefCell;
@@ -14,16 +15,28 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use d_engine_model::{Event, Keys, Model, State};
-use d_engine_proto::v1::{self, command::Command};
+use d_engine_model::access::Access;
+use d_engine_model::{Event, Journal, Keys, Model, State};
+use d_engine_proto::{
+    limits,
+    v1::{self, command::Command},
+};
 use d_engine_server::state_machine::EntryContent;
 use d_engine_server::state_machine::kv::{Applied, ON_APPLIED};
+use prost::Message;
 
-use self::conversion::{decode, event_of, reply_of, state_of};
+use self::conversion::{access_of, decode, event_of, reply_of, state_of};
 use self::lifetimes::Lifetimes;
+use self::permissions::Permissions;
 use self::requests::Requests;
+pub(crate) use self::requests::empty_cut_ranges;
 use crate::machine::Machine;
 use crate::{clock, host, trace};
+
+/// A member knows the clocks of the others only up to a round trip.
+const STAMP_AHEAD_MAX: Duration = Duration::from_secs(30);
+/// Clocks are slow, and an entry may be committed long after its stamp was made.
+const STAMP_AGE_MAX: Duration = Duration::from_secs(180);
 
 thread_local! {
     static OBSERVED: RefCell<Observed> = RefCell::default();
@@ -71,6 +84,8 @@ pub(crate) struct Origin {
 #[derive(Default)]
 pub(crate) struct Oracle {
     model: Model,
+    /// The model as it was before each change of the history rules, limit or erasures.
+    earlier_models: Vec<Model>,
     pub(crate) epoch: u64,
     /// The history is known after this revision.
     pub(crate) first_revision: u64,
@@ -79,6 +94,7 @@ pub(crate) struct Oracle {
     /// By log index: the hash of the state, and the responses.
     results: BTreeMap<u64, (u64, Vec<Bytes>)>,
     pub(crate) leases: Lifetimes,
+    pub(crate) permissions: Permissions,
     pub(crate) requests: Requests,
 }
 
@@ -97,6 +113,16 @@ impl Oracle {
 
     pub(crate) fn events_after(&self, revision: u64) -> &[Event] {
         &self.model.history[self.model.history.partition_point(|event| event.revision <= revision)..]
+    }
+
+    /// How often an administrator has changed the history.
+    pub(crate) fn history_changes(&self) -> usize {
+        self.earlier_models.len()
+    }
+
+    /// The model after so many [`history_changes`](Self::history_changes) and after each later one, as late as possible.
+    pub(crate) fn models_since(&self, changes: usize) -> impl Iterator<Item = &Model> {
+        self.earlier_models.iter().skip(changes).chain([&self.model])
     }
 
     pub(crate) fn origin(&self, event: &Event) -> Origin {
@@ -135,8 +161,12 @@ impl Oracle {
             Some(last) if index == last + 1 => self.apply(applied)?,
             // A member has begun with the state of a release or a backup.
             _ => {
-                self.model = Model { state: state_of(&applied.store), history: Vec::new() };
+                let state = state_of(&applied.store);
+                let journal = Journal::resumed(applied.store.stored_journal(), state.revision);
+                self.model = Model { state, history: Vec::new(), journal };
                 self.first_revision = self.state().revision;
+                self.permissions = Permissions::default();
+                self.permissions.note(index, self.first_revision, access_of(&applied.store));
                 self.note_changes(Cause::Write)?;
             }
         }
@@ -150,27 +180,30 @@ impl Oracle {
         let (before, state) = (self.state().revision, state_of(store));
         self.model.advance(entry.position.term.get(), store_time.0);
         self.note_changes(Cause::Expiry)?;
-        let is_modelled = !store.has_authentication() && commands.iter().all(is_modelled);
+        let mut access = self.permissions.current().clone();
         for (command, reply) in commands.iter().zip(replies) {
             let reply = reply_of(reply);
             let cause = self.requests.note_applied(command, &reply)?;
-            if is_modelled {
-                expect(command, &reply, &self.model.answer(command))?;
-                self.note_changes(cause)?;
+            if let Some(Command::ChangeHistory(_)) = command.command {
+                self.earlier_models.push(self.model.clone());
             }
+            check_stamp(command, &access)?;
+            expect(command, &reply, &self.model.answer_with(&mut access, command))?;
+            self.note_changes(cause)?;
+            self.permissions.note(entry.position.index.get(), self.model.state.revision, access.clone());
         }
         let events: Vec<_> = changes.iter().map(event_of).collect();
-        if !is_modelled {
-            let known = std::mem::replace(&mut self.model.state, state).revision;
-            self.model.history.extend(events.into_iter().filter(|event| event.revision > known));
-            return self.note_changes(Cause::Write);
-        }
+        // The store keeps only the fact that it has sent a large response.
+        let mut sessions = self.state().sessions.clone();
+        let responses = sessions.values_mut().flat_map(|session| session.answers.values_mut()).map(|(_, reply)| reply);
+        responses.filter(|it| it.encoded_len() as u64 > limits::SESSION_ANSWER_BYTES_MAX).for_each(Message::clear);
         let counters = |it: &State| (it.revision, it.compacted, it.now, it.last_lease, it.last_session);
         expect("the changes", &events[..], self.events_after(before))?;
         expect("the counters", &counters(&state), &counters(self.state()))?;
         expect("the keys", &state.keys, &self.state().keys)?;
         expect("the leases", &state.leases, &self.state().leases)?;
-        expect("the sessions", &state.sessions, &self.state().sessions)
+        expect("the users and roles", &access_of(store), &access)?;
+        expect("the sessions", &state.sessions, &sessions)
     }
 
     /// Attributes what has changed in the model since the last call.
@@ -182,12 +215,26 @@ impl Oracle {
     }
 }
 
-/// The model knows neither permissions nor the commands of etcd's API. After those, it takes over the store's state.
-fn is_modelled(command: &v1::Command) -> bool {
-    !matches!(command.command, Some(Command::Plan(_) | Command::Forget(_) | Command::Access(_)))
+/// A stamp names the user whose credentials the command has, and has about the true time unless a clock was set.
+fn check_stamp(command: &v1::Command, access: &Access) -> Result<(), String> {
+    let Some(stamp) = &command.stamp else { return Ok(()) };
+    if let Some(user) = access.author(command.author) {
+        expect("the author of a stamp", &stamp.author, &user.name)?;
+    }
+    let (time, now) = (Duration::from_millis(stamp.time_unix_ms), clock::wall_time());
+    let is_wrong = time > now + STAMP_AHEAD_MAX || time + STAMP_AGE_MAX < now;
+    if is_wrong && !time.is_zero() && !clock::has_wrong_wall_clock() {
+        return Err(format!("a stamp has the time {time:?} at {now:?}"));
+    }
+    Ok(())
 }
 
 /// Compares what the product has with what it must have.
 pub(crate) fn expect<T: Debug + PartialEq + ?Sized>(what: impl Debug, found: &T, expected: &T) -> Result<(), String> {
-    if found == expected { Ok(()) } else { Err(format!("{what:?}: found {found:?}, but expected {expected:?}")) }
+    if found == expected {
+        return Ok(());
+    }
+    // Large values are padded with spaces.
+    let message = format!("{what:?}: found {found:?}, but expected {expected:?}");
+    Err(message.split_whitespace().collect::<Vec<_>>().join(" "))
 }

@@ -26,6 +26,8 @@ pub(super) struct Restored {
     pub(super) revision: Revision,
     /// The last revision of the old data.
     pub(super) revision_before: Revision,
+    /// Whether it has exactly what a backup had, with its history.
+    pub(super) is_of_backup: bool,
 }
 
 type Outcome = Result<Restored, Box<dyn Error>>;
@@ -42,7 +44,8 @@ pub(super) async fn follow_any(cluster: &Cluster) -> Result<Restored, String> {
             let image = survivor.take_image().expect("it has started");
             on_one_machine(cluster, |node| backup::force_recover(image.write_log(), node))
         }
-        _ => on_one_machine(cluster, |node| backup::restore(&backup, node)),
+        _ => on_one_machine(cluster, |node| backup::restore(&backup, node))
+            .map(|it| Restored { is_of_backup: true, ..it }),
     };
     restored.map_err(|error| format!("the restore failed: {error}"))
 }
@@ -62,14 +65,14 @@ fn on_one_machine(
     for machine in cluster.machines().iter().filter(|machine| **machine != first) {
         machine.placement.borrow_mut().joining = Joining::Itself;
     }
-    // Only the first restore tolerates a wrong clock.
-    let is_unset = cluster.ledger.borrow().epoch == 0 && one_in(4);
+    // Only the first restore tolerates a wrong clock, and tokens that expire do not.
+    let is_unset = cluster.ledger.borrow().epoch == 0 && cluster.settings.token_ttl.is_zero() && one_in(4);
     first.host.clock.set(if is_unset { ClockError::UNSET } else { ClockError::default() });
     let node = new_node(first.id, first.directory.clone());
     let backup::Restored { epoch, revision, revision_before, .. } = first.host.enter(|| restore(&node))?;
     first.move_log_to_disk();
     trace::say(&format!("revision {revision_before} is restored on {first}"));
-    Ok(Restored { epoch, revision, revision_before })
+    Ok(Restored { epoch, revision, revision_before, is_of_backup: false })
 }
 
 pub(crate) fn new_node(id: u32, data_directory: PathBuf) -> NewNode {
@@ -142,7 +145,7 @@ fn on_all_machines(cluster: &Cluster, data: &EtcdData, bump: u64) -> Outcome {
     }
     let (migrated, revision_before) = (last.expect("there are machines"), data.summary().revision);
     trace::say(&format!("revision {revision_before} is restored on all members"));
-    Ok(Restored { epoch: migrated.epoch, revision: migrated.revision, revision_before })
+    Ok(Restored { epoch: migrated.epoch, revision: migrated.revision, revision_before, is_of_backup: false })
 }
 
 /// The new machines are empty, and start once the lease of the `leftover` has expired.

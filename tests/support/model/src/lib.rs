@@ -4,6 +4,8 @@
 #![allow(clippy::unwrap_used, clippy::panic, reason = "a failed step ends the test")]
 #![allow(missing_docs, missing_debug_implementations, reason = "only tests use this crate")]
 
+pub mod access;
+pub mod etcd;
 mod history;
 
 use std::collections::BTreeMap;
@@ -18,7 +20,7 @@ pub use history::{Journal, Rule};
 
 pub type Keys = BTreeMap<Bytes, v1::KeyValue>;
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct Model {
     pub state: State,
     /// An erasure takes a revision with an event of the empty key, which no client sees.
@@ -123,6 +125,11 @@ impl Model {
                 return self.change_history(request.change.as_ref().unwrap()).map(Reply::ChangeHistory);
             }
             Command::LeaseReview(review) => self.review(review),
+            Command::Forget(forget) if forget.raise && forget.before > self.state.revision => {
+                self.skip_to(forget.before);
+                self.state.compacted = forget.before;
+            }
+            Command::Plan(_) if self.state.revision == 0 => self.skip_to(1),
             _ => {}
         }
         self.keep(first_event, None);
@@ -130,6 +137,12 @@ impl Model {
         let reply = self.one_revision(|step| step.command(command.command.as_ref().unwrap()));
         self.keep(first_event, Some(command.stamp.as_ref().map_or("", |stamp| &stamp.author)));
         reply
+    }
+
+    /// The history shows the new revision as a deletion of the empty key.
+    fn skip_to(&mut self, revision: u64) {
+        self.state.revision = revision;
+        self.history.push(Event { revision, key: Bytes::new(), after: None, before: None });
     }
 
     fn review(&mut self, review: &v1::LeaseReview) {
@@ -165,6 +178,10 @@ impl Model {
             None if self.needs_stamp(command.command.as_ref().unwrap()) => return refuse(ErrorCode::Unavailable),
             None => {}
         }
+        self.session_answer(command)
+    }
+
+    fn session_answer(&mut self, command: &v1::Command) -> Result<Option<v1::CommandReply>, Refusal> {
         let Some(call) = command.session else { return Ok(None) };
         let Some(session) = self.state.sessions.get_mut(&call.session) else {
             return refuse(ErrorCode::SessionExpired);
@@ -180,6 +197,7 @@ impl Model {
             return match reply {
                 _ if *hash != command.payload_hash => refuse(ErrorCode::InvalidArgument),
                 reply if kept(reply) => Ok(Some(reply.clone())),
+                _ if has_comparison(command) => Err((ErrorCode::AlreadyAcknowledged, v1::Outcome::Unknown)),
                 _ => Err((ErrorCode::AlreadyAcknowledged, v1::Outcome::Applied)),
             };
         }
@@ -383,21 +401,27 @@ impl<'a> Step<'a> {
             }
             Command::Compact(compact) => {
                 let Some(v1::compact_request::Target::Revision(revision)) = compact.target else { panic!() };
-                if revision < self.state.compacted {
-                    return refuse(ErrorCode::Compacted);
-                }
-                if revision > self.state.revision {
-                    return refuse(ErrorCode::FutureRevision);
-                }
-                self.state.compacted = revision;
-                Reply::Compact(v1::CompactResponse { header: None, compacted_revision: revision })
+                self.compact(revision)?
             }
+            Command::Forget(forget) if forget.raise => self.compact(self.state.compacted)?,
+            Command::Forget(forget) if forget.before == self.state.compacted => return refuse(ErrorCode::Compacted),
+            Command::Forget(forget) => self.compact(forget.before)?,
+            Command::Plan(plan) => Reply::Plan(self.plan(plan)?),
             Command::LeaseReview(_) | Command::Tick(_) | Command::StateCheck(_) => Reply::Ticked(v1::Ticked {}),
+            Command::Access(_) => panic!("only `answer_with` knows users"),
             Command::ChangeHistory(_) => panic!("it is not a step"),
-            Command::Plan(_) | Command::Forget(_) | Command::Access(_) => {
-                panic!("what etcd's clients ask for is compared with etcd itself")
-            }
         })
+    }
+
+    fn compact(&mut self, revision: u64) -> Result<Reply, Refusal> {
+        if revision < self.state.compacted {
+            return refuse(ErrorCode::Compacted);
+        }
+        if revision > self.state.revision {
+            return refuse(ErrorCode::FutureRevision);
+        }
+        self.state.compacted = revision;
+        Ok(Reply::Compact(v1::CompactResponse { header: None, compacted_revision: revision }))
     }
 
     fn put(&mut self, put: &v1::PutRequest) -> Result<v1::PutResponse, Refusal> {
@@ -432,7 +456,8 @@ impl<'a> Step<'a> {
             return refuse(ErrorCode::InvalidArgument);
         }
         let text = self.state.keys.get(&key).map_or("0".into(), |held| String::from_utf8_lossy(&held.value));
-        let Ok(current) = text.trim().parse::<i64>() else { return refuse(ErrorCode::NotANumber) };
+        let number = text.trim().parse::<i64>().ok().filter(|_| text.len() <= 64);
+        let Some(current) = number else { return refuse(ErrorCode::NotANumber) };
         let sum = i128::from(current) + i128::from(delta);
         if !bounds.contains(&sum) {
             return refuse(ErrorCode::OutOfBounds);
@@ -528,6 +553,13 @@ impl<'a> Step<'a> {
     }
 }
 
+fn has_comparison(command: &v1::Command) -> bool {
+    match command.command.as_ref().unwrap() {
+        Command::Txn(txn) => !txn.compare.is_empty(),
+        other => matches!(other, Command::CompareAndSwap(_)),
+    }
+}
+
 fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap()
 }
@@ -577,6 +609,7 @@ fn valid(command: &v1::Command) -> bool {
         Command::SessionRenew(renew) if renew.session != 0 => false,
         Command::SessionClose(close) if close.session != 0 => false,
         Command::Compact(v1::CompactRequest { target: Some(v1::compact_request::Target::Revision(_)) }) => false,
+        Command::Plan(_) | Command::Forget(_) | Command::Access(_) => false,
         Command::ChangeHistory(v1::ChangeHistoryRequest { change: Some(change) }) if history::valid_change(change) => {
             false
         }
