@@ -27,6 +27,7 @@
 //! ```
 //! So when purging has been blocked for long, the blocking streams are closed, and their members get a snapshot.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
@@ -426,14 +427,19 @@ impl CompactionTask {
 
     /// Makes openraft pick up the current snapshot. `None`: openraft has stopped.
     async fn register_with_openraft(&self, snapshot: &Snapshot) -> Option<()> {
-        self.raft.trigger().snapshot().await.ok()?;
         let mut metrics = self.raft.metrics();
-        loop {
-            let known = metrics.borrow_watched().snapshot.as_ref().map(to_log_position);
-            if known >= Some(snapshot.position()) {
-                return Some(());
+        let mut known = pin!(async {
+            while metrics.borrow_watched().snapshot.as_ref().map(to_log_position) < Some(snapshot.position()) {
+                metrics.changed().await.ok()?;
             }
-            metrics.changed().await.ok()?;
+            Some(())
+        });
+        // openraft ignores the trigger while it still picks up an earlier snapshot.
+        loop {
+            self.raft.trigger().snapshot().await.ok()?;
+            if let Ok(known) = tokio::time::timeout(SNAPSHOT_CHECK_PERIOD, &mut known).await {
+                return known;
+            }
         }
     }
 

@@ -210,7 +210,7 @@ impl Store {
                     matches!(command, Command::Write(_) | Command::CompareAndSwap(_) | Command::Txn(_));
                 let has_comparison = match &command {
                     Command::CompareAndSwap(_) => true,
-                    Command::Txn(txn) => !txn.compare.is_empty(),
+                    Command::Txn(txn) => txn.has_comparison(),
                     _ => false,
                 };
                 let revision_before = self.revision();

@@ -348,6 +348,12 @@ impl Txn {
             .any(|branch| branch.iter().any(Operation::writes) && branch.iter().any(Operation::may_fail))
     }
 
+    /// Whether a comparison at any depth decides which operations run.
+    pub(super) fn has_comparison(&self) -> bool {
+        !self.compare.is_empty()
+            || self.operations().any(|operation| matches!(operation, Operation::Txn(nested) if nested.has_comparison()))
+    }
+
     /// The operations of both branches.
     pub(super) fn operations(&self) -> impl Iterator<Item = &Operation> {
         self.then.iter().chain(&self.otherwise)

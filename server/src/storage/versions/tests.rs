@@ -26,6 +26,15 @@ use crate::storage::{LogPosition, StorageError};
 const LONG_TIMEOUT: Duration = Duration::from_secs(60);
 const KEYS: &[&[u8]] = &[b"\0", b"\0\xff", b"a", b"a\0", b"a\0\x01", b"b", b"\xff"];
 
+/// Flips a bit in a record of the journal, in a store that is closed.
+pub(crate) fn corrupt_first_kept_change(directory: &Path) {
+    let rocks = DB::open_default(directory).unwrap();
+    let (key, mut record) = rocks.prefix_iterator(b"h").next().unwrap().unwrap();
+    *record.last_mut().unwrap() ^= 1;
+    rocks.put(key, record).unwrap();
+    rocks.flush().unwrap();
+}
+
 fn state(revision: u64) -> StoreState {
     StoreState {
         position: Some(LogPosition { term: Term(1), index: LogIndex(revision) }),

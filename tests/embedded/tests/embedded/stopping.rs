@@ -186,10 +186,10 @@ fn arm_at_random(parts: &Parts, random: &mut fastrand::Rng) {
 }
 
 /// Cancels `work` after a moment, in one of three cases.
-async fn maybe_cancelled<T>(random: &mut fastrand::Rng, work: impl Future<Output = T>) -> Option<T> {
+async fn maybe_cancelled<T, F: Future<Output = T>>(random: &mut fastrand::Rng, work: F) -> Option<T> {
     match random.u8(..3) {
         0 => timeout(Duration::from_millis(random.u64(..5)), work).await.ok(),
-        _ => Some(within_timeout(work).await),
+        _ => Some(timeout(TIMEOUT, work).await.unwrap_or_else(|_| panic!("{} hangs", std::any::type_name::<F>()))),
     }
 }
 

@@ -289,12 +289,7 @@ fn corrupt_kept_change_fails_reads_and_snapshots() {
     run(&machine, &[admin(keep(b"c/", 1_000_000)), stamped(Command::Put(put(b"c/a", b"1")))]);
     machine.flush().unwrap();
     drop(machine);
-    let rocks = rocksdb::DB::open_default(&path).unwrap();
-    let (key, mut record) = rocks.prefix_iterator(b"h").next().unwrap().unwrap();
-    *record.last_mut().unwrap() ^= 1;
-    rocks.put(key, record).unwrap();
-    rocks.flush().unwrap();
-    drop(rocks);
+    crate::storage::versions::corrupt_first_kept_change(&path);
 
     let machine = open(&path);
     let request = v1::HistoryRequest { range: Some(key_range(b"c/", b"c0")), ..Default::default() };

@@ -112,6 +112,16 @@ fn a_comparison_that_failed_is_not_said_to_be_applied_when_it_is_repeated() {
     let swap = || call(1, 0, Command::CompareAndSwap(swap.clone()));
     assert!(!is_error(&answer(&mut store, swap())), "it answers what it found");
     assert_eq!(error(&answer(&mut store, swap())), (ErrorCode::AlreadyAcknowledged, v1::Outcome::Unknown));
+
+    let is_empty = v1::Compare {
+        key: Bytes::from_static(b"k"),
+        relation: v1::compare::Relation::Equal.into(),
+        target: Some(v1::compare::Target::Value(Bytes::new())),
+    };
+    let nested = v1::TxnRequest { compare: vec![is_empty], ..txn(vec![Operation::Put(put(b"other", b"v"))]) };
+    let outer = || call(2, 0, Command::Txn(txn(vec![Operation::Txn(nested.clone()), Operation::Get(get(b"k"))])));
+    assert!(!is_error(&answer(&mut store, outer())));
+    assert_eq!(error(&answer(&mut store, outer())), (ErrorCode::AlreadyAcknowledged, v1::Outcome::Unknown));
 }
 
 #[test]
