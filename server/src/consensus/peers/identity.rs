@@ -79,38 +79,39 @@ impl LocalIdentity {
 /// candidates by node ID alone, and grants its vote to the same ID repeatedly within a term. It would even grant the
 /// vote again to a process whose disk was rolled back to a state from before that election.
 #[derive(Debug)]
-pub(crate) struct CandidateProcessIds(Mutex<TermCandidates>);
+pub(crate) struct CandidateProcessIds(Mutex<BTreeMap<u32, Candidacy>>);
 
-#[derive(Debug)]
-struct TermCandidates {
+/// The latest term in which a node ID has asked for this node's vote. Each ID has its own, because openraft does not
+/// adopt the term of a candidate that it rejects, and the others must still be able to win an earlier term.
+#[derive(Debug, PartialEq, Eq)]
+struct Candidacy {
     term: u64,
-    /// By node ID. `None`: this node voted for that ID before it restarted, so the process is unknown.
-    processes: BTreeMap<u32, Option<u64>>,
+    /// `None`: this node voted for that ID before it restarted, so the process is unknown.
+    process_id: Option<u64>,
 }
 
 impl CandidateProcessIds {
     /// Starts from the node's stored vote.
     pub(crate) fn from_stored_vote(vote: Option<Vote>) -> Self {
-        let term = vote.map_or(0, |vote| vote.term.get());
-        let processes = vote.map(|vote| (vote.node_id.get(), None)).into_iter().collect();
-        Self(Mutex::new(TermCandidates { term, processes }))
+        let stored = vote.map(|vote| (vote.node_id.get(), Candidacy { term: vote.term.get(), process_id: None }));
+        Self(Mutex::new(stored.into_iter().collect()))
     }
 
     /// Whether this node may have voted for another process with the candidate's node ID, in the term of `request`.
     /// Records `process_id` if it is the first for that node ID and term.
     pub(crate) fn has_conflicting_process(&self, request: &VoteRequest<TypeConfig>, process_id: u64) -> bool {
         let candidate = request.vote.leader_id();
-        let candidates = &mut *self.0.lock();
-        if candidate.term < candidates.term {
-            // The processes of earlier terms are no longer known.
-            return true;
-        }
-        if candidate.term > candidates.term {
-            *candidates = TermCandidates { term: candidate.term, processes: BTreeMap::new() };
-        }
+        let asking = Candidacy { term: candidate.term, process_id: Some(process_id) };
+        let mut candidacies = self.0.lock();
         // `voted_for` is openraft's name for the candidate's node ID.
-        let first_process = *candidates.processes.entry(candidate.voted_for).or_insert(Some(process_id));
-        first_process != Some(process_id)
+        match candidacies.get(&candidate.voted_for) {
+            // The processes of its earlier terms are no longer known.
+            Some(latest) if latest.term >= asking.term => *latest != asking,
+            _ => {
+                candidacies.insert(candidate.voted_for, asking);
+                false
+            }
+        }
     }
 }
 
@@ -137,5 +138,14 @@ mod tests {
         assert!(restarted.has_conflicting_process(&request(5, 1), 10));
         assert!(!restarted.has_conflicting_process(&request(5, 2), 20));
         assert!(!restarted.has_conflicting_process(&request(6, 1), 10));
+    }
+
+    #[test]
+    fn candidate_with_a_high_term_does_not_block_the_others() {
+        let request = |term, id| VoteRequest::new(RaftVote::new(term, id), None);
+        let candidates = CandidateProcessIds::from_stored_vote(None);
+        assert!(!candidates.has_conflicting_process(&request(38, 4), 40));
+        assert!(!candidates.has_conflicting_process(&request(24, 1), 10));
+        assert!(candidates.has_conflicting_process(&request(24, 4), 40), "its own earlier terms are forgotten");
     }
 }
