@@ -19,7 +19,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use d_engine_common::reached;
+use d_engine_common::{reached, without};
 use d_engine_proto::v1;
 use futures_util::stream::BoxStream;
 use futures_util::{FutureExt, StreamExt, TryFutureExt};
@@ -200,7 +200,7 @@ impl HeartbeatStream {
             let was_covered = is_covered();
             let wait_time =
                 if was_covered { peers.promise_durations.heartbeat_interval(timings) * 3 / 4 } else { interval };
-            let wait_deadline = Instant::now() + wait_time;
+            let mut wait_deadline = Instant::now() + wait_time;
             self.waited += wait_time;
             while let Some(result) = self.receive(peers, follower, wait_deadline).await? {
                 let answers_request = older_unanswered == 0;
@@ -209,8 +209,12 @@ impl HeartbeatStream {
                 }
                 older_unanswered -= 1;
                 // An older heartbeat's response has just granted an extension, so there is no need to keep waiting.
+                // The responses that have arrived are still read: in later calls, they would count as slow round trips.
                 if !was_covered && is_covered() {
-                    break;
+                    if without!("heartbeat-backlog") {
+                        break;
+                    }
+                    wait_deadline = wait_deadline.min(Instant::now());
                 }
             }
             if self.waited >= timeout {
