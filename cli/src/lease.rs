@@ -160,7 +160,7 @@ async fn time_to_live(id: LeaseId, keys: bool, args: &ClientArgs) -> Result<(), 
                 left(answer.remaining),
                 answer.key_count.to_string(),
             ]])?;
-            answer.keys.iter().try_for_each(|key| table::line(&args.encoding.encode(key)))
+            table::lines(answer.keys.iter().map(|key| args.encoding.encode(key)))
         }
     }
 }

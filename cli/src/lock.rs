@@ -228,7 +228,7 @@ fn print_leader(leader: Option<&ElectionLeader>, args: &ClientArgs) -> Result<()
         })),
         (OutputFormat::Table, None) => output::line("no leader"),
         (OutputFormat::Table, Some(leader)) => {
-            table::line(&format!("{} is the leader, token {}", args.encoding.encode(&leader.value), leader.token))
+            table::lines([format!("{} is the leader, token {}", args.encoding.encode(&leader.value), leader.token)])
         }
     }
 }

@@ -1,13 +1,20 @@
 //! Standard output: human-readable lines, or JSON. Messages go to standard error.
 
-use std::io::Write;
+use std::io::{self, BufWriter, Stdout, Write};
 
 use d_engine_cli_common::encoding::base64;
 use d_engine_client::{Header, KeyValue};
 use d_engine_common::text::{is_unseen, visible};
 use serde::Serialize;
+use serde_json::Serializer;
+use serde_json::ser::{CompactFormatter, Formatter, PrettyFormatter};
 
 use crate::failure::Failure;
+
+/// The capacity of a pipe on Linux.
+const BUFFER_BYTES: usize = 64 * 1024;
+/// Enough for the JSON of a typical key, so that its buffer seldom grows.
+const JSON_BYTES_EXPECTED: usize = 1024;
 
 /// Prints a human-readable line. Parts of it may come from other clients, so what a terminal would interpret is
 /// escaped.
@@ -18,7 +25,7 @@ pub(crate) fn line(text: &str) -> Result<(), Failure> {
 /// Writes a line to standard error. If that is full or closed, the line is lost and the work goes on: `eprintln`
 /// panics.
 pub(crate) fn message(text: &str) {
-    let _ = std::io::stderr().write_all(format!("{text}\n").as_bytes());
+    let _ = io::stderr().write_all(format!("{text}\n").as_bytes());
 }
 
 /// Quotes a word if a shell would change it.
@@ -32,43 +39,80 @@ pub(crate) fn quoted(word: &str) -> String {
 
 /// Prints bytes as they are.
 pub(crate) fn bytes(bytes: &[u8]) -> Result<(), Failure> {
-    let mut out = std::io::stdout().lock();
+    let mut out = io::stdout().lock();
     out.write_all(bytes).and_then(|()| out.flush()).map_err(Failure::Output)
 }
 
 /// Prints one JSON document.
 pub(crate) fn json(document: &impl Serialize) -> Result<(), Failure> {
-    json_text(serde_json::to_string_pretty(document))
+    bytes((json_part(document, 0)? + "\n").as_bytes())
 }
 
 /// Prints one JSON document on a line of its own, for output that goes on.
 pub(crate) fn json_line(document: &impl Serialize) -> Result<(), Failure> {
-    json_text(serde_json::to_string(document))
+    let mut out = Buffered::new();
+    out.json_line(document)?;
+    out.flush()
 }
 
 /// A part of a JSON document that is printed piece by piece, indented for this depth.
 pub(crate) fn json_part(part: &impl Serialize, depth: usize) -> Result<String, Failure> {
-    Ok(escape_json(serde_json::to_string_pretty(part))?.replace('\n', &format!("\n{}", "  ".repeat(depth))))
+    let mut formatter = PrettyFormatter::new();
+    // The formatter has no other way to set its indentation.
+    (0..depth).try_for_each(|_| formatter.begin_array(&mut io::sink())).map_err(Failure::Output)?;
+    json_text(part, formatter)
 }
 
-fn json_text(text: serde_json::Result<String>) -> Result<(), Failure> {
-    bytes((escape_json(text)? + "\n").as_bytes())
+fn json_text(document: &impl Serialize, formatter: impl Formatter) -> Result<String, Failure> {
+    let mut serializer = Serializer::with_formatter(Vec::with_capacity(JSON_BYTES_EXPECTED), formatter);
+    document.serialize(&mut serializer).map_err(|error| Failure::Output(error.into()))?;
+    let text = String::from_utf8(serializer.into_inner()).map_err(|error| Failure::Output(io::Error::other(error)))?;
+    Ok(escape_json(text))
 }
 
-/// Escapes what a terminal would interpret. JSON itself escapes only the control characters of ASCII.
-fn escape_json(text: serde_json::Result<String>) -> Result<String, Failure> {
-    let text = text.map_err(|error| Failure::Output(error.into()))?;
-    let mut escaped = String::with_capacity(text.len() + 1);
-    for character in text.chars() {
-        if character > '~' && is_unseen(character) {
-            let units =
-                character.encode_utf16(&mut [0; 2]).iter().map(|unit| format!("\\u{unit:04x}")).collect::<String>();
-            escaped += &units;
-        } else {
-            escaped.push(character);
-        }
+/// Escapes what a terminal would interpret. JSON itself escapes only the control characters below the space.
+fn escape_json(text: String) -> String {
+    // Without an early exit, the compiler tests many bytes with one instruction.
+    if text.bytes().fold(0, u8::max) <= b'~' {
+        return text;
     }
-    Ok(escaped)
+    let (mut escaped, mut copied) = (String::with_capacity(text.len() + 1), 0);
+    for (at, unseen) in text.match_indices(|character| character > '~' && is_unseen(character)) {
+        escaped += &text[copied..at];
+        escaped.extend(unseen.encode_utf16().map(|unit| format!("\\u{unit:04x}")));
+        copied = at + unseen.len();
+    }
+    escaped + &text[copied..]
+}
+
+/// Standard output for many lines, with few system calls. [Flush](Self::flush) it before waiting for more, and at the
+/// end. Dropping it also prints the rest, but ignores a failure.
+pub(crate) struct Buffered(BufWriter<Stdout>);
+
+impl Buffered {
+    pub(crate) fn new() -> Self {
+        Self(BufWriter::with_capacity(BUFFER_BYTES, io::stdout()))
+    }
+
+    /// As [`line()`].
+    pub(crate) fn line(&mut self, text: &str) -> Result<(), Failure> {
+        self.text(&visible(text))?;
+        self.text("\n")
+    }
+
+    /// As [`json_line`].
+    pub(crate) fn json_line(&mut self, document: &impl Serialize) -> Result<(), Failure> {
+        self.text(&(json_text(document, CompactFormatter)? + "\n"))
+    }
+
+    /// Prints text as it is.
+    pub(crate) fn text(&mut self, text: &str) -> Result<(), Failure> {
+        self.0.write_all(text.as_bytes()).map_err(Failure::Output)
+    }
+
+    pub(crate) fn flush(&mut self) -> Result<(), Failure> {
+        self.0.flush().map_err(Failure::Output)
+    }
 }
 
 /// A header as JSON.
@@ -155,5 +199,30 @@ impl KeyValueJson {
             lease: kv.lease.map(|lease| lease.get()),
             lease_id: kv.lease.map(|lease| lease.to_string()),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn json_escapes_invisible_characters_and_no_others() {
+        for (text, expected) in [
+            ("a ~\"\n", r#""a ~\"\n""#),
+            ("a\u{7f}", r#""a\u007f""#),
+            ("\u{9b}ü\u{a0}\u{202e}烩\u{e0041}🦀", r#""\u009bü\u00a0\u202e烩\udb40\udc41🦀""#),
+        ] {
+            assert_eq!(json_part(&text, 0).unwrap(), expected);
+        }
+    }
+
+    #[test]
+    fn a_part_is_indented_as_in_the_whole_document() {
+        let part = json!({ "empty": [], "list": [1, { "text": "a\nb" }] });
+        let whole = serde_json::to_string_pretty(&[[&part]]).unwrap();
+        assert_eq!(format!("[\n  [\n    {}\n  ]\n]", json_part(&part, 2).unwrap()), whole);
     }
 }

@@ -3,13 +3,14 @@
 //! On a terminal a row takes one line: the widest cells are cut, then the last columns left out, and a message says so.
 //! Elsewhere a program may read the table, so nothing is cut; a very wide cell shifts only its own row.
 
-use std::sync::Once;
+use std::io::IsTerminal;
+use std::sync::{LazyLock, Once};
 
 use console::{Term, measure_text_width, truncate_str};
 use d_engine_common::text::visible;
 
 use crate::failure::Failure;
-use crate::output;
+use crate::output::{self, Buffered};
 
 const GAP: usize = 2;
 /// Cells up to this width are never cut: that of an IPv4 address with its port.
@@ -53,7 +54,9 @@ impl<'a, const N: usize> Table<'a, N> {
         let rows: Vec<_> = names.into_iter().chain(rows).collect();
         let shown = lay_out(&rows, terminal(), &mut self.widest);
         (self.cut, self.columns) = (self.cut + shown.cut, self.columns.min(shown.columns));
-        shown.lines.iter().try_for_each(|line| output::line(line))
+        let mut out = Buffered::new();
+        shown.lines.iter().try_for_each(|line| out.line(line))?;
+        out.flush()
     }
 
     /// Says what did not fit the terminal.
@@ -71,23 +74,33 @@ impl<'a, const N: usize> Table<'a, N> {
     }
 }
 
-/// Prints a line that may be very long. On a terminal it is cut, too.
-pub(crate) fn line(text: &str) -> Result<(), Failure> {
+/// Prints lines that may be very long. On a terminal they are cut, too.
+pub(crate) fn lines(lines: impl IntoIterator<Item = String>) -> Result<(), Failure> {
+    let mut out = Buffered::new();
+    lines.into_iter().try_for_each(|text| line(&mut out, &text))?;
+    out.flush()
+}
+
+/// Prints one of the [`lines`].
+pub(crate) fn line(out: &mut Buffered, text: &str) -> Result<(), Failure> {
     static HINT: Once = Once::new();
+    let Some(width) = terminal() else { return out.line(text) };
     let text = visible(text);
-    let Some(width) = terminal().filter(|width| measure_text_width(&text) > *width) else {
-        return output::line(&text);
-    };
-    output::line(&truncate_str(&text, width, "…"))?;
+    if measure_text_width(&text) <= width {
+        return out.line(&text);
+    }
+    out.line(&truncate_str(&text, width, "…"))?;
+    out.flush()?;
     HINT.call_once(|| {
         output::message("d-engine: lines wider than the terminal are cut at …; -o json shows everything");
     });
     Ok(())
 }
 
-/// The width of the terminal; `None` if standard output is not one.
+/// The current width of the terminal; `None` if standard output is not one.
 fn terminal() -> Option<usize> {
-    Term::stdout().size_checked().map(|(_, columns)| usize::from(columns))
+    static IS_TERMINAL: LazyLock<bool> = LazyLock::new(|| std::io::stdout().is_terminal());
+    IS_TERMINAL.then(Term::stdout)?.size_checked().map(|(_, columns)| usize::from(columns))
 }
 
 struct Shown {
@@ -122,7 +135,8 @@ fn lay_out<const N: usize>(rows: &[[String; N]], width: Option<usize>, widest: &
     }
     let mut cut = 0;
     let lines = rows.iter().map(|row| {
-        let mut line = String::new();
+        let mut line =
+            String::with_capacity(row.iter().zip(widths).map(|(cell, column)| cell.len().max(column) + GAP).sum());
         for (cell, column) in row[..columns].iter().zip(widths) {
             let cell = match width {
                 Some(_) if measure_text_width(cell) > column => {

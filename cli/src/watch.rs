@@ -3,11 +3,12 @@
 use clap::{ArgGroup, Args, value_parser};
 use d_engine_cli_common::request_size::check_key;
 use d_engine_client::{KeyRange, Revision};
+use futures_util::FutureExt;
 
 use crate::args::{ClientArgs, OutputFormat, trimmed};
 use crate::change::Change;
 use crate::failure::Failure;
-use crate::output;
+use crate::output::Buffered;
 use crate::table;
 
 #[derive(Debug, Args)]
@@ -53,9 +54,10 @@ pub(crate) struct WatchArgs {
 pub(crate) async fn run(watch: WatchArgs, args: &ClientArgs) -> Result<(), Failure> {
     let range = watch.range(args)?;
     let client = args.client()?;
-    let print = |change: Change<'_>| match args.output {
-        OutputFormat::Json => output::json_line(&change.json(!watch.keys_only)),
-        OutputFormat::Table => table::line(&change.text(args.encoding.get(), !watch.keys_only)),
+    let mut out = Buffered::new();
+    let print = |out: &mut Buffered, change: Change<'_>| match args.output {
+        OutputFormat::Json => out.json_line(&change.json(!watch.keys_only)),
+        OutputFormat::Table => table::line(out, &change.text(args.encoding.get(), !watch.keys_only)),
     };
     let mut stream = if watch.snapshot {
         let mut request = client.watch_from_snapshot(range).min_revision(args.min_revision());
@@ -66,9 +68,9 @@ pub(crate) async fn run(watch: WatchArgs, args: &ClientArgs) -> Result<(), Failu
             request = request.progress();
         }
         let snapshot = request.await?;
-        snapshot.kvs.iter().try_for_each(|kv| print(Change::key(kv)))?;
+        snapshot.kvs.iter().try_for_each(|kv| print(&mut out, Change::key(kv)))?;
         if watch.bookmarks {
-            print(Change::bookmark(snapshot.revision))?;
+            print(&mut out, Change::bookmark(snapshot.revision))?;
         }
         snapshot.watch
     } else {
@@ -94,20 +96,28 @@ pub(crate) async fn run(watch: WatchArgs, args: &ClientArgs) -> Result<(), Failu
         request.await?
     };
     let mut left = watch.count.unwrap_or(u64::MAX);
-    while let Some(update) = stream.next().await {
+    loop {
+        // Changes that have already arrived share a write, and none stays in the buffer while the watch waits.
+        let next = match stream.next().now_or_never() {
+            Some(next) => next,
+            None => {
+                out.flush()?;
+                stream.next().await
+            }
+        };
+        let Some(update) = next else { return out.flush() };
         let update = update?;
         for event in &update.events {
-            print(Change::event(event))?;
+            print(&mut out, Change::event(event))?;
             left -= 1;
             if left == 0 {
-                return Ok(());
+                return out.flush();
             }
         }
         if watch.bookmarks {
-            print(Change::bookmark(update.revision))?;
+            print(&mut out, Change::bookmark(update.revision))?;
         }
     }
-    Ok(())
 }
 
 impl WatchArgs {

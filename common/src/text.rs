@@ -135,6 +135,9 @@ fn words(text: &str) -> impl Iterator<Item = &str> {
 /// control a terminal.
 #[must_use]
 pub fn visible(text: &str) -> String {
+    if is_printable_ascii(text.as_bytes()) {
+        return text.to_owned();
+    }
     let mut visible = String::with_capacity(text.len());
     for character in text.chars() {
         match is_unseen(character) {
@@ -158,6 +161,14 @@ pub fn path(path: &Path) -> String {
 #[must_use]
 pub fn is_unseen(character: char) -> bool {
     character.is_control() || is_mark(character) || (character.is_whitespace() && character != ' ')
+}
+
+/// Whether all bytes are ASCII characters and none [is unseen](is_unseen). This is much faster than testing each
+/// character.
+#[must_use]
+pub fn is_printable_ascii(bytes: &[u8]) -> bool {
+    // Without an early exit, the compiler tests many bytes with one instruction.
+    bytes.iter().fold(true, |all, byte| all & matches!(byte, b' '..=b'~'))
 }
 
 /// Zero-width marks: joiners and spaces, marks of the writing direction, the byte-order mark, tags; and blank letters.
@@ -248,6 +259,14 @@ mod tests {
         assert_eq!(visible("data\r"), "data\\r");
         assert_eq!(visible("a\u{a0}b\u{200b}\u{1b}[2J"), "a\\u{a0}b\\u{200b}\\u{1b}[2J");
         assert_eq!(visible("\"Zoë\" \\ 烩"), "\"Zoë\" \\ 烩");
+    }
+
+    #[test]
+    fn printable_ascii_is_the_ascii_that_needs_no_escape() {
+        for byte in 0..=u8::MAX {
+            let expected = byte.is_ascii() && !is_unseen(byte.into());
+            assert_eq!(is_printable_ascii(&[b'a', byte, b'z']), expected, "{byte:#04x}");
+        }
     }
 
     #[test]

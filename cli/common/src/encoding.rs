@@ -12,7 +12,7 @@ use std::fmt::Write;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use clap::ValueEnum;
-use d_engine_common::text::is_unseen;
+use d_engine_common::text::{is_printable_ascii, is_unseen};
 
 /// How keys and values are written on the command line and in tables.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
@@ -144,6 +144,12 @@ fn push_hex(text: &mut String, byte: u8) {
 
 /// With `is_reversible`, the backslash of text that looks like an escape is escaped too.
 fn encode_text(bytes: &[u8], is_reversible: bool) -> String {
+    if is_printable_ascii(bytes)
+        && let Ok(text) = str::from_utf8(bytes)
+        && !(is_reversible && escapes(text).next().is_some())
+    {
+        return text.to_owned();
+    }
     let mut text = String::with_capacity(bytes.len());
     let escape = |text: &mut String, bytes: &[u8]| {
         for byte in bytes {

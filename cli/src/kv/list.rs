@@ -55,7 +55,7 @@ pub(super) async fn run(ls: LsArgs, args: &ClientArgs) -> Result<(), Failure> {
             let header = HeaderJson::from(level.header);
             output::json(&LevelJson { header, directories: names(true), keys: names(false) })?;
         }
-        OutputFormat::Table => level.names.iter().try_for_each(|(name, _)| table::line(&args.encoding.encode(name)))?,
+        OutputFormat::Table => table::lines(level.names.iter().map(|(name, _)| args.encoding.encode(name)))?,
     }
     if level.names.is_empty() && !prefix.is_empty() { Err(super::empty_prefix(&prefix, args)) } else { Ok(()) }
 }

@@ -8,7 +8,7 @@ use serde_json::json;
 use super::{COLUMNS, export, row};
 use crate::args::{ClientArgs, OutputFormat, trimmed};
 use crate::failure::Failure;
-use crate::output::{self, HeaderJson, KeyValueJson};
+use crate::output::{self, Buffered, HeaderJson, KeyValueJson};
 use crate::table::{self, Table};
 
 #[derive(Debug, Default, Args)]
@@ -87,19 +87,19 @@ pub(super) async fn run(range: RangeArgs, args: &ClientArgs) -> Result<u64, Fail
     })? {
         match args.output {
             OutputFormat::Json => {
-                let mut text = String::new();
+                let mut out = Buffered::new();
                 if revision.is_none() {
                     let header = output::json_part(&HeaderJson::from(page.header), 1)?;
-                    text = format!("{{\n  \"header\": {header},\n  \"kvs\": [");
+                    out.text(&format!("{{\n  \"header\": {header},\n  \"kvs\": ["))?;
                 }
                 for (index, kv) in (count..).zip(&page.kvs) {
-                    text += if index == 0 { "\n    " } else { ",\n    " };
-                    text += &output::json_part(&KeyValueJson::new(kv, !range.keys_only), 2)?;
+                    out.text(if index == 0 { "\n    " } else { ",\n    " })?;
+                    out.text(&output::json_part(&KeyValueJson::new(kv, !range.keys_only), 2)?)?;
                 }
-                output::bytes(text.as_bytes())
+                out.flush()
             }
             OutputFormat::Table if range.keys_only => {
-                page.kvs.iter().try_for_each(|kv| table::line(&args.encoding.encode(&kv.key)))
+                table::lines(page.kvs.iter().map(|kv| args.encoding.encode(&kv.key)))
             }
             OutputFormat::Table => table.print(page.kvs.iter().map(|kv| row(kv, args))),
         }?;
