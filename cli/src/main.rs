@@ -54,6 +54,9 @@ use std::time::Duration;
 
 use clap::Parser;
 use clap::error::ErrorKind;
+use tokio::runtime::Handle;
+use tokio::sync::Notify;
+use tokio::time::timeout;
 
 use args::{Cli, ClientArgs, Command, OutputFormat};
 use d_engine_cli_common::supervisor;
@@ -152,25 +155,23 @@ fn run(command: Command, args: &ClientArgs) -> Result<ExitCode, Failure> {
 
 /// Runs a command that talks to a cluster, on this thread.
 fn block_on<T>(command: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
+    /// How long background tasks may take to end, such as leaving a queue: the runtime would abort them.
+    const TASKS_TIMEOUT: Duration = Duration::from_secs(2);
+    static NO_TASKS: Notify = Notify::const_new();
+
     let _logging = logging::start(LogFormat::Text, "warn", None, None)?;
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
+        .on_thread_park(|| {
+            if Handle::current().metrics().num_alive_tasks() == 0 {
+                NO_TASKS.notify_waiters();
+            }
+        })
         .build()
         .map_err(Failure::io("cannot start the runtime"))?;
     let result = runtime.block_on(command);
-    runtime.block_on(wait_for_tasks());
+    let _ = runtime.block_on(async { timeout(TASKS_TIMEOUT, NO_TASKS.notified()).await });
     // Do not wait for what still runs on other threads.
     runtime.shutdown_background();
     result
-}
-
-/// Waits a moment for background tasks to end, such as leaving a queue: the runtime would abort them.
-async fn wait_for_tasks() {
-    const TIMEOUT: Duration = Duration::from_secs(2);
-    const POLL_INTERVAL: Duration = Duration::from_millis(2);
-    let tasks = tokio::runtime::Handle::current().metrics();
-    let until = tokio::time::Instant::now() + TIMEOUT;
-    while tasks.num_alive_tasks() > 0 && tokio::time::Instant::now() < until {
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
 }

@@ -354,11 +354,12 @@ fn end_with_parent() -> Result<(), SuperviseError> {
 #[cfg(not(target_os = "linux"))]
 fn end_with_parent() -> Result<(), SuperviseError> {
     let parent = getppid();
-    tokio::spawn(async move {
+    // A thread, because the process would wait for a task before it exits.
+    let watcher = std::thread::Builder::new().spawn(move || {
         while getppid() == parent {
-            tokio::time::sleep(POLL_INTERVAL).await;
+            std::thread::sleep(POLL_INTERVAL);
         }
         kill_process(rustix::process::getpid(), Signal::TERM)
     });
-    Ok(())
+    watcher.map(drop).map_err(SuperviseError::io("cannot start a thread that watches the parent process"))
 }
