@@ -1031,15 +1031,18 @@ func appendOpenWatch(b []byte, keys appender, fromRevision uint64, previous bool
 
 // Bytes are parts of what was read, and messages not read yet.
 type openedMessage struct {
-	handle   uint64
-	revision uint64
-	epoch    uint64
-	lease    uint64
-	ttlMs    uint64
-	kvs      [][]byte
-	key      []byte
-	failure  []byte
-	lastRun  []byte
+	handle     uint64
+	revision   uint64
+	epoch      uint64
+	lease      uint64
+	ttlMs      uint64
+	kvs        [][]byte
+	key        []byte
+	failure    []byte
+	lastRun    []byte
+	slot       uint64
+	generation uint64
+	round      uint64
 }
 
 func readOpened(b []byte) (m openedMessage, err error) {
@@ -1064,6 +1067,12 @@ func readOpened(b []byte) (m openedMessage, err error) {
 			m.failure = part.bytes
 		case 9:
 			m.lastRun = part.bytes
+		case 10:
+			m.slot = part.number
+		case 11:
+			m.generation = part.number
+		case 12:
+			m.round = part.number
 		}
 	}
 	return m, all.err

@@ -14,6 +14,7 @@ use d_engine_proto::v1::{self, answer, operation};
 
 use crate::backlog::Backlog;
 use crate::codes;
+use crate::host_cache::{Generations, HostCache, Stamp};
 use crate::messages::{ClientReply, ClientRequest, Close, Closed, EndBlock, Opened, Reply, Verdict, key_value};
 use crate::notices::Notices;
 use crate::resources::{Handles, RELEASE, ResourceError};
@@ -117,6 +118,8 @@ impl ClientCore {
         self.handles.leave_queues().await;
         let left = |limit: Duration| limit.saturating_sub(begun.elapsed());
         let finished = self.client.close_and_release_within(left(timeout), left(RELEASE)).await;
+        // The tasks of the caches may notice the close only after this has returned.
+        self.handles.end_generations();
         self.notices().end();
         finished
     }
@@ -181,7 +184,7 @@ impl ClientCore {
     /// The cache behind a handle.
     #[must_use]
     pub fn cache(&self, handle: u64) -> Option<Cache> {
-        self.handles.cache(handle)
+        self.handles.cache(handle).map(|host| host.cache.clone())
     }
 
     /// Records that a block begins under a lease, a lock, a leadership or a run. Closing the client waits for it, until it
@@ -227,23 +230,55 @@ impl ClientCore {
 impl ClientCore {
     /// Reads one key, and returns it with the revision of the cache.
     pub fn cache_get(&self, handle: u64, key: &[u8]) -> Result<(Revision, Option<KeyValue>), v1::OperationError> {
-        self.read_cache(handle, |view| Ok((view.revision(), view.get(key)?.cloned())))
+        self.read_cache(handle, |host| {
+            let view = host.cache.view()?;
+            Ok((view.revision(), view.get(key)?.cloned()))
+        })
     }
 
-    /// Returns all keys of a cache, after checking that it covers `range`.
+    /// Returns all keys of a cache, after checking that it covers `range`. An empty bound stands for that of the cache.
     pub fn cache_view(&self, handle: u64, range: &KeyRange) -> Result<CacheView, v1::OperationError> {
-        self.read_cache(handle, |view| view.range(range).map(|_| view.clone()))
+        self.read_cache(handle, |host| {
+            let view = host.cache.view()?;
+            view.range(range).map(drop)?;
+            Ok(view)
+        })
     }
 
-    /// Reads a range into a message, which has either the revision and the keys, or the failure. An empty bound stands
-    /// for that of the cache.
+    /// Reads one key for a host that keeps results.
+    pub fn read_cache_key(&self, handle: u64, key: &[u8]) -> Result<(Option<KeyValue>, Stamp), v1::OperationError> {
+        self.read_cache(handle, |host| host.read_key(key))
+    }
+
+    /// The same as [`cache_view`](Self::cache_view), for a host that keeps results. The stamp is for the keys in `range`.
+    pub fn read_cache_range(&self, handle: u64, range: &KeyRange) -> Result<(CacheView, Stamp), v1::OperationError> {
+        self.read_cache(handle, |host| host.read_range(range))
+    }
+
+    /// Reads one key into a message, which has either the stamp and the key if it exists, or the failure.
+    #[must_use]
+    pub fn cached_key(&self, handle: u64, key: &[u8]) -> Opened {
+        match self.read_cache_key(handle, key) {
+            Ok((found, stamp)) => Opened { kvs: found.into_iter().map(key_value).collect(), ..stamp.into() },
+            Err(failure) => Opened { failure: Some(failure), ..Opened::default() },
+        }
+    }
+
+    /// Reads a range into a message, which has either the stamp, the revision and the keys, or the failure.
     #[must_use]
     pub fn cached(&self, handle: u64, range: &KeyRange) -> Opened {
-        let read = self.read_cache(handle, |view| {
+        let read = self.read_cache(handle, |host| {
+            let (view, stamp) = host.read_range(range)?;
             let kvs = view.range(range)?.cloned().map(key_value).collect();
-            Ok(Opened { revision: view.revision().get(), kvs, ..Opened::default() })
+            Ok(Opened { revision: view.revision().get(), kvs, ..stamp.into() })
         });
         read.unwrap_or_else(|failure| Opened { failure: Some(failure), ..Opened::default() })
+    }
+
+    /// The generations by which the host validates the results that it keeps.
+    #[must_use]
+    pub fn cache_generations(&self, handle: u64) -> Generations {
+        self.handles.cache(handle).map_or_else(Generations::default, |host| host.generations())
     }
 
     /// Why a cache has stopped updating. `None` during an outage, and before it has loaded.
@@ -258,10 +293,10 @@ impl ClientCore {
     fn read_cache<T>(
         &self,
         handle: u64,
-        read: impl FnOnce(&CacheView) -> Result<T, Error>,
+        read: impl FnOnce(&HostCache) -> Result<T, Error>,
     ) -> Result<T, v1::OperationError> {
-        let cache = self.cache(handle).ok_or_else(|| ResourceError::UnknownHandle.into_message())?;
-        cache.view().and_then(|view| read(&view)).map_err(|error| codes::message(&error))
+        let host = self.handles.cache(handle).ok_or_else(|| ResourceError::UnknownHandle.into_message())?;
+        read(&host).map_err(|error| codes::message(&error))
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use ::d_engine_client::CacheState;
+use ::d_engine_client::{CacheState, CacheView, KeyRange};
 use d_engine_bridge::ForkGuard;
 use d_engine_bridge::messages::{ClientRequest, Handle, Reach, key_value};
 
@@ -118,11 +118,14 @@ pub unsafe extern "C" fn d_engine_cache_range(
     unsafe {
         ffi_call(answer, || {
             let Resource { core, opened } = deref(cache)?.0.get()?;
-            let read = core.cached(opened.handle, &keys.to_range()?);
-            read.failure
-                .map_or_else(|| Ok(d_engine_answer::default().at(read.revision, read.kvs)), |error| Err(error.into()))
+            let range = keys.to_range()?;
+            range_answer(&core.cache_view(opened.handle, &range)?, &range)
         })
     }
+}
+
+pub(crate) fn range_answer(view: &CacheView, range: &KeyRange) -> Result<Box<d_engine_answer>, Box<d_engine_answer>> {
+    Ok(d_engine_answer::default().at(view.revision().get(), view.range(range)?.cloned().map(key_value).collect()))
 }
 
 /// Returns the error that has stopped the updates of a cache while its state is D_ENGINE_ENDED, and otherwise

@@ -5,14 +5,14 @@ use std::ptr;
 use std::sync::Arc;
 
 use ::d_engine_client::Revision;
-use d_engine_bridge::ForkGuard;
-use d_engine_bridge::messages::{ClientOptions, EndBlock, Opened};
+use d_engine_bridge::messages::{ClientOptions, EndBlock, Opened, key_value};
+use d_engine_bridge::{ForkGuard, Generations, Stamp};
 
 use crate::answer::d_engine_answer;
-use crate::bytes::d_engine_bytes;
-use crate::cache::d_engine_cache;
+use crate::bytes::{d_engine_bytes, d_engine_keys};
+use crate::cache::{d_engine_cache, range_answer};
 use crate::client::{Owner, d_engine_client, open};
-use crate::ffi::{deref, ffi_call, out_pointer};
+use crate::ffi::{deref, ffi_call, free, out_pointer};
 use crate::locks::d_engine_lock;
 use crate::log::Logger;
 use crate::registrations;
@@ -92,6 +92,102 @@ pub unsafe extern "C" fn d_engine_cache_of(client: *const d_engine_client, handl
     // SAFETY: the client was not freed.
     let core = unsafe { owner(client) }.filter(|core| core.cache(handle).is_some());
     core.map_or(ptr::null_mut(), |core| Box::into_raw(Box::new(d_engine_cache(resource(core, handle)))))
+}
+
+/// The generations of a cache, by which the host validates the results that it keeps.
+#[derive(Debug)]
+pub struct d_engine_generations(Generations);
+
+/// Says whether the host keeps the result of a read of a cache, and for how long.
+#[repr(C)]
+#[derive(Clone, Copy, Debug)]
+pub struct d_engine_stamp {
+    /// The slot of the result in the cache's generations.
+    pub slot: u32,
+    /// The result is current while its slot has this generation. 0: the host must not keep it.
+    pub generation: u64,
+    /// When this changes, the host drops the results that it has kept. Keys and ranges have separate rounds.
+    pub round: u64,
+}
+
+/// # Safety
+/// `out` is null or has room.
+unsafe fn write_stamp(out: *mut d_engine_stamp, Stamp { slot, generation, round }: Stamp) {
+    if !out.is_null() {
+        // SAFETY: as the caller promises.
+        unsafe { out.write(d_engine_stamp { slot, generation, round }) };
+    }
+}
+
+/// Returns the generations of a cache, never null. They outlive the cache and its client: free them with
+/// d_engine_generations_free.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn d_engine_generations_of(cache: *const d_engine_cache) -> *mut d_engine_generations {
+    // SAFETY: the cache was not freed.
+    let resource = unsafe { deref(cache) }.ok().and_then(|cache| cache.0.get().ok());
+    let generations = resource.map(|Resource { core, opened }| core.cache_generations(opened.handle));
+    Box::into_raw(Box::new(d_engine_generations(generations.unwrap_or_default())))
+}
+
+/// Returns the generation of each slot, and their number in count. Load them atomically, until the generations are freed.
+/// Returns null if an argument is null.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn d_engine_generations_slots(
+    generations: *const d_engine_generations,
+    count: *mut usize,
+) -> *const u64 {
+    // SAFETY: the generations were not freed.
+    let generations = unsafe { deref(generations) }.ok().filter(|_| !count.is_null());
+    let Some(slots) = generations.map(|generations| generations.0.slots()) else { return ptr::null() };
+    // SAFETY: the count has room.
+    unsafe { count.write(slots.len()) };
+    slots.as_ptr().cast()
+}
+
+/// Frees generations that no thread loads any more. Passing null has no effect.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn d_engine_generations_free(generations: *mut d_engine_generations) {
+    // SAFETY: they were made by `d_engine_generations_of`, and are used nowhere any more.
+    unsafe { free(generations) };
+}
+
+/// Like d_engine_cache_get, for a host that keeps results. On success it sets the stamp. The answer has no revision.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn d_engine_cache_read_key(
+    cache: *const d_engine_cache,
+    key: d_engine_bytes,
+    stamp: *mut d_engine_stamp,
+    answer: *mut *mut d_engine_answer,
+) -> i32 {
+    // SAFETY: the cache was not freed, the key lives until this returns, and results have room.
+    unsafe {
+        ffi_call(answer, || {
+            let Resource { core, opened } = deref(cache)?.0.get()?;
+            let (found, stamped) = core.read_cache_key(opened.handle, key.as_slice()?)?;
+            write_stamp(stamp, stamped);
+            Ok(d_engine_answer::default().at(0, found.into_iter().map(key_value).collect()))
+        })
+    }
+}
+
+/// Like d_engine_cache_range, for a host that keeps results. On success it sets the stamp.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn d_engine_cache_read_range(
+    cache: *const d_engine_cache,
+    keys: d_engine_keys,
+    stamp: *mut d_engine_stamp,
+    answer: *mut *mut d_engine_answer,
+) -> i32 {
+    // SAFETY: as for `d_engine_cache_read_key`.
+    unsafe {
+        ffi_call(answer, || {
+            let Resource { core, opened } = deref(cache)?.0.get()?;
+            let range = keys.to_range()?;
+            let (view, stamped) = core.read_cache_range(opened.handle, &range)?;
+            write_stamp(stamp, stamped);
+            range_answer(&view, &range)
+        })
+    }
 }
 
 /// Gives access to a lock, a leadership or a kept lease, also after the client was freed. Its token is all zero. Freeing

@@ -22,6 +22,7 @@ use parking_lot::{Mutex, RwLock};
 use tokio::sync::{broadcast, watch};
 use tokio::task::AbortHandle;
 
+use super::cache_generations::CacheGenerations;
 use super::cache_view::{CacheChange, CacheView};
 use super::snapshot::{SnapshotWatch, SnapshotWatchCall};
 use super::stream::WatchStream;
@@ -97,7 +98,7 @@ impl CacheCall {
         let status = watch::Sender::new(Status { revision: view.revision, is_loaded, live: is_loaded, error: None });
         let tasks = self.client.shared().network.tasks.clone();
         let (view, changes) = (RwLock::new(view), Mutex::new(Some(OnceLock::new())));
-        let inner = Arc::new(CacheInner { view, changes, status, tasks: tasks.clone() });
+        let inner = Arc::new(CacheInner { view, changes, status, generations: OnceLock::new(), tasks: tasks.clone() });
         let (client, list) = (self.client.uncancelled(), self.list.uncancelled());
         let task = tasks.spawn(run_cache(EndOnDrop(Arc::clone(&inner)), client, list, watch)).abort_handle();
         Cache { owner: Arc::new(Owner { inner, task }) }
@@ -147,6 +148,9 @@ struct Owner {
 impl Drop for Owner {
     fn drop(&mut self) {
         self.task.abort();
+        if let Some(generations) = self.inner.generations.get() {
+            generations.end();
+        }
         *self.inner.changes.lock() = None;
     }
 }
@@ -160,6 +164,9 @@ struct CacheInner {
     changes: Mutex<Option<OnceLock<broadcast::Sender<Arc<Batch>>>>>,
     /// Its revision is updated after `view`, never before it.
     status: watch::Sender<Status>,
+    /// Created for the first caller, as they take 4 KiB. They advance under the write lock of `view` or `status`, so that a
+    /// reader who has loaded a new generation also finds its cause.
+    generations: OnceLock<Arc<CacheGenerations>>,
     /// They show at once that the client is closed, which the task sees only later.
     tasks: Tasks,
 }
@@ -309,6 +316,13 @@ impl Cache {
     /// The same as for [`check`](Self::check).
     pub fn view_and_changes(&self) -> Result<(CacheView, CacheChanges), Error> {
         self.check().map(|()| self.owner.inner.subscribe())
+    }
+
+    /// The generations of this cache. They notice the close of the client only a moment later, unless the caller ends them.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn generations(&self) -> &Arc<CacheGenerations> {
+        self.owner.inner.generations.get_or_init(|| Arc::new(CacheGenerations::new()))
     }
 
     /// Returns a receiver for changes of `revision` and `state`.
@@ -480,7 +494,12 @@ impl CacheInner {
     /// so that no keys are freed under the lock.
     fn publish(&self, batch: &Arc<Batch>) {
         let changes = self.changes.lock();
-        *self.view.write() = batch.view.clone();
+        let mut view = self.view.write();
+        if let Some(generations) = self.generations.get() {
+            generations.advance(&batch.changes);
+        }
+        *view = batch.view.clone();
+        drop(view);
         if let Some(readers) = changes.as_ref().and_then(OnceLock::get)
             && !batch.changes.is_empty()
         {
@@ -509,7 +528,12 @@ impl CacheInner {
     }
 
     fn fail(&self, error: Error) {
-        self.status.send_modify(|status| (status.live, status.error) = (false, Some(error)));
+        self.status.send_modify(|status| {
+            if let Some(generations) = self.generations.get() {
+                generations.advance_all();
+            }
+            (status.live, status.error) = (false, Some(error));
+        });
     }
 }
 

@@ -12,6 +12,7 @@ fn cache(changes: OnceLock<broadcast::Sender<Arc<Batch>>>) -> Cache {
         view: RwLock::new(view(1, &[("k", 1)])),
         changes: Mutex::new(Some(changes)),
         status: watch::Sender::new(status),
+        generations: OnceLock::new(),
         tasks: Tasks::new(&tokio::runtime::Handle::current()),
     });
     Cache { owner: Arc::new(Owner { inner, task: tokio::spawn(async {}).abort_handle() }) }
@@ -35,6 +36,34 @@ async fn reads_during_an_update_see_the_previous_revision_without_waiting() {
     };
     inner.apply(Revision(2), puts(3, 2).iter().inspect(read));
     assert_eq!((cache.revision(), cache.len().unwrap()), (Revision(2), 4));
+}
+
+#[tokio::test]
+async fn generations_change_with_their_keys_and_with_errors_but_not_with_progress() {
+    let cache = cache(OnceLock::new());
+    let inner = &cache.owner.inner;
+    let slots = [CacheGenerations::RANGE_SLOT, CacheGenerations::slot_of(b"k"), CacheGenerations::slot_of(b"other")];
+    let changed_by = |action: &dyn Fn()| {
+        let before = slots.map(|slot| (slot, cache.generations().load(slot)));
+        action();
+        before.map(|(slot, generation)| cache.generations().load(slot) != generation)
+    };
+    assert_eq!(changed_by(&|| inner.apply(Revision(2), [].iter())), [false; 3], "progress");
+    assert_eq!(changed_by(&|| inner.set_live(false)), [false; 3], "an outage");
+    assert_eq!(changed_by(&|| put(&cache, 3)), [true, true, false], "a put");
+    assert_eq!(changed_by(&|| inner.replace(view(4, &[("k", 3), ("other", 4)]))), [true, false, true], "a reload");
+    let large = puts(CacheGenerations::SLOTS + 1, 5);
+    assert_eq!(changed_by(&|| inner.apply(Revision(5), large.iter())), [true; 3], "a large update");
+    assert_eq!(changed_by(&|| inner.fail(not_loaded())), [true; 3], "an error");
+}
+
+#[tokio::test]
+async fn generations_end_for_good_with_their_cache() {
+    let cache = cache(OnceLock::new());
+    let (inner, generations) = (Arc::clone(&cache.owner.inner), Arc::clone(cache.generations()));
+    drop(cache);
+    inner.fail(closed());
+    assert_eq!(generations.load(CacheGenerations::RANGE_SLOT), CacheGenerations::ENDED);
 }
 
 /// The bindings read changes on the thread that renews leases, and without Tokio's budget.

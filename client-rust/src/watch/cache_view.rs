@@ -16,11 +16,13 @@ pub struct CacheView {
     cached: KeyRange,
     pub(super) revision: Revision,
     pub(super) kvs: OrdMap<Bytes, KeyValue>,
+    bytes: usize,
 }
 
 impl CacheView {
     pub(super) fn of(cached: KeyRange, revision: Revision, kvs: Vec<KeyValue>) -> Self {
-        Self { cached, revision, kvs: kvs.into_iter().map(copy_out).map(|kv| (kv.key.clone(), kv)).collect() }
+        let bytes = kvs.iter().map(bytes_of).sum();
+        Self { cached, revision, kvs: kvs.into_iter().map(copy_out).map(|kv| (kv.key.clone(), kv)).collect(), bytes }
     }
 
     /// The revision up to which every change is included.
@@ -79,6 +81,13 @@ impl CacheView {
         self.kvs.is_empty()
     }
 
+    /// The total length of all keys and values.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
     /// The changes that lead from this view to a later one. Intermediate states cannot be reconstructed.
     pub(super) fn changes_to(&self, later: &Self) -> Vec<CacheChange> {
         let change = |key: &Bytes, before: Option<&KeyValue>, after: Option<&KeyValue>| CacheChange {
@@ -105,8 +114,13 @@ impl CacheView {
             }
             WatchEvent::Delete { key, .. } => (Bytes::copy_from_slice(key), self.kvs.remove(key), None),
         };
+        self.bytes = self.bytes + after.as_ref().map_or(0, bytes_of) - before.as_ref().map_or(0, bytes_of);
         CacheChange { key, before, after, revision: event.revision(), merged: false }
     }
+}
+
+fn bytes_of(kv: &KeyValue) -> usize {
+    kv.key.len() + kv.value.len()
 }
 
 fn describe(range: &KeyRange) -> String {

@@ -1375,6 +1375,12 @@ export interface Opened {
   failure: OperationError | undefined;
   /** For a claim of a scheduled time, the job's last run, whether or not the caller has won. */
   lastRun: LastRun | undefined;
+  /** For a read of a cache, its slot in the cache's generations. */
+  slot: number;
+  /** The result of the read is current while its slot has this generation. 0: the host must not keep the result. */
+  generation: bigint;
+  /** When this changes, the host drops the results that it has kept. Keys and ranges have separate rounds. */
+  round: bigint;
 }
 
 export function readOpened(r: Reader, end: number): Opened {
@@ -1388,6 +1394,9 @@ export function readOpened(r: Reader, end: number): Opened {
     key: EMPTY,
     failure: undefined,
     lastRun: undefined,
+    slot: 0,
+    generation: 0n,
+    round: 0n,
   };
   while (r.at < end) {
     switch (r.tag()) {
@@ -1400,6 +1409,9 @@ export function readOpened(r: Reader, end: number): Opened {
       case 58: m.key = r.bytes(); break;
       case 66: m.failure = readOperationError(r, r.end()); break;
       case 74: m.lastRun = readLastRun(r, r.end()); break;
+      case 80: m.slot = r.number(); break;
+      case 88: m.generation = r.bigint(); break;
+      case 96: m.round = r.bigint(); break;
       default: r.skip();
     }
   }

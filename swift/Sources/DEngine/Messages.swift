@@ -875,6 +875,9 @@ struct OpenedMessage {
     private(set) var key = Data()
     private(set) var failure: UnsafeRawBufferPointer?
     private(set) var lastRun: UnsafeRawBufferPointer?
+    private(set) var slot = 0 as UInt64
+    private(set) var generation = 0 as UInt64
+    private(set) var round = 0 as UInt64
 
     init(_ bytes: UnsafeRawBufferPointer) throws(DEngineError) {
         var fields = Fields(bytes)
@@ -889,6 +892,9 @@ struct OpenedMessage {
             case 7: key = field.data
             case 8: failure = field.bytes
             case 9: lastRun = field.bytes
+            case 10: slot = field.number
+            case 11: generation = field.number
+            case 12: round = field.number
             default: break
             }
         }

@@ -587,6 +587,15 @@ pub struct Opened {
     /// For a claim of a scheduled time, the job's last run, whether or not the caller has won.
     #[prost(message, optional, boxed, tag = "9")]
     pub last_run: ::core::option::Option<::prost::alloc::boxed::Box<LastRun>>,
+    /// For a read of a cache, its slot in the cache's generations.
+    #[prost(uint32, tag = "10")]
+    pub slot: u32,
+    /// The result of the read is current while its slot has this generation. 0: the host must not keep the result.
+    #[prost(uint64, tag = "11")]
+    pub generation: u64,
+    /// When this changes, the host drops the results that it has kept. Keys and ranges have separate rounds.
+    #[prost(uint64, tag = "12")]
+    pub round: u64,
 }
 /// One or more complete revisions of a watch.
 #[derive(Clone, PartialEq, ::prost::Message)]

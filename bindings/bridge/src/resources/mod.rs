@@ -14,7 +14,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use d_engine_client::{
-    Cache, CacheChanges, CancellationToken, Candidate, Client, ElectionObserver, Error, ErrorKind, HoldState, JobRun,
+    CacheChanges, CancellationToken, Candidate, Client, ElectionObserver, Error, ErrorKind, HoldState, JobRun,
     KeyRange, Leadership, LeaseId, LeaseKeeper, LockGuard, LossReason, Registration, RegistrationState, Revision,
     SnapshotWatch, UpdateSteps, WatchStream, WatchUpdate,
 };
@@ -25,6 +25,7 @@ use tokio::sync::{Mutex as AsyncMutex, watch};
 
 use self::lifetime::Usage;
 use crate::codes;
+use crate::host_cache::HostCache;
 use crate::messages::{
     ClientReply, ClientRequest, Done, FinishRun, Found, Handle, Leader, NextState, OpenWatch, Opened, Proclaim, Reach,
     Register, Reply, StateChange, Update, Values, key_value,
@@ -77,7 +78,7 @@ enum Resource {
     Run(Arc<JobRun>),
     Leadership(Arc<Leadership>),
     Candidate(Arc<AsyncMutex<Candidate>>),
-    Cache(Cache),
+    Cache(Arc<HostCache>),
     /// With the handle of the cache, which must be able to end before this.
     CacheChanges(Arc<AsyncMutex<CacheChanges>>, u64),
     Registration(Arc<Registration>),
@@ -102,6 +103,12 @@ impl Resource {
             Self::Leadership(leadership) => leadership.actual_state(),
             Self::Lease(lease) => lease.actual_state(),
             _ => HoldState::Released,
+        }
+    }
+
+    fn end_generations(&self) {
+        if let Self::Cache(host) = self {
+            host.end_generations();
         }
     }
 
@@ -262,7 +269,8 @@ impl Handles {
             ClientRequest::WatchFromSnapshot(create) => self.watch_from_snapshot(&timed_client(), create).await,
             ClientRequest::Cache(range) => self.fill_cache(&timed_client(), range).await,
             ClientRequest::LazyCache(range) => {
-                Ok(self.opened(Resource::Cache(client.cache(interval(range)).lazy()), Opened::default()))
+                let cache = HostCache::new(client.cache(interval(range)).lazy());
+                Ok(self.opened(Resource::Cache(cache), Opened::default()))
             }
             ClientRequest::WatchCache(Handle { handle }) => wait(timeout, &cancel, self.watch_cache(handle)).await,
             ClientRequest::KeepLease(lease) => self.keep_lease(client, &lease, timeout).await,
@@ -333,7 +341,11 @@ impl Handles {
     /// Forgets a handle, which ends its resource and all waits for it. A lock or a leadership is released in the
     /// background, by the runtime that the caller is in.
     pub(crate) fn forget(&self, handle: u64) {
-        let Some(Entry { resource, gone, usage, .. }) = self.entries.lock().remove(&handle) else { return };
+        let mut entries = self.entries.lock();
+        let Some(Entry { resource, gone, usage, .. }) = entries.remove(&handle) else { return };
+        // Under the lock, so that a concurrent close does not return earlier.
+        resource.end_generations();
+        drop(entries);
         // A release that has failed is retried anyway. Closing the client would wait for a second one.
         let is_released = matches!(usage, Usage::Released);
         if !is_released && (resource.is_claimed() || matches!(resource, Resource::Registration(_))) {
@@ -364,11 +376,16 @@ impl Handles {
         }
     }
 
-    pub(crate) fn cache(&self, handle: u64) -> Option<Cache> {
-        match self.find(handle).map(|(resource, _)| resource) {
-            Ok(Resource::Cache(cache)) => Some(cache),
+    pub(crate) fn cache(&self, handle: u64) -> Option<Arc<HostCache>> {
+        match &self.entries.lock().get(&handle)?.resource {
+            Resource::Cache(cache) => Some(Arc::clone(cache)),
             _ => None,
         }
+    }
+
+    /// Ends the generations of all caches.
+    pub(crate) fn end_generations(&self) {
+        self.entries.lock().values().for_each(|entry| entry.resource.end_generations());
     }
 
     pub(crate) fn registration(&self, handle: u64) -> Option<Arc<Registration>> {
@@ -441,14 +458,15 @@ impl Handles {
     }
 
     async fn fill_cache(&self, client: &Client, range: v1::KeyRange) -> Result<ClientReply, ResourceError> {
-        let cache = client.cache(interval(range)).await?;
+        let cache = HostCache::new(client.cache(interval(range)).await?);
         Ok(self.opened(Resource::Cache(cache), Opened::default()))
     }
 
     async fn watch_cache(&self, handle: u64) -> Result<ClientReply, ResourceError> {
-        let (Resource::Cache(cache), gone) = self.find(handle)? else {
+        let (Resource::Cache(host), gone) = self.find(handle)? else {
             return Err(ResourceError::UnknownHandle);
         };
+        let cache = &host.cache;
         let readable = async {
             loop {
                 match cache.loaded().await.and_then(|()| cache.view_and_changes()) {
@@ -610,9 +628,10 @@ impl Handles {
     }
 
     async fn reach(&self, Reach { handle, revision }: Reach) -> Result<ClientReply, ResourceError> {
-        let (Resource::Cache(cache), gone) = self.find(handle)? else {
+        let (Resource::Cache(host), gone) = self.find(handle)? else {
             return Err(ResourceError::UnknownHandle);
         };
+        let cache = &host.cache;
         gone.run_until_cancelled(cache.wait_for(Revision(revision))).await.ok_or(ResourceError::UnknownHandle)??;
         Ok(ClientReply::Done(Done {}))
     }

@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "a failed step ends the test")]
 
 mod blocks;
+mod host_cache;
 mod options;
 mod queue;
 mod resources;

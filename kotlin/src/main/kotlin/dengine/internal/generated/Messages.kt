@@ -1000,6 +1000,12 @@ internal class OpenedMessage(reader: Reader) {
         private set
     var lastRun: Reader? = null
         private set
+    var slot = 0L
+        private set
+    var generation = 0L
+        private set
+    var round = 0L
+        private set
 
     init {
         while (reader.next()) {
@@ -1013,6 +1019,9 @@ internal class OpenedMessage(reader: Reader) {
                 7 -> key = reader.bytes()
                 8 -> failure = reader.message()
                 9 -> lastRun = reader.message()
+                10 -> slot = reader.number
+                11 -> generation = reader.number
+                12 -> round = reader.number
             }
         }
     }
