@@ -101,9 +101,9 @@ pub use requests::{
 };
 pub use requests::{CheckReadiness, ConditionalWrite, Increment, IncrementResponse, Readiness};
 pub use types::{
-    Consistency, Error, ErrorKind, Header, HistoryBegin, HistoryRule, HoldState, IntoBytes, KeyChange, KeyRange,
-    KeyValue, Leader, LeaseState, LossReason, Member, MemberRole, Members, NodeRole, NodeStatus, Outcome, WatchEvent,
-    WatchEvents, WatchUpdate,
+    Consistency, Error, ErrorKind, Header, HistoryBegin, HistoryGap, HistoryRule, HoldState, IntoBytes, KeyChange,
+    KeyRange, KeyValue, Leader, LeaseState, LossReason, Member, MemberRole, Members, NodeRole, NodeStatus, Outcome,
+    WatchEvent, WatchEvents, WatchUpdate,
 };
 pub use watch::{
     Cache, CacheCall, CacheChange, CacheChanges, CacheState, CacheView, SnapshotWatch, SnapshotWatchCall, Watch,

@@ -121,6 +121,9 @@ pub(crate) const STAMP_CLOCK_PAUSE: Duration = Duration::from_millis(20);
 /// Spans of one history rule, which bounds the memory of the journal's summary. Members must agree on it.
 pub(crate) const HISTORY_SPANS_MAX: usize = 256;
 
+/// Gaps that restores have left in the history. Beyond it, the oldest two become one.
+pub(crate) const HISTORY_GAPS_MAX: usize = 64;
+
 /// Encoded bytes of the erasures that still hide kept changes. Members must agree on it.
 pub(crate) const HISTORY_ERASURES_BYTES_MAX: usize = 256 << 10;
 

@@ -13,7 +13,7 @@ use super::read::{ReadOptions, rest_of_limit};
 use super::read_methods;
 use crate::client::Client;
 use crate::protocol::Unary;
-use crate::types::{Error, Header, HistoryBegin, IntoBytes, KeyChange, KeyRange};
+use crate::types::{Error, Header, HistoryBegin, HistoryGap, IntoBytes, KeyChange, KeyRange};
 
 const OPERATION: &str = v1::HistoryRequest::OPERATION;
 
@@ -38,6 +38,8 @@ pub struct HistoryResponse {
     pub changes: Vec<KeyChange>,
     /// Where the history of the keys begins, regardless of [`limit`](History::limit).
     pub begin: HistoryBegin,
+    /// The gaps that restores have left after `begin`, oldest first.
+    pub gaps: Vec<HistoryGap>,
 }
 
 /// One page of a history: at most 1000 changes and 1 MiB, or a single larger change. Only the last page can be empty.
@@ -50,6 +52,8 @@ pub struct HistoryPage {
     /// Where the history of the keys begins. The oldest changes may be dropped between two pages, so only the last page's
     /// `begin` holds for all pages together.
     pub begin: HistoryBegin,
+    /// The gaps that restores have left after `begin`, oldest first.
+    pub gaps: Vec<HistoryGap>,
     /// The cursor of the next page, or `None` if this is the last page. It is opaque text that is safe in a URL.
     pub cursor: Option<String>,
 }
@@ -106,6 +110,7 @@ impl History {
             header: page.header.unwrap_or_default().into(),
             changes: page.changes.into_iter().map(KeyChange::from).collect(),
             begin: page.begin.unwrap_or_default().into(),
+            gaps: page.gaps.into_iter().map(HistoryGap::from).collect(),
             cursor,
         })
     }
@@ -118,13 +123,13 @@ impl IntoFuture for History {
     fn into_future(mut self) -> Self::IntoFuture {
         async move {
             let _read = self.client.begin_read();
-            let HistoryPage { header, mut changes, mut begin, mut cursor } = self.fetch("", true).await?;
+            let HistoryPage { header, mut changes, mut begin, mut gaps, mut cursor } = self.fetch("", true).await?;
             while let Some(next) = cursor {
                 let page = self.fetch(&next, true).await?;
                 changes.extend(page.changes);
-                (begin, cursor) = (page.begin, page.cursor);
+                (begin, gaps, cursor) = (page.begin, page.gaps, page.cursor);
             }
-            Ok(HistoryResponse { header, changes, begin })
+            Ok(HistoryResponse { header, changes, begin, gaps })
         }
         .boxed()
     }

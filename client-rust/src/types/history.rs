@@ -56,6 +56,39 @@ impl From<v1::HistoryBegin> for HistoryBegin {
     }
 }
 
+/// The revisions and times between a backup and its restore. The old cluster may have changed keys then, so their state
+/// is unknown. All bounds are exclusive.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct HistoryGap {
+    /// The revision of the backup.
+    pub after_revision: Revision,
+    /// The revision from which the restored cluster continued.
+    pub before_revision: Revision,
+    /// The time of the backup's last log entry.
+    pub after_time: SystemTime,
+    /// The time of the restore.
+    pub before_time: SystemTime,
+}
+
+impl HistoryGap {
+    /// Whether the revision was lost in the restore, or never issued.
+    #[must_use]
+    pub fn contains(&self, revision: Revision) -> bool {
+        self.after_revision < revision && revision < self.before_revision
+    }
+}
+
+impl From<v1::HistoryGap> for HistoryGap {
+    fn from(gap: v1::HistoryGap) -> Self {
+        Self {
+            after_revision: Revision(gap.after_revision),
+            before_revision: Revision(gap.before_revision),
+            after_time: optional_time(gap.after_unix_ms).unwrap_or(SystemTime::UNIX_EPOCH),
+            before_time: optional_time(gap.before_unix_ms).unwrap_or(SystemTime::UNIX_EPOCH),
+        }
+    }
+}
+
 /// A rule that keeps every change below a prefix, independently of compaction.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct HistoryRule {

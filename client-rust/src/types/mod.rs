@@ -17,7 +17,7 @@ pub use consistency::Consistency;
 pub use error::{Error, Outcome};
 pub use error_kind::ErrorKind;
 pub use event::{WatchEvent, WatchEvents, WatchUpdate};
-pub use history::{HistoryBegin, HistoryRule, KeyChange};
+pub use history::{HistoryBegin, HistoryGap, HistoryRule, KeyChange};
 pub use hold::{HoldState, LeaseState, LossReason};
 pub use kv::{IntoBytes, KeyRange, KeyValue};
 pub(crate) use remedy::{LOGIN_TIMED_OUT, NO_LEADER};

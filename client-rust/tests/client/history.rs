@@ -12,6 +12,7 @@ fn page(revisions: &[u64], next_page: &'static str, begin: u64) -> v1::HistoryRe
         changes: revisions.iter().map(change).collect(),
         next_page: next_page.into(),
         begin: Some(v1::HistoryBegin { revision: begin, time_unix_ms: 0 }),
+        gaps: Vec::new(),
     }
 }
 

@@ -2623,6 +2623,26 @@ pub struct HistoryResponse {
     /// holds for all pages together.
     #[prost(message, optional, tag = "4")]
     pub begin: ::core::option::Option<HistoryBegin>,
+    /// The gaps after `begin`, oldest first.
+    #[prost(message, repeated, tag = "5")]
+    pub gaps: ::prost::alloc::vec::Vec<HistoryGap>,
+}
+/// The revisions and times between a backup and its restore. The old cluster may have changed keys then, so their state
+/// is unknown. All bounds are exclusive, and times are Unix time in milliseconds.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct HistoryGap {
+    /// The revision of the backup.
+    #[prost(uint64, tag = "1")]
+    pub after_revision: u64,
+    /// The revision from which the restored cluster continued.
+    #[prost(uint64, tag = "2")]
+    pub before_revision: u64,
+    /// The time of the backup's last log entry.
+    #[prost(uint64, tag = "3")]
+    pub after_unix_ms: u64,
+    /// The time of the restore.
+    #[prost(uint64, tag = "4")]
+    pub before_unix_ms: u64,
 }
 /// Where the history of some keys begins.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -7580,6 +7600,9 @@ pub struct StoredJournal {
     /// A hash of all changes that were ever kept, for the consistency check.
     #[prost(fixed64, tag = "8")]
     pub digest: u64,
+    /// Oldest first.
+    #[prost(message, repeated, tag = "9")]
+    pub gaps: ::prost::alloc::vec::Vec<HistoryGap>,
 }
 #[derive(Eq, Hash, Clone, PartialEq, ::prost::Message)]
 #[doc(hidden)]

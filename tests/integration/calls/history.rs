@@ -75,6 +75,8 @@ async fn a_cursor_does_not_lead_out_of_its_namespace() {
             whole.namespace(name).put(key, name).await.unwrap();
         }
     }
+    let first_cursor = async |name| whole.namespace(name).history_prefix("").limit(1).page(None).await.unwrap().cursor;
+    assert!(!first_cursor("b/").await.unwrap().contains("622f"), "the cursor has the prefix, in hexadecimal");
     for origin in names {
         let cursor = whole.namespace(origin).history_prefix("").limit(1).page(None).await.unwrap().cursor.unwrap();
         for name in names {

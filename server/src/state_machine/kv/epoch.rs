@@ -4,6 +4,7 @@
 //!
 //! - The revision jumps past any that could have been issued, and all earlier revisions count as compacted. A watch
 //!   that resumes from an old revision gets an error instead of a different history.
+//! - The kept history gets a gap, so that no client takes the backup's state for that of a lost revision.
 //! - Sessions are closed, because their cached responses may differ from those that clients received.
 //! - Leases restart with their full TTL, because no client could renew them during the outage.
 //! - Lease and session IDs jump too. A client that received an ID after the backup may still use it, and must not renew
@@ -136,7 +137,7 @@ impl Store {
         }
         let clock_revision = if without!("restore-clock") { 0 } else { revision_at(unix_time).get() };
         let unix_seconds = if without!("restore-epoch") { 0 } else { unix_time.as_secs() };
-        let backup_epoch = self.state.epoch;
+        let (backup_epoch, backup_revision) = (self.state.epoch, self.state.revision);
         self.state.position = Some(position);
         self.state.membership = Some((position, membership));
         self.state.epoch = Epoch(unix_seconds.max(backup_epoch.get() + 1));
@@ -145,6 +146,7 @@ impl Store {
                 Revision(counter_after_restore(self.state.revision.get(), backup_epoch, clock_revision))
                     .max(revision_min);
         }
+        self.add_history_gap(backup_revision, unix_time);
         if !without!("restore-compaction") {
             self.state.compacted = self.state.revision;
         }

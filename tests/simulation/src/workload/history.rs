@@ -80,7 +80,8 @@ pub(crate) async fn read(Turn { cluster, .. }: Turn, client: Client) -> Result<(
     attempt.end(&[Need::Read(range.clone().into())], users::decision(&first, Decision::Served));
     let first = first?;
     let (mut cursor, is_paged) = (first.cursor.clone(), first.cursor.is_some());
-    let mut whole = HistoryResponse { header: first.header, changes: first.changes, begin: first.begin };
+    let mut whole =
+        HistoryResponse { header: first.header, changes: first.changes, begin: first.begin, gaps: first.gaps };
     for page_size in (0..).map(|page| size << (page / 2).min(10)) {
         let Some(next) = cursor else { break };
         pass_or_race(cluster, time_between(10, 320), random::PREFIX.as_bytes()).await;

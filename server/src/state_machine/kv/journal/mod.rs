@@ -8,15 +8,16 @@ mod read;
 
 use std::hash::Hasher;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use d_engine_proto::v1::{self, command::Command};
-use d_engine_proto::{LeaseId, defaults};
+use d_engine_proto::{LeaseId, Revision, defaults};
 use siphasher::sip::SipHasher13;
 
 use super::key_access::{KeyAccess, KeyOrRange, any_key_access};
 use super::store::Store;
-use crate::limits::HISTORY_SPANS_MAX;
+use crate::limits::{HISTORY_GAPS_MAX, HISTORY_SPANS_MAX};
 use crate::storage::versions::{Change, KeptChange, Origin, split_by_revision};
 pub use admin::HistoryError;
 pub(super) use admin::validate_change;
@@ -146,6 +147,27 @@ impl Store {
         }
         summary.digest = digest.finish();
         enforce_limit(summary);
+    }
+
+    /// Records that a restore at this Unix time has raised the revision from `backup` to the current one.
+    pub(super) fn add_history_gap(&mut self, backup: Revision, unix_time: Duration) {
+        if self.history_rules().is_empty() {
+            return;
+        }
+        let (store_ms, revision) = (self.store_ms(), self.revision());
+        let Some(summary) = self.state.journal.as_mut().map(Arc::make_mut) else { return };
+        let gap = v1::HistoryGap {
+            after_revision: backup.get(),
+            before_revision: revision.get(),
+            after_unix_ms: advance_clock(summary, store_ms),
+            before_unix_ms: u64::try_from(unix_time.as_millis()).unwrap_or(u64::MAX),
+        };
+        let gaps = &mut summary.gaps;
+        gaps.push(gap);
+        if gaps.len() > HISTORY_GAPS_MAX {
+            let v1::HistoryGap { after_revision, after_unix_ms, .. } = gaps.remove(0);
+            gaps[0] = v1::HistoryGap { after_revision, after_unix_ms, ..gaps[0] };
+        }
     }
 
     fn store_ms(&self) -> u64 {

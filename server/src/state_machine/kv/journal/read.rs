@@ -29,31 +29,54 @@ impl HistoryQuery {
     pub(crate) fn new(request: &v1::HistoryRequest) -> Result<Self, KvError> {
         validate_range_bounds(request.range.as_ref())?;
         validate_read(request.read.as_ref())?;
+        let (range, after) = (request.range.clone().unwrap_or_default(), Revision(request.after_revision));
         let (revision, before) = match &request.page[..] {
             [] => (request.read.map(|read| Revision(read.revision)).filter(|revision| revision.get() != 0), None),
             page => {
-                let (revision, before) = decode_page(page).ok_or(HistoryError::Page)?;
+                let (revision, before) = decode_page(page, &range).ok_or(HistoryError::Page)?;
                 (Some(revision), Some(before))
             }
         };
         let limit = if request.limit == 0 { u64::MAX } else { request.limit };
         let changes_max = usize::try_from(limit.min(limits::HISTORY_PAGE_CHANGES_MAX)).unwrap_or(usize::MAX);
-        let (range, after) = (request.range.clone().unwrap_or_default(), Revision(request.after_revision));
         Ok(Self { range, after, revision, before, changes_max })
     }
 }
 
+/// In a page token, the key that is the end of the range.
+const RANGE_END: &[u8] = &[u8::MAX];
+
 /// A page token is the newest revision of the history, and the revision and the key of the position before which the
 /// next page continues.
-fn encode_page(newest: Revision, (revision, key): &ChangePosition) -> Bytes {
-    [&newest.get().to_be_bytes()[..], &revision.get().to_be_bytes(), key].concat().into()
+///
+/// The token must not show a namespace's prefix, with which the range starts. So a key is the number of bytes to remove
+/// from the end of the range's start, and the bytes to append. The empty key has no bytes.
+fn encode_page(newest: Revision, (revision, key): &ChangePosition, range: &v1::KeyRange) -> Bytes {
+    let key = match &key[..] {
+        [] => Vec::new(),
+        key if key == range.end => RANGE_END.to_vec(),
+        key => {
+            let shared = range.start.iter().zip(key).take_while(|(a, b)| a == b).count();
+            [&((range.start.len() - shared) as u64).to_be_bytes()[..], &key[shared..]].concat()
+        }
+    };
+    [&newest.get().to_be_bytes()[..], &revision.get().to_be_bytes(), &key].concat().into()
 }
 
-fn decode_page(page: &[u8]) -> Option<(Revision, ChangePosition)> {
+fn decode_page(page: &[u8], range: &v1::KeyRange) -> Option<(Revision, ChangePosition)> {
     let (newest, rest) = page.split_first_chunk()?;
     let (revision, key) = rest.split_first_chunk()?;
     let [newest, revision] = [newest, revision].map(|bytes| Revision(u64::from_be_bytes(*bytes)));
-    (revision <= newest).then(|| (newest, (revision, key.to_vec())))
+    let key = match key {
+        [] => Vec::new(),
+        RANGE_END => range.end.to_vec(),
+        key => {
+            let (removed, appended) = key.split_first_chunk()?;
+            let shared = range.start.len().checked_sub(usize::try_from(u64::from_be_bytes(*removed)).ok()?)?;
+            [&range.start[..shared], appended].concat()
+        }
+    };
+    (revision <= newest).then_some((newest, (revision, key)))
 }
 
 impl KvStateMachine {
@@ -97,8 +120,10 @@ impl Store {
     ) -> Result<v1::HistoryResponse, StorageError> {
         let (compacted, range) = (self.compacted(), &query.range);
         let kept = self.kept_begin(range).unwrap_or(v1::HistoryBegin { revision: compacted.get(), time_unix_ms: 0 });
-        let begin = Some(v1::HistoryBegin { revision: kept.revision.min(compacted.get()), ..kept });
-        let mut page = v1::HistoryResponse { begin, ..Default::default() };
+        let begin = v1::HistoryBegin { revision: kept.revision.min(compacted.get()), ..kept };
+        let gaps = self.state.journal.iter().flat_map(|summary| &summary.gaps);
+        let gaps = gaps.filter(|gap| gap.before_revision > begin.revision).copied().collect();
+        let mut page = v1::HistoryResponse { begin: Some(begin), gaps, ..Default::default() };
         let (mut before, mut bytes) = (query.before.clone().unwrap_or((newest.next(), Vec::new())), 0);
         let journal = self.oldest_rule_over(range).map(|rule| (ChangeSource::Journal(rule.slot), begin_of(rule)));
         for (source, source_begin) in journal.into_iter().chain([(ChangeSource::Versions, compacted)]) {
@@ -116,14 +141,14 @@ impl Store {
                     bytes += prost::encoding::message::encoded_len(2, &change) as u64;
                     let is_too_large = bytes > limits::RANGE_PAGE_BYTES_MAX && !page.changes.is_empty();
                     if is_too_large || page.changes.len() == query.changes_max {
-                        return Ok(v1::HistoryResponse { next_page: encode_page(newest, &before), ..page });
+                        return Ok(v1::HistoryResponse { next_page: encode_page(newest, &before, range), ..page });
                     }
                     page.changes.push(change);
                 }
                 before = position;
             }
             if let Some(resume) = found.resume {
-                return Ok(v1::HistoryResponse { next_page: encode_page(newest, &resume), ..page });
+                return Ok(v1::HistoryResponse { next_page: encode_page(newest, &resume, range), ..page });
             }
             before = source_end;
         }

@@ -12,6 +12,7 @@ use fastrand::Rng;
 use super::replay::check_answers;
 use super::*;
 use crate::backup::{Backup, Origin};
+use crate::limits::HISTORY_GAPS_MAX;
 use crate::seed::seed;
 use crate::state_machine::StateMachine;
 use crate::state_machine::kv::{HistoryQuery, KvStateMachine, verify_snapshot};
@@ -256,22 +257,24 @@ fn backup_right_after_an_erasure_lacks_the_erased_value() {
     assert!(!is_in_backup());
 }
 
-/// The client may lack the permission to read other keys.
+/// The client may lack the permission to read other keys, and its application may not know its namespace.
 #[test]
-fn page_token_names_no_key_outside_the_range() {
-    for prefix in [&b"m/"[..], b"m", b"unrelated/"] {
+fn page_token_names_neither_a_key_outside_the_range_nor_its_prefix() {
+    for (prefix, limit) in [(&b"team/"[..], 0), (b"team/", 7), (b"team", 0), (b"unrelated/", 0)] {
         let directory = tempfile::tempdir().unwrap();
         let machine = open(directory.path());
         run(&machine, &[admin(keep(prefix, 1_000_000))]);
-        for (folder, count) in [("m/", 30), ("m-hidden/", 200), ("m/", 30), ("m0hidden/", 200)] {
+        for (folder, count) in [("team/", 30), ("team-hidden/", 200), ("team/", 30), ("team0hidden/", 200)] {
             let write = |key| stamped(Command::Put(put(format!("{folder}{key}").as_bytes(), b"")));
             run(&machine, &(0..count).map(write).collect::<Vec<_>>());
         }
-        let mut request = v1::HistoryRequest { range: Some(key_range(b"m/", b"m0")), ..Default::default() };
+        let mut request =
+            v1::HistoryRequest { range: Some(key_range(b"team/\0", b"team0")), limit, ..Default::default() };
         let (newest, mut count) = (machine.current().revision(), 0);
         loop {
             let page = machine.read_history(&HistoryQuery::new(&request).unwrap(), newest, LONG_TIMEOUT).unwrap();
-            assert!(!page.next_page.windows(6).any(|bytes| bytes == b"hidden"), "{:?}", page.next_page);
+            let token = page.next_page.escape_ascii().to_string();
+            assert!(!token.contains("hidden") && !token.contains("team"), "{token}");
             (count, request.page) = (count + page.changes.len(), page.next_page);
             if request.page.is_empty() {
                 break;
@@ -279,6 +282,31 @@ fn page_token_names_no_key_outside_the_range() {
         }
         assert_eq!(count, 60);
     }
+}
+
+#[test]
+fn every_restore_leaves_a_gap_that_survives_a_restart() {
+    let directory = tempfile::tempdir().unwrap();
+    let machine = open(directory.path());
+    run(&machine, &[admin(keep(b"c/", 1_000_000)), stamped(Command::Put(put(b"c/a", b"1")))]);
+    let mut restored = Vec::new();
+    for hours in 1..=HISTORY_GAPS_MAX as u64 + 1 {
+        let time = Duration::from_millis(NOON_MS + hours * 3_600_000);
+        restored.push(machine.begin_epoch(time, Revision(0), position(1), Bytes::new()).unwrap().revision.get());
+    }
+    drop(machine);
+
+    let machine = open(directory.path());
+    let gaps = |start: &[u8], end: &[u8]| {
+        let request = v1::HistoryRequest { range: Some(key_range(start, end)), ..Default::default() };
+        let newest = machine.current().revision();
+        machine.read_history(&HistoryQuery::new(&request).unwrap(), newest, LONG_TIMEOUT).unwrap().gaps
+    };
+    let found = gaps(b"c/", b"c0");
+    assert!(found.iter().map(|gap| &gap.before_revision).eq(&restored[1..]), "the oldest two are one: {found:?}");
+    let v1::HistoryGap { after_revision, after_unix_ms, before_unix_ms, .. } = found[0];
+    assert_eq!((after_revision, after_unix_ms, before_unix_ms), (1, NOON_MS, NOON_MS + 2 * 3_600_000));
+    assert_eq!(gaps(b"d/", b"d0"), [], "without a rule, the history begins at the last restore");
 }
 
 #[test]
