@@ -89,7 +89,8 @@ pub struct Plan {
     pub differences: BTreeMap<Bytes, Difference>,
 }
 
-/// Why a plan may not be what was reviewed, or cannot be written. Except after `Call`, nothing was written.
+/// Why a plan may not be what was reviewed, or cannot be written. Nothing was written, except after
+/// `Overlapped`, `Unconfirmed` and possibly `Call`.
 #[derive(Debug, thiserror::Error)]
 pub enum ReviewError {
     /// A key has changed since the review.
@@ -98,6 +99,33 @@ pub enum ReviewError {
     /// A key changed between the check and the write.
     #[error("another client changed a key just before the write")]
     Conflict,
+    /// The plan was written, although a key that it leaves alone changed between the check and the write.
+    #[error("the changes were written at revision {written}, but {}, and stays so", describe(change))]
+    Overlapped {
+        /// The revision of the last write.
+        written: Revision,
+        /// The other client's change.
+        change: Box<KeyChange>,
+    },
+    /// The plan was written, but the history could not be read afterwards.
+    #[error(
+        "the changes were written at revision {written}, but the check for concurrent changes then failed: {}",
+        source.message()
+    )]
+    Unconfirmed {
+        /// The revision of the last write.
+        written: Revision,
+        /// The error of the read.
+        source: Error,
+    },
+    /// The revision of the review lies between a backup and its restore.
+    #[error("revision {reviewed} was lost when the cluster was restored from a backup of revision {backup}")]
+    LostRevision {
+        /// The revision of the review.
+        reviewed: Revision,
+        /// The revision of the backup.
+        backup: Revision,
+    },
     /// Changes since the review may be missing from the history.
     #[error(
         "cannot tell what has changed since revision {reviewed}, because the history begins after revision {begin}"
@@ -139,6 +167,11 @@ fn describe(change: &KeyChange) -> String {
     format!("key {} was {verb}{author} at revision {}, after the review", escape_key(&change.key), change.revision)
 }
 
+/// Whether the key had neither a lease nor a TTL, before or after the change.
+fn is_permanent(change: &KeyChange) -> bool {
+    change.kv.iter().chain(&change.previous).any(|kv| kv.lease.is_none())
+}
+
 impl Plan {
     /// The number of keys with this action.
     #[must_use]
@@ -163,10 +196,11 @@ impl Plan {
     /// Keys with a lease or a TTL come and go, so they count only if the plan writes them.
     ///
     /// Each write is conditional on its key, so a change after this check is not overwritten either. If one transaction
-    /// has room for it, it is also conditional on the other keys that exist.
+    /// has room for it, it is also conditional on the other keys that exist. A condition names a single key, so none
+    /// can exclude a new key: call [`confirm`](Self::confirm) after the last write.
     ///
     /// # Errors
-    /// [`ReviewError`], except `Conflict`.
+    /// [`ReviewError`], except `Conflict`, `Overlapped` and `Unconfirmed`.
     pub async fn reviewed_changes(&self, client: &Client, reviewed: Revision) -> Result<Vec<Change>, ReviewError> {
         let mut changes = self.changes(true);
         for change in &changes {
@@ -187,6 +221,39 @@ impl Plan {
             first.guards.extend(others.guards);
         }
         Ok(changes)
+    }
+
+    /// Checks that no other permanent key in the scopes changed before the last of the
+    /// [reviewed changes](Self::reviewed_changes) was written, at the revision `written`.
+    ///
+    /// # Errors
+    /// [`ReviewError::Overlapped`] and [`ReviewError::Unconfirmed`].
+    pub async fn confirm(&self, client: &Client, written: Revision) -> Result<(), ReviewError> {
+        if written == self.revision.next() {
+            return Ok(());
+        }
+        for scopes in self.scopes.chunks(READS_MAX) {
+            let checks: Vec<_> = scopes.iter().map(|scope| self.confirm_scope(client, scope, written)).collect();
+            try_join_all(checks).await?;
+        }
+        Ok(())
+    }
+
+    async fn confirm_scope(&self, client: &Client, scope: &Scope, written: Revision) -> Result<(), ReviewError> {
+        let history = client.history_range(scope.range()).after_revision(self.revision).revision(written);
+        let mut pages = history.consistency(Consistency::Linearizable).pages();
+        loop {
+            let page = match pages.next().await {
+                Ok(Some(page)) => page,
+                Ok(None) => return Ok(()),
+                Err(error) if error.kind() == ErrorKind::Unsupported => return Ok(()),
+                Err(source) => return Err(ReviewError::Unconfirmed { written, source }),
+            };
+            let is_other = |change: &KeyChange| is_permanent(change) && !self.differences.contains_key(&change.key);
+            if let Some(change) = page.changes.into_iter().find(is_other) {
+                return Err(ReviewError::Overlapped { written, change: Box::new(change) });
+            }
+        }
     }
 
     fn changes(&self, guard_puts: bool) -> Vec<Change> {
@@ -230,10 +297,10 @@ impl Plan {
             if reviewed > page.header.revision {
                 return Err(ReviewError::FutureRevision { revision: reviewed, current: page.header.revision });
             }
-            let counts = |change: &KeyChange| {
-                change.kv.iter().chain(&change.previous).any(|kv| kv.lease.is_none())
-                    || self.differences.contains_key(&change.key)
-            };
+            if let Some(gap) = page.gaps.iter().find(|gap| gap.contains(reviewed)) {
+                return Err(ReviewError::LostRevision { reviewed, backup: gap.after_revision });
+            }
+            let counts = |change: &KeyChange| is_permanent(change) || self.differences.contains_key(&change.key);
             if let Some(change) = page.changes.into_iter().find(counts) {
                 return Err(ReviewError::Changed(Box::new(change)));
             }

@@ -6,16 +6,21 @@
 mod target;
 
 use std::collections::BTreeMap;
+use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
-use d_engine_client::{Client, Consistency, Error, HistoryBegin, KeyChange, KeyValue, Revision};
+use d_engine_client::{Client, Consistency, Error, HistoryBegin, HistoryGap, KeyChange, KeyValue, Revision};
+use jiff::Timestamp;
 
 pub use self::target::Target;
 use crate::review::{Difference, Plan, ReviewError, Scope};
 use crate::transactions::commit;
 use crate::units::{self, format_time};
 
-/// Why keys cannot be rolled back. Nothing was written, unless the outcome of a failed request says otherwise.
+/// How far the time of a change may be ahead of this machine's clock before a time no longer selects a state.
+const CLOCK_SKEW_MAX: Duration = Duration::from_secs(60);
+
+/// Why keys cannot be rolled back. Nothing was written, unless a [`ReviewError`] says otherwise.
 #[derive(Debug, thiserror::Error)]
 pub enum RollbackError {
     /// Changes after the target may be missing from the history.
@@ -26,6 +31,25 @@ pub enum RollbackError {
         /// Where the history begins.
         begin: HistoryBegin,
     },
+    /// The target lies between a backup and its restore.
+    #[error(
+        "the state at {target} is unknown, because the cluster was restored at {} from a backup of revision {}",
+        format_time(gap.before_time),
+        gap.after_revision
+    )]
+    Lost {
+        /// The target.
+        target: Target,
+        /// The gap that contains it.
+        gap: HistoryGap,
+    },
+    /// A change has this time, which is in the future, so it may have been made before the target's time.
+    #[error(
+        "a change has the time {}, which is in the future: the cluster's clock is or was ahead, or this machine's is \
+         behind",
+        format_time(*.0)
+    )]
+    FutureChange(SystemTime),
     /// The writes exceed the limits of a transaction.
     #[error("the rollback of {} does not fit into one transaction", units::keys(*keys))]
     TooLarge {
@@ -53,6 +77,18 @@ fn describe_begin(target: Target, begin: HistoryBegin) -> String {
     }
 }
 
+/// Checks that the target lies in none of the gaps of a history.
+///
+/// # Errors
+/// [`RollbackError::Lost`].
+pub fn check_gaps(target: Target, gaps: &[HistoryGap]) -> Result<(), RollbackError> {
+    let gap = gaps.iter().find(|gap| match target {
+        Target::Revision(revision) => gap.contains(revision),
+        Target::Time(time) => gap.after_time < time && time < gap.before_time,
+    });
+    gap.map_or(Ok(()), |gap| Err(RollbackError::Lost { target, gap: *gap }))
+}
+
 /// A rollback that is planned, and not yet written.
 #[derive(Debug)]
 pub struct Rollback {
@@ -76,7 +112,7 @@ impl Rollback {
     /// Compares the keys with their state at the target. Holds two values in memory for each key that has changed since.
     ///
     /// # Errors
-    /// [`RollbackError::HistoryTooShort`], [`ReviewError::FutureRevision`] and [`ReviewError::Call`].
+    /// [`RollbackError`], except `TooLarge`. Of [`ReviewError`], only `FutureRevision` and `Call`.
     pub async fn plan(client: &Client, scope: Scope, target: Target) -> Result<Self, RollbackError> {
         let history = client.history_range(scope.range()).consistency(Consistency::Linearizable);
         let mut pages = match target {
@@ -94,6 +130,12 @@ impl Rollback {
             && let Some(page) = pages.next().await?
         {
             (current, begin) = (page.header.revision, page.begin);
+            check_gaps(target, &page.gaps)?;
+            if let (Target::Time(_), Some(newest)) = (target, page.changes.first().and_then(|change| change.time))
+                && newest > SystemTime::from(Timestamp::now()) + CLOCK_SKEW_MAX
+            {
+                return Err(RollbackError::FutureChange(newest));
+            }
             for change in page.changes {
                 if !is_undone(&change) {
                     newest_kept = Some(change);
@@ -153,7 +195,9 @@ impl Rollback {
         if changes.is_empty() {
             return Ok(None);
         }
-        Ok(Some(commit(client, &changes).await?.ok_or(ReviewError::Conflict)?))
+        let written = commit(client, &changes).await?.ok_or(ReviewError::Conflict)?;
+        self.plan.confirm(client, written).await?;
+        Ok(Some(written))
     }
 }
 

@@ -4,7 +4,7 @@ use std::io::{self, Read, Seek, SeekFrom, Write};
 
 use d_engine_cli_common::review::Scope;
 use d_engine_cli_common::units::format_time;
-use d_engine_client::{Header, HistoryBegin, KeyChange, KeyValue, Revision};
+use d_engine_client::{Header, HistoryBegin, HistoryGap, KeyChange, KeyValue, Revision};
 use serde::Serialize;
 use tempfile::SpooledTempFile;
 
@@ -67,9 +67,9 @@ pub(super) async fn show(scope: &Scope, args: &ClientArgs) -> Result<(), Failure
     let mut pages = client.history_range(scope.range()).min_revision(args.min_revision()).pages();
     let mut stack = PageStack { file: SpooledTempFile::new(MEMORY_BYTES_MAX), ends: Vec::new() };
     let (mut header, mut begin) = (Header::default(), HistoryBegin { revision: Revision(0), time: None });
-    let (mut oldest, mut has_times) = (None, false);
+    let (mut oldest, mut has_times, mut gaps) = (None, false, Vec::new());
     while let Some(mut page) = pages.next().await? {
-        (header, begin) = (page.header, page.begin);
+        (header, begin, gaps) = (page.header, page.begin, page.gaps);
         has_times |= page.changes.iter().any(|change| change.time.is_some());
         stack.push(&page.changes.iter().rev().map(|change| row(change, args)).collect::<Result<Vec<_>, _>>()?)?;
         oldest = page.changes.pop().or(oldest);
@@ -80,7 +80,7 @@ pub(super) async fn show(scope: &Scope, args: &ClientArgs) -> Result<(), Failure
         None => {
             let current = client.range(scope.range()).limit(1).min_revision(header.revision).await?.kvs.pop();
             if current.is_none() {
-                print_begin(begin);
+                print_begin(begin, &gaps);
                 return Err(super::not_found(scope, args));
             }
             current
@@ -96,7 +96,7 @@ pub(super) async fn show(scope: &Scope, args: &ClientArgs) -> Result<(), Failure
         (_, Scope::Prefix(_), false) => print_table(stack, ["REVISION", "CHANGE", "KEY", "VALUE"]),
         (_, Scope::Prefix(_), true) => print_table(stack, ["REVISION", "TIME", "AUTHOR", "CHANGE", "KEY", "VALUE"]),
     }?;
-    print_begin(begin);
+    print_begin(begin, &gaps);
     Ok(())
 }
 
@@ -159,7 +159,7 @@ fn print_json(mut stack: PageStack, header: Header, begin: HistoryBegin) -> Resu
     output::bytes(b"\n  ]\n}\n")
 }
 
-fn print_begin(HistoryBegin { revision, time }: HistoryBegin) {
+fn print_begin(HistoryBegin { revision, time }: HistoryBegin, gaps: &[HistoryGap]) {
     let complete = match revision {
         Revision(0) => "the history is complete".to_owned(),
         _ => format!("the history is complete after revision {revision}"),
@@ -168,4 +168,11 @@ fn print_begin(HistoryBegin { revision, time }: HistoryBegin) {
         Some(time) => format!("{complete}, with times from {}", format_time(time)),
         None => format!("{complete}, but compaction shortens it; see `d-engine history keep`"),
     });
+    for gap in gaps {
+        output::message(&format!(
+            "the cluster was restored at {} from a backup of revision {}: any changes in between are lost",
+            format_time(gap.before_time),
+            gap.after_revision
+        ));
+    }
 }

@@ -131,7 +131,11 @@ pub(super) async fn run(import: ImportArgs, args: &ClientArgs) -> Result<(), Fai
         Some(reviewed) => (plan.reviewed_changes(&client, reviewed).await?, "To finish, review the import again"),
         None => (plan.overwriting_changes(), "To finish, run the import again"),
     };
-    summary["revision"] = json!(batch::apply(&client, &changes, resume).await?.map(|revision| revision.get()));
+    let written = batch::apply(&client, &changes, resume).await?;
+    if let Some(written) = written.filter(|_| reviewed.is_some()) {
+        plan.confirm(&client, written).await?;
+    }
+    summary["revision"] = json!(written.map(|revision| revision.get()));
     let printed = match args.output {
         OutputFormat::Json => output::json(&summary),
         OutputFormat::Table => {

@@ -53,6 +53,10 @@ impl From<ReviewError> for Failure {
             ReviewError::Changed(_) | ReviewError::Conflict => {
                 Self::ConditionFailed(explain("Review the changes again with --dry-run"))
             }
+            ReviewError::Overlapped { .. } | ReviewError::Unconfirmed { .. } => {
+                Self::Partial(format!("{error}. Outcome: applied. To see what differs now, use --dry-run"))
+            }
+            ReviewError::LostRevision { .. } => Self::Stopped(explain("Review the changes again with --dry-run")),
             ReviewError::HistoryTooShort { .. } => Self::Stopped(explain(
                 "Review the changes again with --dry-run. For a review to outlast compaction, run `d-engine history \
                  keep` for the prefix",

@@ -43,8 +43,15 @@ impl From<RollbackError> for Failure {
         match error {
             RollbackError::Review(error) => error.into(),
             RollbackError::HistoryTooShort { .. } => Self::Stopped(explain(
-                "Choose a revision that the history reaches, or import the keys from `kv export --from-backup`",
+                "Choose a revision that the history reaches, or import the keys from `kv export --from-backup`. If a \
+                 key below the prefix was erased, the other keys and prefixes still reach further back on their own",
             )),
+            RollbackError::Lost { gap, .. } => {
+                Self::Stopped(explain(&format!("For the state of the backup, pass --to {}", gap.after_revision)))
+            }
+            RollbackError::FutureChange(_) => {
+                Self::Stopped(explain("Pass a revision as --to; `kv get --history` shows the revisions"))
+            }
             RollbackError::TooLarge { .. } => Self::Usage(explain(
                 "Choose a longer prefix, or pass --allow-split if other clients may see the rollback half done",
             )),
@@ -89,6 +96,9 @@ pub(super) async fn run(command: RollbackArgs, args: &ClientArgs) -> Result<(), 
     } else {
         let changes = plan.reviewed_changes(&client, review.reviewed().unwrap_or(plan.revision)).await?;
         let written = batch::apply(&client, &changes, &format!("To finish, roll back again with --to {to}")).await?;
+        if let Some(written) = written {
+            plan.confirm(&client, written).await?;
+        }
         let counts = format!("{created} created, {updated} updated, {deleted} deleted");
         let summary = written.map(|written| format!("rolled back to revision {to}: {counts} at revision {written}"));
         (written, summary.unwrap_or_else(|| format!("nothing to roll back to revision {to}")))

@@ -1,10 +1,14 @@
 //! `history`, `kv get --history` and `kv rollback`.
 
+use std::path::Path;
+
+use d_engine_tests::cluster::{Cluster, Shape};
 use jiff::Timestamp;
 use serde_json::Value;
 
 use super::{numbered, on_terminal};
-use crate::shell::{Server, code_and_message, until};
+use crate::process::start_with_flags;
+use crate::shell::{PROGRAM, Server, block_on, code_and_message, until};
 
 impl Server {
     /// Starts a server that keeps the history of `app/`, and imports these lines.
@@ -100,16 +104,19 @@ fn an_empty_key_selects_nothing() {
 
 #[test]
 fn an_erased_secret_is_neither_shown_nor_restored() {
-    let server = Server::keeping("app/password = leaked");
+    let server = Server::keeping("app/password = leaked\napp/other = 1");
     let leaked = server.revision();
-    server.imported(&[], "app/password = new");
+    server.imported(&[], "app/password = new\napp/other = 2");
     assert_eq!(server.failure(&["history", "erase", "app/"]).0, 1, "--prefix is missing");
     let (code, message) = server.failure(&["history", "erase", "app/password"]);
     assert!(code == 5 && message.contains("--keep-current"), "{message}");
     server.text(&["history", "erase", "app/password", "--keep-current"]);
     assert!(!server.text(&["kv", "get", "app/", "--prefix", "--history", "-o", "json"]).contains("leaked"));
-    assert_eq!(server.roll_back(&["--to", &leaked]).0, 5);
-    assert_eq!(server.content(), "app/password = new\n");
+    let (code, message) = server.roll_back(&["--to", &leaked]);
+    assert!(code == 5 && message.contains("was erased"), "{message}");
+    assert_eq!(server.content(), "app/other = 2\napp/password = new\n");
+    server.text(&["kv", "rollback", "app/other", "--to", &leaked]);
+    assert_eq!(server.value("app/other"), "1");
 }
 
 #[test]
@@ -166,6 +173,58 @@ fn a_rollback_beyond_the_history_writes_nothing() {
         assert!(code == expected && message.contains("not applied"), "{to}: {message}");
     }
     assert_eq!(server.content(), "app/a = 4\n");
+}
+
+#[test]
+fn what_a_restore_has_lost_is_neither_a_target_nor_a_review() {
+    let (old, root) = (Server::keeping("app/a = 1"), tempfile::tempdir().unwrap());
+    let [file, data] = ["backup", "data"].map(|name| root.path().join(name).to_str().unwrap().to_owned());
+    let first = old.revision();
+    old.imported(&[], "app/a = 2");
+    let saved = old.revision();
+    old.text(&["snapshot", "save", &file]);
+    old.imported(&[], "app/a = 3");
+    let (lost, lost_time) = (old.revision(), old.history(&["app/a"])[2]["time"].as_str().unwrap().to_owned());
+    old.text(&["snapshot", "restore", &file, "--data-dir", &data, "--node-id", "1"]);
+    let flags = ["--data-dir", &data, "--node-id", "1", "--initial-cluster", "1=127.0.0.1:0"];
+    let (_process, server, _) = start_with_flags(root.path(), &flags);
+    let restored = server.revision();
+
+    let (code, message) = code_and_message(server.import(&["--if-unchanged-since", &lost], "app/a = 4"));
+    assert!(code == 5 && message.contains("was lost"), "{message}");
+    server.imported(&[], "app/a = 5");
+    for to in [&lost, &lost_time] {
+        let (code, message) = server.roll_back(&["--to", to]);
+        assert!(code == 5 && message.contains(&format!("pass --to {saved}")), "{to}: {message}");
+    }
+    assert_eq!(server.value("app/a"), "5");
+    let (_, message) = code_and_message(server.run(&["kv", "get", "app/a", "--history"]));
+    assert!(message.contains(&format!("from a backup of revision {saved}")), "{message}");
+    for (to, value) in [(&saved, "2"), (&first, "1"), (&restored, "2")] {
+        server.text(&["kv", "rollback", "app/a", "--to", to]);
+        assert_eq!(server.value("app/a"), value);
+    }
+}
+
+#[test]
+fn a_rollback_to_a_time_is_rejected_after_the_clock_was_ahead() {
+    let cluster = block_on(async {
+        let mut cluster = Cluster::prepare(Shape { nodes: 1, wall_clocks: true, ..Shape::stable() }).await;
+        cluster.node_mut(1).runs_from_now_on(Path::new(PROGRAM));
+        cluster.start_all().await;
+        cluster
+    });
+    let server = Server::at(&cluster.node(1).address.to_string());
+    server.text(&["history", "keep", "app/", "--for", "90d"]);
+    for (offset, line) in [(0, "app/a = 1"), (86_400, "app/a = 2"), (0, "app/a = 3")] {
+        cluster.wall_clock(1).unwrap().step(offset);
+        server.imported(&[], line);
+    }
+    let (code, message) = server.roll_back(&["--to", &Timestamp::now().to_string()]);
+    assert!(code == 5 && message.contains("clock is or was ahead"), "{message}");
+    assert_eq!(server.value("app/a"), "3");
+    server.text(&["kv", "rollback", "app/a", "--to", "2"]);
+    assert_eq!(server.value("app/a"), "2");
 }
 
 #[test]

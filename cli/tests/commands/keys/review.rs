@@ -3,11 +3,13 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use d_engine_cli_common::review::{Difference, Plan, Scope};
+use d_engine_cli_common::review::{Difference, Plan, ReviewError, Scope};
 use d_engine_cli_common::transactions::commit;
 use d_engine_client::Client;
+use d_engine_proto::v1;
 use serde_json::Value;
 
+use super::numbered;
 use crate::shell::{LONG_TIMEOUT, PROGRAM, Server, block_on, code_and_message};
 
 const FILE: &str = "# d-engine export of prefix: app/\napp/a = 2\napp/b = 1\n# end of export\n";
@@ -70,6 +72,41 @@ fn a_change_between_the_check_and_the_write_fails_the_transaction() {
             assert_eq!(commit(&client, &changes).await.unwrap(), None, "{hotfix:?}");
         }
     });
+}
+
+#[test]
+fn a_key_created_between_the_check_and_the_write_is_reported() {
+    let server = Server::with("app/a = 1");
+    block_on(async {
+        let client = Client::builder().endpoints([server.address.as_str()]);
+        let client = client.call_timeout(d_engine_tests::wait::TIMEOUT).build().unwrap();
+        for (hotfix, counts) in [(&["app/new", "1"][..], true), (&["app/beat", "1", "--ttl", "1h"], false)] {
+            let read = client.get("app/a").await.unwrap();
+            let difference = Difference { before: read.kv, after: Some("2".into()), ttl: None };
+            let differences = BTreeMap::from([(Bytes::from("app/a"), difference)]);
+            let plan = Plan { revision: read.header.revision, scopes: vec![Scope::Prefix("app/".into())], differences };
+            let changes = plan.reviewed_changes(&client, plan.revision).await.unwrap();
+            server.text(&[&["kv", "put"], hotfix].concat());
+            let written = commit(&client, &changes).await.unwrap().unwrap();
+            server.text(&["kv", "put", "app/afterwards", "1"]);
+            match plan.confirm(&client, written).await {
+                Err(ReviewError::Overlapped { change, .. }) if counts => assert_eq!(change.key, hotfix[0]),
+                other => assert!(other.is_ok() && !counts, "{hotfix:?}: {other:?}"),
+            }
+        }
+    });
+}
+
+#[test]
+fn an_import_that_overlaps_another_change_exits_with_4() {
+    let nodes = d_engine_fake_nodes::cluster(1);
+    let kv = Some(v1::KeyValue::default());
+    let changes = vec![v1::KeyChange { key: "app/hotfix".into(), revision: 1, kv, ..Default::default() }];
+    let [before, after] = [Vec::new(), changes].map(|changes| v1::HistoryResponse { changes, ..Default::default() });
+    nodes[0].set(|script| script.history_pages = [before, after].into());
+    let file = format!("# d-engine export of prefix: app/\n{}# end of export\n", numbered("app/", 65, "1"));
+    let (code, message) = code_and_message(Server::at(&nodes[0].address).import(&["--if-unchanged-since", "0"], file));
+    assert!(code == 4 && message.contains("app/hotfix was created") && message.contains(": applied"), "{message}");
 }
 
 #[test]
