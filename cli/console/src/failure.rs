@@ -68,6 +68,7 @@ impl Failure {
             Self::Call(error) => return explain(error),
             Self::Request(_) => "Invalid input",
             Self::Past(RollbackError::HistoryTooShort { target, begin }) => return explain_too_short(*target, *begin),
+            Self::Past(RollbackError::FutureChange(_)) => "Enter a revision instead of a time",
             Self::Past(_) => "Cannot return to this revision",
             Self::NoKey => "Key not found",
             Self::ReadOnly => "The console is read-only",

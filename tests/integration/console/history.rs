@@ -4,7 +4,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use d_engine_client::{Client, KeyRange, Op, Revision, Txn};
 use d_engine_proto::v1::{AccessMode, access_change::Change};
-use d_engine_tests::cluster::Cluster;
+use d_engine_tests::cluster::{Cluster, Shape};
 use d_engine_tests::wait::{self, TIMEOUT};
 use serde_json::json;
 
@@ -44,6 +44,23 @@ async fn history_is_shown_and_restored_after_compaction_and_an_outage() {
     key_that_got_a_ttl_is_not_reported_as_written(&browser, &root).await;
     long_history_has_pages(&browser, &root).await;
     restore_without_a_rule_outlasts_a_compaction(&browser, &root).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_times_that_the_history_reaches_are_suggested() {
+    let mut cluster = Cluster::prepare(Shape { nodes: 1, wall_clocks: true, ..Shape::default() }).await;
+    cluster.wall_clock(1).unwrap().step(-2 * 3600);
+    cluster.start_all().await;
+    cluster.client(TIMEOUT).keep_history("config/", DAY).await.unwrap();
+    let browser = Browser::open(&cluster, &[]).await;
+    let offered = "return [document.querySelector('#at').placeholder, \
+                   ...[...document.querySelectorAll('#usual option')].map((option) => option.value)]";
+    for (page, parameter) in [("keys", "prefix"), ("key", "key")] {
+        browser.go(page, &[(parameter, "config/")]).await;
+        assert_eq!(browser.run(offered).await, json!(["Time or revision", "5m ago", "1h ago"]));
+        browser.go(page, &[(parameter, "other/")]).await;
+        assert_eq!(browser.run(offered).await, json!(["Revision"]));
+    }
 }
 
 /// Compacts all earlier changes, and returns the oldest revision that is left.

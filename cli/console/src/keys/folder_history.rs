@@ -37,7 +37,7 @@ async fn show(app: &App, params: &Params) -> Result<Markup, Failure> {
         h1 { "History" }
         p.path { (path(&prefix, false)) }
         (written_notice(params.written))
-        (beginning(page.begin))
+        (beginning(&page))
         @if page.changes.is_empty() { p.empty { "The history has no change of these keys." } }
         ol.versions {
             @for changes in page.changes.chunk_by(|one, other| one.revision == other.revision) {

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use d_engine_cli_common::rollback::{RollbackError, Target};
-use d_engine_client::{Client, ErrorKind, HistoryBegin, KeyChange, KeyRange, KeyValue, Revision};
+use d_engine_cli_common::rollback::{RollbackError, Target, check_gaps};
+use d_engine_client::{Client, ErrorKind, HistoryPage, KeyChange, KeyRange, KeyValue, Revision};
 use maud::{Markup, html};
 
 use super::message_types::MessageTypes;
@@ -18,10 +18,10 @@ pub(super) const CHANGES_MAX: u64 = 50;
 /// A hint is not worth a long wait.
 const HINT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Whether history rules are known to cover all of these keys.
-pub(super) async fn has_rule(client: &Client, keys: KeyRange) -> bool {
-    let page = client.within(HINT_TIMEOUT).history_range(keys).limit(1).page(None).await;
-    page.is_ok_and(|page| page.begin.time.is_some())
+/// The begin and the gaps of the history, without changes, if history rules are known to cover all of these keys.
+pub(super) async fn kept_extent(client: &Client, keys: KeyRange) -> Option<HistoryPage> {
+    let history = client.within(HINT_TIMEOUT).history_range(keys).after_revision(Revision(u64::MAX));
+    history.page(None).await.ok().filter(|page| page.begin.time.is_some())
 }
 
 /// The version of a key at a revision, which may have been compacted; 0 means now. `None` if the key did not exist.
@@ -34,8 +34,9 @@ pub(super) async fn version_at(client: &Client, key: &[u8], revision: Revision) 
     let mut version = client.get(key).await?.kv;
     let mut pages = client.history(key).after_revision(revision).pages();
     while let Some(mut page) = pages.next().await? {
+        let target = Target::Revision(revision);
+        check_gaps(target, &page.gaps)?;
         if page.begin.revision > revision {
-            let target = Target::Revision(revision);
             return Err(RollbackError::HistoryTooShort { target, begin: page.begin }.into());
         }
         version = page.changes.pop().map_or(version, |oldest| oldest.previous);
@@ -71,8 +72,8 @@ pub(super) fn effect(change: &KeyChange, options: &ViewOptions, types: &MessageT
     }
 }
 
-/// Says where a history begins.
-pub(super) fn beginning(begin: HistoryBegin) -> Markup {
+/// Says where a history begins, and where it has gaps.
+pub(super) fn beginning(HistoryPage { begin, gaps, .. }: &HistoryPage) -> Markup {
     html! {
         p #begin .hint {
             @if begin.revision == Revision(0) {
@@ -86,6 +87,10 @@ pub(super) fn beginning(begin: HistoryBegin) -> Markup {
                     "Without a history rule, a change has no time or author, and is kept only until it is compacted. "
                     "An administrator can add a rule with " code { "d-engine history keep" } "."
                 },
+            }
+            @for gap in gaps {
+                " The cluster was restored at " (date_and_time(gap.before_time)) " from a backup of revision "
+                (gap.after_revision) ": any changes in between are lost."
             }
         }
     }

@@ -157,8 +157,9 @@ async fn show(app: &App, params: &Params) -> Result<Markup, Failure> {
     let until = params.until.map(|until| until.to_string()).unwrap_or_default();
     let live = link("key-live", &[&here[..], &[("until", &until[..])], &notation(params)].concat());
     let live = (point == PointInTime::Now).then_some(&live[..]);
+    let time_form = time_form(&app.client, KeyRange::key(&key), "key", &here).await;
     let body = html! {
-        div.summary { h1.path { (path(&key, true)) } div.actions { (time_form("key", &here)) } }
+        div.summary { h1.path { (path(&key, true)) } div.actions { (time_form) } }
         @if let Some(problem) = problem { (problem) }
         (written_notice(params.written))
         (point.banner(&link("key", &here)))

@@ -77,6 +77,7 @@ pub(super) async fn page(State(app): State<App>, Query(params): Query<Params>) -
     };
     let shortcuts = shortcuts(&app.client, &search, &point).await;
     let (here, revision) = (params.parameters(), point.parameter());
+    let time_form = time_form(&app.client, KeyRange::prefix(&prefix), "keys", &here).await;
     let body = html! {
         h1.path { (path(&prefix, false)) }
         @if let Some(deleted) = params.deleted {
@@ -94,7 +95,7 @@ pub(super) async fn page(State(app): State<App>, Query(params): Query<Params>) -
                     autocomplete="off" accesskey="f";
                 button { "Search" }
             }
-            (time_form("keys", &here))
+            (time_form)
             span.buttons {
                 @if is_whole { a.button href=(link("keys-history", &[("prefix", &params.prefix)])) { "History" } }
                 @if is_whole && point != PointInTime::Now && !prefix.is_empty() {

@@ -3,16 +3,16 @@
 use std::time::SystemTime;
 
 use d_engine_cli_common::review::Scope;
-use d_engine_cli_common::rollback::{Rollback, Target};
-use d_engine_client::{Client, Revision};
+use d_engine_cli_common::rollback::{Rollback, Target, check_gaps};
+use d_engine_client::{Client, HistoryPage, KeyRange, Revision};
 use d_engine_common::text::trim;
 use maud::{Markup, html};
 
-use super::history::before;
+use super::history::{before, kept_extent};
 use crate::clock::date_and_time;
 use crate::failure::Failure;
 
-/// The suggestions in the form.
+/// The suggestions in the form, as far as the history reaches them.
 const PRESETS: [&str; 3] = ["5m ago", "1h ago", "1d ago"];
 
 /// The current state, or a past revision.
@@ -90,14 +90,23 @@ async fn revision_at(client: &Client, scope: Scope, time: SystemTime) -> Result<
     Ok(last)
 }
 
-/// A form for choosing another point in time. `fields` are the other parameters of the page.
-pub(super) fn time_form(page: &str, fields: &[(&str, &str)]) -> Markup {
+/// Whether the history has the state at the time that `text` names.
+fn reaches(history: &HistoryPage, text: &str) -> bool {
+    let Ok(target @ Target::Time(time)) = text.parse() else { return false };
+    history.begin.time.is_some_and(|begin| begin <= time) && check_gaps(target, &history.gaps).is_ok()
+}
+
+/// A form for choosing another point in time for these keys. `fields` are the other parameters of the page.
+pub(super) async fn time_form(client: &Client, keys: KeyRange, page: &str, fields: &[(&str, &str)]) -> Markup {
+    let history = kept_extent(client, keys).await;
+    let presets = PRESETS.into_iter().filter(|text| history.as_ref().is_some_and(|history| reaches(history, text)));
+    let placeholder = if history.is_some() { "Time or revision" } else { "Revision" };
     html! {
         form.moment action=(page) {
             @for (name, value) in fields { @if !value.is_empty() { input type="hidden" name=(name) value=(value); } }
             label for="at" { "View as of" }
-            input #at name="at" list="usual" size="14" placeholder="Time or revision" required autocomplete="off";
-            datalist #usual { @for value in PRESETS { option value=(value) {} } }
+            input #at name="at" list="usual" size="14" placeholder=(placeholder) required autocomplete="off";
+            datalist #usual { @for value in presets { option value=(value) {} } }
             button { "Show" }
         }
     }

@@ -65,8 +65,14 @@ async fn try_roll_back(app: &App, params: &Params) -> Result<Response, Failure> 
             let history = link("keys-history", &[("prefix", &params.prefix), ("written", &written)]);
             Ok(Redirect::to(&history).into_response())
         }
+        Err(RollbackError::Review(error @ (ReviewError::Overlapped { .. } | ReviewError::Unconfirmed { .. }))) => {
+            confirm_page(app, params, Some(&sentence(&error.to_string()))).await
+        }
         Err(RollbackError::Review(
-            error @ (ReviewError::Changed(_) | ReviewError::Conflict | ReviewError::HistoryTooShort { .. }),
+            error @ (ReviewError::Changed(_)
+            | ReviewError::Conflict
+            | ReviewError::LostRevision { .. }
+            | ReviewError::HistoryTooShort { .. }),
         )) => {
             let problem = format!("{} Nothing was written: check the changes again.", sentence(&error.to_string()));
             confirm_page(app, params, Some(&problem)).await

@@ -38,7 +38,7 @@ impl Versions<'_> {
         let valid_until = std::iter::once(self.until).chain(page.changes.iter().map(before));
         let oldest = page.changes.last().filter(|_| page.cursor.is_none());
         html! {
-            (beginning(page.begin))
+            (beginning(page))
             ol.versions {
                 @for (change, last) in page.changes.iter().zip(valid_until) {
                     li id=(format!("revision-{}", change.revision)) {

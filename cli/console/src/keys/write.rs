@@ -91,7 +91,7 @@ pub(super) fn written_notice(written: Option<u64>) -> Markup {
 
 /// Says for how long a change of these keys can be undone.
 pub(super) async fn undo_hint(app: &App, keys: KeyRange) -> Markup {
-    let is_kept = history::has_rule(&app.client, keys).await;
+    let is_kept = history::kept_extent(&app.client, keys).await.is_some();
     html! {
         p.hint {
             "An earlier value can be restored from its key's history "
