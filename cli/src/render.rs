@@ -1,5 +1,6 @@
 //! `d-engine render`: fills a template from keys, and keeps a file current.
 
+mod comparisons;
 mod destination;
 mod template;
 

@@ -15,6 +15,7 @@ use minijinja::syntax::SyntaxConfig;
 use minijinja::value::{Kwargs, Rest, Serde, ValueKind, ValueOrKwargs, from_args};
 use minijinja::{AutoEscape, Environment, Error, ErrorKind, HtmlEscape, Output, State, UndefinedBehavior, Value};
 
+use super::comparisons;
 use crate::failure::Failure;
 use crate::follow::Snapshot;
 use crate::output;
@@ -47,7 +48,7 @@ impl Template {
         let unreadable = |cause: String| Failure::Usage(format!("cannot read the template {name}: {cause}"));
         let bytes = std::fs::read(path).map_err(|error| unreadable(error.to_string()))?;
         let source = text::decode(&bytes).map_err(|error| unreadable(error.to_string()))?;
-        let environment = compile(name.clone(), source).map_err(|error| failure(&name, &error, None))?;
+        let environment = compile(&name, &source).map_err(|error| failure(&name, &error, None))?;
         Ok(Self { path: path.to_owned(), prefixes: prefixes.into(), environment })
     }
 
@@ -86,7 +87,7 @@ fn default_argument(arguments: &[Value]) -> Result<Option<Value>, Error> {
     named.assert_all_used().map(|()| default)
 }
 
-fn compile(name: String, source: String) -> Result<Environment<'static>, Error> {
+fn compile(name: &str, source: &str) -> Result<Environment<'static>, Error> {
     let mut environment = Environment::new();
     // Not `trim_blocks`: it joins a line that ends with `{% endif %}` to the next one.
     environment.set_syntax(SyntaxConfig::builder().keep_trailing_newline(true).build()?);
@@ -106,7 +107,7 @@ fn compile(name: String, source: String) -> Result<Environment<'static>, Error> 
     environment.add_filter("fromjson", from_json);
     environment.add_filter("tojson", to_json);
     environment.add_test("address", is_address);
-    environment.add_template_owned(name, source)?;
+    comparisons::add_template(&mut environment, name, &source)?;
     Ok(environment)
 }
 
@@ -299,6 +300,10 @@ mod tests {
             ("a{% if true %} b{% endif %}\nc", "a b\nc"),
             ("{{ key('b/1').split(':')[1] }} {{ keys('b/').get('9', 'x') }}", "80 x"),
             ("{{ key('a/none', none) is none }} {{ key('a/none', default=none) is none }}", "true true"),
+            ("{% set port = key('b/1')[9:] | int %}{{ 9 < port < 9000 }} {{ port == 80 }}", "true true"),
+            ("é{{ [1>2, 2>=-(1), 1 if 0<[1][0] else 2, {'if': 1}.if<2] | tojson -}} <", "é[false, true, 1, true]<"),
+            ("{{ '80' == 80 | string }} {{ none == 1 }} {{ 'a' is lt('b') }} {{ 'a > 1' }}", "true false true a > 1"),
+            ("{{ [1, 5] | select('>', 2) | first }}{% raw %} {{ a > 1 }}{% endraw %}", "5 {{ a > 1 }}"),
             ("{{ 'False' | bool }} {{ 'on' | bool }} {{ key('a/none', false) | bool }}", "false true false"),
         ] {
             assert_eq!(render(source).as_deref(), Ok(expected), "{source}");
@@ -330,6 +335,14 @@ mod tests {
             ("{{ key('a/binary/x') }}", 2, "not valid UTF-8"),
             ("{{ keys('a/binary/').x | safe }}", 2, "not valid UTF-8"),
             ("{{ 'x' * 1000000000 }}", 2, "cannot render"),
+            ("\n{% if key('a/lines') > 9000 %}{% endif %}", 2, ":2: text is compared as a number"),
+            ("{% if 9000 <= key('a/lines') and true %}{% endif %}", 2, "`| int`"),
+            ("{% for n, v in keys('a/').items() if n < v %}{% endfor %}", 2, "`| int`"),
+            ("{% set port = key('a/lines') %}{{ port == 80 }}", 2, "`| int`"),
+            ("{{ key('a/lines') != -1.5 or true }}", 2, "`| int`"),
+            ("{{ keys('a/').values() | select('gt', 1) | list }}", 2, "`| int`"),
+            ("{{ typo > 1 }}", 2, "undefined"),
+            ("{{ 1 > }}", 2, "unexpected end of variable block"),
             ("{% if %}", 2, ":1: syntax error"),
         ] {
             let (found, message) = render(source).expect_err(source);
