@@ -182,6 +182,10 @@
             <arg>-Xconsistent-data-class-copy-visibility</arg>
             <!-- Suppresses the warning that this API level is old. -->
             <arg>-Xsuppress-version-warnings</arg>
+            <!-- The JVM links each invokedynamic by generating classes, which delays an application's first request. -->
+            <arg>-Xlambdas=class</arg>
+            <arg>-Xsam-conversions=class</arg>
+            <arg>-Xstring-concat=inline</arg>
           </args>
           <compilerPlugins>
             <plugin>all-open</plugin>

@@ -15,7 +15,7 @@ mod error;
 mod hold;
 mod log;
 
-pub use cache::NativeCacheState;
+pub use cache::{NativeCacheState, NativeGenerations};
 pub use client::{NativeClient, NativeStats};
 pub use error::NativeError;
 pub use hold::NativeHoldState;

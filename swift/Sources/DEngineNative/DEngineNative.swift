@@ -651,6 +651,11 @@ public protocol NativeClientProtocol: AnyObject, Sendable {
     func cacheError(handle: UInt64)  -> Data?
     
     /**
+     * The generations of a cache, by its handle. They say whether the result of an earlier read is still current.
+     */
+    func cacheGenerations(handle: UInt64) throws  -> NativeGenerations
+    
+    /**
      * Whether a cache has loaded, by its handle. False once it was closed.
      */
     func cacheIsLoaded(handle: UInt64)  -> Bool
@@ -670,6 +675,11 @@ public protocol NativeClientProtocol: AnyObject, Sendable {
      * `Opened` with the revision and the keys, or with the failure, if it has room. Returns the size of that.
      */
     func cached(handle: UInt64, buffer: inout Data, size: UInt64)  -> UInt64
+    
+    /**
+     * Like `cached`, for one key: the buffer begins with its `size` bytes. The result has no revision.
+     */
+    func cachedKey(handle: UInt64, buffer: inout Data, size: UInt64)  -> UInt64
     
     /**
      * For the finalizer of a client: ends `drain`, so that this object can be freed. Detached resources outlive it.
@@ -849,6 +859,19 @@ open func cacheError(handle: UInt64) -> Data?  {
 }
     
     /**
+     * The generations of a cache, by its handle. They say whether the result of an earlier read is still current.
+     */
+open func cacheGenerations(handle: UInt64)throws  -> NativeGenerations  {
+    return try  FfiConverterTypeNativeGenerations_lift(try rustCallWithError(FfiConverterTypeNativeError_lift) {
+        uniffiCallStatus in
+    uniffi_d_engine_uniffi_fn_method_nativeclient_cache_generations(
+            self.uniffiCloneHandle(),
+        FfiConverterUInt64.lower(handle),uniffiCallStatus
+    )
+})
+}
+    
+    /**
      * Whether a cache has loaded, by its handle. False once it was closed.
      */
 open func cacheIsLoaded(handle: UInt64) -> Bool  {
@@ -896,6 +919,23 @@ open func cached(handle: UInt64, buffer: inout Data, size: UInt64) -> UInt64  {
         uniffiCallStatus in
         FfiConverterByMutRefBytes.lower(&buffer) { bufferFb in
     uniffi_d_engine_uniffi_fn_method_nativeclient_cached(
+            self.uniffiCloneHandle(),
+        FfiConverterUInt64.lower(handle),
+        bufferFb,
+        FfiConverterUInt64.lower(size),uniffiCallStatus
+    )
+        }
+})
+}
+    
+    /**
+     * Like `cached`, for one key: the buffer begins with its `size` bytes. The result has no revision.
+     */
+open func cachedKey(handle: UInt64, buffer: inout Data, size: UInt64) -> UInt64  {
+    return try!  FfiConverterUInt64.lift(try! rustCall() {
+        uniffiCallStatus in
+        FfiConverterByMutRefBytes.lower(&buffer) { bufferFb in
+    uniffi_d_engine_uniffi_fn_method_nativeclient_cached_key(
             self.uniffiCloneHandle(),
         FfiConverterUInt64.lower(handle),
         bufferFb,
@@ -1148,6 +1188,154 @@ public func FfiConverterTypeNativeClient_lift(_ handle: UInt64) throws -> Native
 #endif
 @Sendable public func FfiConverterTypeNativeClient_lower(_ value: NativeClient) -> UInt64 {
     return FfiConverterTypeNativeClient.lower(value)
+}
+
+
+
+
+
+
+/**
+ * The generations of a cache, which the host reads in place. Their memory lasts as long as this object, even if the
+ * cache or its client is closed.
+ */
+public protocol NativeGenerationsProtocol: AnyObject, Sendable {
+    
+    /**
+     * The address of the first generation. Each is an aligned 64-bit atomic in native byte order. Never write to them.
+     */
+    func address()  -> UInt64
+    
+    /**
+     * The size of all generations together, in bytes.
+     */
+    func size()  -> UInt64
+    
+}
+/**
+ * The generations of a cache, which the host reads in place. Their memory lasts as long as this object, even if the
+ * cache or its client is closed.
+ */
+open class NativeGenerations: NativeGenerationsProtocol, @unchecked Sendable {
+    fileprivate let handle: UInt64
+
+    /// Used to instantiate a [FFIObject] without an actual handle, for fakes in tests, mostly.
+#if swift(>=5.8)
+    @_documentation(visibility: private)
+#endif
+    public struct NoHandle {
+        public init() {}
+    }
+
+    // TODO: We'd like this to be `private` but for Swifty reasons,
+    // we can't implement `FfiConverter` without making this `required` and we can't
+    // make it `required` without making it `public`.
+#if swift(>=5.8)
+    @_documentation(visibility: private)
+#endif
+    required public init(unsafeFromHandle handle: UInt64) {
+        self.handle = handle
+    }
+
+    // This constructor can be used to instantiate a fake object.
+    // - Parameter noHandle: Placeholder value so we can have a constructor separate from the default empty one that may be implemented for classes extending [FFIObject].
+    //
+    // - Warning:
+    //     Any object instantiated with this constructor cannot be passed to an actual Rust-backed object. Since there isn't a backing handle the FFI lower functions will crash.
+#if swift(>=5.8)
+    @_documentation(visibility: private)
+#endif
+    public init(noHandle: NoHandle) {
+        self.handle = 0
+    }
+
+#if swift(>=5.8)
+    @_documentation(visibility: private)
+#endif
+    public func uniffiCloneHandle() -> UInt64 {
+        return try! rustCall { uniffi_d_engine_uniffi_fn_clone_nativegenerations(self.handle, $0) }
+    }
+    // No primary constructor declared for this class.
+
+    deinit {
+        if handle == 0 {
+            // Mock objects have handle=0 don't try to free them
+            return
+        }
+
+        try! rustCall { uniffi_d_engine_uniffi_fn_free_nativegenerations(handle, $0) }
+    }
+
+    
+
+    
+    /**
+     * The address of the first generation. Each is an aligned 64-bit atomic in native byte order. Never write to them.
+     */
+open func address() -> UInt64  {
+    return try!  FfiConverterUInt64.lift(try! rustCall() {
+        uniffiCallStatus in
+    uniffi_d_engine_uniffi_fn_method_nativegenerations_address(
+            self.uniffiCloneHandle(),uniffiCallStatus
+    )
+})
+}
+    
+    /**
+     * The size of all generations together, in bytes.
+     */
+open func size() -> UInt64  {
+    return try!  FfiConverterUInt64.lift(try! rustCall() {
+        uniffiCallStatus in
+    uniffi_d_engine_uniffi_fn_method_nativegenerations_size(
+            self.uniffiCloneHandle(),uniffiCallStatus
+    )
+})
+}
+    
+
+    
+}
+
+
+#if swift(>=5.8)
+@_documentation(visibility: private)
+#endif
+public struct FfiConverterTypeNativeGenerations: FfiConverter {
+    typealias FfiType = UInt64
+    typealias SwiftType = NativeGenerations
+
+    public static func lift(_ handle: UInt64) throws -> NativeGenerations {
+        return NativeGenerations(unsafeFromHandle: handle)
+    }
+
+    public static func lower(_ value: NativeGenerations) -> UInt64 {
+        return value.uniffiCloneHandle()
+    }
+
+    public static func read(from buf: inout (data: Data, offset: Data.Index)) throws -> NativeGenerations {
+        let handle: UInt64 = try readInt(&buf)
+        return try lift(handle)
+    }
+
+    public static func write(_ value: NativeGenerations, into buf: inout [UInt8]) {
+        writeInt(&buf, lower(value))
+    }
+}
+
+
+#if swift(>=5.8)
+@_documentation(visibility: private)
+#endif
+public func FfiConverterTypeNativeGenerations_lift(_ handle: UInt64) throws -> NativeGenerations {
+    return try FfiConverterTypeNativeGenerations.lift(handle)
+}
+
+#if swift(>=5.8)
+@_documentation(visibility: private)
+#endif
+@Sendable public func FfiConverterTypeNativeGenerations_lower(_ value: NativeGenerations) -> UInt64 {
+    return FfiConverterTypeNativeGenerations.lower(value)
 }
 
 

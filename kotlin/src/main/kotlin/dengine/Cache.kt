@@ -27,17 +27,13 @@ public class Cache internal constructor(private val resource: Resource) : AutoCl
     internal val client: Client get() = resource.client
 
     /** The key with its value, or `null` if it does not exist. */
-    public operator fun get(key: String): KeyValue? = get(key.encodeToByteArray())
+    public operator fun get(key: String): KeyValue? = copy.get(key)
 
     /** The key with its value, or `null` if it does not exist. */
-    public operator fun get(key: ByteArray): KeyValue? = range(Keys.key(key)).firstOrNull()
+    public operator fun get(key: ByteArray): KeyValue? = copy.get(key)
 
     /** The keys in a range with their values, in byte order and all as of one revision. Default: all that are cached. */
-    public fun range(keys: Keys = Keys.all()): List<KeyValue> {
-        val found = copy.read(keys)
-        found.failure?.let { throw it }
-        return found.kvs
-    }
+    public fun range(keys: Keys = Keys.all()): List<KeyValue> = copy.range(keys)
 
     /** Whether the cache has loaded and is still open. Until a lazy cache has loaded, reads throw [ErrorKind.UNAVAILABLE]. */
     public val isLoaded: Boolean get() = copy.isLoaded
@@ -84,6 +80,7 @@ public class Cache internal constructor(private val resource: Resource) : AutoCl
     /** Ends the cache. Reads then throw [ErrorKind.CLOSED]. */
     override fun close() {
         resource.close()
+        copy.clear()
     }
 }
 

@@ -63,6 +63,7 @@ import kotlinx.coroutines.joinAll
 import kotlinx.coroutines.runBlocking
 import kotlinx.coroutines.withContext
 import java.time.Instant
+import java.util.Arrays
 import kotlin.coroutines.CoroutineContext
 import kotlin.coroutines.EmptyCoroutineContext
 import kotlin.time.Duration
@@ -100,7 +101,7 @@ public class Client private constructor(
 
     /** Creates a client for the nodes at [endpoints], each `host:port` or a comma-separated list. Default: `D_ENGINE_ENDPOINTS`. */
     public constructor(vararg endpoints: String, configure: ClientOptions.() -> Unit = {}) :
-        this(ClientOptions().apply { this.endpoints = endpoints.asList() }.apply(configure))
+        this(ClientOptions().apply { this.endpoints = Arrays.asList(*endpoints) }.apply(configure))
 
     /** Writes a key, and returns once the write is durable. */
     public suspend fun put(

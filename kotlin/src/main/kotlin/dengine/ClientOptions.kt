@@ -2,20 +2,24 @@ package dengine
 
 import dengine.internal.Writer
 import dengine.internal.generated.clientOptions
+import java.util.Collections
 import kotlin.time.Duration
 import kotlin.time.Duration.Companion.nanoseconds
 import kotlin.time.toKotlinDuration
 
 /** Options of a [Client]. An unset option is read from the environment variable that it names, or else takes its default. */
 public class ClientOptions {
-    /** The options that are rejected if they are set to an empty text, which usually is a secret that was not found. */
-    private val secrets = mutableMapOf<String, String>().withDefault { "" }
+    // These are null until they are set, because an empty text is rejected: it usually is a secret that was not found.
+    private var givenCaPem: String? = null
+    private var givenCertPem: String? = null
+    private var givenKeyPem: String? = null
+    private var givenPasswordFile: String? = null
 
     /**
      * The nodes for the initial connection, each `host:port` or a comma-separated list. One reachable node is enough. Default:
      * `D_ENGINE_ENDPOINTS`, or else 127.0.0.1:9081.
      */
-    public var endpoints: List<String> = emptyList()
+    public var endpoints: List<String> = Collections.emptyList()
 
     /**
      * Whether to connect to [endpoints] only, and not to the addresses that the nodes report. Use it behind a proxy or a
@@ -39,13 +43,25 @@ public class ClientOptions {
     public var tlsKeyFile: String = ""
 
     /** The CA as PEM text, in place of [tlsCaFile]. Setting it enables TLS. It must not be set to an empty text. */
-    public var tlsCaPem: String by secrets
+    public var tlsCaPem: String
+        get() = givenCaPem.orEmpty()
+        set(value) {
+            givenCaPem = value
+        }
 
     /** The client certificate as PEM text, in place of [tlsCertFile]. It must not be set to an empty text. */
-    public var tlsCertPem: String by secrets
+    public var tlsCertPem: String
+        get() = givenCertPem.orEmpty()
+        set(value) {
+            givenCertPem = value
+        }
 
     /** The client certificate's private key as PEM text, in place of [tlsKeyFile]. It must not be set to an empty text. */
-    public var tlsKeyPem: String by secrets
+    public var tlsKeyPem: String
+        get() = givenKeyPem.orEmpty()
+        set(value) {
+            givenKeyPem = value
+        }
 
     /** The name expected in the server certificates. Default: `D_ENGINE_TLS_SERVER_NAME`, or else the server's host. */
     public var tlsServerName: String = ""
@@ -57,7 +73,11 @@ public class ClientOptions {
     public var password: String = ""
 
     /** The file with the password, in place of [password]. It is read each time that the client authenticates. */
-    public var passwordFile: String by secrets
+    public var passwordFile: String
+        get() = givenPasswordFile.orEmpty()
+        set(value) {
+            givenPasswordFile = value
+        }
 
     /** The default consistency of reads. If unset, the server's configuration applies. */
     public var consistency: Consistency? = null
@@ -109,13 +129,13 @@ public class ClientOptions {
         tlsCaFile = tlsCaFile.encodeToByteArray(),
         tlsCertFile = tlsCertFile.encodeToByteArray(),
         tlsKeyFile = tlsKeyFile.encodeToByteArray(),
-        tlsCaPem = secrets[::tlsCaPem.name]?.encodeToByteArray(),
-        tlsCertPem = secrets[::tlsCertPem.name]?.encodeToByteArray(),
-        tlsKeyPem = secrets[::tlsKeyPem.name]?.encodeToByteArray(),
+        tlsCaPem = givenCaPem?.encodeToByteArray(),
+        tlsCertPem = givenCertPem?.encodeToByteArray(),
+        tlsKeyPem = givenKeyPem?.encodeToByteArray(),
         tlsServerName = tlsServerName.encodeToByteArray(),
         user = user.encodeToByteArray(),
         password = password.encodeToByteArray(),
-        passwordFile = secrets[::passwordFile.name]?.encodeToByteArray(),
+        passwordFile = givenPasswordFile?.encodeToByteArray(),
         consistency = consistency.number,
         withoutSession = !sessions,
         monotonicReads = monotonicReads,

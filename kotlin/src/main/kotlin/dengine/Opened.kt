@@ -15,8 +15,6 @@ internal class Opened(
     val kvs: List<KeyValue> = emptyList(),
     /** The key of the holder of a lock or a leadership, which [revision] has created. */
     val key: ByteArray = ByteArray(0),
-    /** Of a read of a cache: why it has failed. */
-    val failure: DEngineException? = null,
     /** Of a claim of a scheduled time. */
     val lastRun: LastRunMessage? = null,
 ) {
@@ -28,5 +26,5 @@ internal class Opened(
 
 internal fun Reader.opened(): Opened = OpenedMessage(this).run {
     val last = lastRun?.let(::LastRunMessage)
-    Opened(handle, revision, epoch, lease, ttlMs, kvs.keyValues(), key.toByteArray(), failure?.error(), last)
+    Opened(handle, revision, epoch, lease, ttlMs, kvs.keyValues(), key.toByteArray(), last)
 }

@@ -61,7 +61,10 @@ class PermissionsTest {
         admin("kv put a/key old")
         Client(options).use { client ->
             val cache = runBlocking { client.cache(Keys.prefix("a/")) }
-            assertEquals(1, cache.range().size)
+            repeat(READS_UNTIL_REUSED) {
+                assertEquals(1, cache.range().size)
+                assertEquals("old", cache["a/key"]?.value?.text)
+            }
             val values = LinkedBlockingQueue<String>()
             val listener = CacheListener { values.add((it as Event.Put).kv.value.text) }
             LocalCache(cache).addListener(listener)
@@ -74,10 +77,12 @@ class PermissionsTest {
             assertEquals(ErrorKind.FAILED_PRECONDITION to CacheState.ENDED, denied.kind to cache.state)
             assertTrue(denied.isPermissionDenied, denied.message)
             assertEquals(denied.message, cache.error?.message)
+            assertEquals(denied.message, assertThrows<DEngineException> { cache.range() }.message)
             // A listener that is added meanwhile gets the keys after the recovery, too.
             LocalCache(cache).addListener(listener)
             admin("user grant-role app root")
             assertEquals(listOf("new", "new"), List(2) { values.poll(1, TimeUnit.MINUTES) })
+            assertEquals("new", cache["a/key"]?.value?.text)
         }
     }
 }

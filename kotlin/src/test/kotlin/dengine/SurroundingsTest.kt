@@ -10,9 +10,6 @@ import java.util.concurrent.CompletableFuture
 import java.util.concurrent.CountDownLatch
 import java.util.concurrent.ExecutorService
 import java.util.concurrent.Executors
-import java.util.concurrent.TimeUnit
-import org.junit.jupiter.api.Assertions.assertEquals
-import org.junit.jupiter.api.Assertions.assertTrue
 import org.junit.jupiter.api.Assumptions.assumeTrue
 import org.junit.jupiter.api.Test
 import org.junit.jupiter.api.extension.ExtendWith
@@ -26,18 +23,6 @@ class SurroundingsTest {
     @TempDir
     lateinit var directory: File
 
-    private fun succeeds(command: List<String>, variables: Map<String, String> = emptyMap()) {
-        val output = directory.resolve("output")
-        val builder = ProcessBuilder(command).redirectErrorStream(true).redirectOutput(output)
-        val process = builder.apply { environment() += variables }.start()
-        try {
-            assertTrue(process.waitFor(3, TimeUnit.MINUTES)) { "it hangs: ${output.readText()}" }
-            assertEquals(0, process.exitValue(), output.readText())
-        } finally {
-            process.destroyForcibly()
-        }
-    }
-
     /** Later JDKs no longer pin a virtual thread inside `synchronized`. `cargo xtask test kotlin` sets the variable. */
     @Test
     fun `pinned virtual threads hold up no request and no loss on JDK 21`(cluster: DEngineCluster) {
@@ -45,7 +30,7 @@ class SurroundingsTest {
         if (java == null) println("virtual threads: not run: JAVA_21 is not set, as JDK 21 is installed only with micromamba")
         assumeTrue(java != null)
         val carriers = "-Djdk.virtualThreadScheduler.parallelism=$CARRIERS"
-        succeeds(listOf(java) + javaCommand(carriers, OnVirtualThreads::class.java.name, cluster.endpoints.single()).drop(1))
+        outputOf(listOf(java) + javaCommand(carriers, OnVirtualThreads::class.java.name, cluster.endpoints.single()).drop(1))
     }
 
     /** Maven copies that jar beside the classes. */
@@ -53,7 +38,7 @@ class SurroundingsTest {
     fun `large values work with JNA 5_8, which Quarkus selects`(cluster: DEngineCluster) {
         val classes = File(javaClass.protectionDomain.codeSource.location.toURI())
         val classPath = "${classes.resolveSibling("oldest/jna.jar")}${File.pathSeparator}$TEST_CLASS_PATH"
-        succeeds(javaCommand(WithOldJna::class.java.name, cluster.endpoints.single(), classPath = classPath))
+        outputOf(javaCommand(WithOldJna::class.java.name, cluster.endpoints.single(), classPath = classPath))
     }
 
     @Test
@@ -62,7 +47,7 @@ class SurroundingsTest {
         val others = mapOf("USER" to "app", "ENDPOINTS" to "no port", "ONLY_ENDPOINTS" to "perhaps")
         val variables = files.associateWith { "${directory.resolve("missing")}" } + others
         val unprefixed = mapOf("CONFIG_PATH" to "app.yaml", "ETCD_CLIENT_CERT_AUTH" to "true")
-        succeeds(javaCommand(WithTestCluster::class.java.name), variables.mapKeys { "D_ENGINE_${it.key}" } + unprefixed)
+        outputOf(javaCommand(WithTestCluster::class.java.name), variables.mapKeys { "D_ENGINE_${it.key}" } + unprefixed)
     }
 }
 

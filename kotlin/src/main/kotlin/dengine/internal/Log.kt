@@ -13,7 +13,7 @@ private const val FLUSH_MILLIS = 1000L
 /** Passes the library's records to a logger, on a thread of its own, so that a slow logger delays no response. */
 internal class Log(private val records: NativeLog, private val logger: System.Logger?) {
     private val writer = thread(isDaemon = true, name = "d-engine-log") {
-        records.use { generateSequence(it::nextRecord).forEach(::write) }
+        records.use { while (true) write(it.nextRecord() ?: break) }
     }
 
     /** Waits for the last records of a closed client, as the process may exit next. A logger may hang, or be the caller. */

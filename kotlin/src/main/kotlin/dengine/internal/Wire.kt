@@ -4,6 +4,7 @@ import dengine.Bytes
 import dengine.DEngineException
 import dengine.ErrorKind
 import dengine.Outcome
+import java.util.Arrays
 
 // The part of Protobuf that the messages of the protocol's pipeline need. The official library would be larger than
 // everything else here, and could clash with the program's version of it.
@@ -80,7 +81,7 @@ internal class Writer {
     fun append(value: ByteArray) {
         checkLength(value.size)
         reserve(value.size)
-        value.copyInto(bytes, size)
+        System.arraycopy(value, 0, bytes, size, value.size)
         size += value.size
     }
 
@@ -145,7 +146,7 @@ internal class Reader(private val bytes: ByteArray, start: Int = 0, private val 
 
     val flag: Boolean get() = number != 0L
 
-    fun bytes(): Bytes = Bytes(bytes.copyOfRange(start, start + number.toInt()))
+    fun bytes(): Bytes = Bytes(Arrays.copyOfRange(bytes, start, start + number.toInt()))
 
     fun text(): String = bytes.decodeToString(start, start + number.toInt())
 

@@ -6,14 +6,15 @@ import dengine.Consistency
 import dengine.wait
 import java.nio.file.Path
 import java.time.Duration
+import java.util.Arrays
 
 /** Builds a [DEngineClient]. [ClientOptions] describes the default and the environment variable of each option. */
 public class DEngineClientBuilder internal constructor(private val options: ClientOptions) {
     /** The nodes for the initial connection, `host:port`. One reachable node is enough. Default: `D_ENGINE_ENDPOINTS`. */
-    public fun endpoints(vararg endpoints: String): DEngineClientBuilder = endpoints(endpoints.asList())
+    public fun endpoints(vararg endpoints: String): DEngineClientBuilder = endpoints(Arrays.asList(*endpoints))
 
     /** Like the other overload, with a list. */
-    public fun endpoints(endpoints: List<String>): DEngineClientBuilder = apply { options.endpoints = endpoints.toList() }
+    public fun endpoints(endpoints: List<String>): DEngineClientBuilder = apply { options.endpoints = ArrayList(endpoints) }
 
     /** Whether to connect to the endpoints only, and not to the addresses that the nodes report. Use it behind a proxy. */
     public fun onlyEndpoints(enabled: Boolean): DEngineClientBuilder = apply { options.onlyEndpoints = enabled }

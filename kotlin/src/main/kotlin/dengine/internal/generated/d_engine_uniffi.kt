@@ -745,54 +745,6 @@ internal object IntegrityCheckingUniffiLib {
     }
 
     internal fun ensureInitialized() = Unit
-    external fun uniffi_d_engine_uniffi_checksum_func_native_version(
-    ): Int
-    external fun uniffi_d_engine_uniffi_checksum_method_nativeclient_begin_work(
-    ): Int
-    external fun uniffi_d_engine_uniffi_checksum_method_nativeclient_cache_error(
-    ): Int
-    external fun uniffi_d_engine_uniffi_checksum_method_nativeclient_cache_is_loaded(
-    ): Int
-    external fun uniffi_d_engine_uniffi_checksum_method_nativeclient_cache_revision(
-    ): Int
-    external fun uniffi_d_engine_uniffi_checksum_method_nativeclient_cache_state(
-    ): Int
-    external fun uniffi_d_engine_uniffi_checksum_method_nativeclient_cached(
-    ): Int
-    external fun uniffi_d_engine_uniffi_checksum_method_nativeclient_close_queue(
-    ): Int
-    external fun uniffi_d_engine_uniffi_checksum_method_nativeclient_close_within(
-    ): Int
-    external fun uniffi_d_engine_uniffi_checksum_method_nativeclient_cursor(
-    ): Int
-    external fun uniffi_d_engine_uniffi_checksum_method_nativeclient_detach(
-    ): Int
-    external fun uniffi_d_engine_uniffi_checksum_method_nativeclient_drain(
-    ): Int
-    external fun uniffi_d_engine_uniffi_checksum_method_nativeclient_end_block(
-    ): Int
-    external fun uniffi_d_engine_uniffi_checksum_method_nativeclient_forget(
-    ): Int
-    external fun uniffi_d_engine_uniffi_checksum_method_nativeclient_hold_error(
-    ): Int
-    external fun uniffi_d_engine_uniffi_checksum_method_nativeclient_hold_state(
-    ): Int
-    external fun uniffi_d_engine_uniffi_checksum_method_nativeclient_holds(
-    ): Int
-    external fun uniffi_d_engine_uniffi_checksum_method_nativeclient_log(
-    ): Int
-    external fun uniffi_d_engine_uniffi_checksum_method_nativeclient_refuse_answer(
-    ): Int
-    external fun uniffi_d_engine_uniffi_checksum_method_nativeclient_registration_state(
-    ): Int
-    external fun uniffi_d_engine_uniffi_checksum_method_nativeclient_stats(
-    ): Int
-    external fun uniffi_d_engine_uniffi_checksum_method_nativeclient_submit(
-    ): Int
-    external fun uniffi_d_engine_uniffi_checksum_method_nativelog_next_record(
-    ): Int
-    external fun uniffi_d_engine_uniffi_checksum_constructor_nativeclient_new(
-    ): Int
     external fun ffi_d_engine_uniffi_uniffi_contract_version(
     ): Int
 
@@ -824,6 +776,8 @@ internal object UniffiLib {
     ): RustBuffer.ByValue
     external fun uniffi_d_engine_uniffi_fn_method_nativeclient_cache_error(`ptr`: Long,`handle`: Long,uniffi_out_err: Pointer,
     ): RustBuffer.ByValue
+    external fun uniffi_d_engine_uniffi_fn_method_nativeclient_cache_generations(`ptr`: Long,`handle`: Long,uniffi_out_err: Pointer,
+    ): Long
     external fun uniffi_d_engine_uniffi_fn_method_nativeclient_cache_is_loaded(`ptr`: Long,`handle`: Long,uniffi_out_err: Pointer,
     ): Byte
     external fun uniffi_d_engine_uniffi_fn_method_nativeclient_cache_revision(`ptr`: Long,`handle`: Long,uniffi_out_err: Pointer,
@@ -831,6 +785,8 @@ internal object UniffiLib {
     external fun uniffi_d_engine_uniffi_fn_method_nativeclient_cache_state(`ptr`: Long,`handle`: Long,uniffi_out_err: Pointer,
     ): RustBuffer.ByValue
     external fun uniffi_d_engine_uniffi_fn_method_nativeclient_cached(`ptr`: Long,`handle`: Long,`buffer`: ForeignBytes.ByValue,`size`: Long,uniffi_out_err: Pointer,
+    ): Long
+    external fun uniffi_d_engine_uniffi_fn_method_nativeclient_cached_key(`ptr`: Long,`handle`: Long,`buffer`: ForeignBytes.ByValue,`size`: Long,uniffi_out_err: Pointer,
     ): Long
     external fun uniffi_d_engine_uniffi_fn_method_nativeclient_close_queue(`ptr`: Long,uniffi_out_err: Pointer,
     ): Unit
@@ -862,6 +818,14 @@ internal object UniffiLib {
     ): RustBuffer.ByValue
     external fun uniffi_d_engine_uniffi_fn_method_nativeclient_submit(`ptr`: Long,`operations`: ForeignBytes.ByValue,uniffi_out_err: Pointer,
     ): Unit
+    external fun uniffi_d_engine_uniffi_fn_clone_nativegenerations(`handle`: Long,uniffi_out_err: Pointer,
+    ): Long
+    external fun uniffi_d_engine_uniffi_fn_free_nativegenerations(`handle`: Long,uniffi_out_err: Pointer,
+    ): Unit
+    external fun uniffi_d_engine_uniffi_fn_method_nativegenerations_address(`ptr`: Long,uniffi_out_err: Pointer,
+    ): Long
+    external fun uniffi_d_engine_uniffi_fn_method_nativegenerations_size(`ptr`: Long,uniffi_out_err: Pointer,
+    ): Long
     external fun uniffi_d_engine_uniffi_fn_clone_nativelog(`handle`: Long,uniffi_out_err: Pointer,
     ): Long
     external fun uniffi_d_engine_uniffi_fn_free_nativelog(`handle`: Long,uniffi_out_err: Pointer,
@@ -872,107 +836,7 @@ internal object UniffiLib {
     ): RustBuffer.ByValue
     external fun ffi_d_engine_uniffi_rustbuffer_alloc(`size`: Long,uniffi_out_err: Pointer,
     ): RustBuffer.ByValue
-    external fun ffi_d_engine_uniffi_rustbuffer_from_bytes(`bytes`: ForeignBytes.ByValue,uniffi_out_err: Pointer,
-    ): RustBuffer.ByValue
     external fun ffi_d_engine_uniffi_rustbuffer_free(`buf`: RustBuffer.ByValue,uniffi_out_err: Pointer,
-    ): Unit
-    external fun ffi_d_engine_uniffi_rustbuffer_reserve(`buf`: RustBuffer.ByValue,`additional`: Long,uniffi_out_err: Pointer,
-    ): RustBuffer.ByValue
-    external fun ffi_d_engine_uniffi_rust_future_poll_u8(`handle`: Long,`callback`: UniffiRustFutureContinuationCallback,`callbackData`: Long,
-    ): Unit
-    external fun ffi_d_engine_uniffi_rust_future_cancel_u8(`handle`: Long,
-    ): Unit
-    external fun ffi_d_engine_uniffi_rust_future_free_u8(`handle`: Long,
-    ): Unit
-    external fun ffi_d_engine_uniffi_rust_future_complete_u8(`handle`: Long,uniffi_out_err: Pointer,
-    ): Int
-    external fun ffi_d_engine_uniffi_rust_future_poll_i8(`handle`: Long,`callback`: UniffiRustFutureContinuationCallback,`callbackData`: Long,
-    ): Unit
-    external fun ffi_d_engine_uniffi_rust_future_cancel_i8(`handle`: Long,
-    ): Unit
-    external fun ffi_d_engine_uniffi_rust_future_free_i8(`handle`: Long,
-    ): Unit
-    external fun ffi_d_engine_uniffi_rust_future_complete_i8(`handle`: Long,uniffi_out_err: Pointer,
-    ): Byte
-    external fun ffi_d_engine_uniffi_rust_future_poll_u16(`handle`: Long,`callback`: UniffiRustFutureContinuationCallback,`callbackData`: Long,
-    ): Unit
-    external fun ffi_d_engine_uniffi_rust_future_cancel_u16(`handle`: Long,
-    ): Unit
-    external fun ffi_d_engine_uniffi_rust_future_free_u16(`handle`: Long,
-    ): Unit
-    external fun ffi_d_engine_uniffi_rust_future_complete_u16(`handle`: Long,uniffi_out_err: Pointer,
-    ): Int
-    external fun ffi_d_engine_uniffi_rust_future_poll_i16(`handle`: Long,`callback`: UniffiRustFutureContinuationCallback,`callbackData`: Long,
-    ): Unit
-    external fun ffi_d_engine_uniffi_rust_future_cancel_i16(`handle`: Long,
-    ): Unit
-    external fun ffi_d_engine_uniffi_rust_future_free_i16(`handle`: Long,
-    ): Unit
-    external fun ffi_d_engine_uniffi_rust_future_complete_i16(`handle`: Long,uniffi_out_err: Pointer,
-    ): Short
-    external fun ffi_d_engine_uniffi_rust_future_poll_u32(`handle`: Long,`callback`: UniffiRustFutureContinuationCallback,`callbackData`: Long,
-    ): Unit
-    external fun ffi_d_engine_uniffi_rust_future_cancel_u32(`handle`: Long,
-    ): Unit
-    external fun ffi_d_engine_uniffi_rust_future_free_u32(`handle`: Long,
-    ): Unit
-    external fun ffi_d_engine_uniffi_rust_future_complete_u32(`handle`: Long,uniffi_out_err: Pointer,
-    ): Int
-    external fun ffi_d_engine_uniffi_rust_future_poll_i32(`handle`: Long,`callback`: UniffiRustFutureContinuationCallback,`callbackData`: Long,
-    ): Unit
-    external fun ffi_d_engine_uniffi_rust_future_cancel_i32(`handle`: Long,
-    ): Unit
-    external fun ffi_d_engine_uniffi_rust_future_free_i32(`handle`: Long,
-    ): Unit
-    external fun ffi_d_engine_uniffi_rust_future_complete_i32(`handle`: Long,uniffi_out_err: Pointer,
-    ): Int
-    external fun ffi_d_engine_uniffi_rust_future_poll_u64(`handle`: Long,`callback`: UniffiRustFutureContinuationCallback,`callbackData`: Long,
-    ): Unit
-    external fun ffi_d_engine_uniffi_rust_future_cancel_u64(`handle`: Long,
-    ): Unit
-    external fun ffi_d_engine_uniffi_rust_future_free_u64(`handle`: Long,
-    ): Unit
-    external fun ffi_d_engine_uniffi_rust_future_complete_u64(`handle`: Long,uniffi_out_err: Pointer,
-    ): Long
-    external fun ffi_d_engine_uniffi_rust_future_poll_i64(`handle`: Long,`callback`: UniffiRustFutureContinuationCallback,`callbackData`: Long,
-    ): Unit
-    external fun ffi_d_engine_uniffi_rust_future_cancel_i64(`handle`: Long,
-    ): Unit
-    external fun ffi_d_engine_uniffi_rust_future_free_i64(`handle`: Long,
-    ): Unit
-    external fun ffi_d_engine_uniffi_rust_future_complete_i64(`handle`: Long,uniffi_out_err: Pointer,
-    ): Long
-    external fun ffi_d_engine_uniffi_rust_future_poll_f32(`handle`: Long,`callback`: UniffiRustFutureContinuationCallback,`callbackData`: Long,
-    ): Unit
-    external fun ffi_d_engine_uniffi_rust_future_cancel_f32(`handle`: Long,
-    ): Unit
-    external fun ffi_d_engine_uniffi_rust_future_free_f32(`handle`: Long,
-    ): Unit
-    external fun ffi_d_engine_uniffi_rust_future_complete_f32(`handle`: Long,uniffi_out_err: Pointer,
-    ): Float
-    external fun ffi_d_engine_uniffi_rust_future_poll_f64(`handle`: Long,`callback`: UniffiRustFutureContinuationCallback,`callbackData`: Long,
-    ): Unit
-    external fun ffi_d_engine_uniffi_rust_future_cancel_f64(`handle`: Long,
-    ): Unit
-    external fun ffi_d_engine_uniffi_rust_future_free_f64(`handle`: Long,
-    ): Unit
-    external fun ffi_d_engine_uniffi_rust_future_complete_f64(`handle`: Long,uniffi_out_err: Pointer,
-    ): Double
-    external fun ffi_d_engine_uniffi_rust_future_poll_rust_buffer(`handle`: Long,`callback`: UniffiRustFutureContinuationCallback,`callbackData`: Long,
-    ): Unit
-    external fun ffi_d_engine_uniffi_rust_future_cancel_rust_buffer(`handle`: Long,
-    ): Unit
-    external fun ffi_d_engine_uniffi_rust_future_free_rust_buffer(`handle`: Long,
-    ): Unit
-    external fun ffi_d_engine_uniffi_rust_future_complete_rust_buffer(`handle`: Long,uniffi_out_err: Pointer,
-    ): RustBuffer.ByValue
-    external fun ffi_d_engine_uniffi_rust_future_poll_void(`handle`: Long,`callback`: UniffiRustFutureContinuationCallback,`callbackData`: Long,
-    ): Unit
-    external fun ffi_d_engine_uniffi_rust_future_cancel_void(`handle`: Long,
-    ): Unit
-    external fun ffi_d_engine_uniffi_rust_future_free_void(`handle`: Long,
-    ): Unit
-    external fun ffi_d_engine_uniffi_rust_future_complete_void(`handle`: Long,uniffi_out_err: Pointer,
     ): Unit
 
 
@@ -1423,6 +1287,11 @@ internal interface NativeClientInterface {
     fun `cacheError`(`handle`: kotlin.ULong): kotlin.ByteArray?
 
     /**
+     * The generations of a cache, by its handle. They say whether the result of an earlier read is still current.
+     */
+    fun `cacheGenerations`(`handle`: kotlin.ULong): NativeGenerations
+
+    /**
      * Whether a cache has loaded, by its handle. False once it was closed.
      */
     fun `cacheIsLoaded`(`handle`: kotlin.ULong): kotlin.Boolean
@@ -1442,6 +1311,11 @@ internal interface NativeClientInterface {
      * `Opened` with the revision and the keys, or with the failure, if it has room. Returns the size of that.
      */
     fun `cached`(`handle`: kotlin.ULong, `buffer`: java.nio.ByteBuffer, `size`: kotlin.ULong): kotlin.ULong
+
+    /**
+     * Like `cached`, for one key: the buffer begins with its `size` bytes. The result has no revision.
+     */
+    fun `cachedKey`(`handle`: kotlin.ULong, `buffer`: java.nio.ByteBuffer, `size`: kotlin.ULong): kotlin.ULong
 
     /**
      * For the finalizer of a client: ends `drain`, so that this object can be freed. Detached resources outlive it.
@@ -1685,6 +1559,24 @@ internal open class NativeClient: Disposable, AutoCloseable, NativeClientInterfa
 
 
     /**
+     * The generations of a cache, by its handle. They say whether the result of an earlier read is still current.
+     */
+    @Throws(NativeException::class)override fun `cacheGenerations`(`handle`: kotlin.ULong): NativeGenerations {
+            return FfiConverterTypeNativeGenerations.lift(
+    callWithHandle {
+    uniffiRustCallWithError(NativeException) { _status ->
+    UniffiLib.uniffi_d_engine_uniffi_fn_method_nativeclient_cache_generations(
+        it,
+
+        FfiConverterULong.lower(`handle`),_status)
+}
+    }
+    )
+    }
+
+
+
+    /**
      * Whether a cache has loaded, by its handle. False once it was closed.
      */override fun `cacheIsLoaded`(`handle`: kotlin.ULong): kotlin.Boolean {
             return FfiConverterBoolean.lift(
@@ -1743,6 +1635,25 @@ internal open class NativeClient: Disposable, AutoCloseable, NativeClientInterfa
     callWithHandle {
     uniffiRustCall() { _status ->
     UniffiLib.uniffi_d_engine_uniffi_fn_method_nativeclient_cached(
+        it,
+
+        FfiConverterULong.lower(`handle`),
+        FfiConverterByRefBytes.lower(`buffer`),
+        FfiConverterULong.lower(`size`),_status)
+}
+    }
+    )
+    }
+
+
+
+    /**
+     * Like `cached`, for one key: the buffer begins with its `size` bytes. The result has no revision.
+     */override fun `cachedKey`(`handle`: kotlin.ULong, `buffer`: java.nio.ByteBuffer, `size`: kotlin.ULong): kotlin.ULong {
+            return FfiConverterULong.lift(
+    callWithHandle {
+    uniffiRustCall() { _status ->
+    UniffiLib.uniffi_d_engine_uniffi_fn_method_nativeclient_cached_key(
         it,
 
         FfiConverterULong.lower(`handle`),
@@ -2049,6 +1960,301 @@ internal object FfiConverterTypeNativeClient: FfiConverter<NativeClient, Long> {
     override fun allocationSize(value: NativeClient) = 8UL
 
     override fun write(value: NativeClient, buf: ByteBuffer) {
+        buf.putLong(lower(value))
+    }
+}
+
+
+// This template implements a class for working with a Rust struct via a handle
+// to the live Rust struct on the other side of the FFI.
+//
+// There's some subtlety here, because we have to be careful not to operate on a Rust
+// struct after it has been dropped, and because we must expose a public API for freeing
+// theq Kotlin wrapper object in lieu of reliable finalizers. The core requirements are:
+//
+//   * Each instance holds an opaque handle to the underlying Rust struct.
+//     Method calls need to read this handle from the object's state and pass it in to
+//     the Rust FFI.
+//
+//   * When an instance is no longer needed, its handle should be passed to a
+//     special destructor function provided by the Rust FFI, which will drop the
+//     underlying Rust struct.
+//
+//   * Given an instance, calling code is expected to call the special
+//     `destroy` method in order to free it after use, either by calling it explicitly
+//     or by using a higher-level helper like the `use` method. Failing to do so risks
+//     leaking the underlying Rust struct.
+//
+//   * We can't assume that calling code will do the right thing, and must be prepared
+//     to handle Kotlin method calls executing concurrently with or even after a call to
+//     `destroy`, and to handle multiple (possibly concurrent!) calls to `destroy`.
+//
+//   * We must never allow Rust code to operate on the underlying Rust struct after
+//     the destructor has been called, and must never call the destructor more than once.
+//     Doing so may trigger memory unsafety.
+//
+//   * To mitigate many of the risks of leaking memory and use-after-free unsafety, a `Cleaner`
+//     is implemented to call the destructor when the Kotlin object becomes unreachable.
+//     This is done in a background thread. This is not a panacea, and client code should be aware that
+//      1. the thread may starve if some there are objects that have poorly performing
+//     `drop` methods or do significant work in their `drop` methods.
+//      2. the thread is shared across the whole library. This can be tuned by using `android_cleaner = true`,
+//         or `android = true` in the [`kotlin` section of the `uniffi.toml` file](https://mozilla.github.io/uniffi-rs/kotlin/configuration.html).
+//
+// If we try to implement this with mutual exclusion on access to the handle, there is the
+// possibility of a race between a method call and a concurrent call to `destroy`:
+//
+//    * Thread A starts a method call, reads the value of the handle, but is interrupted
+//      before it can pass the handle over the FFI to Rust.
+//    * Thread B calls `destroy` and frees the underlying Rust struct.
+//    * Thread A resumes, passing the already-read handle value to Rust and triggering
+//      a use-after-free.
+//
+// One possible solution would be to use a `ReadWriteLock`, with each method call taking
+// a read lock (and thus allowed to run concurrently) and the special `destroy` method
+// taking a write lock (and thus blocking on live method calls). However, we aim not to
+// generate methods with any hidden blocking semantics, and a `destroy` method that might
+// block if called incorrectly seems to meet that bar.
+//
+// So, we achieve our goals by giving each instance an associated `AtomicLong` counter to track
+// the number of in-flight method calls, and an `AtomicBoolean` flag to indicate whether `destroy`
+// has been called. These are updated according to the following rules:
+//
+//    * The initial value of the counter is 1, indicating a live object with no in-flight calls.
+//      The initial value for the flag is false.
+//
+//    * At the start of each method call, we atomically check the counter.
+//      If it is 0 then the underlying Rust struct has already been destroyed and the call is aborted.
+//      If it is nonzero them we atomically increment it by 1 and proceed with the method call.
+//
+//    * At the end of each method call, we atomically decrement and check the counter.
+//      If it has reached zero then we destroy the underlying Rust struct.
+//
+//    * When `destroy` is called, we atomically flip the flag from false to true.
+//      If the flag was already true we silently fail.
+//      Otherwise we atomically decrement and check the counter.
+//      If it has reached zero then we destroy the underlying Rust struct.
+//
+// Astute readers may observe that this all sounds very similar to the way that Rust's `Arc<T>` works,
+// and indeed it is, with the addition of a flag to guard against multiple calls to `destroy`.
+//
+// The overall effect is that the underlying Rust struct is destroyed only when `destroy` has been
+// called *and* all in-flight method calls have completed, avoiding violating any of the expectations
+// of the underlying Rust code.
+//
+// This makes a cleaner a better alternative to _not_ calling `destroy()` as
+// and when the object is finished with, but the abstraction is not perfect: if the Rust object's `drop`
+// method is slow, and/or there are many objects to cleanup, and it's on a low end Android device, then the cleaner
+// thread may be starved, and the app will leak memory.
+//
+// In this case, `destroy`ing manually may be a better solution.
+//
+// The cleaner can live side by side with the manual calling of `destroy`. In the order of responsiveness, uniffi objects
+// with Rust peers are reclaimed:
+//
+// 1. By calling the `destroy` method of the object, which calls `rustObject.free()`. If that doesn't happen:
+// 2. When the object becomes unreachable, AND the Cleaner thread gets to call `rustObject.free()`. If the thread is starved then:
+// 3. The memory is reclaimed when the process terminates.
+//
+// [1] https://stackoverflow.com/questions/24376768/can-java-finalize-an-object-when-it-is-still-in-scope/24380219
+//
+
+
+/**
+ * The generations of a cache, which the host reads in place. Their memory lasts as long as this object, even if the
+ * cache or its client is closed.
+ */
+internal interface NativeGenerationsInterface {
+
+    /**
+     * The address of the first generation. Each is an aligned 64-bit atomic in native byte order. Never write to them.
+     */
+    fun `address`(): kotlin.ULong
+
+    /**
+     * The size of all generations together, in bytes.
+     */
+    fun `size`(): kotlin.ULong
+
+    companion object
+}
+
+/**
+ * The generations of a cache, which the host reads in place. Their memory lasts as long as this object, even if the
+ * cache or its client is closed.
+ */
+internal open class NativeGenerations: Disposable, AutoCloseable, NativeGenerationsInterface
+{
+
+    @Suppress("UNUSED_PARAMETER")
+    /**
+     * @suppress
+     */
+    constructor(withHandle: UniffiWithHandle, handle: Long) {
+        this.handle = handle
+        this.cleanable = UniffiLib.CLEANER.register(this, UniffiCleanAction(handle))
+    }
+
+    /**
+     * @suppress
+     *
+     * This constructor can be used to instantiate a fake object. Only used for tests. Any
+     * attempt to actually use an object constructed this way will fail as there is no
+     * connected Rust object.
+     */
+    @Suppress("UNUSED_PARAMETER")
+    constructor(noHandle: NoHandle) {
+        this.handle = 0
+        this.cleanable = null
+    }
+
+    protected val handle: Long
+    protected val cleanable: UniffiCleaner.Cleanable?
+
+    private val wasDestroyed = AtomicBoolean(false)
+    private val callCounter = AtomicLong(1)
+
+    /**
+     * Whether the current object has been destroyed and its reference is gone in the Rust side.
+     */
+    val uniffiIsDestroyed: Boolean get() = wasDestroyed.get()
+
+    override fun destroy() {
+        // Only allow a single call to this method.
+        // TODO: maybe we should log a warning if called more than once?
+        if (this.wasDestroyed.compareAndSet(false, true)) {
+            // This decrement always matches the initial count of 1 given at creation time.
+            if (this.callCounter.decrementAndGet() == 0L) {
+                cleanable?.clean()
+            }
+        }
+    }
+
+    @Synchronized
+    override fun close() {
+        this.destroy()
+    }
+
+    internal inline fun <R> callWithHandle(block: (handle: Long) -> R): R {
+        // Check and increment the call counter, to keep the object alive.
+        // This needs a compare-and-set retry loop in case of concurrent updates.
+        do {
+            val c = this.callCounter.get()
+            if (c == 0L) {
+                throw IllegalStateException("${this.javaClass.simpleName} object has already been destroyed")
+            }
+            if (c == Long.MAX_VALUE) {
+                throw IllegalStateException("${this.javaClass.simpleName} call counter would overflow")
+            }
+        } while (! this.callCounter.compareAndSet(c, c + 1L))
+        // Now we can safely do the method call without the handle being freed concurrently.
+        try {
+            return block(this.uniffiCloneHandle())
+        } finally {
+            // This decrement always matches the increment we performed above.
+            if (this.callCounter.decrementAndGet() == 0L) {
+                cleanable?.clean()
+            }
+        }
+    }
+
+    // Use a static inner class instead of a closure so as not to accidentally
+    // capture `this` as part of the cleanable's action.
+    private class UniffiCleanAction(private val handle: Long) : Runnable {
+        override fun run() {
+            if (handle == 0.toLong()) {
+                // Fake object created with `NoHandle`, don't try to free.
+                return;
+            }
+            uniffiRustCall { status ->
+                UniffiLib.uniffi_d_engine_uniffi_fn_free_nativegenerations(handle, status)
+            }
+        }
+    }
+
+    /**
+     * @suppress
+     */
+    fun uniffiCloneHandle(): Long {
+        if (handle == 0.toLong()) {
+            throw InternalException("uniffiCloneHandle() called on NoHandle object");
+        }
+        return uniffiRustCall() { status ->
+            UniffiLib.uniffi_d_engine_uniffi_fn_clone_nativegenerations(handle, status).also {
+                // Use a reachability fence to ensure this object isn't finalized while `handle` is
+                // "in-flight" to the Rust side of things.  Otherwise, it's possible that the GC could
+                // finalize this object and free the handle before Rust can clone it.
+                java.lang.ref.Reference.reachabilityFence(this)
+            }
+        }
+    }
+
+
+    /**
+     * The address of the first generation. Each is an aligned 64-bit atomic in native byte order. Never write to them.
+     */override fun `address`(): kotlin.ULong {
+            return FfiConverterULong.lift(
+    callWithHandle {
+    uniffiRustCall() { _status ->
+    UniffiLib.uniffi_d_engine_uniffi_fn_method_nativegenerations_address(
+        it,
+        _status)
+}
+    }
+    )
+    }
+
+
+
+    /**
+     * The size of all generations together, in bytes.
+     */override fun `size`(): kotlin.ULong {
+            return FfiConverterULong.lift(
+    callWithHandle {
+    uniffiRustCall() { _status ->
+    UniffiLib.uniffi_d_engine_uniffi_fn_method_nativegenerations_size(
+        it,
+        _status)
+}
+    }
+    )
+    }
+
+
+
+
+
+
+
+
+
+    /**
+     * @suppress
+     */
+    companion object
+
+}
+
+
+/**
+ * @suppress
+ */
+internal object FfiConverterTypeNativeGenerations: FfiConverter<NativeGenerations, Long> {
+    override fun lower(value: NativeGenerations): Long {
+        return value.uniffiCloneHandle()
+    }
+
+    override fun lift(value: Long): NativeGenerations {
+        return NativeGenerations(UniffiWithHandle, value)
+    }
+
+    override fun read(buf: ByteBuffer): NativeGenerations {
+        return lift(buf.getLong())
+    }
+
+    override fun allocationSize(value: NativeGenerations) = 8UL
+
+    override fun write(value: NativeGenerations, buf: ByteBuffer) {
         buf.putLong(lower(value))
     }
 }
