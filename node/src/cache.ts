@@ -1,16 +1,21 @@
 /** Caches: local copies of ranges of keys. */
 
-import type { Buffer } from "node:buffer";
-import { type DEngineError, failed, invalid } from "./error.js";
+import { setImmediate } from "node:timers/promises";
+import { CacheReader } from "./cache-reader.js";
+import { type DEngineError, invalid } from "./error.js";
 import * as pb from "./generated/messages.js";
-import { bounds, type Keys } from "./keys.js";
+import type { Keys } from "./keys.js";
 import { checked, unlessIndex } from "./names.js";
 import type { CacheState } from "./native.js";
 import type { CallOptions } from "./options.js";
-import { decode, decodeError, done } from "./queue.js";
+import { decodeError, done } from "./queue.js";
 import type { Resource } from "./scope.js";
 import { SnapshotWatch } from "./watch.js";
-import { type Bytes, toBuffer } from "./wire.js";
+import type { Bytes } from "./wire.js";
+
+/** `scan` lets the event loop run once it has delivered this many keys or bytes. */
+const TURN_KEYS = 1000;
+const TURN_BYTES = 1 << 20;
 
 /** The options of a cache. The timeout and the signal apply only to opening it. */
 export interface CacheOptions extends CallOptions {
@@ -20,7 +25,8 @@ export interface CacheOptions extends CallOptions {
 
 /**
  * A local copy of a range of keys, which other threads keep up to date. Reads are synchronous and send no request, even
- * while no node is reachable. A cache does not keep the process alive.
+ * while no node is reachable. Each read returns copies, which the caller may change. A cache does not keep the process
+ * alive.
  *
  * A read throws what keeps the cache from knowing the result: `InvalidArgument` for keys outside the cached range,
  * `Unavailable` before a lazy cache has loaded, and `Closed` once the cache or its client is closed. An error such as a
@@ -28,25 +34,50 @@ export interface CacheOptions extends CallOptions {
  */
 export class Cache implements AsyncDisposable {
   readonly #resource: Resource;
+  readonly #reader: CacheReader;
 
   /** @internal */
   constructor(resource: Resource) {
     this.#resource = resource;
+    this.#reader = new CacheReader(resource);
   }
 
   /** The key with its value, if it exists. */
   get(key: Bytes): pb.KeyValue | undefined;
   get(key: Bytes, options?: object): pb.KeyValue | undefined {
     if (options !== undefined) checked(unlessIndex(options), "this method");
-    return keysOf(this.#resource.native.cacheGet(this.#resource.handle, toBuffer(key, "key")))[0];
+    return this.#reader.get(key);
   }
 
-  /** The keys in a range, by default all that are cached, in byte order and as of one revision. */
+  /**
+   * The keys in a range, by default all that are cached, in byte order and as of one revision. It copies them all at
+   * once, so use `scan` for tens of thousands of keys.
+   */
   range(keys?: Keys): pb.KeyValue[];
-  range(keys: Keys = { all: true }, options: object = {}): pb.KeyValue[] {
-    checked(options, "this method");
-    const { start, end } = bounds(keys);
-    return keysOf(this.#resource.native.cacheRange(this.#resource.handle, start, end));
+  range(keys?: Keys, options?: object): pb.KeyValue[] {
+    if (options !== undefined) checked(options, "this method");
+    return this.#reader.range(keys);
+  }
+
+  /**
+   * Yields the same keys as `range`, and lets the event loop run after each thousand keys or megabyte. All are from the
+   * revision at which the loop began, even if the cache changes or is closed meanwhile.
+   */
+  scan(keys?: Keys): AsyncGenerator<pb.KeyValue, void, undefined>;
+  async *scan(keys?: Keys, options?: object): AsyncGenerator<pb.KeyValue, void, undefined> {
+    if (options !== undefined) checked(options, "this method");
+    let count = 0;
+    let bytes = 0;
+    for (const kv of this.#reader.scan(keys)) {
+      if (count >= TURN_KEYS || bytes >= TURN_BYTES) {
+        await setImmediate();
+        count = 0;
+        bytes = 0;
+      }
+      count++;
+      bytes += kv.key.length + kv.value.length;
+      yield kv;
+    }
   }
 
   /** Whether the cache has loaded, which only a lazy one may not have. It stays true until `close`, also in an outage. */
@@ -105,17 +136,11 @@ export class Cache implements AsyncDisposable {
   /** Ends the cache. Reads then throw `Closed`. */
   close(): void {
     this.#resource.close();
+    this.#reader.clear();
   }
 
   /** Ends the cache. */
   async [Symbol.asyncDispose](): Promise<void> {
     this.close();
   }
-}
-
-/** The keys in the result of a read, or else its error. */
-function keysOf(encoded: Buffer): pb.KeyValue[] {
-  const { kvs, failure } = decode(encoded, pb.readOpened);
-  if (failure !== undefined) throw failed(failure);
-  return kvs;
 }

@@ -51,12 +51,19 @@ export interface NativeClient {
   cursor(handle: number): bigint;
   cacheGet(handle: number, key: Uint8Array): Buffer;
   cacheRange(handle: number, start: Uint8Array, end: Uint8Array): Buffer;
+  cacheScan(handle: number, start: Uint8Array, end: Uint8Array): NativeScan;
+  cacheGenerations(handle: number): ArrayBuffer | null;
   cacheError(handle: number): Buffer | null;
   cacheRevision(handle: number): bigint;
   isCacheLoaded(handle: number): boolean;
   cacheState(handle: number): CacheState;
   leader(): LeaderHint | null;
   stats(): Stats;
+}
+
+export interface NativeScan {
+  nextPage(): Buffer;
+  close(): void;
 }
 
 interface Addon {

@@ -355,12 +355,15 @@ test("a cache throws while its permission is revoked, and its watch then resumes
   await assert.rejects(cluster.client().get("key"), { code: "Unauthenticated", isPermissionDenied: false });
   const cache = await cluster.client({ user: "app", password: "sesame" }).cache("key");
   await using changes = await cache.watch();
+  // Repeated reads make the cache keep their results.
+  for (let repeat = 0; repeat < 3; repeat++) assert.deepEqual([cache.get("key"), cache.range()], [undefined, []]);
   cli(cluster, "user revoke-role app root", "root");
   cli(cluster, "kv put key new", "root");
   for (const deadline = Date.now() + timeoutMs; cache.state !== "ended"; await pause(10)) {
     assert.ok(Date.now() < deadline, "the cache goes on");
   }
   assert.throws(() => cache.get("key"), { code: "FailedPrecondition", isPermissionDenied: true });
+  assert.throws(() => cache.range(), { isPermissionDenied: true });
   assert.ok(cache.error?.isPermissionDenied);
   cli(cluster, "user grant-role app root", "root");
   assert.equal(`${(await changes.next({ timeoutMs })).events[0]?.kv.value}`, "new");

@@ -118,6 +118,12 @@ describe("with one node", () => {
   testProgram("Test your application", 1, async (file) => {
     assert.match((await output(start(file))).join("\n"), /a greeting is stored/);
   });
+
+  testProgram("Notes for Node.js", 1, async (file) => {
+    await using client = connect();
+    await client.put("routes/home", "");
+    await prints(["routes/home"])(file);
+  });
 });
 
 testProgram("Install and connect", 2, async (file) => {

@@ -5,14 +5,16 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use d_engine_bridge::messages::{ClientOptions, EndBlock, Opened, key_value};
+use d_engine_bridge::messages::{ClientOptions, EndBlock};
 use d_engine_bridge::{BridgeError, ClientCore, Core as _, OpenError, Submitter};
 use d_engine_client::{CacheState, KeyRange, Revision};
-use napi::bindgen_prelude::{Buffer, BufferSlice, Function};
+use napi::bindgen_prelude::{ArrayBuffer, Buffer, BufferSlice, Function};
 use napi::threadsafe_function::{ThreadsafeCallContext, ThreadsafeFunctionCallMode};
 use napi::{Env, Error, Result, Status};
 use napi_derive::napi;
 use prost::Message;
+
+use crate::cache::{self, NativeScan};
 
 /// A client of one cluster. It is closed when it is garbage-collected, or when its worker thread ends.
 #[napi]
@@ -162,17 +164,13 @@ impl NativeClient {
         self.shared.core.cursor(handle.cast_unsigned()).map_or(0, Revision::get)
     }
 
-    /// Reads a key of a cache. Returns an encoded `Opened`, with the key if it exists, or with a failure.
+    /// Reads a key of a cache. Returns an encoded `Opened`, with the stamp and the key if it exists, or with a failure.
     ///
     /// # Errors
     /// JavaScript has no memory for the result.
     #[napi]
     pub fn cache_get<'env>(&self, env: &'env Env, handle: i64, key: &[u8]) -> Result<BufferSlice<'env>> {
-        let read = match self.shared.core.cache_get(handle.cast_unsigned(), key) {
-            Ok((_, kv)) => Opened { kvs: kv.into_iter().map(key_value).collect(), ..Opened::default() },
-            Err(error) => Opened { failure: Some(error), ..Opened::default() },
-        };
-        BufferSlice::copy_from(env, read.encode_to_vec())
+        BufferSlice::copy_from(env, self.shared.core.cached_key(handle.cast_unsigned(), key).encode_to_vec())
     }
 
     /// Reads the keys of a cache from `start` to `end`. Returns an encoded `Opened`, with the keys or with a failure.
@@ -183,6 +181,22 @@ impl NativeClient {
     pub fn cache_range<'a>(&self, env: &'a Env, handle: i64, start: &[u8], end: &[u8]) -> Result<BufferSlice<'a>> {
         let read = self.shared.core.cached(handle.cast_unsigned(), &KeyRange::between(start.to_vec(), end.to_vec()));
         BufferSlice::copy_from(env, read.encode_to_vec())
+    }
+
+    /// The same as `cache_range`, in pages.
+    #[must_use]
+    #[napi]
+    pub fn cache_scan(&self, handle: i64, start: &[u8], end: &[u8]) -> NativeScan {
+        NativeScan::new(&self.shared.core, handle.cast_unsigned(), KeyRange::between(start.to_vec(), end.to_vec()))
+    }
+
+    /// The generations of a cache, which JavaScript must only load. `null` if the runtime cannot share them.
+    ///
+    /// # Errors
+    /// JavaScript has no memory for the result.
+    #[napi]
+    pub fn cache_generations<'env>(&self, env: &'env Env, handle: i64) -> Result<Option<ArrayBuffer<'env>>> {
+        cache::share(env, self.shared.core.cache_generations(handle.cast_unsigned()))
     }
 
     /// The encoded `OperationError` of a cache that has ended.

@@ -5,8 +5,10 @@
 //!
 //! A function that fails throws an error whose `code` is the number of an error code, as text.
 
+mod cache;
 mod client;
 
+pub use cache::NativeScan;
 pub use client::{NativeClient, NativeLeader, NativeStats};
 
 /// The version of the library, such as "0.4.0".
