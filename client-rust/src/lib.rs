@@ -105,6 +105,8 @@ pub use types::{
     KeyRange, KeyValue, Leader, LeaseState, LossReason, Member, MemberRole, Members, NodeRole, NodeStatus, Outcome,
     WatchEvent, WatchEvents, WatchUpdate,
 };
+#[doc(hidden)]
+pub use watch::CacheGenerations;
 pub use watch::{
     Cache, CacheCall, CacheChange, CacheChanges, CacheState, CacheView, SnapshotWatch, SnapshotWatchCall, Watch,
     WatchStream,
