@@ -3,6 +3,7 @@ package dengine
 import (
 	"context"
 	"runtime"
+	"strings"
 	"sync"
 )
 
@@ -21,6 +22,11 @@ import (
 type Cache struct {
 	client *Client
 	handle handle
+
+	generations *generations
+	// An absent key is kept as nil.
+	keys   keptResults[string, *KeyValue]
+	ranges keptResults[Keys, []*KeyValue]
 
 	// Readers hold it, so that the copy is not freed meanwhile.
 	mu   sync.RWMutex
@@ -72,30 +78,53 @@ func (c *Client) openCache(ctx context.Context, tag int, keys Keys) (*Cache, err
 	if err != nil {
 		return nil, err
 	}
-	cache := &Cache{client: c, handle: opened.handle, copy: copy}
+	cache := &Cache{client: c, handle: opened.handle, generations: copy.generations(), copy: copy}
 	runtime.AddCleanup(cache, (*localCopy).free, copy)
 	return cache, nil
 }
 
 // Get returns a key with its value, or nil if it does not exist.
 func (c *Cache) Get(key string) (*KeyValue, error) {
-	var found *KeyValue
-	err := c.read(func(copy *localCopy) (err error) {
-		found, err = copy.get(key)
-		return err
-	})
-	return found, err
+	// Small enough to be inlined, so that the result can be on the caller's stack.
+	return c.get(key, new(KeyValue))
+}
+
+func (c *Cache) get(key string, into *KeyValue) (*KeyValue, error) {
+	found, isKept := c.keys.find(key, c.generations)
+	if !isKept {
+		var stamp stamp
+		err := c.read(func(copy *localCopy) (err error) {
+			found, stamp, err = copy.get(key)
+			return err
+		})
+		if err != nil || !c.keys.admit(stamp) {
+			return found, err
+		}
+		// The caller's string may be a part of a large one.
+		c.keys.keep(strings.Clone(key), found, stamp)
+	}
+	if found == nil {
+		return nil, nil
+	}
+	return found.copyInto(into), nil
 }
 
 // Range returns the keys in a range with their values, in byte order and all as of one revision. [AllKeys] means all that
 // are cached.
 func (c *Cache) Range(keys Keys) ([]*KeyValue, error) {
-	var found []*KeyValue
-	err := c.read(func(copy *localCopy) (err error) {
-		found, err = copy.getRange(keys)
-		return err
-	})
-	return found, err
+	found, isKept := c.ranges.find(keys, c.generations)
+	if !isKept {
+		var stamp stamp
+		err := c.read(func(copy *localCopy) (err error) {
+			found, stamp, err = copy.getRange(keys)
+			return err
+		})
+		if err != nil || !c.ranges.admit(stamp) {
+			return found, err
+		}
+		c.ranges.keep(Keys{strings.Clone(keys.start), strings.Clone(keys.end), keys.isOpen}, found, stamp)
+	}
+	return copyAll(found), nil
 }
 
 // Err returns the [*Error] that has stopped the updates, until the cache has recovered by itself, or ErrClosed. It returns
@@ -147,6 +176,8 @@ func (c *Cache) Close() error {
 	if c.copy != nil {
 		c.copy.free()
 		c.copy = nil
+		c.keys.clear()
+		c.ranges.clear()
 	}
 	return nil
 }

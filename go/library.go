@@ -51,27 +51,30 @@ typedef struct {
 	d_engine_answer *answer;
 	const d_engine_key_value *kvs;
 	size_t count;
+	d_engine_stamp stamp;
 	int32_t code;
 } dengine_found;
 
-static dengine_found dengine_found_in(d_engine_answer *answer, int32_t code) {
-	dengine_found found = {.answer = answer, .code = code};
+static dengine_found dengine_found_in(d_engine_answer *answer, d_engine_stamp stamp, int32_t code) {
+	dengine_found found = {.answer = answer, .stamp = stamp, .code = code};
 	found.kvs = d_engine_answer_key_values(answer, &found.count);
 	return found;
 }
 
 static dengine_found dengine_cache_get(const d_engine_cache *cache, const uint8_t *key, size_t len) {
 	d_engine_answer *answer = NULL;
-	int32_t code = d_engine_cache_get(cache, (d_engine_bytes){key, len}, &answer);
-	return dengine_found_in(answer, code);
+	d_engine_stamp stamp = {0};
+	int32_t code = d_engine_cache_read_key(cache, (d_engine_bytes){key, len}, &stamp, &answer);
+	return dengine_found_in(answer, stamp, code);
 }
 
 static dengine_found dengine_cache_range(const d_engine_cache *cache, const uint8_t *start, size_t start_len,
                                          const uint8_t *end, size_t end_len) {
 	d_engine_answer *answer = NULL;
 	d_engine_keys keys = d_engine_between((d_engine_bytes){start, start_len}, (d_engine_bytes){end, end_len});
-	int32_t code = d_engine_cache_range(cache, keys, &answer);
-	return dengine_found_in(answer, code);
+	d_engine_stamp stamp = {0};
+	int32_t code = d_engine_cache_read_range(cache, keys, &stamp, &answer);
+	return dengine_found_in(answer, stamp, code);
 }
 
 #cgo noescape dengine_cache_get
@@ -90,6 +93,7 @@ import "C"
 import (
 	"runtime"
 	"sync"
+	"sync/atomic"
 	"time"
 	"unsafe"
 )
@@ -319,19 +323,49 @@ type localCopy struct {
 	freed sync.Once
 }
 
-func (c *localCopy) get(key string) (*KeyValue, error) {
-	found := C.dengine_cache_get(c.cache, (*C.uint8_t)(unsafe.StringData(key)), C.size_t(len(key)))
-	kvs, err := take(found)
-	if len(kvs) > 0 {
-		return kvs[0], err
-	}
-	return nil, err
+// The generations of a cache, in the library's memory. Only the garbage collector frees them, so that loading one needs no
+// lock against closing the cache.
+type generations struct {
+	slots []uint64
 }
 
-func (c *localCopy) getRange(keys Keys) ([]*KeyValue, error) {
-	return take(C.dengine_cache_range(c.cache,
+func (c *localCopy) generations() *generations {
+	native := C.d_engine_generations_of(c.cache)
+	var count C.size_t
+	first := C.d_engine_generations_slots(native, &count)
+	shared := &generations{slots: unsafe.Slice((*uint64)(unsafe.Pointer(first)), int(count))}
+	runtime.AddCleanup(shared, func(native *C.d_engine_generations) { C.d_engine_generations_free(native) }, native)
+	return shared
+}
+
+func (g *generations) load(slot uint32) uint64 {
+	generation := atomic.LoadUint64(&g.slots[slot])
+	runtime.KeepAlive(g)
+	return generation
+}
+
+func (c *localCopy) get(key string) (*KeyValue, stamp, error) {
+	found := C.dengine_cache_get(c.cache, (*C.uint8_t)(unsafe.StringData(key)), C.size_t(len(key)))
+	defer C.d_engine_answer_free(found.answer)
+	if found.count == 0 {
+		return nil, stampOf(found.stamp), errorOf(found.code, found.answer)
+	}
+	return keyValueOf(found.kvs), stampOf(found.stamp), nil
+}
+
+func (c *localCopy) getRange(keys Keys) ([]*KeyValue, stamp, error) {
+	found := C.dengine_cache_range(c.cache,
 		(*C.uint8_t)(unsafe.StringData(keys.start)), C.size_t(len(keys.start)),
-		(*C.uint8_t)(unsafe.StringData(keys.end)), C.size_t(len(keys.end))))
+		(*C.uint8_t)(unsafe.StringData(keys.end)), C.size_t(len(keys.end)))
+	defer C.d_engine_answer_free(found.answer)
+	if err := errorOf(found.code, found.answer); err != nil {
+		return nil, stamp{}, err
+	}
+	native, kvs := unsafe.Slice(found.kvs, int(found.count)), make([]*KeyValue, found.count)
+	for i := range native {
+		kvs[i] = keyValueOf(&native[i])
+	}
+	return kvs, stampOf(found.stamp), nil
 }
 
 func (c *localCopy) revision() Revision {
@@ -357,24 +391,19 @@ func (c *localCopy) free() {
 	c.freed.Do(func() { C.d_engine_cache_free(c.cache) })
 }
 
-// Copies the keys that were found, and frees the answer.
-func take(found C.dengine_found) ([]*KeyValue, error) {
-	defer C.d_engine_answer_free(found.answer)
-	if err := errorOf(found.code, found.answer); err != nil {
-		return nil, err
+func keyValueOf(kv *C.d_engine_key_value) *KeyValue {
+	return &KeyValue{
+		Key:            string(view(kv.key)),
+		Value:          append([]byte{}, view(kv.value)...),
+		CreateRevision: Revision(kv.create_revision),
+		ModRevision:    Revision(kv.mod_revision),
+		Version:        uint64(kv.version),
+		Lease:          LeaseID(kv.lease),
 	}
-	kvs := make([]*KeyValue, found.count)
-	for i, kv := range unsafe.Slice(found.kvs, int(found.count)) {
-		kvs[i] = &KeyValue{
-			Key:            string(view(kv.key)),
-			Value:          append([]byte{}, view(kv.value)...),
-			CreateRevision: Revision(kv.create_revision),
-			ModRevision:    Revision(kv.mod_revision),
-			Version:        uint64(kv.version),
-			Lease:          LeaseID(kv.lease),
-		}
-	}
-	return kvs, nil
+}
+
+func stampOf(native C.d_engine_stamp) stamp {
+	return stamp{slot: uint32(native.slot), generation: uint64(native.generation), round: uint64(native.round)}
 }
 
 func errorOf(code C.int32_t, answer *C.d_engine_answer) error {

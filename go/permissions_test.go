@@ -48,13 +48,15 @@ func TestACacheFailsWhileItsPermissionIsRevoked(t *testing.T) {
 	}
 	_, watch, err := cache.Watch(t.Context())
 	succeeds(t, err)
+	warm(t, cache, "key", "absent")
 
 	admin("user revoke-role app root")
 	admin("kv put a/key new")
 	waitErr := cache.WaitFor(t.Context(), 1<<40)
 	_, getErr := cache.Get("key")
+	_, absentErr := cache.Get("absent")
 	_, rangeErr := cache.Range(dengine.AllKeys())
-	for _, err := range []error{waitErr, getErr, rangeErr, cache.Err()} {
+	for _, err := range []error{waitErr, getErr, absentErr, rangeErr, cache.Err()} {
 		if !errors.Is(err, dengine.ErrPermissionDenied) || !errors.Is(err, dengine.ErrFailedPrecondition) {
 			t.Errorf("got %v, want a denial", err)
 		}
