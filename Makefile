@@ -29,7 +29,7 @@ test: setup-test ## Tests the server, the CLI and the Rust client, with real clu
 test-all: setup-all ## Runs every stage of CI, skips none, and adds the long ones that CI leaves out
 	@$(XTASK) test --all
 
-install: setup-demo ## Installs `d-engine` into /usr/local/bin, or ~/.local/bin unless you are root; PREFIX=..., PGO=1: faster
+install: setup-install ## Installs `d-engine` into /usr/local/bin, or ~/.local/bin unless you are root; PREFIX=..., PGO=1: faster
 	@$(XTASK) install $(ESCAPED_PREFIX)
 
 example: setup-demo ## Runs a single-binary example: NAME=quick-start-embedded, ARGS="..."

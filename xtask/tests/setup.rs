@@ -52,7 +52,7 @@ fn each_target_asks_only_for_what_it_uses() {
         ("install-lead", "g++ make"),
         ("build", "clang g++ make"),
         ("bench-engine", "clang g++ make"),
-        ("install", "clang g++ make maven"),
+        ("install", "clang g++ make"),
         ("demo", "clang g++ make maven"),
         ("check", "clang g++ make maven openssl procps python3-pip"),
         ("test", "clang curl faketime g++ git make maven openssl procps python3-pip"),

@@ -11,7 +11,7 @@ use crate::cargo::{self, Rocksdb};
 use crate::checkout::Checkout;
 use crate::process::{self, CmdExt as _};
 use crate::suite::junit;
-use crate::{librocksdb, pgo, platform};
+use crate::{pgo, platform};
 
 /// With the tests on x86-64 Linux with glibc, these cover every system, architecture and C library.
 const OTHER_PLATFORMS: [&str; 3] = ["aarch64-apple-darwin", "aarch64-unknown-linux-musl", "x86_64-pc-windows-gnu"];
@@ -247,36 +247,25 @@ pub fn example(x: &Checkout, name: &str, args: &[String]) -> Result<()> {
     x.at(format!("examples/{name}")).cmd(x.debug().join(binary)).args(args).exec()
 }
 
-/// Builds and installs `d-engine`. Unlike the binary in the packages, it links the prebuilt RocksDB, which goes into
-/// `PREFIX/lib/d-engine`, and is profile-guided only with `PGO=1`.
+/// Builds and installs `d-engine`. It contains RocksDB, because loading the prebuilt library would double the time of a
+/// short command. Unlike the binary in the packages, it is profile-guided only with `PGO=1`.
 pub fn install(x: &Checkout, prefix: &Path) -> Result<()> {
-    let (x, to, built) = (x.clone(), x.destination(prefix), x.target.join("installed"));
-    let mut link: &[&str] = &[];
-    match librocksdb::prebuilt(&x) {
-        Ok(prebuilt) => {
-            let library = x.find(prebuilt, "librocksdbjni-*.so")?;
-            x.install(&library, built.join("rocksdb/librocksdb.so"), 0o755)?;
-            x.install(&library, to.join("lib/d-engine/librocksdb.so"), 0o755)?;
-            x.set_var("ROCKSDB_LIB_DIR", built.join("rocksdb"));
-            // Found from wherever the binary is, before any other RocksDB.
-            link = &["--", "-C", "link-arg=-Wl,--disable-new-dtags,-rpath,$ORIGIN/../lib/d-engine"];
-        }
-        Err(error) => eprintln!("rocksdb: {error:#}"),
-    }
+    // The variable may name the prebuilt library, which an installed binary must not load from the user's cache.
+    let x = if cfg!(target_os = "linux") { x.with("ROCKSDB_LIB_DIR", "") } else { x.clone() };
+    let to = x.destination(prefix);
     let x = cargo::prepare(&x, Rocksdb::Compiled)?;
     let compile = |x: &Checkout, options: &[&str]| {
-        cmd!(x, "cargo rustc {options...} --package d-engine-cli --bin d-engine {link...}").run()
+        cmd!(x, "cargo build {options...} --package d-engine-cli --bin d-engine").run()
     };
     let binary = if pgo::applies_to_server(&x)? {
         let host = platform::host(&x)?;
-        // The binary is trained before it is installed.
-        pgo::build_server(&x.with("LD_LIBRARY_PATH", built.join("rocksdb")), |x| {
+        pgo::build_server(&x, |x| {
             compile(x, &["--profile", pgo::PROFILE, "--target", &host])?;
             Ok(x.target.join(&host).join(pgo::PROFILE).join("d-engine"))
         })?
     } else {
         compile(&x, &["--profile", "installed"])?;
-        built.join("d-engine")
+        x.target.join("installed/d-engine")
     };
     x.install(binary, to.join("bin/d-engine"), 0o755)?;
     println!("installed {}", to.join("bin/d-engine").display());

@@ -9,9 +9,9 @@ pub enum Purpose {
     Compiler,
     /// Building the native library of a client
     Library,
-    /// Building the server as it is shipped
+    /// Building the server as it is shipped or installed
     Install,
-    /// The demo, the examples and `make install`
+    /// The demo and the examples
     Demo,
     /// The documentation site
     Docs,
