@@ -92,6 +92,9 @@ def test_cache_raises_while_its_permission_is_revoked(app: d_engine.Client, admi
     cache = app.cache(prefix="a/")
     changes = cache.watch()
     assert cache.error is None
+    # Repeated reads make the cache keep their results.
+    for _ in range(3):
+        assert (cache["a/key"], list(cache.values())) == (b"old", [b"old"])
     admin("user revoke-role app team")
     admin("kv put a/key new")
     with pytest.raises(d_engine.PermissionDenied):

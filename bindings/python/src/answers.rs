@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use d_engine_bridge::messages::{
-    self, ClientReply, Found, HistoryPage, Job, LastRun, Leader, LockClaimant, Opened, Page, Reply, Update, Updated,
-    Values, Verdict,
+    ClientReply, Found, HistoryPage, Job, LastRun, Leader, LockClaimant, Opened, Page, Reply, Update, Updated, Values,
+    Verdict,
 };
 use d_engine_bridge::{BridgeError, ClientCore, codes};
-use d_engine_client::{Error, ErrorKind, KeyValue, Leader as KnownLeader, RangeCutShort, RegistrationState, Stats};
+use d_engine_client::{Error, ErrorKind, Leader as KnownLeader, RangeCutShort, RegistrationState, Stats};
 use d_engine_proto::v1::{self, answer, txn_result, watch_event::Kind};
 use prost::DecodeError;
 use pyo3::exceptions::PyException;
@@ -19,7 +19,7 @@ use crate::names::from_python;
 
 from_python! {
     header_class = "d_engine.answers" "Header",
-    key_value_class = "d_engine.answers" "KeyValue",
+    pub(crate) key_value_class = "d_engine.answers" "KeyValue",
     put_class = "d_engine.answers" "PutResponse",
     get_class = "d_engine.answers" "GetResponse",
     get_many_class = "d_engine.answers" "GetManyResponse",
@@ -184,11 +184,6 @@ fn key_values<'py>(py: Python<'py>, kvs: &[v1::KeyValue]) -> PyResult<Bound<'py,
         list.append(key_value(py, kv)?)?;
     }
     Ok(list)
-}
-
-/// A key of a cache.
-pub(crate) fn cached(py: Python<'_>, kv: KeyValue) -> PyResult<Object<'_>> {
-    key_value(py, &messages::key_value(kv))
 }
 
 fn put<'py>(py: Python<'py>, put: &v1::PutResponse) -> PyResult<Object<'py>> {

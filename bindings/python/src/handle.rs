@@ -5,10 +5,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use d_engine_bridge::messages::{EndBlock, Verdict, WorkEnd};
 use d_engine_bridge::{ClientCore, ForkGuard};
-use d_engine_client::{Cache, CacheState, CacheView, ErrorKind, HoldState, KeyRange, LossReason, RegistrationState};
+use d_engine_client::{Cache, CacheState, ErrorKind, HoldState, LossReason, RegistrationState};
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
-use pyo3::types::PyList;
 
 use crate::answers::{self, error};
 use crate::input::Data;
@@ -37,14 +36,13 @@ impl Handle {
         Ok(self.number)
     }
 
-    fn cache(&self) -> PyResult<Option<Cache>> {
-        Ok(self.core.get().map_err(error)?.cache(self.number))
+    /// The client of the resource. Raises `UsedAfterFork` in a forked child.
+    pub(crate) fn core(&self) -> PyResult<&ClientCore> {
+        Ok(self.core.get().map_err(error)?)
     }
 
-    /// All keys of a cache. Raises an error if it is closed, has not loaded, or is no longer updated.
-    fn cache_view(&self) -> PyResult<CacheView> {
-        let view = self.core.get().map_err(error)?.cache_view(self.number, &KeyRange::all());
-        view.map_err(|failure| answers::operation_error(&failure))
+    fn cache(&self) -> PyResult<Option<Cache>> {
+        Ok(self.core()?.cache(self.number))
     }
 
     /// The request that ends the block of this resource.
@@ -127,22 +125,6 @@ impl Handle {
         }
     }
 
-    /// A key of a cache, with its value.
-    fn cache_get<'py>(&self, py: Python<'py>, key: Data) -> PyResult<Option<Bound<'py, PyAny>>> {
-        let found = self.core.get().map_err(error)?.cache_get(self.number, &key.0);
-        let (_, found) = found.map_err(|failure| answers::operation_error(&failure))?;
-        found.map(|kv| answers::cached(py, kv)).transpose()
-    }
-
-    /// All keys of a cache with their values, as of one revision.
-    fn cache_all<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyList>> {
-        let all = PyList::empty(py);
-        for kv in self.cache_view()?.iter() {
-            all.append(answers::cached(py, kv.clone())?)?;
-        }
-        Ok(all)
-    }
-
     /// The error that stops the updates of the cache, unless the application has closed it or its client.
     fn cache_error(&self) -> PyResult<Option<PyErr>> {
         let failure = self.core.get().map_err(error)?.cache_error(self.number);
@@ -152,10 +134,6 @@ impl Handle {
 
     fn cache_is_loaded(&self) -> PyResult<bool> {
         Ok(self.cache()?.is_some_and(|cache| cache.is_loaded()))
-    }
-
-    fn cache_len(&self) -> PyResult<usize> {
-        Ok(self.cache_view()?.len())
     }
 
     fn cache_revision(&self) -> PyResult<u64> {

@@ -5,12 +5,14 @@
 //!   Python.
 //! - `client` makes single blocking calls, `queue` many calls for an event loop.
 //! - `connector` opens a client again in a forked child. A `handle` stays with the process that opened it.
+//! - `cache` reads a cache, and keeps the decoded results.
 //! - No thread of the bridge ever attaches to the interpreter, so nothing here can keep a process from ending. Every
 //!   wait detaches, so that other Python threads go on.
 
 use pyo3::prelude::*;
 
 mod answers;
+mod cache;
 mod client;
 mod connector;
 mod handle;
@@ -25,6 +27,8 @@ mod trace;
 #[pymodule(gil_used = false)]
 fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add("__version__", env!("CARGO_PKG_VERSION"))?;
+    module.add_class::<cache::CacheReader>()?;
+    module.add_class::<cache::CacheSnapshot>()?;
     module.add_class::<client::Client>()?;
     module.add_class::<handle::Handle>()?;
     module.add_class::<log::Log>()?;

@@ -22,8 +22,8 @@ pub(crate) fn cached<'a, 'py, T>(
 
 /// Defines functions that return an attribute of a Python module.
 macro_rules! from_python {
-    ($($name:ident = $module:literal $attribute:literal,)*) => {
-        $(fn $name<'py>(py: Python<'py>) -> PyResult<&'py Bound<'py, PyAny>> {
+    ($($visibility:vis $name:ident = $module:literal $attribute:literal,)*) => {
+        $($visibility fn $name<'py>(py: Python<'py>) -> PyResult<&'py Bound<'py, PyAny>> {
             static LOADED: pyo3::sync::PyOnceLock<Py<PyAny>> = pyo3::sync::PyOnceLock::new();
             $crate::names::cached(py, &LOADED, || py.import($module)?.getattr($attribute))
         })*

@@ -1,7 +1,7 @@
 # Made by python/generate from ../aio: change it there.
 """Local copies of keys."""
 
-from collections.abc import ItemsView, Iterator, Mapping, ValuesView
+from collections.abc import ItemsView, Iterator, KeysView, Mapping, ValuesView
 from types import TracebackType
 from typing import Literal, Self, TypeVar, overload
 
@@ -14,6 +14,17 @@ from d_engine.errors import Error
 from d_engine.types import Data, Duration
 
 T = TypeVar("T")
+
+
+class _Keys(KeysView[bytes]):
+    """A live view. The inherited `__iter__` would pass each key through a generator, at five times the cost."""
+
+    def __init__(self, cache: Mapping[bytes, bytes]) -> None:
+        super().__init__(cache)
+        self._cache = cache
+
+    def __iter__(self) -> Iterator[bytes]:
+        return iter(self._cache)
 
 
 class Cache(Mapping[bytes, bytes]):
@@ -43,17 +54,19 @@ class Cache(Mapping[bytes, bytes]):
 
     def kv(self, key: Data) -> KeyValue | None:
         """Returns a key with its revisions and lease, or `None` if it does not exist."""
-        return self._handle.for_reading().cache_get(key)
+        return self._handle.reader().kv(key)
 
     def kvs(self) -> list[KeyValue]:
         """All keys as of one revision."""
-        return self._handle.for_reading().cache_all()
+        return self._handle.snapshot().kvs()
 
     def __getitem__(self, key: Data) -> bytes:
-        found = self.kv(key)
-        if found is None:
+        # Repeats `get`, because one more call would be a large part of the time of a read.
+        if (value := self._handle.kept_value(key)) is False:
+            value = self._handle.reader().value(key)
+        if value is None:
             raise KeyError(key)
-        return found.value
+        return value
 
     @overload
     def get(self, key: Data, /) -> bytes | None: ...
@@ -63,8 +76,9 @@ class Cache(Mapping[bytes, bytes]):
     def get(self, key: Data, default: T, /) -> bytes | T: ...
     def get(self, key: Data, default: object = None, /) -> object:
         """Returns the value of a key, or `default` if it does not exist."""
-        found = self.kv(key)
-        return default if found is None else found.value
+        if (value := self._handle.kept_value(key)) is False:
+            value = self._handle.reader().value(key)
+        return default if value is None else value
 
     @overload
     def text(self, key: Data, /) -> str | None: ...
@@ -72,27 +86,31 @@ class Cache(Mapping[bytes, bytes]):
     def text(self, key: Data, default: T, /) -> str | T: ...
     def text(self, key: Data, default: object = None, /) -> object:
         """Like `get`, but decodes the value as UTF-8, which may raise `UnicodeDecodeError`."""
-        found = self.kv(key)
-        return default if found is None else found.text
+        value = self.get(key)
+        return default if value is None else value.decode()
 
     def __contains__(self, key: object) -> bool:
-        return isinstance(key, Data) and self.kv(key) is not None
+        return isinstance(key, Data) and self.get(key) is not None
 
     def __iter__(self) -> Iterator[bytes]:
-        return (kv.key for kv in self.kvs())
+        return iter(self._handle.snapshot())
+
+    def keys(self) -> KeysView[bytes]:
+        """A view of the current keys. Each loop over it shows one revision."""
+        return _Keys(self)
 
     # The inherited methods would look up one key after the other, and fail if one is deleted meanwhile.
 
     def items(self) -> ItemsView[bytes, bytes]:
         """All keys and their values, as of one revision."""
-        return {kv.key: kv.value for kv in self.kvs()}.items()
+        return self._handle.snapshot().mapping().items()
 
     def values(self) -> ValuesView[bytes]:
         """The values of all keys, as of one revision."""
-        return {kv.key: kv.value for kv in self.kvs()}.values()
+        return self._handle.snapshot().mapping().values()
 
     def __len__(self) -> int:
-        return self._handle.for_reading().cache_len()
+        return self._handle.reader().count()
 
     @property
     def revision(self) -> int:

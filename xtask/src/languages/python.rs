@@ -82,7 +82,7 @@ pub fn test_free_threaded(x: &Checkout) -> Result<()> {
     super::build_test_libraries(x)?;
     built?;
     let x = super::for_tests(x).at("python");
-    let tests = ["blocks", "fork", "lead", "threads"].map(|name| format!("tests/test_{name}.py"));
+    let tests = ["blocks", "cache_reads", "fork", "lead", "threads"].map(|name| format!("tests/test_{name}.py"));
     Ok(cmd!(x, "{programs}/pytest {tests...}").env("PYTHONPATH", x.current_dir()).run()?)
 }
 
