@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use d_engine_common::clock::Moment;
 use d_engine_common::without;
-use d_engine_proto::v1;
+use d_engine_proto::{LeaseId, v1};
 use futures_util::{FutureExt, StreamExt, stream};
 use parking_lot::Mutex;
 use tokio::sync::{OwnedMutexGuard, Semaphore};
@@ -24,23 +24,22 @@ use super::holder_key::KeyState;
 use super::outage::UNREACHABLE_TIMEOUT;
 use super::settings::bounded;
 use super::shared::{CloseOnDrop, Shared};
-use super::spare_leases::SpareLeases;
 use crate::protocol::Idempotency;
 use crate::topology::ServedBy;
 use crate::types::{Error, ErrorKind, LossReason};
 
 /// How many leases are revoked at the same time.
 const REVOCATIONS_MAX: usize = 64;
-/// How many claimants of one client join one queue at the same time. A burst of tasks would otherwise join out of lease
+/// How many claimants of one client join one queue at the same time. A burst of tasks would otherwise join out of key
 /// order, and each would have to read the keys of most of the others.
-const JOINING_MAX: usize = 16;
+pub(crate) const JOINING_MAX: usize = 16;
 /// How many scheduled times one client claims at the same time. With thousands of jobs that are due together, leases
 /// would otherwise expire behind the requests of the other claims.
 const JOB_CLAIMS_MAX: usize = 64;
 /// The number of semaphores that limit joining. Lock names share them by hash, so that no state is kept per name.
 const JOIN_LIMITERS: u8 = 64;
-/// A claim that is released this soon after it began is brief. No server is rolled back and issues its lease ID again in
-/// that time, so the lease is revoked without reading the holder's key first.
+/// A claim that is released this soon after it began or had its turn is brief. No server is rolled back and issues its
+/// lease ID again in that time, so the lease is revoked without reading the holder's key first.
 const BRIEF_CLAIM_MAX: Duration = Duration::from_millis(100);
 
 /// For how long a release, a deregistration or the result of a job is retried in the background.
@@ -59,7 +58,6 @@ pub(crate) struct Claims {
     pub(crate) job_limiter: Arc<Semaphore>,
     /// The names of the entries whose release has begun.
     releasing: Mutex<BTreeMap<ClaimId, Bytes>>,
-    pub(crate) spare_leases: Mutex<SpareLeases>,
 }
 
 /// Identifies a claim within its client. Its lease would not, since a rolled-back server issues lease IDs again.
@@ -70,12 +68,16 @@ pub(crate) struct ClaimId(u64);
 struct Entry {
     hold: Arc<Hold>,
     is_registration: bool,
-    began: Moment,
+    /// Ends a claim whose lease may be another client's, in place of a revocation.
+    withdrawal: Option<v1::TxnRequest>,
+    began: Mutex<Moment>,
     /// Whether a revocation may have been sent. It is locked during a release, so that releases of one claim run one at
     /// a time.
     revoking: Arc<tokio::sync::Mutex<bool>>,
     /// Whether a task retries the release.
     is_retried: AtomicBool,
+    /// Whether the one release after the client was closed has failed.
+    is_given_up: AtomicBool,
 }
 
 impl Claims {
@@ -90,7 +92,6 @@ impl Claims {
             join_limiters,
             job_limiter: Arc::new(Semaphore::new(JOB_CLAIMS_MAX)),
             releasing: Mutex::default(),
-            spare_leases: Mutex::default(),
         }
     }
 
@@ -103,22 +104,37 @@ impl Claims {
     }
 
     pub(crate) fn add(&self, hold: Arc<Hold>) -> ClaimId {
-        self.insert(hold, false)
+        self.insert(hold, false, None)
     }
 
     /// Adds the lease of registrations.
     pub(crate) fn add_registration(&self, hold: Arc<Hold>) -> ClaimId {
-        self.insert(hold, true)
+        self.insert(hold, true, None)
     }
 
-    fn insert(&self, hold: Arc<Hold>, is_registration: bool) -> ClaimId {
+    /// Adds a key whose lease is not known to be this client's. Its release sends `withdrawal`, and revokes nothing.
+    pub(crate) fn add_pending(&self, lease: LeaseId, is_registration: bool, withdrawal: v1::TxnRequest) -> ClaimId {
+        let hold = Hold::new(lease, Duration::ZERO, Moment::now(), self.ended.clone());
+        self.insert(Arc::new(hold), is_registration, Some(withdrawal))
+    }
+
+    /// Records that a waiter's turn has come.
+    pub(crate) fn record_turn(&self, id: ClaimId) {
+        if let Some(entry) = self.entries.lock().get(&id) {
+            *entry.began.lock() = Moment::now();
+        }
+    }
+
+    fn insert(&self, hold: Arc<Hold>, is_registration: bool, withdrawal: Option<v1::TxnRequest>) -> ClaimId {
         let id = ClaimId(self.last_id.fetch_add(1, Ordering::Relaxed));
         let entry = Entry {
             hold,
             is_registration,
-            began: Moment::now(),
+            withdrawal,
+            began: Mutex::new(Moment::now()),
             revoking: Arc::default(),
             is_retried: AtomicBool::new(false),
+            is_given_up: AtomicBool::new(false),
         };
         self.entries.lock().insert(id, Arc::new(entry));
         id
@@ -208,7 +224,7 @@ impl Shared {
     }
 
     /// A release for which closing the client waits. In an outage, a long call timeout must not delay the exit.
-    async fn revoke_briefly(self: &Arc<Self>, id: ClaimId) -> Result<(), Error> {
+    pub(crate) async fn revoke_briefly(self: &Arc<Self>, id: ClaimId) -> Result<(), Error> {
         let budget = self.settings.call_timeout.min(RELEASE_TIMEOUT);
         self.time_release(Some(budget), true, |timeout| self.revoke_claim(id, timeout)).await
     }
@@ -247,15 +263,25 @@ impl Shared {
         let Some(entry) = self.claims.entries.lock().get(&id).cloned() else { return Ok(()) };
         let (begun, result) = (Instant::now(), self.revoke(id, &entry, timeout).await);
         let is_closed = result.as_ref().is_err_and(|error| error.kind() == ErrorKind::Closed);
-        let Some(CloseOnDrop(reopened)) = &is_closed.then(|| self.reopen_for(&entry.hold)).flatten() else {
+        if is_closed && !self.claims.contains(id) {
+            // The client has released the claim while this release waited for its turn.
+            return Ok(());
+        }
+        let reopens = is_closed && !entry.is_given_up.load(Ordering::Relaxed);
+        let Some(CloseOnDrop(reopened)) = &reopens.then(|| self.reopen_for(&entry.hold)).flatten() else {
             return result;
         };
         reopened.claims.entries.lock().insert(id, Arc::clone(&entry));
         // One attempt, in the time that is left: the application is about to exit.
-        self.claims.remove(id);
         let timeout = timeout.saturating_sub(begun.elapsed()).max(UNREACHABLE_TIMEOUT.min(timeout));
         let revoke = |timeout| reopened.revoke(id, &entry, timeout);
-        Box::pin(reopened.time_release(Some(timeout), true, revoke)).await
+        let result = Box::pin(reopened.time_release(Some(timeout), true, revoke)).await;
+        // A claim that is missing counts as released.
+        match result {
+            Ok(()) => self.claims.remove(id),
+            Err(_) => entry.is_given_up.store(true, Ordering::Relaxed),
+        }
+        result
     }
 
     async fn revoke(self: &Arc<Self>, id: ClaimId, entry: &Entry, timeout: Duration) -> Result<(), Error> {
@@ -266,6 +292,14 @@ impl Shared {
         let (hold, deadline) = (&entry.hold, self.deadline(Instant::now() + bounded(timeout)));
         let turn = deadline.wait(entry.revoking.lock()).await;
         let mut revoking = turn.map_err(|ended| ended.error(OPERATION, || Error::deadline_exceeded(OPERATION)))?;
+        let policy = CallPolicy { served_by: ServedBy::Leader, idempotency: Idempotency::NotIdempotent, timeout };
+        if let Some(withdrawal) = &entry.withdrawal {
+            if self.claims.contains(id) {
+                Box::pin(self.internal_call(withdrawal.clone(), policy, &deadline)).await?;
+                self.claims.remove(id);
+            }
+            return Ok(());
+        }
         let mut is_gone =
             !self.claims.contains(id) || hold.actual_state().loss().is_some_and(LossReason::is_lease_gone);
         // After an earlier revocation, a missing key or lease does not prove a loss.
@@ -275,7 +309,7 @@ impl Shared {
                 hold.lost_before_release(reason);
             }
         };
-        let is_brief = is_first && Moment::now().since(entry.began) < BRIEF_CLAIM_MAX;
+        let is_brief = is_first && Moment::now().since(*entry.began.lock()) < BRIEF_CLAIM_MAX;
         // The watch may not have reported a deletion yet, and the lease ID may have passed to another client.
         let key = hold.key.get().or(hold.waiter_key.get().filter(|_| !is_first || hold.has_lapsed()));
         is_gone |= key.is_none() && hold.has_lapsed();
@@ -296,16 +330,15 @@ impl Shared {
         if !is_gone {
             *revoking = true;
             let request = v1::LeaseRevokeRequest { lease: hold.lease.get(), ..Default::default() };
-            let policy = CallPolicy { served_by: ServedBy::Leader, idempotency: Idempotency::NotIdempotent, timeout };
             match self.internal_call(request, policy, &deadline).await {
                 Ok((reply, _)) => {
                     // A monotonic read must not show the key again.
                     self.record_revision(reply.header.as_ref().map_or(0, |header| header.revision));
-                    if let Some(key) = hold.key.get().filter(|_| is_brief) {
-                        self.claims.spare_leases.lock().record_brief_claim(hold.ttl(), Moment::now());
-                        if key.was_gone_before(self, &reply, &deadline).await {
-                            record_loss(LossReason::KeyDeleted);
-                        }
+                    let is_shared = hold.is_lease_shared.load(Ordering::Relaxed);
+                    if let Some(key) = hold.key.get().filter(|_| is_brief)
+                        && key.was_gone_before(self, &reply, is_shared, &deadline).await
+                    {
+                        record_loss(LossReason::KeyDeleted);
                     }
                 }
                 Err(error) if error.kind() == ErrorKind::LeaseNotFound => record_loss(LossReason::Revoked),

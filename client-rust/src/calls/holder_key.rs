@@ -1,7 +1,7 @@
 //! Verifies that a lock holder's key still belongs to it, and finds the reason if it does not.
 //!
 //! A renewed lease does not prove ownership. An operator may have deleted the key. And a server that starts from older
-//! data issues the same lease IDs and revisions again, so that another client gets a key of the same name.
+//! data issues the same lease IDs and revisions again, so that another run of a job gets a key of the same name.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -71,11 +71,13 @@ impl HolderKey {
         })
     }
 
-    /// Whether the key was already gone when its lease was revoked with this response. False if the reads fail.
+    /// Whether the key was already gone when its lease was revoked with this response. False if the reads fail. Unless
+    /// the lease `is_shared`, the key is the only one that was attached to it.
     pub(super) async fn was_gone_before(
         &self,
         shared: &Arc<Shared>,
         revoked: &v1::LeaseRevokeResponse,
+        is_shared: bool,
         deadline: &Deadline<'_>,
     ) -> bool {
         if revoked.deleted == 0 {
@@ -83,7 +85,7 @@ impl HolderKey {
         }
         // The deleted keys may be others that the application has attached to the lease.
         let before = Revision(revoked.header.as_ref().map_or(0, |header| header.revision).saturating_sub(1));
-        if before == self.created {
+        if before == self.created || (revoked.deleted == 1 && !is_shared) {
             return false;
         }
         // A past revision is the same on every node, so no quorum has to confirm the read.

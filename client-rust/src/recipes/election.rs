@@ -178,13 +178,13 @@ impl Leadership {
     /// The lease of the leadership. Keys attached to it are deleted when the leadership ends.
     #[must_use]
     pub fn lease(&self) -> LeaseId {
-        self.claim.lease()
+        self.claim.share().lease()
     }
 
     /// The key that represents this leader in the store. It is deleted when the leadership ends.
     #[must_use]
     pub fn key(&self) -> Bytes {
-        self.claim.key()
+        self.claim.share().key()
     }
 
     /// Publishes a new value to the observers. A deposed leader cannot publish.
@@ -214,7 +214,7 @@ impl Leadership {
         check()?;
         let client = self.claim.client().with_limits_of(client);
         let value = value_of("proclaim", 1, value.into_bytes())?;
-        let proclamation = Op::put(self.claim.key(), value).lease(self.lease());
+        let proclamation = Op::put(self.claim.key(), value).lease(self.claim.lease());
         let answer = client.txn(Txn::new().when(self.still_leads()).then(proclamation)).await?;
         if answer.succeeded {
             return Ok(());

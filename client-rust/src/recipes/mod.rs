@@ -1,7 +1,7 @@
 //! Locks, semaphores and elections. A claimant has a `queue_entry` in a `queue`: a key under a lease that is kept
-//! alive. It watches the keys of the claimants just before it. The winner of a scheduled `job` holds such a key too;
-//! see `once`. A `registration` keeps a key present for service discovery. An `update` changes one key with a
-//! function.
+//! alive. `queue_join` writes that key, and the claimant then watches the keys of those just before it. The winner of a
+//! scheduled `job` holds such a key too; see `once`. A `registration` keeps a key present for service discovery. An
+//! `update` changes one key with a function.
 //!
 //! The recipes use only requests, leases and watches, as any application could. Only `cluster_clock` queries particular
 //! nodes.
@@ -14,10 +14,13 @@ mod fencing;
 mod job;
 mod job_history;
 mod job_run;
+mod lease_id;
 mod lock;
 mod once;
+mod pending_key;
 mod queue;
 mod queue_entry;
+mod queue_join;
 mod registration;
 mod update;
 mod update_steps;

@@ -15,17 +15,19 @@
 //! until its key is deleted, at the latest when its lease ends. `queue_entry` decides whose turn it is.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use d_engine_common::clock::Moment;
+use d_engine_common::without;
 use d_engine_proto::{LeaseId, Revision};
-use futures_util::future::{join, join_all};
+use futures_util::future::join_all;
 use tokio_util::sync::CancellationToken;
 
 use super::fencing::FencingToken;
 use super::queue_entry::{Blockers, QueueEntry};
-use crate::calls::{ClaimId, Claims, Granted, Hold, HolderKey, KeyState, WorkGuard, while_held};
+use super::queue_join::join_queue;
+use crate::calls::{ClaimId, Claims, Hold, HolderKey, KeyState, WorkGuard, while_held};
 use crate::client::Client;
 use crate::lease::LeaseKeeper;
 use crate::requests::{Compare, Relation};
@@ -146,7 +148,7 @@ impl Claim {
         if let Some(rejected) = QueueEntry::preview(client, request).await? {
             return Ok(Err(rejected));
         }
-        let (claim, mut entry) = Self::join_again(client, request, &mut None).await?;
+        let (claim, mut entry) = join_queue(client, request, &mut None).await?;
         match claim.while_alive(entry.blockers()).await? {
             None => Ok(Ok(claim.won(request, entry.token))),
             Some(blockers) => {
@@ -173,11 +175,14 @@ impl Claim {
             let (mut lease, mut retries) = (None, 0);
             loop {
                 let generation = client.shared().generation();
-                let joined = Self::join_again(client, request, &mut lease).await;
+                let joined = join_queue(client, request, &mut lease).await;
                 outage = None;
                 let error = match joined {
                     Ok((claim, mut entry)) => match claim.while_alive(claim.wait_for_turn(request, &mut entry)).await {
-                        Ok(()) => return Ok(claim.won(request, entry.token)),
+                        Ok(()) => {
+                            claim.claims().record_turn(claim.id);
+                            return Ok(claim.won(request, entry.token));
+                        }
                         Err(error) => {
                             lease.take_if(|_| claim.hold().state().loss().is_some_and(LossReason::is_lease_gone));
                             error
@@ -196,52 +201,13 @@ impl Claim {
         result.map_err(|late| with_outage(late, outage))
     }
 
-    /// Joins a queue, maybe after an earlier try under `lease`. That lease has to end first: servers that were
-    /// unavailable give it its full TTL again, and the claimant would wait for itself. Afterwards `lease` is the one of
-    /// this try, also if the try fails.
-    async fn join_again(
-        client: &Client,
-        request: &ClaimRequest,
-        lease: &mut Option<LeaseId>,
-    ) -> Result<(Self, QueueEntry), Error> {
-        if let Some(former) = *lease {
-            match client.revoke_lease(former).await {
-                Err(error) if error.kind() != ErrorKind::LeaseNotFound => return Err(error),
-                _ => *lease = None,
-            }
-        }
-        let claims = &client.shared().claims;
-        let mut spare = claims.spare_leases.lock().take(request.ttl, Moment::now());
-        loop {
-            let deadline = client.deadline(client.call_timeout());
-            let acquiring = deadline.wait(claims.join_limiter(request.queue.name()).acquire_owned());
-            // The limiter only saves work, so a claimant that has waited too long continues without a slot. If the
-            // client was closed or the wait cancelled, the next call fails for that reason.
-            let join_slot =
-                client.shared().network.tasks.with_runtime(Box::pin(acquiring)).await.ok().and_then(Result::ok);
-            let claim = match spare {
-                Some(Granted { lease, ttl, sent }) => {
-                    let keeper = LeaseKeeper::adopt(client.clone(), lease, ttl, sent, client.call_timeout()).await;
-                    Self::new(client, request, keeper)
-                }
-                None => join(Self::begin(client, request), grant_spare_leases(client, request.ttl)).await.0?,
-            };
-            *lease = Some(claim.lease());
-            match QueueEntry::create(client, request, claim.lease(), join_slot).await {
-                // An operator has revoked the spare lease.
-                Err(error) if error.kind() == ErrorKind::LeaseNotFound && spare.is_some() => spare = None,
-                entry => return Ok((claim, entry?)),
-            }
-        }
-    }
-
     /// Grants the lease of a claimant, which then writes its key. Dropping the claim revokes the lease and thereby
     /// deletes the key.
     pub(super) async fn begin(client: &Client, request: &ClaimRequest) -> Result<Self, Error> {
         Ok(Self::new(client, request, client.keep_lease(request.ttl).await?))
     }
 
-    fn new(client: &Client, request: &ClaimRequest, keeper: LeaseKeeper) -> Self {
+    pub(super) fn new(client: &Client, request: &ClaimRequest, keeper: LeaseKeeper) -> Self {
         Self {
             client: client.uncancelled(),
             queue: request.queue.clone(),
@@ -262,8 +228,10 @@ impl Claim {
                     return self.verify(key, entry).await.map(|()| false);
                 }
                 let waiting = async {
-                    let Some(blockers) = entry.blockers().await? else { return Ok(hold.make_exclusive()) };
-                    entry.wait_for_blockers(blockers).await.map(|()| false)
+                    let Some(blockers) = entry.blockers().await? else { return Ok::<_, Error>(hold.make_exclusive()) };
+                    entry.wait_for_blockers(blockers).await?;
+                    // The blockers may have given up, while an earlier claimant holds the name.
+                    Ok(without!("queue-reread") && hold.make_exclusive())
                 };
                 tokio::select! {
                     biased;
@@ -374,7 +342,7 @@ impl Claim {
     }
 
     /// Leaves the queue, within `budget` if there is one, or else later in the background. May be called again.
-    async fn leave(&self, budget: Option<Duration>) -> Result<(), Error> {
+    pub(super) async fn leave(&self, budget: Option<Duration>) -> Result<(), Error> {
         let is_first = self.hold().end(HoldState::Released) || self.hold().is_overdue();
         self.claims().record_release(self.id, self.queue.name());
         let shared = self.client.shared();
@@ -428,6 +396,12 @@ impl Claim {
         self.keeper.id()
     }
 
+    /// Gives the application access to the claim's lease, to which it may then attach keys.
+    pub(super) fn share(&self) -> &Self {
+        self.hold().is_lease_shared.store(true, Ordering::Relaxed);
+        self
+    }
+
     pub(super) fn hold(&self) -> &Arc<Hold> {
         self.keeper.hold()
     }
@@ -437,15 +411,6 @@ impl Drop for Claim {
     fn drop(&mut self) {
         self.leave_in_background();
     }
-}
-
-/// Grants leases for the next claims, if they are likely to follow soon. A failure only leaves those claims without a
-/// spare lease.
-async fn grant_spare_leases(client: &Client, ttl: Duration) {
-    let (spares, sent) = (&client.shared().claims.spare_leases, Moment::now());
-    let count = spares.lock().reserve_batch(ttl, sent);
-    let grants = join_all((0..count).map(|_| client.grant_lease(ttl).into_future())).await;
-    spares.lock().add(grants.into_iter().flatten().map(|grant| Granted { lease: grant.lease, ttl: grant.ttl, sent }));
 }
 
 /// Watches the key of a holder, which is `key` in the client's namespace, until it is lost.

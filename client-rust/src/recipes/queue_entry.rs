@@ -6,19 +6,20 @@
 //!
 //! The work of a claimant depends on N, and not on the length of the queue:
 //!
-//! - To know that it must wait, it needs to see only N earlier claimants. The server numbers leases in ascending
-//!   order, so the keys just below its own are the claimants just before it.
-//! - A few earlier claimants may have greater keys: those that got their lease later but joined sooner, and clients of
-//!   etcd. It lists the greater keys once, when it joins, before many later claimants are among them.
-//! - It watches the 2N - 1 earlier claimants whose keys are nearest, and reads again only when fewer than N of them are left. So a
-//!   release notifies about 2N - 1 waiters, and normally only the next holder sends a request.
+//! - To know that it must wait, it needs to see only N earlier claimants. Lease IDs roughly ascend with the time, so the
+//!   keys just below its own are usually the claimants just before it. The joining transaction lists them.
+//! - A few earlier claimants may have greater keys: those that drew their ID later but joined sooner, those whose clock
+//!   is ahead, and clients of etcd. It lists the greater keys once, when it joins, before later claimants are among them.
+//! - It watches the latest 2N - 1 earlier claimants that it has seen, and reads again only when fewer than N of them are
+//!   left. So a release notifies about 2N - 1 waiters, and normally only the next holder sends a request.
 //!
 //! No waiter relies on another to pass a notification on, so a waiter that has crashed takes up one permit at most.
 
-use std::cmp::Ordering;
+use std::cmp::{Ordering, Reverse};
 use std::collections::HashSet;
 
 use bytes::Bytes;
+use d_engine_common::{guard, without};
 use d_engine_proto::v1::{self, txn_operation::Operation, txn_result};
 use d_engine_proto::{Epoch, LeaseId, Revision, limits};
 use tokio::sync::OwnedSemaphorePermit;
@@ -26,13 +27,15 @@ use tokio::sync::OwnedSemaphorePermit;
 use super::claimant::{LockClaimant, LockStatus, printable};
 use super::fencing::FencingToken;
 use super::queue::{ClaimRequest, Queue, lease_ended};
+use crate::calls::JOINING_MAX;
 use crate::client::Client;
 use crate::requests::write;
 use crate::types::{Consistency, Error, ErrorKind, Header, KeyRange, KeyValue, Outcome};
 
-/// Keys that the joining transaction lists.
-const JOIN_KEYS_MAX: u64 = 100;
-/// A claimant with a larger key and value joins with a plain put, as the transaction or its response could be too large.
+/// Greater keys that the joining transaction lists.
+const GREATER_KEYS_MAX: u64 = 100;
+/// A claimant with a larger key and value lists nothing when it joins, as the transaction or its response could be too
+/// large.
 const JOIN_BYTES_MAX: usize = 4096;
 /// Upper bound of the encoded size of a listed key's revisions, version and lease.
 const KEY_METADATA_BYTES_MAX: u64 = 64;
@@ -46,12 +49,14 @@ const NAMED_MAX: usize = 3;
 pub(super) struct QueueEntry {
     client: Client,
     request: ClaimRequest,
+    pub(super) lease: LeaseId,
     key: Bytes,
     pub(super) token: FencingToken,
-    /// The earlier claimants with greater keys that may still be there; `None` until they were listed.
+    /// The earlier claimants with greater keys that may still be there, in the order of the queue; `None` until they
+    /// were listed.
     greater_keys: Option<Vec<Bytes>>,
-    /// Whether the queue was seen to be empty when the claimant joined.
-    is_alone: bool,
+    /// The earlier claimants that the joining transaction has listed, until they are first used.
+    listed: Option<Blockers>,
     /// The latest revision at which the queue was read.
     pub(super) seen: Revision,
     /// Held until the queue was first read; see [`Claims::join_limiter`](crate::calls::Claims::join_limiter).
@@ -65,24 +70,32 @@ pub(super) struct Blockers {
     claimants: Vec<LockClaimant>,
     /// Whether there are no other earlier claimants.
     is_complete: bool,
+    /// None of them had left by this revision.
+    revision: Revision,
+}
+
+/// The result of writing a claimant's key.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Joined {
+    Created,
+    /// Another client has the same lease ID.
+    Collided,
 }
 
 impl QueueEntry {
-    /// Writes the key of `lease`, with the cancellation of `client`. Later requests are not cancelled.
-    pub(super) async fn create(
+    /// The entry for `lease`, whose key is still to be written. Its reads are not cancelled with `client`.
+    pub(super) fn new(
         client: &Client,
         request: &ClaimRequest,
         lease: LeaseId,
         join_slot: Option<OwnedSemaphorePermit>,
-    ) -> Result<Self, Error> {
-        let key = request.queue.key(lease);
-        let mut entry = Self { key, join_slot, ..Self::unjoined(client.uncancelled(), request) };
-        if entry.key.len() + request.value.len() > JOIN_BYTES_MAX {
-            entry.set_position(client.put(&entry.key, &request.value).lease(lease).await?.header);
-        } else {
-            entry.put_and_list(client, lease).await?;
-        }
-        Ok(entry)
+    ) -> Self {
+        Self { lease, key: request.queue.key(lease), join_slot, ..Self::unjoined(client.uncancelled(), request) }
+    }
+
+    /// Whether the claimant may use [`put_and_list`](Self::put_and_list).
+    pub(super) fn can_list(request: &ClaimRequest) -> bool {
+        request.queue.name().len() + request.value.len() <= JOIN_BYTES_MAX
     }
 
     /// Reads a queue without joining it, and returns the claimants that would block a new claimant. After `None`, only
@@ -109,56 +122,71 @@ impl QueueEntry {
         }
         let is_complete = page.rest.is_none() && keys.len() <= entry.window();
         keys.truncate(entry.window());
-        let blockers = Blockers { claimants: entry.read(&keys).await?, is_complete };
+        let blockers = Blockers { claimants: entry.read(&keys).await?, is_complete, revision: entry.seen };
         Ok(entry.must_wait_for(&blockers).await?.then_some((entry, blockers)))
     }
 
     fn unjoined(client: Client, request: &ClaimRequest) -> Self {
         let (request, seen) = (request.clone(), Revision(0));
         let token = FencingToken { epoch: Epoch(0), revision: seen };
-        Self { client, request, key: Bytes::new(), token, greater_keys: None, is_alone: false, seen, join_slot: None }
+        let (lease, key) = (LeaseId(0), Bytes::new());
+        Self { client, request, lease, key, token, greater_keys: None, listed: None, seen, join_slot: None }
     }
 
     fn set_position(&mut self, Header { epoch, revision, .. }: Header) {
         (self.token, self.seen) = (FencingToken { epoch, revision }, revision);
     }
 
-    /// Writes the key, and in the same transaction looks for a smaller key and lists the claimants with greater keys,
-    /// unless there are too many. A separate read would also return all claimants that join meanwhile, which in a burst
-    /// is most of them.
-    async fn put_and_list(&mut self, client: &Client, lease: LeaseId) -> Result<(), Error> {
+    /// Writes the key unless it exists, with the cancellation of `client`.
+    pub(super) async fn put(&mut self, client: &Client) -> Result<Joined, Error> {
+        let (key, value, lease) = (self.key.clone(), self.request.value.clone(), self.lease.get());
+        let mut request = v1::CompareAndSwapRequest { key, value, lease, ..Default::default() };
+        let response = write(client, &mut request, client.call_timeout()).await?;
+        self.set_position(response.header.unwrap_or_default().into());
+        Ok(if response.succeeded { Joined::Created } else { Joined::Collided })
+    }
+
+    /// Like [`put`](Self::put), and in the same transaction lists the claimants on both sides of the key. A separate
+    /// read would also return all claimants that join meanwhile, which in a burst is most of them.
+    pub(super) async fn put_and_list(&mut self, client: &Client) -> Result<Joined, Error> {
         let (whole, own) = (self.queue().range(), KeyRange::key(&self.key));
-        let list = |range: KeyRange, limit| {
-            Operation::Range(v1::RangeRequest {
-                range: Some(range.into()),
-                limit,
-                keys_only: true,
-                ..Default::default()
-            })
-        };
-        // The session must be able to keep the response for a retry, also if the name is long.
-        let fitting = limits::SESSION_ANSWER_BYTES_MAX / 2 / (self.key.len() as u64 + KEY_METADATA_BYTES_MAX);
         let (key, value) = (self.key.clone(), self.request.value.clone());
+        // The session must be able to keep the response for a retry. The other claimants probably have similar values.
+        let fitting =
+            limits::SESSION_ANSWER_BYTES_MAX / 4 / ((key.len() + value.len()) as u64 + KEY_METADATA_BYTES_MAX);
+        let list = |range: KeyRange, order: v1::RangeOrder, limit: u64| {
+            let (range, order, limit) = (Some(range.into()), order.into(), limit.min(fitting));
+            Operation::Range(v1::RangeRequest { range, order, limit, ..Default::default() })
+        };
+        let below_max = (self.window() + JOINING_MAX) as u64;
         let then = [
-            Operation::Put(v1::PutRequest { key, value, lease: lease.get(), ..Default::default() }),
-            list(KeyRange::between(whole.start(), own.end()), 1),
-            list(KeyRange::between(own.end(), whole.end()), fitting.min(JOIN_KEYS_MAX)),
+            Operation::Put(v1::PutRequest { key: key.clone(), value, lease: self.lease.get(), ..Default::default() }),
+            list(KeyRange::between(whole.start(), own.start()), v1::RangeOrder::Descending, below_max),
+            list(KeyRange::between(own.end(), whole.end()), v1::RangeOrder::Ascending, GREATER_KEYS_MAX),
         ];
-        let then = then.map(|step| v1::TxnOperation { operation: Some(step) });
-        let mut request = v1::TxnRequest { then: then.into(), ..Default::default() };
+        let then = then.map(|step| v1::TxnOperation { operation: Some(step) }).into();
+        let target = Some(v1::compare::Target::CreateRevision(0));
+        let is_absent = v1::Compare { key, relation: v1::compare::Relation::Equal.into(), target };
+        let compare = if without!("absent-key") { Vec::new() } else { vec![is_absent] };
+        let mut request = v1::TxnRequest { compare, then, ..Default::default() };
         let mut response = write(client, &mut request, client.call_timeout()).await?;
+        if !response.succeeded {
+            return Ok(Joined::Collided);
+        }
         self.set_position(response.header.unwrap_or_default().into());
         let mut last_list = || match response.results.pop()?.result? {
-            txn_result::Result::Range(listed) if !listed.more => Some(listed.kvs.into_iter().map(KeyValue::from)),
+            txn_result::Result::Range(listed) => Some(listed),
             _ => None,
         };
-        self.greater_keys =
-            last_list().map(|kvs| kvs.filter(|kv| self.queue().is_entry(kv)).map(|kv| kv.key).collect());
-        if let Some(smallest) = last_list().and_then(|mut kvs| kvs.next()).filter(|kv| kv.key == self.key) {
-            self.token.revision = smallest.create_revision;
-            self.is_alone = self.greater_keys.as_ref().is_some_and(Vec::is_empty);
+        if let (Some(greater), Some(below)) = (last_list(), last_list())
+            && !greater.more
+        {
+            let kvs = below.kvs.into_iter().chain(greater.kvs.into_iter().filter(|_| !without!("greater-keys")));
+            let claimants = self.claimants(kvs.map(KeyValue::from).collect());
+            self.greater_keys = Some(self.greater_among(&claimants).collect());
+            self.listed = Some(Blockers { claimants, is_complete: !below.more, revision: self.seen });
         }
-        Ok(())
+        Ok(Joined::Created)
     }
 
     fn queue(&self) -> &Queue {
@@ -178,6 +206,17 @@ impl QueueEntry {
         kvs.into_iter().filter(|kv| kv.create_revision < self.token.revision && self.queue().is_entry(kv))
     }
 
+    /// The earlier claimants among these keys, in the order of the queue.
+    fn claimants(&self, kvs: Vec<KeyValue>) -> Vec<LockClaimant> {
+        let mut claimants: Vec<_> = self.earlier(kvs).map(|kv| LockClaimant::of(kv, self.token.epoch)).collect();
+        claimants.sort_by_key(|claimant| claimant.token);
+        claimants
+    }
+
+    fn greater_among(&self, claimants: &[LockClaimant]) -> impl Iterator<Item = Bytes> {
+        claimants.iter().map(|claimant| &claimant.key).filter(|key| **key > self.key).cloned()
+    }
+
     /// Reads the queue. Returns `None` if it is this claimant's turn.
     ///
     /// The reads need not be at one revision, and any node that has seen the claimant join may answer: earlier
@@ -188,31 +227,31 @@ impl QueueEntry {
     /// permits.
     pub(super) async fn blockers(&mut self) -> Result<Option<Blockers>, Error> {
         let _join_slot = self.join_slot.take();
-        if self.is_alone {
-            return Ok(None);
-        }
         loop {
-            let (mut keys, mut is_complete) = self.nearest_below().await?;
-            let greater_keys = self.greater_keys.as_deref().unwrap_or_default();
-            let reads_greater = keys.len() < self.window();
-            if reads_greater {
-                keys.extend_from_slice(greater_keys);
-            } else {
-                is_complete &= greater_keys.is_empty();
-            }
-            let blockers = Blockers { claimants: self.read(&keys).await?, is_complete };
-            if reads_greater {
-                let keys = blockers.claimants.iter().map(|claimant| &claimant.key);
-                self.greater_keys = Some(keys.filter(|key| **key > self.key).cloned().collect());
-            }
-
+            let blockers = match self.listed.take() {
+                Some(listed) => listed,
+                None => self.read_blockers().await?,
+            };
             if self.must_wait_for(&blockers).await? {
                 return Ok(Some(blockers));
             }
-            if is_complete {
+            if blockers.is_complete {
                 return Ok(None);
             }
         }
+    }
+
+    /// Reads the earlier claimants just below this one, and those with greater keys: only the latest of these, if the
+    /// former are enough to keep it waiting.
+    async fn read_blockers(&mut self) -> Result<Blockers, Error> {
+        let (mut keys, is_complete) = self.nearest_below().await?;
+        let greater_keys = self.greater_keys.as_deref().unwrap_or_default();
+        let unread = if keys.len() < self.window() { 0 } else { greater_keys.len().saturating_sub(self.window()) };
+        keys.extend_from_slice(&greater_keys[unread..]);
+        let claimants = self.read(&keys).await?;
+        self.greater_keys =
+            Some(greater_keys[..unread].iter().cloned().chain(self.greater_among(&claimants)).collect());
+        Ok(Blockers { claimants, is_complete: is_complete && unread == 0, revision: self.seen })
     }
 
     /// Whether these earlier claimants are enough to keep this one waiting.
@@ -236,14 +275,14 @@ impl QueueEntry {
             None => whole,
         });
         let mut limit = self.window() as u64 + SPARE_KEYS;
-        let (mut greater, mut is_present, mut keys) = (Vec::new(), false, Vec::new());
-        while let Some(range) = rest.take_if(|_| keys.len() < self.window()) {
+        let (mut greater, mut is_present, mut below) = (Vec::<KeyValue>::new(), false, Vec::<KeyValue>::new());
+        while let Some(range) = rest.take_if(|_| below.len() < self.window()) {
             let page = self.client.range(range).descending().keys_only().limit(limit).min_revision(self.seen).await?;
             for kv in page.kvs.into_iter().filter(|kv| self.request.queue.is_entry(kv)) {
                 match kv.key.cmp(&self.key) {
                     Ordering::Greater => greater.push(kv),
-                    Ordering::Equal => (is_present, self.token.revision) = (true, kv.create_revision),
-                    Ordering::Less if kv.create_revision < self.token.revision => keys.push(kv.key),
+                    Ordering::Equal => is_present = kv.create_revision == self.token.revision,
+                    Ordering::Less if kv.create_revision < self.token.revision => below.push(kv),
                     Ordering::Less => {}
                 }
             }
@@ -251,26 +290,27 @@ impl QueueEntry {
             // Many other keys may lie below the name.
             limit = limits::RANGE_PAGE_KEYS_MAX.min(8 * limit);
         }
-        if !is_present {
+        if !guard!("own-key", is_present) {
             return Err(lease_ended());
         }
         if self.greater_keys.is_none() {
+            greater.sort_by_key(|kv| kv.create_revision);
             self.greater_keys = Some(self.earlier(greater).map(|kv| kv.key).collect());
         }
-        let is_complete = rest.is_none() && keys.len() <= self.window();
-        keys.truncate(self.window());
-        Ok((keys, is_complete))
+        let is_complete = rest.is_none() && below.len() <= self.window();
+        below.sort_by_key(|kv| Reverse(kv.create_revision));
+        Ok((below.into_iter().take(self.window()).map(|kv| kv.key).collect(), is_complete))
     }
 
     /// The earlier claimants among these keys that are still there, in the order of the queue.
     async fn read(&self, keys: &[Bytes]) -> Result<Vec<LockClaimant>, Error> {
-        let (mut claimants, mut rest) = (Vec::new(), keys);
+        let (mut kvs, mut rest) = (Vec::new(), keys);
         let mut at_once = usize::try_from(limits::GET_MANY_KEYS_MAX).unwrap_or(usize::MAX);
         while !rest.is_empty() {
             let (keys, later) = rest.split_at(at_once.min(rest.len()));
             match self.client.get_many(keys).min_revision(self.seen).await {
                 Ok(found) => {
-                    claimants.extend(self.earlier(found.kvs).map(|kv| LockClaimant::of(kv, self.token.epoch)));
+                    kvs.extend(found.kvs);
                     rest = later;
                 }
                 // The keys or their values are too large for one message.
@@ -278,30 +318,30 @@ impl QueueEntry {
                 Err(error) => return Err(error),
             }
         }
-        claimants.sort_by_key(|claimant| claimant.token);
-        Ok(claimants)
+        Ok(self.claimants(kvs))
     }
 
-    /// Waits until the nearest blockers no longer keep this claimant waiting. Others still may.
-    pub(super) async fn wait_for_blockers(&self, blockers: Blockers) -> Result<(), Error> {
+    /// Waits until the latest blockers no longer keep this claimant waiting. Others still may.
+    pub(super) async fn wait_for_blockers(&mut self, blockers: Blockers) -> Result<(), Error> {
         let (mut agreeing, mut disagreeing) = (HashSet::new(), HashSet::new());
-        // The lowest keys are those just below this one, and then those just above it: no other earlier claimant is in
-        // the watched range.
-        let mut nearest = blockers.claimants;
-        nearest.sort_by(|one, other| one.key.cmp(&other.key));
-        for claimant in nearest.into_iter().take(self.window()) {
+        for claimant in blockers.claimants.into_iter().rev().take(self.window()) {
             let keys = if claimant.permits == self.request.permits { &mut agreeing } else { &mut disagreeing };
             keys.insert(claimant.key);
         }
         let keys = || agreeing.iter().chain(&disagreeing);
         let (Some(lowest), Some(highest)) = (keys().min(), keys().max()) else { return Ok(()) };
         let range = KeyRange::between(lowest, KeyRange::key(highest).end());
-        let mut watch = self.client.watch_range(range).from(self.seen.next()).deletes_only().keys_only().await?;
+        let from = blockers.revision.next();
+        let mut watch = self.client.watch_range(range).from(from).deletes_only().keys_only().await?;
         while agreeing.len() >= self.permits() || !disagreeing.is_empty() {
             // A watch ends only after an error.
             for deletion in watch.next().await.ok_or_else(lease_ended)??.events.iter() {
                 agreeing.remove(&deletion.key()[..]);
                 disagreeing.remove(&deletion.key()[..]);
+                self.seen = self.seen.max(deletion.revision());
+                if let Some(greater_keys) = self.greater_keys.as_mut().filter(|_| *deletion.key() > self.key) {
+                    greater_keys.retain(|key| key != deletion.key());
+                }
             }
         }
         Ok(())

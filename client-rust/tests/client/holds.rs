@@ -96,12 +96,15 @@ async fn a_rolled_back_server_that_issues_the_same_lease_again_does_not_make_two
     let first = acquire(&client(&nodes), SHORT).await;
     // The first holder's renewals wait until the lease exists again.
     nodes[0].set(|script| (script.deaf, script.store) = (true, Store::new()));
-    let second = client(&nodes).lock("l").ttl(LONG).label("second").acquire().await.unwrap();
-    assert_eq!((first.lease(), first.token()), (second.lease(), second.token()));
+    let second = client(&nodes);
+    second.grant_lease(LONG).id(first.lease()).await.unwrap();
+    let joined = second.put(first.key(), "second").lease(first.lease()).await.unwrap();
+    assert_eq!(joined.header.revision, first.token().revision);
+    let lease = first.lease();
     nodes[0].set(|script| script.deaf = false);
     assert_lost(first, LossReason::ClusterRestored).await;
     // The first holder's release has left this lease alone.
-    second.release().await.unwrap();
+    assert_eq!(second.revoke_lease(lease).await.unwrap().deleted, 1);
 }
 
 #[tokio::test]
@@ -279,6 +282,21 @@ async fn work_that_finishes_while_the_client_closes_releases_without_an_error() 
     assert_eq!(store.leases().len(), 1, "its work still runs");
     guard.release().await.unwrap();
     assert!(store.leases().is_empty());
+}
+
+#[tokio::test]
+async fn no_release_after_a_close_succeeds_while_the_key_exists() {
+    let store = FakeStore::new();
+    let nodes = nodes(1, &store);
+    let client = client(&nodes);
+    let guard = acquire(&client, LONG).await;
+    let _work = guard.begin_work().unwrap();
+    assert!(!soon("the client closes", client.close_within(Duration::ZERO)).await);
+    nodes[0].behave(Behaviour::Silent);
+    let release = || guard.release_within(Duration::from_millis(300));
+    let (first, concurrent) = tokio::join!(release(), release());
+    assert!(first.is_err() && concurrent.is_err() && release().await.is_err());
+    assert_eq!(store.leases().len(), 1);
 }
 
 #[tokio::test]

@@ -327,20 +327,75 @@ async fn a_lock_in_a_namespace_is_another_lock() {
     assert!(other.token().revision > Revision(1));
 }
 
+/// Makes the client know the leader and have a session, as it then sends a grant and a key together.
+async fn connected(nodes: &[FakeNode]) -> Client {
+    let client = client(nodes);
+    client.delete("nothing").await.unwrap();
+    client
+}
+
 #[tokio::test]
-async fn locks_in_quick_succession_use_leases_that_were_granted_together() {
+async fn a_key_that_overtakes_its_grant_is_written_again() {
     let store = FakeStore::new();
     let nodes = nodes(1, &store);
-    let lock = client(&nodes).lock("l");
-    let uses_a_spare = async || {
-        let spare = store.leases();
-        let held = lock.clone().acquire().await.unwrap();
-        let lease = held.lease().get();
-        held.release().await.unwrap();
-        assert!(!store.leases().contains(&lease));
-        spare.contains(&lease)
-    };
-    soon("the wait for a spare lease", async { while !uses_a_spare().await {} }).await;
-    store.leases().into_iter().for_each(|lease| store.end_lease(lease));
-    assert!(!uses_a_spare().await, "a revoked lease is replaced");
+    let client = connected(&nodes).await;
+    nodes[0].set(|script| script.grants_after = Duration::from_millis(200));
+    let held = client.lock("l").acquire_now().await.unwrap();
+    let _registration = soon("the registration", client.register("r", "up").into_future()).await.unwrap();
+    assert_eq!((entries(&store).len(), store.leases().len()), (2, 2));
+    assert_eq!(entries(&store)[0].create_revision, held.token().revision.get());
+}
+
+#[tokio::test]
+async fn a_lease_that_has_the_drawn_id_is_neither_used_nor_revoked() {
+    let store = FakeStore::new();
+    let nodes = nodes(1, &store);
+    let client = connected(&nodes).await;
+    let collide = || nodes[0].set(|script| script.store.lock().collisions = 1);
+    collide();
+    let held = soon("the lock", client.lock("l").acquire()).await.unwrap();
+    collide();
+    let registration = soon("the registration", client.register("r", "up").into_future()).await.unwrap();
+    assert_eq!((entries(&store).len(), store.leases().len()), (2, 4));
+    held.release().await.unwrap();
+    registration.close().await.unwrap();
+    assert!(client.close_within(fake_store::TIMEOUT).await);
+    assert_eq!((entries(&store).len(), store.leases().len()), (0, 2));
+}
+
+#[tokio::test]
+async fn a_claim_that_ends_without_a_response_withdraws_its_key() {
+    // The node then applies the grant and the key in the order of their arrival.
+    crate::virtual_time::start();
+    for is_lock in [true, false] {
+        let store = FakeStore::new();
+        let nodes = nodes(1, &store);
+        let client = connected(&nodes).await;
+        let mut claim = match is_lock {
+            true => client.lock("l").acquire().map(drop).boxed(),
+            false => client.register("r", "up").into_future().map(drop).boxed(),
+        };
+        nodes[0].set(|script| script.mute_grants = true);
+        let written = eventually("the key exists", || !entries(&store).is_empty());
+        tokio::select! {
+            () = &mut claim => panic!("the grant has had a response"),
+            () = written => {}
+        }
+        drop(claim);
+        assert!(client.close_within(fake_store::TIMEOUT).await);
+        assert_eq!((entries(&store).len(), store.leases().len()), (0, 1), "lock: {is_lock}");
+    }
+}
+
+#[tokio::test]
+async fn a_waiter_whose_key_was_deleted_joins_again_before_it_holds() {
+    let store = FakeStore::new();
+    let nodes = nodes(1, &store);
+    let held = acquire(&nodes).await;
+    let waiting = tokio::spawn(client(&nodes).lock("l").acquire());
+    eventually("it waits", || nodes[0].seen(|script| script.creates.len()) == 2).await;
+    let deleted = entries(&store)[1].key.clone();
+    store.apply(&[delete(str::from_utf8(&deleted).unwrap())]);
+    held.release().await.unwrap();
+    assert_ne!(soon("its turn", waiting).await.unwrap().unwrap().key(), deleted);
 }

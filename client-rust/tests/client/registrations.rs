@@ -53,3 +53,18 @@ async fn a_client_closes_while_its_registration_waits_for_a_leader() {
     assert!(!client.close_within(Duration::ZERO).await);
     assert_eq!(registration.state(), RegistrationState::Closed);
 }
+
+#[tokio::test]
+async fn closing_a_registration_while_its_client_closes_succeeds_only_once_the_key_is_gone() {
+    for is_served in [true, false] {
+        let store = FakeStore::new();
+        let nodes = nodes(1, &store);
+        let client = client(&nodes);
+        let registration = client.register("k", "up").ttl(TTL).await.unwrap();
+        nodes[0].behave(if is_served { Behaviour::Serve } else { Behaviour::Silent });
+        let mut closing = Box::pin(client.close_within(TTL));
+        assert!(closing.as_mut().now_or_never().is_none());
+        let closed = async { (registration.close().await.is_ok(), store.leases().is_empty()) };
+        assert_eq!(tokio::join!(closed, closing).0, (is_served, is_served));
+    }
+}

@@ -79,7 +79,10 @@ pub(crate) fn run_scenarios(arguments: &Arguments) -> ExitCode {
 
 /// Searches for each guard a seed that fails without it and passes with it.
 pub(crate) fn for_guards(arguments: &Arguments, names: &[String]) -> ExitCode {
-    let names = if names.is_empty() { simulation::guards() } else { names.iter().map(String::as_str).collect() };
+    let names: Vec<&str> = match names {
+        [] => simulation::guards().into_iter().filter(|name| !focus_of(name).is_empty()).collect(),
+        names => names.iter().map(String::as_str).collect(),
+    };
     let missed: Vec<_> = names.into_iter().filter(|name| !finds_guard(arguments, name)).collect();
     if missed.is_empty() {
         return ExitCode::SUCCESS;

@@ -178,7 +178,8 @@ impl Registration {
     }
 
     /// Deletes the key unless another owner has written it, and waits for that, at most for the client's call timeout.
-    /// This method is idempotent. It does nothing once the client is closed.
+    /// This method is idempotent. While the client is closing, it waits until that has deleted the key. It does nothing
+    /// once the client is closed.
     ///
     /// # Errors
     /// `DeadlineExceeded`, or the error of the deletion. The registration is closed in any case, and also if the future
@@ -198,6 +199,9 @@ impl Registration {
     async fn end(&self, budget: Option<Duration>) -> Result<(), Error> {
         let is_first = !self.closed.is_cancelled();
         self.closed.cancel();
+        if self.client.shared().closed().is_cancelled() {
+            return Ok(());
+        }
         self.client.shared().time_release(budget, is_first, |timeout| self.deleted(timeout)).await
     }
 

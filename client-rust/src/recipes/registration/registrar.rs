@@ -24,6 +24,8 @@ use crate::client::Client;
 use crate::connection::FAILED_PERIOD;
 use crate::observe::Notice;
 use crate::protocol::Idempotency;
+use crate::recipes::lease_id::draw_lease_id;
+use crate::recipes::pending_key::PendingKey;
 use crate::recipes::queue::{is_recoverable, pause};
 use crate::types::{Error, ErrorKind, HoldState, LossReason, Outcome};
 
@@ -54,6 +56,8 @@ pub(super) struct Registrar {
     written: Revision,
     /// The lease and the value of later writes that may have been applied.
     unconfirmed: VecDeque<(LeaseId, Bytes)>,
+    /// The first write, unless the grant that was sent with it has succeeded.
+    pending: Option<PendingKey>,
 }
 
 /// The key as of a revision.
@@ -86,16 +90,19 @@ impl Registrar {
     ) -> Self {
         let (full_key, lease) = (client.scope().namespace.join(&key), SharedLease::of(&client, ttl));
         let (hold, written, unconfirmed) = (None, Revision(0), VecDeque::new());
-        Self { client, key, full_key, if_absent, value, status, lease, hold, written, unconfirmed }
+        Self { client, key, full_key, if_absent, value, status, lease, hold, written, unconfirmed, pending: None }
     }
 
     /// Keeps the key present until `closed` is cancelled, and then deletes it. A client that is being closed ends this
-    /// at any point, and revokes the lease instead.
+    /// at any point, and the lease is revoked instead.
     pub(super) async fn run(mut self, closed: CancellationToken) {
         let client_closed = self.client.shared().claims.closing().clone();
         closed.run_until_cancelled(self.maintain()).await;
-        let result = client_closed.run_until_cancelled(self.deregister()).await;
-        self.status.send_replace(Status::Closed(result.unwrap_or(Ok(()))));
+        let result = match client_closed.run_until_cancelled(self.deregister()).await {
+            Some(result) => result,
+            None => self.end_with_client().await,
+        };
+        self.status.send_replace(Status::Closed(result));
     }
 
     async fn maintain(&mut self) {
@@ -164,6 +171,13 @@ impl Registrar {
             if found.kv.is_none() && !matches!(*self.status.borrow(), Status::Pending(_) | Status::Failed(_)) {
                 self.report(Status::Pending(None));
             }
+            if !is_recovering
+                && self.hold.is_none()
+                && let Some(newer) = self.put_with_grant(found.mod_revision()).await?
+            {
+                found = newer;
+                continue;
+            }
             let hold = self.lease.get(is_recovering).await?;
             let value = self.value.borrow_and_update().clone();
             let is_current = found.mod_revision() == self.written
@@ -171,7 +185,12 @@ impl Registrar {
             hold.registered_key.lock().replace(self.full_key.clone());
             self.hold = Some(Arc::clone(&hold));
             if !is_current {
-                match self.put(found.mod_revision(), &hold, &value).await? {
+                let swap = self.put(found.mod_revision(), hold.lease, &value).await;
+                if swap.as_ref().is_err_and(|error| error.kind() == ErrorKind::LeaseNotFound) {
+                    // The keeper would notice only with its next renewal.
+                    hold.lose(LossReason::Revoked);
+                }
+                match swap? {
                     Swap::Applied(revision) => found.revision = revision,
                     Swap::Conflict(newer) => {
                         found = newer;
@@ -210,23 +229,44 @@ impl Registrar {
         self.client.shared().record_revision(written.get());
     }
 
-    async fn put(&mut self, expected: Revision, hold: &Hold, value: &Bytes) -> Result<Swap, Error> {
+    /// Writes the key together with the grant of the first lease, and returns the key as of that write. Returns `None`
+    /// if there is a lease already, or the write has overtaken the grant.
+    async fn put_with_grant(&mut self, expected: Revision) -> Result<Option<KeyRead>, Error> {
+        let (shared, lease, value) = (Arc::clone(&self.lease), draw_lease_id(), self.value.borrow().clone());
+        let put = async {
+            self.pending = Some(PendingKey::new(&self.client, None, &self.key, &value, lease));
+            self.put(expected, lease, &value).await
+        };
+        let Some((granted, swap)) = shared.grant_with(lease, put).await else { return Ok(None) };
+        let may_be_written = self.written != Revision(0) || !self.unconfirmed.is_empty();
+        if let Some(pending) = self.pending.take_if(|_| granted.is_ok() || !may_be_written) {
+            pending.dismiss();
+        }
+        self.hold = Some(granted?);
+        match swap {
+            Ok(Swap::Applied(revision)) => {
+                let kv = v1::KeyValue { value, mod_revision: revision.get(), lease: lease.get(), ..Default::default() };
+                Ok(Some(KeyRead { kv: Some(kv), revision }))
+            }
+            Ok(Swap::Conflict(newer)) => Ok(Some(newer)),
+            Err(error) if error.kind() == ErrorKind::LeaseNotFound => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    async fn put(&mut self, expected: Revision, lease: LeaseId, value: &Bytes) -> Result<Swap, Error> {
         // Recorded first, because closing the registration drops this future.
-        let (earlier, write) = (self.unconfirmed.clone(), (hold.lease, value.clone()));
+        let (earlier, write) = (self.unconfirmed.clone(), (lease, value.clone()));
         self.unconfirmed.retain(|other| *other != write);
         self.unconfirmed.push_front(write);
         self.unconfirmed.truncate(UNCONFIRMED_MAX);
-        let (key, value, lease) = (self.full_key.clone(), value.clone(), hold.lease.get());
+        let (key, value, lease) = (self.full_key.clone(), value.clone(), lease.get());
         let put = Operation::Put(v1::PutRequest { key, value, lease, ..Default::default() });
         let result = self.swap(expected, put).await;
         match &result {
             Ok(Swap::Applied(revision)) => self.confirm(*revision),
             Err(error) if error.outcome() != Outcome::NotApplied => {}
             Ok(Swap::Conflict(_)) | Err(_) => self.unconfirmed = earlier,
-        }
-        if result.as_ref().is_err_and(|error| error.kind() == ErrorKind::LeaseNotFound) {
-            // The keeper would notice only with its next renewal.
-            hold.lose(LossReason::Revoked);
         }
         result
     }
@@ -270,12 +310,38 @@ impl Registrar {
         }
     }
 
+    /// The lease of the last write, unless the key is certainly not this registration's.
+    fn hold_of_key(&self) -> Option<Arc<Hold>> {
+        let owns_nothing = self.written == Revision(0) || matches!(*self.status.borrow(), Status::Superseded(_));
+        self.hold.clone().filter(|_| !owns_nothing || !self.unconfirmed.is_empty())
+    }
+
+    /// Whether the key was last seen on this lease, and not on an earlier one.
+    fn is_attached_to(&self, lease: &Arc<Hold>) -> bool {
+        matches!(&*self.status.borrow(), Status::Registered { hold, .. } if Arc::ptr_eq(hold, lease))
+    }
+
+    /// Waits until the lease of a closing client is revoked, which deletes the key.
+    async fn end_with_client(&self) -> Result<(), Error> {
+        let Some(hold) = self.hold_of_key() else { return Ok(()) };
+        let error = match self.lease.revoke(&hold).await {
+            Ok(true) if self.is_attached_to(&hold) => return Ok(()),
+            Ok(_) => Error::closed(OPERATION),
+            Err(error) => error,
+        };
+        Err(self.not_deleted(error))
+    }
+
     /// Deletes the key if it is this registration's. Retries through an outage, unless the lease ends and takes the key.
     async fn deregister(&mut self) -> Result<(), Error> {
-        let owns_nothing = self.written == Revision(0) || matches!(*self.status.borrow(), Status::Superseded(_));
-        let Some(hold) = self.hold.clone().filter(|_| !owns_nothing || !self.unconfirmed.is_empty()) else {
+        let Some(hold) = self.hold_of_key() else { return Ok(()) };
+        // The last registration needs only the revocation. A successor's key is attached to another lease.
+        let is_last = self.is_attached_to(&hold) && !hold.has_lapsed() && self.lease.retire();
+        // A lease that is missing may have been rolled back, and have left an older version of the key.
+        if is_last && matches!(self.lease.revoke(&hold).await, Ok(true)) && hold.state() == HoldState::Released {
             return Ok(());
-        };
+        }
+        let retries_help = || is_last || hold.state() == HoldState::Held;
         let (mut expected, mut retries, end) = (self.written, 0, Instant::now() + CLEANUP_TIMEOUT);
         let result = loop {
             let delete = Operation::Delete(v1::DeleteRequest { key: self.full_key.clone(), ..Default::default() });
@@ -292,12 +358,10 @@ impl Registrar {
                         break Ok(());
                     }
                 }
-                Err(error) if is_recoverable(&error) && hold.state() == HoldState::Held && Instant::now() < end => {
+                Err(error) if is_recoverable(&error) && retries_help() && Instant::now() < end => {
                     pause(&self.client, &mut retries).await;
                 }
-                Err(error) => {
-                    break Err(error.for_operation("close", &self.describe("only its lease's expiry will delete")));
-                }
+                Err(error) => break Err(self.not_deleted(error)),
             }
         };
         if result.is_err() || !self.unconfirmed.is_empty() {
@@ -307,9 +371,13 @@ impl Registrar {
         result
     }
 
+    fn not_deleted(&self, error: Error) -> Error {
+        error.for_operation("close", &self.describe("only its lease's expiry will delete"))
+    }
+
     fn is_temporary(&self, error: &Error, begun: Generation) -> bool {
         is_recoverable(error)
-            || matches!(error.kind(), ErrorKind::AlreadyAcknowledged | ErrorKind::Closed)
+            || matches!(error.kind(), ErrorKind::AlreadyAcknowledged | ErrorKind::LeaseExists | ErrorKind::Closed)
             || self.client.shared().is_followed_restore(error, begun)
     }
 

@@ -6,11 +6,13 @@ use std::time::Duration;
 
 use d_engine_common::clock::Moment;
 use d_engine_proto::{LeaseId, v1};
+use futures_util::future::join;
 
 use crate::calls::{CallPolicy, ClaimId, Hold};
 use crate::client::Client;
 use crate::lease::LeaseKeeper;
 use crate::protocol::{Idempotency, Unary};
+use crate::recipes::lease_id::draw_lease_id;
 use crate::requests::ttl_ms;
 use crate::topology::ServedBy;
 use crate::types::{Error, HoldState, LossReason};
@@ -46,25 +48,71 @@ impl SharedLease {
     /// Returns the lease, and grants one unless it is alive. A registration that `is_recovering` waits for a random time
     /// before a grant. It must have had a response just before, or a fleet would wait during the outage instead of after.
     pub(super) async fn get(&self, is_recovering: bool) -> Result<Arc<Hold>, Error> {
-        let (client, shared) = (&self.client, self.client.shared());
         let mut current = self.current.lock().await;
         if let Some((keeper, _)) = current.as_ref().filter(|(keeper, _)| keeper.is_alive()) {
             return Ok(Arc::clone(keeper.hold()));
         }
         if is_recovering {
-            tokio::time::sleep(jitter(client, self.jitter_max())).await;
+            tokio::time::sleep(jitter(&self.client, self.jitter_max())).await;
         }
-        let (request, sent) = (v1::LeaseGrantRequest { ttl_ms: ttl_ms(self.ttl), ..Default::default() }, Moment::now());
-        let granted = background_call(client, request, Idempotency::NotIdempotent).await?;
-        let (lease, ttl) = (LeaseId(granted.lease), Duration::from_millis(granted.ttl_ms));
+        let keeper = self.grant(draw_lease_id()).await?;
+        Ok(self.install(&mut current, keeper))
+    }
+
+    /// Grants the first lease with the ID `lease`, and runs `write` at the same time, so that both share a commit.
+    /// Returns `None`, and does neither, if a lease was granted before.
+    pub(super) async fn grant_with<T>(
+        &self,
+        lease: LeaseId,
+        write: impl Future<Output = T>,
+    ) -> Option<(Result<Arc<Hold>, Error>, T)> {
+        let mut current = self.current.lock().await;
+        if current.is_some() {
+            return None;
+        }
+        let (granted, written) = join(self.grant(lease), write).await;
+        Some((granted.map(|keeper| self.install(&mut current, keeper)), written))
+    }
+
+    async fn grant(&self, lease: LeaseId) -> Result<LeaseKeeper, Error> {
+        let (client, sent) = (&self.client, Moment::now());
+        let request = v1::LeaseGrantRequest { ttl_ms: ttl_ms(self.ttl), lease: lease.get(), session: None };
+        let ttl = Duration::from_millis(background_call(client, request, Idempotency::NotIdempotent).await?.ttl_ms);
         let keeper = LeaseKeeper::adopt(client.clone(), lease, ttl, sent, client.call_timeout()).await;
-        let hold = Arc::clone(keeper.hold());
-        hold.defer_expiry(Duration::MAX);
+        keeper.hold().defer_expiry(Duration::MAX);
+        Ok(keeper)
+    }
+
+    fn install(&self, current: &mut Option<(LeaseKeeper, ClaimId)>, keeper: LeaseKeeper) -> Arc<Hold> {
+        let (claims, hold) = (&self.client.shared().claims, Arc::clone(keeper.hold()));
         // Closing the client revokes the leases of its claims. The lost lease is left to expire: keys are still on it.
-        if let Some((_, lost)) = current.replace((keeper, shared.claims.add_registration(Arc::clone(&hold)))) {
-            shared.claims.remove(lost);
+        if let Some((_, lost)) = current.replace((keeper, claims.add_registration(Arc::clone(&hold)))) {
+            claims.remove(lost);
         }
-        Ok(hold)
+        hold
+    }
+
+    /// Returns whether the caller is the last registration. If so, later registrations get another lease.
+    pub(super) fn retire(self: &Arc<Self>) -> bool {
+        let mut leases = self.client.shared().registration_leases.lock();
+        let is_last = Arc::strong_count(self) == 1;
+        if is_last {
+            leases.remove(&self.ttl);
+        }
+        is_last
+    }
+
+    /// Ends `hold`, revokes its lease, and returns whether that lease is certainly gone. One that has lapsed or was
+    /// replaced is left to expire.
+    pub(super) async fn revoke(&self, hold: &Arc<Hold>) -> Result<bool, Error> {
+        let current = self.current.lock().await;
+        let claim = current.as_ref().filter(|(keeper, _)| Arc::ptr_eq(keeper.hold(), hold)).map(|(_, claim)| *claim);
+        drop(current);
+        hold.end(HoldState::Released);
+        if let Some(claim) = claim {
+            Box::pin(self.client.shared().revoke_briefly(claim)).await?;
+        }
+        Ok(hold.actual_state().loss().is_some_and(LossReason::is_lease_gone) || (claim.is_some() && !hold.has_lapsed()))
     }
 }
 

@@ -14,7 +14,7 @@ use crate::settings::one_in;
 use crate::trace;
 
 pub(crate) async fn lock(turn: Turn, client: Client) -> Result<(), Error> {
-    // A client that takes a lock in quick succession grants leases in advance.
+    // The release of a brief hold does not read the holder's key first.
     let (times, time_max) = if one_in(12) { (12, Duration::ZERO) } else { (1, working_time()) };
     let ttl = random::ttl();
     for _ in 0..times {

@@ -53,11 +53,8 @@ pub(crate) async fn register(turn: Turn, client: Client) -> Result<(), Error> {
     let closed = revision();
     owner.registration.close().await?;
     trace::count("registration closed");
+    // Closing a registration does nothing once its client is closed.
     client.get(&owner.key).await?;
-    // A client that is being closed revokes the lease instead, which may take longer.
-    if cluster.workload.is_closing() {
-        return Ok(());
-    }
     cluster.check(|oracle| match oracle.state().keys.get(&owner.key) {
         Some(kv) if owner.has_written(kv) && kv.mod_revision <= closed => {
             Err(format!("a closed registration has left {kv:?}"))

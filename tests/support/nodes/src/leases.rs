@@ -14,7 +14,13 @@ use super::store::{Store, refused};
 #[tonic::async_trait]
 impl Lease for Service {
     async fn grant(&self, request: Request<v1::LeaseGrantRequest>) -> Result<Response<v1::LeaseGrantResponse>, Status> {
-        self.write(request, |grant| &mut grant.session, |answer| &mut answer.header, Store::grant).await
+        let grants_after = self.0.lock().grants_after;
+        if !grants_after.is_zero() {
+            let _ = tokio::time::timeout(grants_after, std::future::pending::<()>()).await;
+        }
+        let granted = self.write(request, |grant| &mut grant.session, |answer| &mut answer.header, Store::grant).await;
+        let is_mute = self.0.lock().mute_grants;
+        if is_mute { std::future::pending().await } else { granted }
     }
 
     async fn revoke(

@@ -72,6 +72,10 @@ pub struct Script {
     pub members: Vec<v1::Member>,
     /// The delay of its answers to requests for the members.
     pub members_after: Duration,
+    /// The delay before it applies a lease grant, during which other requests overtake the grant.
+    pub grants_after: Duration,
+    /// Whether lease grants are applied, and get no answer.
+    pub mute_grants: bool,
     pub leader: Option<v1::LeaderHint>,
     /// The state it shares with the nodes of its cluster.
     pub store: Arc<Mutex<Store>>,

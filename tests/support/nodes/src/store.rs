@@ -41,6 +41,8 @@ pub struct Store {
     /// Leases by id, with their time to live in milliseconds.
     pub leases: BTreeMap<u64, u64>,
     pub granted: u64,
+    /// How many of the next grants find that another client has a lease with their ID.
+    pub collisions: u32,
     /// Whether its nodes are of a version without the control stream.
     pub lacks_control_stream: bool,
     /// How many repeated calls got the answer kept in their session.
@@ -256,15 +258,17 @@ impl Store {
         Ok(v1::DeleteRangeResponse { header: None, deleted: previous.len() as u64, previous })
     }
 
-    /// Supports what recipes need: equal revisions, then puts and deletions, then gets and whole ranges.
+    /// Supports what recipes need: equality, then puts and deletions, then gets and whole ranges.
     pub fn txn(&mut self, txn: v1::TxnRequest) -> Result<v1::TxnResponse, DetailedStatus> {
-        use v1::compare::Target::{CreateRevision, ModRevision};
+        use v1::compare::Target::{CreateRevision, Lease, ModRevision, Value};
         use v1::txn_operation::Operation;
         use v1::txn_result::Result as Response;
 
         let succeeded = txn.compare.iter().all(|compare| {
             let kv = self.keys.get(&compare.key).cloned().unwrap_or_default();
-            [Some(CreateRevision(kv.create_revision)), Some(ModRevision(kv.mod_revision))].contains(&compare.target)
+            let targets =
+                [CreateRevision(kv.create_revision), ModRevision(kv.mod_revision), Lease(kv.lease), Value(kv.value)];
+            targets.map(Some).contains(&compare.target)
         });
         let operations = if succeeded { txn.then } else { txn.otherwise }.into_iter().map(|it| it.operation.unwrap());
         let mut changes = Vec::new();
@@ -298,6 +302,10 @@ impl Store {
     pub fn grant(&mut self, grant: v1::LeaseGrantRequest) -> Result<v1::LeaseGrantResponse, DetailedStatus> {
         self.granted += 1;
         let lease = if grant.lease == 0 { self.granted } else { grant.lease };
+        if self.collisions > 0 {
+            self.collisions -= 1;
+            self.leases.insert(lease, grant.ttl_ms);
+        }
         if self.leases.contains_key(&lease) {
             return Err(refused(ErrorCode::LeaseExists));
         }
