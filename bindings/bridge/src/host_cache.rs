@@ -165,7 +165,9 @@ impl HostCache {
         let kvs = view.range(range)?;
         let is_repeated = self.account.lock().is_repeated(slot, generation);
         let bounds = range.start().len() + range.end().len() + ENTRY_BYTES;
-        let bytes = is_repeated.then(|| bounds + kvs.map(entry_bytes).sum::<usize>());
+        let is_whole = *range == KeyRange::all();
+        let bytes =
+            is_repeated.then(|| bounds + if is_whole { decoded_bytes(&view) } else { kvs.map(entry_bytes).sum() });
         let mut account = self.account.lock();
         if !is_repeated {
             // The cache has changed, so none of the kept ranges is current.
