@@ -1,18 +1,21 @@
 //! Locks and elections: what a lock guards is written by one holder at a time, even if a former holder still believes
 //! that it has the lock.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
-use d_engine_client::{ErrorKind, OnceResult, Outcome};
+use d_engine_client::{ErrorKind, Lock, OnceResult, Outcome};
 use d_engine_tests::checkers::resource::{self, Fenced, Resource, Tenure};
 use d_engine_tests::cluster::process::{Process, d_engine};
 use d_engine_tests::cluster::puppet::Puppet;
-use d_engine_tests::cluster::{Cluster, Shape};
+use d_engine_tests::cluster::{Cluster, Shape, http};
 use d_engine_tests::wait;
 
 const TTL: Duration = Duration::from_secs(5);
+/// No renewal is due during a test.
+const HOUR: Duration = Duration::from_secs(3600);
 const DEADLINE: Duration = Duration::from_secs(10);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -176,8 +179,101 @@ async fn a_free_lock_takes_two_requests_and_a_refused_attempt_writes_nothing() {
     assert_eq!(lock.clone().acquire_now().await.unwrap_err().kind(), ErrorKind::Locked);
     assert_eq!(lock.clone().acquire_now().await.unwrap_err().kind(), ErrorKind::Locked);
     assert_eq!(lock.timeout(Duration::ZERO).acquire().await.unwrap_err().kind(), ErrorKind::DeadlineExceeded);
-    let next = client.grant_lease(TTL).await.unwrap();
-    assert_eq!((next.lease.get(), next.header.revision), (held.lease().get() + 1, held.token().revision));
+    let leases = client.leases().await.unwrap();
+    assert_eq!((leases.leases.len(), leases.header.revision), (1, held.token().revision));
+}
+
+/// The log entries that a `cycle` takes on average. A few entries only advance the store's time.
+async fn entries_per_cycle(cluster: &Cluster, cycle: impl AsyncFn()) -> f64 {
+    const CYCLES: u32 = 6;
+    let index = async || cluster.node(1).metric("d_engine_raft_committed_index").await.unwrap();
+    let before = index().await;
+    for _ in 0..CYCLES {
+        cycle().await;
+    }
+    (index().await - before) / f64::from(CYCLES)
+}
+
+#[tokio::test]
+async fn taking_and_releasing_a_free_name_takes_two_commits() {
+    let cluster = Cluster::start_stable(1).await;
+    let client = cluster.client(wait::TIMEOUT);
+    client.put("opens a session", "").await.unwrap();
+    let lock = async || client.lock("l").ttl(HOUR).acquire().await.unwrap().release().await.unwrap();
+    let permit = async || client.semaphore("s", 3).ttl(HOUR).acquire().await.unwrap().release().await.unwrap();
+    let lead = async || client.election("e").ttl(HOUR).campaign("me").await.unwrap().resign().await.unwrap();
+    let register = async || client.register("r", "up").ttl(HOUR).await.unwrap().close().await.unwrap();
+    let entries = [
+        entries_per_cycle(&cluster, lock).await,
+        entries_per_cycle(&cluster, permit).await,
+        entries_per_cycle(&cluster, lead).await,
+        entries_per_cycle(&cluster, register).await,
+    ];
+    assert!(entries.iter().all(|entries| *entries < 2.9), "{entries:?}");
+    assert_eq!(client.leases().await.unwrap().leases, []);
+}
+
+/// The requests for keys and leases that a node has served, by method. Watches share a stream, and are not among them.
+async fn requests(cluster: &Cluster) -> BTreeMap<String, u64> {
+    let (_, text) = http::get(cluster.node(1).http_address, "/metrics").await.unwrap();
+    let mut requests = BTreeMap::new();
+    for line in text.lines().filter_map(|line| line.strip_prefix("d_engine_requests_total{method=\"")) {
+        let (method, count) = (line.split('"').next().unwrap(), line.rsplit(' ').next().unwrap());
+        if method.starts_with("Kv/") || method.starts_with("Lease/") {
+            *requests.entry(method.to_owned()).or_default() += count.parse::<u64>().unwrap();
+        }
+    }
+    requests
+}
+
+#[tokio::test]
+async fn a_handover_takes_five_requests_and_wakes_one_waiter() {
+    const WAITERS: u32 = 16;
+    let cluster = Cluster::start_stable(1).await;
+    let (client, node) = (cluster.client(wait::TIMEOUT), cluster.node(1));
+    let events = async || node.metric("d_engine_watch_events_total").await.unwrap_or_default();
+    let round = async || {
+        node.until_metric("d_engine_watches", |watches| watches < 1.0).await;
+        client.put("l/0000000000000000", "the first holder").await.unwrap();
+        let (before, events_before, mut waiters) = (requests(&cluster).await, events().await, Vec::new());
+        for count in 1..=WAITERS {
+            let lock = client.lock("l").ttl(HOUR);
+            waiters.push(tokio::spawn(async move { lock.acquire().await.unwrap().release().await.unwrap() }));
+            node.until_metric("d_engine_watches", |watches| watches >= f64::from(count)).await;
+        }
+        client.delete("l/0000000000000000").await.unwrap();
+        futures_util::future::try_join_all(waiters).await.unwrap();
+        let mut sent = requests(&cluster).await;
+        sent.iter_mut().for_each(|(method, count)| *count -= before.get(method).unwrap_or(&0));
+        sent.retain(|method, count| *count > 0 && method != "Kv/Delete");
+        (sent, events().await - events_before)
+    };
+    // A round takes more if the lease IDs wrap around, or the process is paused while it holds the lock.
+    let mut rounds = Vec::new();
+    while rounds.len() < 3 {
+        let (sent, events) = round().await;
+        // The fifth request is the watch, which ends with its first event.
+        if sent.values().sum::<u64>() <= u64::from(4 * WAITERS) && events <= f64::from(WAITERS) {
+            return;
+        }
+        rounds.push((sent, events));
+    }
+    panic!("requests and events for {WAITERS} waiters: {rounds:?}");
+}
+
+#[tokio::test]
+async fn waiters_in_a_long_queue_take_few_requests_each() {
+    const WAITERS: u32 = 250;
+    let cluster = Cluster::start_stable(1).await;
+    let client = cluster.client(wait::TIMEOUT);
+    let held = client.lock("l").ttl(HOUR).acquire().await.unwrap();
+    let wait_in_turn = |lock: Lock| async move { lock.acquire().await.unwrap().release().await.unwrap() };
+    let waiters: Vec<_> = (0..WAITERS).map(|_| tokio::spawn(wait_in_turn(client.lock("l").ttl(HOUR)))).collect();
+    cluster.node(1).until_metric("d_engine_watches", |watches| watches > f64::from(WAITERS)).await;
+    held.release().await.unwrap();
+    futures_util::future::try_join_all(waiters).await.unwrap();
+    let sent = requests(&cluster).await;
+    assert!(sent.values().sum::<u64>() < u64::from(6 * WAITERS), "{sent:?}");
 }
 
 #[tokio::test]
