@@ -143,7 +143,7 @@ bench-engine: setup-install ## Measures the Rust client, failovers and the embed
 	@$(XTASK) bench engine $(WHAT)
 
 # With ARGS, such as "--churn-seconds 3600", these two run only the comparison on loopback.
-bench: setup-bench ## Measures all published results, and writes them to bench/report.json, the README and the docs
+bench: setup-bench-languages ## Measures all published results, and writes them to bench/, the README and the docs
 	@$(XTASK) bench compare $(ARGS)
 
 bench-quick: setup-bench ## Runs a short bench-peers and bench-production in about four minutes, only against etcd
@@ -160,8 +160,7 @@ bench-production: setup-bench ## Benchmarks only under production conditions; AR
 bench-growth: setup-bench ## Benchmarks how CPU time and memory grow with the data, against etcd; ARGS="pods=20000", SERVER=...
 	@$(XTASK) bench growth $(ARGS)
 
-# ARGS="3 rust swift" measures only these, for 3 seconds each.
-bench-languages: setup-bench setup-kotlin setup-node ## Benchmarks the clients of all languages against etcd's
+bench-languages: setup-bench-languages ## Benchmarks every feature in every language against its best peer; ARGS="-only lock", LANGUAGES="cli go", SERVER=...
 	@$(XTASK) bench languages $(ARGS)
 
 .PHONY: bench-limiters

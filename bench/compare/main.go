@@ -23,20 +23,20 @@ const usage = `Usage: compare COMMAND [flags] [arguments]
   shared      compares with etcd when all callers share one client, or a kube-apiserver
   production  compares with etcd across zones, with TLS, beside noisy neighbours, and in stalls
   growth      compares with etcd how the costs of one node grow with its data
+  languages   compares every feature in every language with the best client of etcd or ZooKeeper
   embedded    runs "d-engine-bench embedded", and keeps its results
   publish     rewrites the tables of the documentation from a report
-  calls       measures a Go client against running servers, for "make bench-languages"
 
 "compare COMMAND -help" lists the flags.
 `
 
 var benchmarks = map[string]benchmark{"peers": peers, "shared": shared, "production": production, "growth": growth}
 
-// The commands that start no clusters. The last three are helper processes of the benchmarks.
+// The commands that have no parts. The last three are helper processes of the benchmarks.
 var tools = map[string]func(arguments []string) error{
+	"languages":       measureLanguages,
 	"embedded":        measureEmbedded,
 	"publish":         publish,
-	"calls":           measureCalls,
 	generatorArgument: func([]string) error { return generate(os.Stdin, os.Stdout) },
 	hostArgument:      func([]string) error { return hostInstances(os.Stdin, os.Stdout) },
 	inject.Argument:   func([]string) error { return inject.Serve(os.Stdin, os.Stdout) },

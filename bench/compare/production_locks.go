@@ -19,7 +19,6 @@ var locksPart = part{
 }
 
 func measureLocks(t *trial, tls bool, suffix string) {
-	// Too few cycles for d-engine's client to grant leases ahead of time.
 	const occasionalPerSecond, clients = 5, 16
 	t.startAcrossZones(cluster.Options{TLS: tls})
 	defer t.stop()

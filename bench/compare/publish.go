@@ -10,13 +10,14 @@ import (
 	"slices"
 	"strings"
 
+	"d-engine/bench/compare/internal/matrix"
 	"d-engine/bench/compare/internal/report"
 )
 
-// The files with generated blocks, and the report that they show, from the root of the repository.
+// The files with generated blocks, and the results that they show, from the root of the repository.
 var pages = []string{"README.md", "docs/reference/performance.md"}
 
-const publishedReport = "bench/report.json"
+const publishedReport, publishedLanguages = "bench/report.json", "bench/languages.json"
 
 // Rounds differ by too much for a third digit.
 const publishedDigits = 2
@@ -31,7 +32,7 @@ var (
 )
 
 // Returns the text of each block. It is empty if the report has no results for the block.
-func blocks(r report.Report) map[string]string {
+func blocks(r report.Report, languages matrix.Results) map[string]string {
 	peers, embedded := r.Table(peersPart.name), r.Table("embedded")
 	show := func(t *report.Table, rows []report.Row, columns []string, ratios ...report.Ratio) string {
 		return t.Markdown(report.View{Rows: rows, Columns: columns, Ratios: ratios, Digits: publishedDigits})
@@ -49,16 +50,18 @@ func blocks(r report.Report) map[string]string {
 	}
 	const mainRows = `^(puts|one put|strongest|one strongest|put until|servers' CPU per put, 64|servers' anon)`
 	return map[string]string{
-		"conditions":  conditions(peers),
-		"summary":     summary(peers, embedded),
-		"peers":       withCommand(peers, matching(peersRows, `connection|^one|watch|fan-out|anonymous`), peersColumns, toBestPeer),
-		"failover":    show(peers, matching(peersRows, `SIGKILL`), peersColumns, toBestPeer),
-		"etcd-client": show(peers, matching(peersRows, mainRows+`|^weakest|^fan-out: events`), []string{dEngine + viaEtcdAPI, etcd}, etcdAPIToEtcd),
-		"plain":       show(peers, matching(peersRows, mainRows), []string{plain, dEngine}, plainToPGO),
-		"shared":      withCommand(r.Table(sharedPart.name), matching(sharedRows(sharedSteps), `callers`), etcdColumns, toEtcd),
-		"embedded":    withCommand(embedded, embeddedRows(embedded), nil),
-		"zones":       byName(latencyPart.name, `, (median|p99)$`, report.Milliseconds),
-		"neighbour":   byName(neighbourPart.name, `victim|throughput`, report.Milliseconds, report.Throughput),
+		"conditions":     conditions(peers),
+		"summary":        summary(peers),
+		"embedded-reads": embeddedReads(embedded),
+		"languages":      languages.Summary(),
+		"peers":          withCommand(peers, matching(peersRows, `connection|^one|watch|fan-out|anonymous`), peersColumns, toBestPeer),
+		"failover":       show(peers, matching(peersRows, `SIGKILL`), peersColumns, toBestPeer),
+		"etcd-client":    show(peers, matching(peersRows, mainRows+`|^weakest|^fan-out: events`), []string{dEngine + viaEtcdAPI, etcd}, etcdAPIToEtcd),
+		"plain":          show(peers, matching(peersRows, mainRows), []string{plain, dEngine}, plainToPGO),
+		"shared":         withCommand(r.Table(sharedPart.name), matching(sharedRows(sharedSteps), `callers`), etcdColumns, toEtcd),
+		"embedded":       withCommand(embedded, embeddedRows(embedded), nil),
+		"zones":          byName(latencyPart.name, `, (median|p99)$`, report.Milliseconds),
+		"neighbour":      byName(neighbourPart.name, `victim|throughput`, report.Milliseconds, report.Throughput),
 		// The failover block has the exit of the leader.
 		"stalls": byName(stallsPart.name, `pause|hangs|stall|jump|slow|new leader`, report.Elections, report.Seconds, report.Count),
 		"growth": byName("growth/pods", `^(load|restart,|get, (now|old)|list, |100 narrow|snapshot|delete|defragment)`, report.ServerCPU),
@@ -101,27 +104,24 @@ func conditions(peers *report.Table) string {
 	return fmt.Sprintf("The results are for %s. Servers and clients shared %s.\n", columns[0].Version, peers.Machine)
 }
 
-// The table of the README: that of the peers, with the embedded read of a cluster in d-engine's column.
-func summary(peers, embedded *report.Table) string {
-	read, t := at("lease get", 1), &report.Table{Columns: peers.Columns}
+// The README's comparison with the peers.
+func summary(peers *report.Table) string {
 	rows := []report.Row{
 		newRow("Durable writes from 64 clients", puts, report.Throughput),
 		newRow("Latency of a write", onePut, report.P50),
 		newRow("Latency of the most consistent read", oneGet, report.P50),
-		newRow("Latency of an embedded read on the leader", named("embedded"), report.P50),
 		newRow("Failover after the leader crashes", failover, report.P50),
 	}
-	for _, row := range rows {
-		for _, column := range peersColumns {
-			for _, sample := range peers.Samples(row.Point, column) {
-				t.Add(row.Point, column, sample)
-			}
-		}
-	}
-	for _, sample := range embedded.Samples(read, threeNodes) {
-		t.Add(named("embedded"), dEngine, sample)
-	}
-	return t.Markdown(report.View{Rows: rows, Columns: peersColumns, Digits: publishedDigits})
+	return peers.Markdown(report.View{Rows: rows, Columns: slices.Insert(slices.Clone(peersColumns), 1, plain), Digits: publishedDigits})
+}
+
+// The README's table of the embedded engine.
+func embeddedReads(embedded *report.Table) string {
+	return embedded.Markdown(report.View{Digits: publishedDigits, Rows: []report.Row{
+		newRow("Linearizable read, the default", at("linearizable get", 1), report.P50),
+		newRow("Lease read, which depends on clocks", at("lease get", 1), report.P50),
+		newRow("Eventual read, which may be stale", at("eventual get", 1), report.P50),
+	}})
 }
 
 // Returns an error unless all tables are of one version of d-engine and of one machine.
@@ -155,6 +155,13 @@ func render(page string, blocks map[string]string) (text string, empty []string,
 	return text, empty, err
 }
 
+// Returns the blocks for the results in the repository.
+func publishedBlocks(root string) (map[string]string, error) {
+	r, reportErr := report.Load(filepath.Join(root, publishedReport))
+	languages, languagesErr := matrix.Load(filepath.Join(root, publishedLanguages))
+	return blocks(r, languages), errors.Join(reportErr, languagesErr, checkUniform(r))
+}
+
 // Rewrites the blocks of the pages from the report.
 func publish(arguments []string) error {
 	flags := flag.NewFlagSet("publish", flag.ExitOnError)
@@ -162,8 +169,8 @@ func publish(arguments []string) error {
 	if _ = flags.Parse(arguments); flags.NArg() > 0 {
 		return fmt.Errorf("unexpected argument %q", flags.Arg(0))
 	}
-	r, err := report.Load(filepath.Join(*root, publishedReport))
-	if err = errors.Join(err, checkUniform(r)); err != nil {
+	contents, err := publishedBlocks(*root)
+	if err != nil {
 		return err
 	}
 	for _, page := range pages {
@@ -172,7 +179,7 @@ func publish(arguments []string) error {
 		if err != nil {
 			return err
 		}
-		text, empty, err := render(string(old), blocks(r))
+		text, empty, err := render(string(old), contents)
 		if err != nil {
 			return fmt.Errorf("%s: %w", page, err)
 		}

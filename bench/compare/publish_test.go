@@ -1,7 +1,6 @@
 package main
 
 import (
-	"errors"
 	"os"
 	"path/filepath"
 	"strings"
@@ -11,8 +10,8 @@ import (
 )
 
 func TestPagesShowThePublishedReport(t *testing.T) {
-	r, err := report.Load(filepath.Join("../..", publishedReport))
-	if err = errors.Join(err, checkUniform(r)); err != nil {
+	contents, err := publishedBlocks("../..")
+	if err != nil {
 		t.Fatal(err)
 	}
 	for _, page := range pages {
@@ -20,8 +19,8 @@ func TestPagesShowThePublishedReport(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if text, _, err := render(string(old), blocks(r)); err != nil || text != string(old) || !blockPattern.Match(old) {
-			t.Errorf("%s does not show %s (error: %v). Run `cargo xtask bench publish`, or restore the report", page, publishedReport, err)
+		if text, _, err := render(string(old), contents); err != nil || text != string(old) || !blockPattern.Match(old) {
+			t.Errorf("%s does not show the results in bench/ (error: %v). Run `cargo xtask bench publish`, or restore them", page, err)
 		}
 	}
 }
@@ -72,20 +71,20 @@ A note.
 └─────────────┴───────────┴─────────┘
 `
 
-func TestSummaryHasTheEmbeddedReadOfACluster(t *testing.T) {
-	peers, embedded := tableOf("peers", etcd, dEngine), tableOf("embedded", oneNode, threeNodes)
+func TestEmbeddedReadsAreNamedByTheirPolicy(t *testing.T) {
+	embedded := tableOf("embedded", oneNode, threeNodes)
+	for i := range embedded.Columns {
+		embedded.Columns[i].Version = "d-engine 1"
+	}
 	readEmbedded(embedded, printedByEmbedded)
 	if len(embedded.Points) != 2 || embedded.Value(at("durable put", 1000), oneNode, report.P50) != 9000 {
 		t.Errorf("read the workloads %v", embedded.Points)
 	}
-	peers.Add(failover, dEngine, report.Sample{report.P50: 351_000})
-	peers.Add(failover, etcd, report.Sample{report.P50: 1_120_000})
-	want := `| measurement | d-engine | etcd 1 |
+	want := `| measurement | one node | three nodes |
 | --- | --- | --- |
-| Latency of an embedded read on the leader | 0.65 µs | n/a |
-| Failover after the leader crashes | 350 ms | 1100 ms |
+| Lease read, which depends on clocks | 0.84 µs | 0.65 µs |
 `
-	if got := summary(peers, embedded); got != want {
+	if got := embeddedReads(embedded); got != want {
 		t.Errorf("got\n%swant\n%s", got, want)
 	}
 }

@@ -77,18 +77,12 @@ func parse(name string, arguments []string) (*settings, error) {
 	finish := b.define(s, flags)
 
 	// Flags may follow the other arguments.
-	var rest, repeatable []string
+	var rest []string
 	for _ = flags.Parse(arguments); flags.NArg() > 0; _ = flags.Parse(flags.Args()[1:]) {
 		rest = append(rest, flags.Arg(0))
 	}
-	flags.Visit(func(f *flag.Flag) {
-		s.given[f.Name] = true
-		// Paths apply only to this machine.
-		if kind, _ := flag.UnquoteUsage(f); !slices.Contains([]string{"binary", "directory", "file"}, kind) {
-			repeatable = append(repeatable, fmt.Sprintf("-%s=%s", f.Name, f.Value))
-		}
-	})
-	s.command = makeCommand(b.target, "ARGS", append(repeatable, rest...))
+	flags.Visit(func(f *flag.Flag) { s.given[f.Name] = true })
+	s.command = makeCommand(b.target, "ARGS", append(repeatableFlags(flags), rest...))
 	if s.given[plain] {
 		s.command += " PLAIN=…"
 	}
@@ -124,6 +118,20 @@ func parse(name string, arguments []string) (*settings, error) {
 		_, err = report.Load(s.reportFile)
 	}
 	return s, err
+}
+
+// Returns the flags on the command line, without the paths, which apply only to this machine.
+func repeatableFlags(flags *flag.FlagSet) (repeatable []string) {
+	flags.Visit(func(f *flag.Flag) {
+		if kind, _ := flag.UnquoteUsage(f); !slices.Contains([]string{"binary", "directory", "file"}, kind) {
+			value := f.Value.String()
+			if strings.ContainsAny(value, " |()*") {
+				value = "'" + value + "'"
+			}
+			repeatable = append(repeatable, fmt.Sprintf("-%s=%s", f.Name, value))
+		}
+	})
+	return repeatable
 }
 
 func makeCommand(target, variable string, arguments []string) string {

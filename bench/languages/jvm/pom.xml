@@ -1,33 +1,69 @@
 <?xml version="1.0" encoding="UTF-8"?>
+<!-- The workers of Java and Kotlin. They compile with all profiles, and each runs with only the jars of its own. -->
 <project xmlns="http://maven.apache.org/POM/4.0.0">
   <modelVersion>4.0.0</modelVersion>
 
   <groupId>example</groupId>
-  <artifactId>calls</artifactId>
+  <artifactId>workers</artifactId>
   <version>1</version>
 
   <properties>
     <project.build.sourceEncoding>UTF-8</project.build.sourceEncoding>
     <maven.compiler.release>17</maven.compiler.release>
     <kotlin.compiler.jvmTarget>17</kotlin.compiler.jvmTarget>
+    <kotlin.compiler.daemon>false</kotlin.compiler.daemon>
   </properties>
 
-  <dependencies>
-    <dependency>
-      <groupId>example.dengine</groupId>
-      <artifactId>d-engine</artifactId>
-      <version>0.9.0</version>
-    </dependency>
-    <dependency>
-      <groupId>io.etcd</groupId>
-      <artifactId>jetcd-core</artifactId>
-      <version>0.8.7</version>
-    </dependency>
-  </dependencies>
+  <profiles>
+    <profile>
+      <id>dengine</id>
+      <dependencies>
+        <dependency>
+          <groupId>example.dengine</groupId>
+          <artifactId>d-engine</artifactId>
+          <version>0.9.0</version>
+        </dependency>
+      </dependencies>
+    </profile>
+    <profile>
+      <id>jetcd</id>
+      <dependencies>
+        <dependency>
+          <groupId>io.etcd</groupId>
+          <artifactId>jetcd-core</artifactId>
+          <version>0.8.7</version>
+        </dependency>
+      </dependencies>
+    </profile>
+    <profile>
+      <id>curator</id>
+      <dependencies>
+        <dependency>
+          <groupId>org.apache.curator</groupId>
+          <artifactId>curator-recipes</artifactId>
+          <version>5.9.0</version>
+          <exclusions>
+            <!-- Its default level is DEBUG, which would slow the client down. -->
+            <exclusion>
+              <groupId>ch.qos.logback</groupId>
+              <artifactId>*</artifactId>
+            </exclusion>
+          </exclusions>
+        </dependency>
+      </dependencies>
+    </profile>
+  </profiles>
 
   <build>
-    <sourceDirectory>src/main/kotlin</sourceDirectory>
     <plugins>
+      <plugin>
+        <groupId>org.apache.maven.plugins</groupId>
+        <artifactId>maven-compiler-plugin</artifactId>
+        <version>3.14.0</version>
+        <configuration>
+          <failOnWarning>true</failOnWarning>
+        </configuration>
+      </plugin>
       <plugin>
         <groupId>org.jetbrains.kotlin</groupId>
         <artifactId>kotlin-maven-plugin</artifactId>
@@ -37,6 +73,9 @@
             <goals>
               <goal>compile</goal>
             </goals>
+            <configuration>
+              <sourceDirs>src/main/kotlin,src/main/java</sourceDirs>
+            </configuration>
           </execution>
         </executions>
       </plugin>
@@ -44,6 +83,9 @@
         <groupId>com.github.gantsign.maven</groupId>
         <artifactId>ktlint-maven-plugin</artifactId>
         <version>3.7.1</version>
+        <configuration>
+          <sourceRoots>${project.basedir}/src/main/kotlin</sourceRoots>
+        </configuration>
         <executions>
           <execution>
             <phase>compile</phase>
@@ -57,14 +99,6 @@
         <groupId>org.apache.maven.plugins</groupId>
         <artifactId>maven-dependency-plugin</artifactId>
         <version>3.8.1</version>
-        <executions>
-          <execution>
-            <phase>compile</phase>
-            <goals>
-              <goal>copy-dependencies</goal>
-            </goals>
-          </execution>
-        </executions>
       </plugin>
     </plugins>
   </build>

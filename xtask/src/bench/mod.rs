@@ -4,7 +4,7 @@ mod dns;
 mod languages;
 mod limiters;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use anyhow::Result;
 use clap::Subcommand;
@@ -13,7 +13,7 @@ use xshell::{Cmd, cmd};
 use crate::Forwarded;
 use crate::checkout::Checkout;
 use crate::compatibility::{kubernetes_binaries, newest_etcd};
-use crate::languages::{Language, go, rust};
+use crate::languages::{go, rust};
 use crate::process::{self, CmdExt as _};
 
 /// Not in `bench/compare/go.mod`, where it could change the dependencies that etcd is built with.
@@ -30,7 +30,7 @@ pub enum Task {
     Compare(Forwarded),
     /// Runs a short `peers` and `production`, only with etcd; with arguments, only `peers`
     Quick(Forwarded),
-    /// Rewrites the tables in README.md and docs/reference/performance.md from bench/report.json
+    /// Rewrites the tables in README.md and docs/reference/performance.md from the results in bench/
     Publish,
     /// Compares with etcd, ZooKeeper and NATS, or with the binary in BEFORE. SERVER names a binary to measure, and
     /// skips cargo. PLAIN names a build without PGO, for one more column
@@ -40,13 +40,9 @@ pub enum Task {
     Production(Forwarded),
     /// Compares with etcd how costs grow with the data. SERVER names a binary to measure, and skips cargo
     Growth(Forwarded),
-    /// Compares the clients of all languages with etcd's
-    Languages {
-        /// The duration of each measurement
-        #[arg(default_value_t = 3)]
-        seconds: u32,
-        languages: Vec<Language>,
-    },
+    /// Compares every feature in every language with the best client of etcd or ZooKeeper. LANGUAGES selects some, and
+    /// SERVER names a binary to measure
+    Languages(Forwarded),
     /// Compares rate limiters on d-engine and on Redis
     Limiters {
         /// The duration of each measurement
@@ -92,7 +88,7 @@ impl Task {
                 Compare::new(x)?.run("production").args(flag(x, "BEFORE")).args(args).exec()
             }
             Self::Growth(Forwarded { args }) => Compare::new(x)?.run("growth").args(args).exec(),
-            Self::Languages { seconds, languages } => languages::measure(x, seconds, languages),
+            Self::Languages(Forwarded { args }) => languages::command(x, &Compare::new(x)?)?.args(args).exec(),
             Self::Limiters { seconds } => limiters::measure(x, seconds),
             Self::Dns { rounds, seconds } => dns::measure(x, rounds, seconds),
             Self::EtcdApi(Forwarded { args }) => {
@@ -169,6 +165,7 @@ fn measure_and_publish(x: &Checkout) -> Result<()> {
     compare.run("shared").args([REPORT, "-rounds=3"]).run()?;
     compare.run("production").args([REPORT, "-picture=docs/images/latency.svg"]).run()?;
     compare.run("growth").args([REPORT, "pods=200000"]).run()?;
+    languages::command(x, &compare)?.arg("-report=bench/languages.json").run()?;
     cmd!(x, "{program} publish").exec()
 }
 
@@ -185,12 +182,21 @@ fn peers<'a>(x: &Checkout, compare: &Compare<'a>) -> Result<Cmd<'a>> {
     }
     let directory = x.cache.join("bench");
     cmd!(x, "go install {NATS_SERVER}").env("GOBIN", &directory).run()?;
+    Ok(command.arg("-nats").arg(directory.join("nats-server")).arg("-zookeeper").arg(zookeeper(x)?))
+}
+
+/// Downloads ZooKeeper's server, and returns the directory with its jars.
+fn zookeeper(x: &Checkout) -> Result<PathBuf> {
+    let jars = x.cache.join("bench/zookeeper");
+    copy_dependencies(x, cmd!(x, "mvn --batch-mode --quiet --file bench/zookeeper"), &jars)?;
+    Ok(jars)
+}
+
+/// Makes a Maven command fill a directory with the jars that its project depends on.
+fn copy_dependencies(x: &Checkout, maven: Cmd, jars: &Path) -> Result<()> {
     // Jars of another version must not stay on the class path.
-    let jars = directory.join("zookeeper");
-    x.remove_path(&jars)?;
-    cmd!(x, "mvn --batch-mode --quiet --file bench/zookeeper dependency:copy-dependencies -DoutputDirectory={jars}")
-        .run()?;
-    Ok(command.arg("-nats").arg(directory.join("nats-server")).arg("-zookeeper").arg(jars))
+    x.remove_path(jars)?;
+    maven.arg("dependency:copy-dependencies").arg(format!("-DoutputDirectory={}", jars.display())).run_to_stderr()
 }
 
 /// The end of the line below a table: the machine and the version of etcd.

@@ -139,7 +139,7 @@ pub fn lint(x: &Checkout) -> Result<()> {
 
 /// The stage `go_benchmarks`, which links the library of `go_client`. It compiles the clients of the other systems.
 pub fn test_benchmarks(x: &Checkout) -> Result<()> {
-    let (x, packages) = (super::for_tests(x).at("bench/compare"), [".", "./internal/..."]);
+    let (x, packages) = (super::for_tests(x).at("bench/compare"), [".", "./internal/...", "./worker/..."]);
     lint_module(&x, &packages)?;
     Ok(cmd!(x, "go test -vet=off {packages...}").run()?)
 }

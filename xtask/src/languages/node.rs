@@ -17,7 +17,7 @@ use crate::process::CmdExt as _;
 const SOURCES: [&str; 5] = [
     ".",
     "../examples/service-discovery-typescript",
-    "../bench/languages/calls.mjs",
+    "../bench/languages/node",
     "../bench/limiters/worker.mjs",
     "../tests/training/clients/train.mjs",
 ];

@@ -57,7 +57,7 @@ pub fn tools(x: &Checkout) -> PathBuf {
 
 pub fn format(x: &Checkout) -> Result<()> {
     let (x, tools) = (x.at("python"), tools(x));
-    Ok(cmd!(x, "{tools}/ruff format --quiet . ../tests/external/adapters").run()?)
+    Ok(cmd!(x, "{tools}/ruff format --quiet . ../tests/external/adapters ../bench/languages").run()?)
 }
 
 /// The stage `python`.
@@ -100,13 +100,13 @@ fn build_module_for(x: &Checkout, python: &Path) -> Result<()> {
 pub fn lint(x: &Checkout) -> Result<()> {
     prepare_tests(x)?;
     let (x, tools) = (x.at("python"), tools(x));
-    cmd!(x, "{tools}/ruff format --check . ../tests/external/adapters").run()?;
+    cmd!(x, "{tools}/ruff format --check . ../tests/external/adapters ../bench/languages").run()?;
     cmd!(x, "{tools}/ruff check . ../tests/external/adapters").run()?;
     cmd!(x, "{tools}/ruff check --config pyproject.toml ../examples ../bench ../scripts/docs ../tests/training")
         .run()?;
-    let users = [x.glob(&x.root, "examples/*-python/*.py")?, x.glob(&x.root, "bench/languages/*.py")?].concat();
-    let users = &users;
+    let users = &x.glob(&x.root, "examples/*-python/*.py")?;
     cmd!(x, "{tools}/mypy").run()?;
+    cmd!(x, "{tools}/mypy ../bench/languages/python").run()?;
     cmd!(x, "{tools}/mypy ../bench/limiters").run()?;
     cmd!(x, "{tools}/mypy ../scripts/docs").run()?;
     cmd!(x, "{tools}/mypy ../tests/training/clients").run()?;

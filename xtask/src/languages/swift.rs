@@ -125,8 +125,7 @@ fn check(x: &Checkout) -> Result<()> {
         &x.with("PKG_CONFIG_PATH", library(x).join("lib/pkgconfig")).with("LD_LIBRARY_PATH", library(x).join("lib"));
     let (directory, Checkout { root, target, .. }) = (super::shared_temp_dir()?, x);
     let work = directory.path();
-    let sources =
-        ["Package.swift", "swift/Sources", "swift/Tests", "examples/keys-swift", "bench/languages/calls-swift"];
+    let sources = ["Package.swift", "swift/Sources", "swift/Tests", "examples/keys-swift", "bench/languages/swift"];
     inside(x, cmd!(x, "swift format lint --strict --recursive {sources...}"))?.run()?;
 
     let emit_symbols = cmd!(

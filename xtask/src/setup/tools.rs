@@ -49,6 +49,8 @@ pub enum Purpose {
     Patroni,
     /// The comparisons with other stores
     Bench,
+    /// The comparison with their clients in each language
+    BenchLanguages,
     /// Building the packages of the server
     Packaging,
     /// The stages `systemd` and `kubelet`, which run a virtual machine
@@ -154,6 +156,14 @@ impl Purpose {
                 &[Environment { directory: "patroni", requirements: "examples/patroni/requirements.txt" }],
             ),
             Bench => (&[Demo], &[MAVEN, PYTHON, VENV, DIG, Package("dnsperf", "command -v dnsperf"), Tool::Go]),
+            BenchLanguages => (
+                &[Bench, Kotlin, Node],
+                &[
+                    // The crate etcd-client needs it.
+                    Package("protobuf-compiler", "command -v protoc"),
+                    Environment { directory: "bench-python", requirements: "bench/languages/python/requirements.txt" },
+                ],
+            ),
             Packaging => (
                 &[Demo],
                 &[

@@ -18,6 +18,7 @@ type Usage struct {
 	// Read counts read calls, and Fetched what came from the disk, for mapped files too. Written counts the whole folio
 	// of the page cache that a write dirties, which may be far more than the disk gets.
 	Read, Fetched, Written int64
+	Threads                int64
 }
 
 // Usage measures the process. Once it has exited, only CPU and Peak are known.
@@ -33,6 +34,7 @@ func (p *Process) Usage() Usage {
 		CPU:       cpu,
 		Anonymous: memory["RssAnon"] << 10, File: memory["RssFile"] << 10, Peak: memory["VmHWM"] << 10,
 		Read: io["rchar"], Fetched: io["read_bytes"], Written: io["write_bytes"],
+		Threads: memory["Threads"],
 	}
 }
 

@@ -64,10 +64,11 @@ func (m Metric) Format(value float64, digits int) string {
 	case Resident, Anonymous, FileBacked, Peak, Disk, Read, Fetched, Written:
 		unit = " MiB"
 	}
-	return number(value, digits) + unit
+	return Number(value, digits) + unit
 }
 
-func number(value float64, digits int) string {
+// Number returns a value with that many significant digits.
+func Number(value float64, digits int) string {
 	if value == 0 {
 		return "0"
 	}
@@ -87,9 +88,9 @@ func FormatRatios(ratios []float64, digits int) string {
 	case 0:
 		return "n/a"
 	case 1:
-		return number(ratios[0], digits) + "×"
+		return Number(ratios[0], digits) + "×"
 	}
-	return fmt.Sprintf("%s× (%s–%s)", number(Median(ratios), digits), number(slices.Min(ratios), digits), number(slices.Max(ratios), digits))
+	return fmt.Sprintf("%s× (%s–%s)", Number(Median(ratios), digits), Number(slices.Min(ratios), digits), Number(slices.Max(ratios), digits))
 }
 
 // Median sorts the values and returns their median. There must be at least one.

@@ -169,7 +169,7 @@ func (t *Table) Markdown(v View) string {
 				cells = append(cells, FormatRatios(t.Ratios(ratio, row), v.Digits))
 			}
 		}
-		body.WriteString(line(cells))
+		body.WriteString(Line(cells))
 	}
 	if body.Len() == 0 {
 		return ""
@@ -181,10 +181,11 @@ func (t *Table) Markdown(v View) string {
 	for _, ratio := range ratios {
 		headings = append(headings, ratio.Heading)
 	}
-	return line(headings) + line(slices.Repeat([]string{"---"}, len(headings))) + body.String()
+	return Line(headings) + Line(slices.Repeat([]string{"---"}, len(headings))) + body.String()
 }
 
-func line(cells []string) string { return "| " + strings.Join(cells, " | ") + " |\n" }
+// Line returns a line of a Markdown table.
+func Line(cells []string) string { return "| " + strings.Join(cells, " | ") + " |\n" }
 
 // Formats a cell as its medians, and the failed requests of all rounds.
 func (t *Table) format(row Row, column string, digits int) string {

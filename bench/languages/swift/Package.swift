@@ -2,10 +2,10 @@
 import PackageDescription
 
 let package = Package(
-    name: "calls",
+    name: "worker",
     platforms: [.macOS(.v15)],
     dependencies: [.package(name: "d-engine", path: "../../..")],
     targets: [
-        .executableTarget(name: "calls", dependencies: [.product(name: "DEngine", package: "d-engine")], path: ".")
+        .executableTarget(name: "worker", dependencies: [.product(name: "DEngine", package: "d-engine")], path: ".")
     ]
 )
