@@ -93,7 +93,7 @@ const BufferView: new (memory: ArrayBuffer, at: number, size: number) => Buffer 
 
 let poolMemory = new ArrayBuffer(0);
 let pool = new Uint8Array(poolMemory);
-let poolUsed = POOL_BYTES;
+let poolUsed = 0;
 
 function renewPool(): void {
   pool = Buffer.allocUnsafeSlow(POOL_BYTES);
@@ -113,7 +113,8 @@ export function toKeyValue(entry: Entry): KeyValue {
   let key: Buffer;
   let value: Buffer;
   if (keyAt + keySize < POOLED_BYTES_MAX) {
-    if (poolUsed + keyAt + keySize >= POOL_BYTES) renewPool();
+    // The length is 0 if the application has detached the pool, for example by passing a value to a byte stream.
+    if (poolUsed + keyAt + keySize >= pool.length) renewPool();
     pool.set(bytes, poolUsed);
     key = new BufferView(poolMemory, poolUsed + keyAt, keySize);
     value = new BufferView(poolMemory, poolUsed, valueSize);

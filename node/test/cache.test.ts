@@ -157,6 +157,23 @@ describe("with one node", () => {
     assert.deepEqual([other, cache.get("key")], [expected, expected]);
   });
 
+  test("reads go on after a byte stream has detached the memory of a value", async () => {
+    const client = connect();
+    await client.put("key", "value");
+    await using cache = await client.cache({ all: true });
+    const expected = await stored(client);
+    await assertKey(cache, expected);
+    const sent = cache.get("key");
+    assert.ok(sent);
+    try {
+      new ReadableStream({ type: "bytes", start: (controller) => controller.enqueue(sent.value) });
+    } catch (error) {
+      // Node.js 20 detaches a pooled buffer, and later versions may reject it.
+      assert.equal((error as Error).name, "TypeError");
+    }
+    await assertKey(cache, expected);
+  });
+
   test("keys and ranges are identified by their bytes", async () => {
     const client = connect();
     const latin1 = Buffer.from("é", "latin1");
