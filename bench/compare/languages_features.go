@@ -14,6 +14,8 @@ import (
 const (
 	// Contending callers are spread over at most so many clients.
 	clientsMax = 16
+	// With more waiters, a round takes seconds. Their requests are not counted, which would take rounds of its own.
+	fewWaitersMax = 100
 	// The prefix that has a history rule.
 	keptPrefix = "kept"
 )
@@ -41,8 +43,12 @@ type feature struct {
 }
 
 func (l *languages) featureRows() (rows []matrix.Row) {
-	// The leases of the peers' waiters expire later, which must not disturb many rows.
-	for _, f := range slices.Concat(l.requests(), l.reads(), l.caches(), l.histories(), l.recipes()) {
+	// Rows with after-effects come last: a history rule, the compaction of large values, and the expiry of many leases.
+	many, _ := slices.BinarySearch(l.waiters, fewWaitersMax+1)
+	for _, f := range slices.Concat(
+		l.requests(), l.reads(), l.caches(), l.recipes(), l.handovers(l.waiters[:many]),
+		l.histories(), l.largeValues(), l.handovers(l.waiters[many:]),
+	) {
 		if f.interfaces == nil {
 			f.interfaces = l.librariesExcept()
 		}
@@ -95,11 +101,6 @@ func (l *languages) requests() (features []feature) {
 			r.Callers = callers
 			features = append(features, feature{name: fmt.Sprintf("%s, callers: %d", operation, callers), Request: r, prepare: ownKeys})
 		}
-		for _, bytes := range l.values {
-			r := l.request(operation, 1)
-			r.Bytes = bytes
-			features = append(features, feature{name: fmt.Sprintf("%s %d bytes", operation, bytes), Request: r, prepare: ownKeys})
-		}
 	}
 	for _, puts := range []int{2, operationsMax - 1} {
 		name := fmt.Sprintf("transaction, a condition and %d puts", puts)
@@ -112,6 +113,17 @@ func (l *languages) requests() (features []feature) {
 		feature{name: "lease: renew", Request: l.request("renew", 0)},
 		feature{name: "lease: keep and release", Request: l.request("keep", 0)},
 	)
+}
+
+func (l *languages) largeValues() (features []feature) {
+	for _, operation := range []string{"get", "put"} {
+		for _, bytes := range l.values {
+			r := l.request(operation, 1)
+			r.Bytes = bytes
+			features = append(features, feature{name: fmt.Sprintf("%s %d bytes", operation, bytes), Request: r, prepare: ownKeys})
+		}
+	}
+	return features
 }
 
 func (l *languages) reads() []feature {
@@ -208,7 +220,7 @@ func (l *languages) histories() []feature {
 
 func (l *languages) recipes() []feature {
 	lock := l.request("lock", 0)
-	features := []feature{
+	return []feature{
 		{name: "register and close", Request: l.request("register", 0), withTraffic: true},
 		{name: "once: claim and finish", Request: l.request("once", 0)},
 		{name: "lock and release, once a second", Request: oneStep(lock), rest: time.Second, withTraffic: true},
@@ -216,10 +228,12 @@ func (l *languages) recipes() []feature {
 		{name: "election handover, 2 candidates", Request: contended(l.request("elect", 0), 2)},
 		{name: "semaphore, 4 permits, 16 callers", Request: contended(l.request("semaphore", 4), 16)},
 	}
-	for _, waiters := range l.waiters {
-		name := fmt.Sprintf("lock handover, %d waiters", waiters)
-		// Counting takes rounds of its own, which are long with many waiters.
-		features = append(features, feature{name: name, Request: contended(lock, waiters), withTraffic: waiters <= 100})
+}
+
+func (l *languages) handovers(counts []int) (features []feature) {
+	for _, waiters := range counts {
+		name, r := fmt.Sprintf("lock handover, %d waiters", waiters), contended(l.request("lock", 0), waiters)
+		features = append(features, feature{name: name, Request: r, withTraffic: waiters <= fewWaitersMax})
 	}
 	return features
 }

@@ -75,7 +75,13 @@ impl<'a> Builder<'a> {
         let built = if profile == "dev" { x.debug() } else { x.target.join(profile) };
         let rust = |name: &str, system| {
             let program = built.join(format!("worker-{name}"));
-            library(name, system, cmd!(x, "{program}"), Some(cmd!(x, "{program} start")), &[program.clone()])
+            library(
+                name,
+                system,
+                cmd!(x, "{program}"),
+                Some(cmd!(x, "{program} start")),
+                std::slice::from_ref(&program),
+            )
         };
         Ok(vec![("Rust", vec![rust("d-engine", "d-engine"), rust("etcd-client", "etcd")])])
     }
