@@ -8,6 +8,8 @@ import (
 )
 
 // The last entry that was read from a cache. Storing it keeps the compiler from removing the read or its allocations.
+//
+//lint:ignore U1000 It is only written.
 var lastRead any
 
 func use[T any](entry *T) {
