@@ -12,7 +12,9 @@ use serde_json::ser::{CompactFormatter, Formatter, PrettyFormatter};
 use crate::failure::Failure;
 
 /// The capacity of a pipe on Linux.
-const BUFFER_BYTES: usize = 64 * 1024;
+const DOCUMENT_BUFFER_BYTES: usize = 64 * 1024;
+/// `PIPE_BUF`: a write to a pipe of at most this size is never interleaved with that of another process.
+const ATOMIC_WRITE_BYTES: usize = if cfg!(target_os = "linux") { 4096 } else { 512 };
 /// Enough for the JSON of a typical key, so that its buffer seldom grows.
 const JSON_BYTES_EXPECTED: usize = 1024;
 
@@ -90,14 +92,19 @@ fn escape_json(text: String) -> String {
 pub(crate) struct Buffered(BufWriter<Stdout>);
 
 impl Buffered {
+    /// Each write consists of whole lines and is atomic, unless one line is too long. So commands can share a pipe.
     pub(crate) fn new() -> Self {
-        Self(BufWriter::with_capacity(BUFFER_BYTES, io::stdout()))
+        Self(BufWriter::with_capacity(ATOMIC_WRITE_BYTES, io::stdout()))
+    }
+
+    /// With larger writes, for a document whose lines mean nothing on their own.
+    pub(crate) fn for_document() -> Self {
+        Self(BufWriter::with_capacity(DOCUMENT_BUFFER_BYTES, io::stdout()))
     }
 
     /// As [`line()`].
     pub(crate) fn line(&mut self, text: &str) -> Result<(), Failure> {
-        self.text(&visible(text))?;
-        self.text("\n")
+        self.text(&(visible(text) + "\n"))
     }
 
     /// As [`json_line`].

@@ -87,7 +87,7 @@ pub(super) async fn run(range: RangeArgs, args: &ClientArgs) -> Result<u64, Fail
     })? {
         match args.output {
             OutputFormat::Json => {
-                let mut out = Buffered::new();
+                let mut out = Buffered::for_document();
                 if revision.is_none() {
                     let header = output::json_part(&HeaderJson::from(page.header), 1)?;
                     out.text(&format!("{{\n  \"header\": {header},\n  \"kvs\": ["))?;

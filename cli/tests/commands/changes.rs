@@ -1,8 +1,12 @@
 //! Watches, history and compaction at the shell.
 
+use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixDatagram;
+use std::time::Duration;
+
 use serde_json::Value;
 
-use crate::shell::Server;
+use crate::shell::{Server, ended};
 
 /// A store with a past: `a` and `b` written twice, then `a` deleted.
 fn store_with_a_past() -> Server {
@@ -44,6 +48,36 @@ fn a_watch_is_one_json_object_a_line_for_programs() {
     assert_eq!((&lines[1]["kind"], &lines[1]["key_base64"]), (&"delete".into(), &"YQ==".into()));
     assert_eq!(lines[1]["previous"]["value"], "two");
     assert_eq!(lines.len(), 2);
+}
+
+/// A pipe interleaves larger writes with those of other processes, as in `(d-engine watch a & d-engine watch b) | jq`.
+#[test]
+fn commands_that_share_a_pipe_write_whole_lines_atomically() {
+    const KEYS: usize = 20;
+    const PIPE_BUF: usize = 4096;
+    let server = Server::start();
+    for index in 0..KEYS {
+        server.text(&["kv", "put", &format!("{index:0400}"), "value"]);
+    }
+    let count = KEYS.to_string();
+    for arguments in [
+        &["watch", "--all", "--from", "1", "--count", &count][..],
+        &["watch", "--all", "--from", "1", "--count", &count, "-o", "json"],
+        &["kv", "range", "--prefix", "0", "--keys-only"],
+    ] {
+        // Each write becomes one datagram.
+        let (reader, writer) = UnixDatagram::pair().unwrap();
+        reader.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
+        let mut child = server.command().args(arguments).stdout(OwnedFd::from(writer)).spawn().unwrap();
+        let (mut buffer, mut lines) = ([0; PIPE_BUF + 1], 0);
+        while lines < KEYS {
+            let size = reader.recv(&mut buffer).unwrap();
+            let written = str::from_utf8(&buffer[..size]).unwrap();
+            assert!(size <= PIPE_BUF && written.ends_with('\n'), "{arguments:?} wrote {written:?}");
+            lines += written.lines().count();
+        }
+        assert!(ended(&mut child).success());
+    }
 }
 
 #[test]
