@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use d_engine_common::clock::Moment;
 use d_engine_common::without;
-use d_engine_proto::{LeaseId, v1};
+use d_engine_proto::{LeaseId, Revision, v1};
 use futures_util::{FutureExt, StreamExt, stream};
 use parking_lot::Mutex;
 use tokio::sync::{OwnedMutexGuard, Semaphore};
@@ -70,7 +70,7 @@ struct Entry {
     is_registration: bool,
     /// Ends a claim whose lease may be another client's, in place of a revocation.
     withdrawal: Option<v1::TxnRequest>,
-    began: Mutex<Moment>,
+    start: Mutex<Start>,
     /// Whether a revocation may have been sent. It is locked during a release, so that releases of one claim run one at
     /// a time.
     revoking: Arc<tokio::sync::Mutex<bool>>,
@@ -78,6 +78,14 @@ struct Entry {
     is_retried: AtomicBool,
     /// Whether the one release after the client was closed has failed.
     is_given_up: AtomicBool,
+}
+
+/// When a claim began or, if it has waited, had its turn.
+#[derive(Clone, Copy, Debug)]
+struct Start {
+    moment: Moment,
+    /// The revision at which a waiter last saw its key; 0 for a claim that has not waited.
+    present_at: Revision,
 }
 
 impl Claims {
@@ -118,10 +126,10 @@ impl Claims {
         self.insert(Arc::new(hold), is_registration, Some(withdrawal))
     }
 
-    /// Records that a waiter's turn has come.
-    pub(crate) fn record_turn(&self, id: ClaimId) {
+    /// Records that a waiter's turn has come, and that its key existed at the revision `present_at`.
+    pub(crate) fn record_turn(&self, id: ClaimId, present_at: Revision) {
         if let Some(entry) = self.entries.lock().get(&id) {
-            *entry.began.lock() = Moment::now();
+            *entry.start.lock() = Start { moment: Moment::now(), present_at };
         }
     }
 
@@ -131,7 +139,7 @@ impl Claims {
             hold,
             is_registration,
             withdrawal,
-            began: Mutex::new(Moment::now()),
+            start: Mutex::new(Start { moment: Moment::now(), present_at: Revision(0) }),
             revoking: Arc::default(),
             is_retried: AtomicBool::new(false),
             is_given_up: AtomicBool::new(false),
@@ -309,17 +317,26 @@ impl Shared {
                 hold.lost_before_release(reason);
             }
         };
-        let is_brief = is_first && Moment::now().since(*entry.began.lock()) < BRIEF_CLAIM_MAX;
+        let start = *entry.start.lock();
+        let is_brief = is_first && Moment::now().since(start.moment) < BRIEF_CLAIM_MAX;
         // The watch may not have reported a deletion yet, and the lease ID may have passed to another client.
         let key = hold.key.get().or(hold.waiter_key.get().filter(|_| !is_first || hold.has_lapsed()));
         is_gone |= key.is_none() && hold.has_lapsed();
         if let Some(key) = key.filter(|_| !is_gone && !is_brief) {
-            match key.verify(self, &deadline).await {
-                Ok(KeyState::Present(_)) => {}
+            let verified = match key.verify(self, &deadline).await {
+                Ok(KeyState::Present(_)) => Ok(false),
                 Ok(KeyState::Lost(reason)) => {
-                    is_gone = reason.is_lease_gone();
                     record_loss(reason);
+                    match reason {
+                        // This is also the reason if the diagnosis has timed out.
+                        LossReason::KeyDeleted => key.is_rolled_back(self, &deadline).await,
+                        reason => Ok(reason.is_lease_gone()),
+                    }
                 }
+                Err(error) => Err(error),
+            };
+            match verified {
+                Ok(is_lease_gone) => is_gone = is_lease_gone,
                 Err(error) if error.kind().is_transient() => {
                     return Err(error.for_operation(OPERATION, "could not read the holder's key"));
                 }
@@ -334,9 +351,8 @@ impl Shared {
                 Ok((reply, _)) => {
                     // A monotonic read must not show the key again.
                     self.record_revision(reply.header.as_ref().map_or(0, |header| header.revision));
-                    let is_shared = hold.is_lease_shared.load(Ordering::Relaxed);
                     if let Some(key) = hold.key.get().filter(|_| is_brief)
-                        && key.was_gone_before(self, &reply, is_shared, &deadline).await
+                        && key.was_gone_before(self, &reply, start.present_at, &deadline).await
                     {
                         record_loss(LossReason::KeyDeleted);
                     }

@@ -69,8 +69,6 @@ pub(crate) struct Hold {
     uses: watch::Sender<()>,
     /// The key that names the lease in log messages, unless the lease has a holder's key.
     pub(crate) registered_key: Mutex<Option<Bytes>>,
-    /// Whether the application has asked for the lease of its lock, and so may have attached other keys to it.
-    pub(crate) is_lease_shared: AtomicBool,
     is_end_reported: AtomicBool,
     /// See [`Claims::ended`](super::Claims::ended).
     closed: CancellationToken,
@@ -99,7 +97,6 @@ impl Hold {
             renewed: Notify::new(),
             uses: watch::Sender::new(()),
             registered_key: Mutex::default(),
-            is_lease_shared: AtomicBool::new(false),
             is_end_reported: AtomicBool::new(false),
             closed,
         };

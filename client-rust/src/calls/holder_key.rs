@@ -71,21 +71,21 @@ impl HolderKey {
         })
     }
 
-    /// Whether the key was already gone when its lease was revoked with this response. False if the reads fail. Unless
-    /// the lease `is_shared`, the key is the only one that was attached to it.
+    /// Whether the key was already gone when its lease was revoked with this response. False if the reads fail. The
+    /// key is known to have existed at the revision `present_at`, unless that is 0.
     pub(super) async fn was_gone_before(
         &self,
         shared: &Arc<Shared>,
         revoked: &v1::LeaseRevokeResponse,
-        is_shared: bool,
+        present_at: Revision,
         deadline: &Deadline<'_>,
     ) -> bool {
         if revoked.deleted == 0 {
             return true;
         }
-        // The deleted keys may be others that the application has attached to the lease.
+        // The deleted keys may be others that any client has attached to the lease.
         let before = Revision(revoked.header.as_ref().map_or(0, |header| header.revision).saturating_sub(1));
-        if before == self.created || (revoked.deleted == 1 && !is_shared) {
+        if before == self.created.max(present_at) {
             return false;
         }
         // A past revision is the same on every node, so no quorum has to confirm the read.
@@ -97,13 +97,18 @@ impl HolderKey {
         found.is_ok_and(|found| !self.is_in(&found))
     }
 
+    /// Whether the cluster's history lacks the creation of the key, so that its lease ID may be another client's.
+    pub(super) async fn is_rolled_back(&self, shared: &Arc<Shared>, deadline: &Deadline<'_>) -> Result<bool, Error> {
+        let creation = read(shared, self.request(v1::Consistency::Unspecified, self.created), deadline).await?;
+        Ok(!self.is_in(&creation))
+    }
+
     /// Finds out why the key is gone.
     pub(crate) async fn diagnose(&self, shared: &Arc<Shared>) -> LossReason {
         let deadline = shared.deadline(Instant::now() + DIAGNOSIS_TIMEOUT);
-        let creation = read(shared, self.request(v1::Consistency::Unspecified, self.created), &deadline);
         let lease = v1::LeaseTimeToLiveRequest { lease: self.lease.get(), ..Default::default() };
-        match tokio::join!(creation, read(shared, lease, &deadline)) {
-            (Ok(creation), _) if !self.is_in(&creation) => LossReason::ClusterRestored,
+        match tokio::join!(self.is_rolled_back(shared, &deadline), read(shared, lease, &deadline)) {
+            (Ok(true), _) => LossReason::ClusterRestored,
             (_, Err(error)) if error.kind() == ErrorKind::LeaseNotFound => LossReason::Revoked,
             _ => LossReason::KeyDeleted,
         }

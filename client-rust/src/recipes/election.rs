@@ -178,13 +178,13 @@ impl Leadership {
     /// The lease of the leadership. Keys attached to it are deleted when the leadership ends.
     #[must_use]
     pub fn lease(&self) -> LeaseId {
-        self.claim.share().lease()
+        self.claim.lease()
     }
 
     /// The key that represents this leader in the store. It is deleted when the leadership ends.
     #[must_use]
     pub fn key(&self) -> Bytes {
-        self.claim.share().key()
+        self.claim.key()
     }
 
     /// Publishes a new value to the observers. A deposed leader cannot publish.

@@ -255,13 +255,13 @@ impl LockGuard {
     /// The lease of the lock. Keys attached to it are deleted when the lock is released or lost.
     #[must_use]
     pub fn lease(&self) -> LeaseId {
-        self.claim.share().lease()
+        self.claim.lease()
     }
 
     /// The key that represents this holder in the store. It is deleted when the lock is released or lost.
     #[must_use]
     pub fn key(&self) -> Bytes {
-        self.claim.share().key()
+        self.claim.key()
     }
 
     /// Runs `work` while the lock is held, and drops it when the lock is lost or released. Returns `None` unless the lock

@@ -15,7 +15,6 @@
 //! until its key is deleted, at the latest when its lease ends. `queue_entry` decides whose turn it is.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -180,7 +179,7 @@ impl Claim {
                 let error = match joined {
                     Ok((claim, mut entry)) => match claim.while_alive(claim.wait_for_turn(request, &mut entry)).await {
                         Ok(()) => {
-                            claim.claims().record_turn(claim.id);
+                            claim.claims().record_turn(claim.id, entry.present_at);
                             return Ok(claim.won(request, entry.token));
                         }
                         Err(error) => {
@@ -394,12 +393,6 @@ impl Claim {
 
     pub(crate) fn lease(&self) -> LeaseId {
         self.keeper.id()
-    }
-
-    /// Gives the application access to the claim's lease, to which it may then attach keys.
-    pub(super) fn share(&self) -> &Self {
-        self.hold().is_lease_shared.store(true, Ordering::Relaxed);
-        self
     }
 
     pub(super) fn hold(&self) -> &Arc<Hold> {

@@ -59,6 +59,8 @@ pub(super) struct QueueEntry {
     listed: Option<Blockers>,
     /// The latest revision at which the queue was read.
     pub(super) seen: Revision,
+    /// The revision of the latest read that found this claimant's key; 0 before the first.
+    pub(super) present_at: Revision,
     /// Held until the queue was first read; see [`Claims::join_limiter`](crate::calls::Claims::join_limiter).
     join_slot: Option<OwnedSemaphorePermit>,
 }
@@ -129,8 +131,8 @@ impl QueueEntry {
     fn unjoined(client: Client, request: &ClaimRequest) -> Self {
         let (request, seen) = (request.clone(), Revision(0));
         let token = FencingToken { epoch: Epoch(0), revision: seen };
-        let (lease, key) = (LeaseId(0), Bytes::new());
-        Self { client, request, lease, key, token, greater_keys: None, listed: None, seen, join_slot: None }
+        let (lease, key, present_at) = (LeaseId(0), Bytes::new(), Revision(0));
+        Self { client, request, lease, key, token, greater_keys: None, listed: None, seen, present_at, join_slot: None }
     }
 
     fn set_position(&mut self, Header { epoch, revision, .. }: Header) {
@@ -275,24 +277,27 @@ impl QueueEntry {
             None => whole,
         });
         let mut limit = self.window() as u64 + SPARE_KEYS;
-        let (mut greater, mut is_present, mut below) = (Vec::<KeyValue>::new(), false, Vec::<KeyValue>::new());
+        let (mut greater, mut present_at, mut below) = (Vec::<KeyValue>::new(), None, Vec::<KeyValue>::new());
         while let Some(range) = rest.take_if(|_| below.len() < self.window()) {
             let page = self.client.range(range).descending().keys_only().limit(limit).min_revision(self.seen).await?;
             for kv in page.kvs.into_iter().filter(|kv| self.request.queue.is_entry(kv)) {
                 match kv.key.cmp(&self.key) {
                     Ordering::Greater => greater.push(kv),
-                    Ordering::Equal => is_present = kv.create_revision == self.token.revision,
+                    Ordering::Equal if kv.create_revision == self.token.revision => {
+                        present_at = Some(page.header.revision);
+                    }
                     Ordering::Less if kv.create_revision < self.token.revision => below.push(kv),
-                    Ordering::Less => {}
+                    Ordering::Equal | Ordering::Less => {}
                 }
             }
             (self.seen, rest) = (page.header.revision, page.rest);
             // Many other keys may lie below the name.
             limit = limits::RANGE_PAGE_KEYS_MAX.min(8 * limit);
         }
-        if !guard!("own-key", is_present) {
+        if !guard!("own-key", present_at.is_some()) {
             return Err(lease_ended());
         }
+        self.present_at = present_at.unwrap_or(self.present_at);
         if self.greater_keys.is_none() {
             greater.sort_by_key(|kv| kv.create_revision);
             self.greater_keys = Some(self.earlier(greater).map(|kv| kv.key).collect());

@@ -108,6 +108,22 @@ async fn a_rolled_back_server_that_issues_the_same_lease_again_does_not_make_two
 }
 
 #[tokio::test]
+async fn a_release_leaves_the_lease_of_a_slow_rolled_back_server_alone() {
+    let nodes = nodes(1, &FakeStore::new());
+    nodes[0].set(|script| script.mute = true);
+    let first = acquire(&client(&nodes), LONG).await;
+    nodes[0].set(|script| script.store = Store::new());
+    let (second, lease) = (client(&nodes), first.lease());
+    second.grant_lease(LONG).id(lease).await.unwrap();
+    second.put(first.key(), "second").lease(lease).await.unwrap();
+    // Longer than a brief hold, and than a holder waits for the reason of a loss.
+    nodes[0].behave(Behaviour::Slow(Duration::from_millis(600)));
+    second.put("later", "").await.unwrap();
+    assert_eq!(first.release_within(LONG).await.unwrap_err().kind(), ErrorKind::LeaseNotFound);
+    assert_eq!(second.revoke_lease(lease).await.unwrap().deleted, 1);
+}
+
+#[tokio::test]
 async fn close_releases_a_lock_although_the_client_is_dropped_at_once() {
     let store = FakeStore::new();
     let nodes = nodes(1, &store);
@@ -163,6 +179,20 @@ async fn a_release_does_not_take_an_attached_key_for_that_of_the_holder() {
         }
         assert_eq!(guard.release().await.is_err(), is_deleted);
     }
+}
+
+#[tokio::test]
+async fn a_release_does_not_take_another_clients_key_for_that_of_the_holder() {
+    let store = FakeStore::new();
+    let nodes = nodes(1, &store);
+    nodes[0].set(|script| script.mute = true);
+    let (holder, other) = (client(&nodes), client(&nodes));
+    other.delete("opens a session").await.unwrap();
+    let guard = acquire(&holder, LONG).await;
+    let entry = other.range(KeyRange::prefix("l/")).await.unwrap().kvs.remove(0);
+    other.put("attached", "").lease(entry.lease.unwrap()).await.unwrap();
+    other.delete(entry.key).await.unwrap();
+    assert_eq!(guard.release().await.unwrap_err().kind(), ErrorKind::LeaseNotFound);
 }
 
 /// The work ends the hold itself, so that nothing is polled between the end and its next `await`.
