@@ -47,7 +47,7 @@ async fn racing_replicas_win_each_time_exactly_once_across_a_failover() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_replica_and_its_node_that_are_a_year_ahead_do_not_block_the_job() {
-    let cluster = Cluster::start_with(Shape { wall_clocks: true, ..Shape::default() }).await;
+    let cluster = Cluster::start_with(Shape { wall_clocks: true, ..Shape::stable() }).await;
     let now = UNIX_EPOCH + UNIX_EPOCH.elapsed().unwrap();
     cluster.wall_clock(1).unwrap().step(YEAR.as_secs().try_into().unwrap());
     // Like the client of an embedded engine, this one reaches only the node that shares its clock.

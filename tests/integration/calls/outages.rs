@@ -3,7 +3,7 @@
 use std::process::{Child, Command};
 use std::time::{Duration, UNIX_EPOCH};
 
-use d_engine_client::{OnceResult, RegistrationState, RunStatus};
+use d_engine_client::{KeyRange, OnceResult, RegistrationState, RunStatus};
 use d_engine_tests::cluster::Cluster;
 use d_engine_tests::cluster::process::d_engine;
 use d_engine_tests::wait::{self, TIMEOUT};
@@ -62,14 +62,14 @@ fn retries_leave_the_leases_of_a_rolled_back_cluster_alone() {
     const TTL: Duration = Duration::from_secs(4);
     let (main, old) =
         (runtime::Runtime::new().unwrap(), runtime::Builder::new_current_thread().enable_all().build().unwrap());
-    let mut cluster = main.block_on(Cluster::start(1));
+    let mut cluster = main.block_on(Cluster::start_stable(1));
     let (data, copy) = (cluster.node(1).data(), cluster.directory().join("copy"));
     cluster.kill_all();
     assert!(Command::new("cp").arg("-a").args([&data, &copy]).status().unwrap().success());
     main.block_on(cluster.start_all());
     let hour = |number: u64| UNIX_EPOCH + Duration::from_secs(3600 * number);
 
-    let (client, registration) = old.block_on(async {
+    let (client, registration, leases) = old.block_on(async {
         let client = d_engine_client::Client::builder().endpoints(cluster.addresses()).sessions(false).build().unwrap();
         let claim = client.once("job", hour(1)).label("old").ttl(TTL).timeout(TIMEOUT).claim();
         let OnceResult::Won(run) = claim.await.unwrap() else { panic!("skipped") };
@@ -77,24 +77,29 @@ fn retries_leave_the_leases_of_a_rolled_back_cluster_alone() {
         let _holder = client.lock("old").ttl(TIMEOUT).acquire().await.unwrap();
         let waiter = tokio::spawn(client.lock("old").ttl(TTL).acquire());
         wait::until("the waiter", TIMEOUT, || async { client.lock("old").status().await.ok()?.waiters.pop() }).await;
+        let (locks, service) = (client.range(KeyRange::prefix("old/")), client.range(KeyRange::key("service")));
+        let keys = [locks.await.unwrap().kvs, service.await.unwrap().kvs].concat();
+        let leases: Vec<_> = keys.iter().filter_map(|kv| kv.lease).collect();
         cluster.kill_all();
         waiter.abort();
         run.finish_within(Ok(()), 3 * TTL).await.unwrap_err();
-        (client, registration)
+        (client, registration, leases)
     });
 
     std::fs::remove_dir_all(&data).unwrap();
     std::fs::rename(copy, data).unwrap();
-    let (run, leases) = main.block_on(async {
+    let run = main.block_on(async {
         cluster.start_all().await;
         let client = cluster.client(TIMEOUT);
         let run = client.once("job", hour(2)).ttl(TIMEOUT).claim().await.unwrap();
-        let mut leases = Vec::new();
-        for _ in 0..3 {
-            leases.push(client.grant_lease(10 * TIMEOUT).await.unwrap().lease);
+        for lease in &leases {
+            client.grant_lease(10 * TIMEOUT).id(*lease).await.unwrap();
+        }
+        // The registration yields only to a revision above its own, and a slow machine makes it write more than once.
+        for _ in 0..20 {
             client.put("service", "new").await.unwrap();
         }
-        (run, leases)
+        run
     });
 
     old.block_on(async {
