@@ -7,6 +7,7 @@ use std::net::Ipv4Addr;
 use std::path::Path;
 
 use bytes::Bytes;
+use d_engine::client::Client;
 use d_engine::prelude::EmbeddedEngine;
 use d_engine_proto::etcd::PutRequest;
 use d_engine_proto::etcd::kv_client::KvClient;
@@ -17,7 +18,7 @@ use tokio::runtime::{Builder, Runtime};
 use tonic::transport::{Channel, Endpoint};
 
 use crate::callgrind;
-use crate::data::Random;
+use crate::data::{HISTORY_PREFIX, HISTORY_RETENTION, Random};
 
 const NODES: u16 = 3;
 /// Passes of the client's scheduler, many more than it needs to write its requests to the socket.
@@ -29,20 +30,24 @@ pub(crate) fn count() {
     let nodes = runtime.block_on(join_all((1..=NODES).map(|id| start(id, host, directory.path()))));
     let leader = nodes[0].leader_info().expect("a leader");
     let follower = nodes.iter().find(|node| node.node_id() != leader.leader_id).expect("a follower");
-    let url = format!("http://{}", follower.listen_address().expect("a port"));
+    let address = follower.listen_address().expect("a port").to_string();
 
     let client_runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().expect("a runtime");
-    let endpoint = Endpoint::from_shared(url).expect("a URL");
+    let endpoint = Endpoint::from_shared(format!("http://{address}")).expect("a URL");
     let client = KvClient::new(client_runtime.block_on(async { endpoint.connect_lazy() }));
     let mut random = Random::new();
     let (keys, value) = (random.keys(), random.value());
-    // A single put shows the cost of a log entry, which many puts share.
-    for keys in [&keys[..], &keys[..1]] {
+    let count_puts = |name: &str, keys: &[Bytes]| {
         let put = || exchange(&runtime, &client_runtime, put_all(client.clone(), keys.to_vec(), value.clone()));
         put();
-        let path = format!("three nodes, {} at a time: forwarded etcd put", keys.len());
+        let path = format!("three nodes, {} at a time: {name}", keys.len());
         callgrind::count(&path, keys.len(), &callgrind::IN_A_CLUSTER, put);
-    }
+    };
+    count_puts("forwarded etcd put", &keys);
+    // A single put shows the cost of a log entry, which many puts share.
+    count_puts("forwarded etcd put", &keys[..1]);
+    exchange(&runtime, &client_runtime, add_history_rule(address));
+    count_puts("forwarded etcd put outside a history rule", &keys);
     assert_eq!(follower.leader_info(), Some(leader), "the leader changed during the count");
     drop(client_runtime);
     for stopped in runtime.block_on(join_all(nodes.iter().map(EmbeddedEngine::stop))) {
@@ -77,6 +82,12 @@ fn exchange(nodes: &Runtime, client: &Runtime, requests: impl Future<Output = ()
     });
     client.block_on(sent).expect("the client runs");
     nodes.block_on(responses).expect("all puts succeed");
+}
+
+async fn add_history_rule(address: String) {
+    let client = Client::builder().endpoints([address]).call_timeout(TIMEOUT).connect().await.expect("a client");
+    client.keep_history(HISTORY_PREFIX, HISTORY_RETENTION).await.expect("the rule is added");
+    client.close().await;
 }
 
 async fn put_all(client: KvClient<Channel>, keys: Vec<Bytes>, value: Bytes) {

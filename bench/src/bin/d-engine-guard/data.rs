@@ -1,5 +1,7 @@
 //! The data of the paths: the same in every run.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use d_engine_proto::v1::{self, Consistency, command, operation};
 use prost::Message;
@@ -9,6 +11,9 @@ pub(crate) const KEYS: usize = 10_000;
 /// Operations in a message, and in an entry of the log.
 pub(crate) const BATCH: usize = 64;
 const VALUE_BYTES: usize = 256;
+/// The prefix of a history rule. No key begins with it.
+pub(crate) const HISTORY_PREFIX: &str = "config/";
+pub(crate) const HISTORY_RETENTION: Duration = Duration::from_secs(3600);
 
 /// Random keys and values.
 pub(crate) struct Random(fastrand::Rng);

@@ -21,6 +21,7 @@
 //! | `client, 64 at a time: …` | one of 64 calls that begin together | the call, its answer; with HTTP/2 and the socket, against a node in the same process |
 //! | `… of a user` | the same | the same, with users switched on: each call is checked |
 //! | `three nodes, …: forwarded etcd put` | a put of etcd's API that a follower receives | the request in the socket, the response in the socket; with the tasks of all nodes, but without the client and the disk threads |
+//! | `… outside a history rule` | the same | the same, while a history rule exists for other keys |
 //!
 //! The allocator is the C library's: the server's own, jemalloc, maintains its thread caches by the clock, and two runs
 //! with it differed by 2.5 % on a short path. `gungraun`, the harness made for this, is not used: it keeps its numbers

@@ -1,6 +1,7 @@
 //! The state machine, the log in front of it and the watches behind it, without a node around them.
 
 use std::hint::black_box;
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::mpsc::sync_channel;
 
@@ -11,12 +12,15 @@ use d_engine::server::state_machine::kv::KvStateMachine;
 use d_engine::server::state_machine::{CommittedEntry, EntryContent, StateMachine, StoreTime};
 use d_engine::server::storage::LogPosition;
 use d_engine::server::watch::{HistoryReadLimit, RegistrySettings, Update, WatchRegistry};
+use d_engine_proto::v1::change_history_request::Change;
+use d_engine_proto::v1::command::Command;
+use d_engine_proto::v1::command_reply::Reply;
 use d_engine_proto::{LogIndex, Term, v1};
 use prost::Message;
 use tokio::sync::Semaphore;
 
 use crate::callgrind;
-use crate::data::{BATCH, KEYS, Random, key};
+use crate::data::{BATCH, HISTORY_PREFIX, HISTORY_RETENTION, KEYS, Random, key};
 
 const ROUNDS: usize = 16;
 const WATCHERS: u32 = 100;
@@ -29,9 +33,13 @@ struct Log {
 
 impl Log {
     fn next(&mut self, keys: impl IntoIterator<Item = Bytes>) -> CommittedEntry {
+        let commands = self.random.commands(keys);
+        self.entry(commands)
+    }
+
+    fn entry(&mut self, commands: Vec<Bytes>) -> CommittedEntry {
         self.index += 1;
         let position = LogPosition { term: Term(1), index: LogIndex(self.index) };
-        let commands = self.random.commands(keys);
         CommittedEntry { position, content: EntryContent::Commands { store_time: StoreTime::default(), commands } }
     }
 
@@ -47,14 +55,37 @@ pub(crate) fn count() {
     // from run to run by more than such a short path may vary.
     count_append();
     let directory = tempfile::tempdir().expect("a directory");
-    let kv = Arc::new(KvStateMachine::open(directory.path()).expect("a store"));
+    let (kv, mut log) = filled_store(directory.path());
+    count_apply("apply one", &kv, &mut log);
+    count_fan_out(&kv, log);
+    drop(kv);
+
+    // A second store gets the same entries, so that only the rule makes the two counts differ.
+    let directory = tempfile::tempdir().expect("a directory");
+    let (kv, mut log) = filled_store(directory.path());
+    add_history_rule(&kv, &mut log);
+    count_apply("apply one outside a history rule", &kv, &mut log);
+}
+
+fn filled_store(directory: &Path) -> (Arc<KvStateMachine>, Log) {
+    let kv = Arc::new(KvStateMachine::open(directory).expect("a store"));
     let mut log = Log { random: Random::new(), index: 0 };
     for first in (0..KEYS).step_by(BATCH) {
         apply(&kv, &log.next((first..KEYS.min(first + BATCH)).map(key)));
     }
     kv.flush().expect("a disk");
-    count_apply(&kv, &mut log);
-    count_fan_out(&kv, log);
+    (kv, log)
+}
+
+fn add_history_rule(kv: &KvStateMachine, log: &mut Log) {
+    let retention_ms = u64::try_from(HISTORY_RETENTION.as_millis()).expect("the retention is short");
+    let change = Some(Change::Keep(v1::KeepHistory { prefix: HISTORY_PREFIX.into(), retention_ms }));
+    let stamp = Some(v1::Stamp { time_unix_ms: 1, ..v1::Stamp::default() });
+    let command = v1::Command { stamp, ..Command::ChangeHistory(v1::ChangeHistoryRequest { change }).into() };
+    let applied = kv.apply(&log.entry(vec![command.encode_to_vec().into()])).expect("it is applied");
+    let reply = v1::CommandReply::decode(&applied[0][..]).expect("a reply").reply;
+    assert!(matches!(reply, Some(Reply::ChangeHistory(_))), "{reply:?}");
+    kv.flush().expect("a disk");
 }
 
 fn apply(kv: &KvStateMachine, entry: &CommittedEntry) {
@@ -62,11 +93,11 @@ fn apply(kv: &KvStateMachine, entry: &CommittedEntry) {
 }
 
 /// The work of the thread that applies entries; another one writes them behind.
-fn count_apply(kv: &KvStateMachine, log: &mut Log) {
+fn count_apply(name: &str, kv: &KvStateMachine, log: &mut Log) {
     apply(kv, &log.next_batch());
     let entries: Vec<_> = (0..ROUNDS).map(|_| log.next_batch()).collect();
     let work = || entries.iter().for_each(|entry| apply(kv, entry));
-    callgrind::count(&format!("entry of {BATCH} puts: apply one"), ROUNDS * BATCH, &callgrind::ALONE, work);
+    callgrind::count(&format!("entry of {BATCH} puts: {name}"), ROUNDS * BATCH, &callgrind::ALONE, work);
 }
 
 /// An entry on its way from the leader's commands to the wire, and from there to the state machine of a follower.
