@@ -1,11 +1,14 @@
-//! Writes and reads the answers of which there are hundreds of thousands a second, field by field. The writer of each
-//! message stands beside its reader.
+//! Writes the keys of responses, and reads those of a range, field by field.
+//!
+//! Of the instructions in client and server together, the generated types would add 7 % for writing the response to a
+//! get, about 60 % for writing a range of 1000 keys, and 7 % for reading that range.
 //!
 //! The generated types can read what is written here, and the other way round.
 
 use bytes::Bytes;
+use prost::Message;
 
-use crate::fields::{Field, Fields, bytes_len, number_len, put_bytes, put_fixed64, put_message, put_number};
+use crate::fields::{Field, Fields, bytes_len, number_len, put_bytes, put_message, put_number};
 use crate::v1;
 
 /// Field of every response that holds its header.
@@ -73,73 +76,14 @@ fn key_value(whole: &Bytes, kv: &[u8]) -> Option<v1::KeyValue> {
     Some(read)
 }
 
-/// Appends the header of a response.
-pub fn write_header(response: &mut Vec<u8>, header: &v1::ResponseHeader) {
-    put_message(response, HEADER, |message| {
-        put_fixed64(message, 1, header.cluster_id);
-        put_number(message, 2, header.epoch);
-        put_number(message, 3, header.revision);
-        put_number(message, 4, header.node_id.into());
-        put_number(message, 5, header.term);
-    });
-}
-
-fn header(header: &[u8]) -> Option<v1::ResponseHeader> {
-    let mut fields = Fields::of(header);
-    let (cluster_id, epoch, revision) = (fields.next_fixed64(1), fields.next_number(2), fields.next_number(3));
-    let node_id = u32::try_from(fields.next_number(4)).ok()?;
-    let mut read = v1::ResponseHeader { cluster_id, epoch, revision, node_id, term: fields.next_number(5) };
-    for field in fields {
-        match field.ok()? {
-            (1, Field::Fixed64(cluster_id)) => read.cluster_id = cluster_id,
-            (2, Field::Number(epoch)) => read.epoch = epoch,
-            (3, Field::Number(revision)) => read.revision = revision,
-            (4, Field::Number(node_id)) => read.node_id = u32::try_from(node_id).ok()?,
-            (5, Field::Number(term)) => read.term = term,
-            _ => {}
-        }
-    }
-    Some(read)
-}
-
-/// Reads the answer to a get, `response`, into `get`, which has to be empty. `response` is a part of `answer`, whose
-/// memory the result shares. `None` if it is malformed. The next two functions do the same. They fill in a struct of
-/// the caller, because it is too large to be moved without cost.
-#[must_use]
-#[inline]
-pub fn get_response(get: &mut v1::GetResponse, answer: &Bytes, response: &[u8]) -> Option<()> {
-    for field in Fields::of(response) {
-        match field.ok()? {
-            (HEADER, Field::Bytes(bytes)) => get.header = Some(header(bytes)?),
-            (KEY_VALUE, Field::Bytes(kv)) => get.kv = Some(key_value(answer, kv)?),
-            _ => {}
-        }
-    }
-    Some(())
-}
-
-/// The answer to a put.
-#[must_use]
-#[inline]
-pub fn put_response(put: &mut v1::PutResponse, answer: &Bytes, response: &[u8]) -> Option<()> {
-    for field in Fields::of(response) {
-        match field.ok()? {
-            (HEADER, Field::Bytes(bytes)) => put.header = Some(header(bytes)?),
-            (KEY_VALUE, Field::Bytes(previous)) => put.previous = Some(key_value(answer, previous)?),
-            (3, Field::Number(lease)) => put.lease = lease,
-            _ => {}
-        }
-    }
-    Some(())
-}
-
-/// The answer to a range.
+/// Reads the response to a range into `range`, which has to be empty. `response` is a part of `answer`, whose memory the
+/// result shares. `None` if it is malformed.
 #[must_use]
 #[inline]
 pub fn range_response(range: &mut v1::RangeResponse, answer: &Bytes, response: &[u8]) -> Option<()> {
     for field in Fields::of(response) {
         match field.ok()? {
-            (HEADER, Field::Bytes(bytes)) => range.header = Some(header(bytes)?),
+            (HEADER, Field::Bytes(bytes)) => range.header = Some(v1::ResponseHeader::decode(bytes).ok()?),
             (KEY_VALUE, Field::Bytes(kv)) => range.kvs.push(key_value(answer, kv)?),
             (3, Field::Number(count)) => range.count = Some(count),
             (4, Field::Number(more)) => range.more = more != 0,
@@ -152,8 +96,6 @@ pub fn range_response(range: &mut v1::RangeResponse, answer: &Bytes, response: &
 
 #[cfg(test)]
 mod tests {
-    use prost::Message;
-
     use super::*;
 
     #[test]
@@ -167,14 +109,6 @@ mod tests {
             version: 4,
             lease: 17,
         };
-        let get = v1::GetResponse { header, kv: Some(kv("a")) };
-        let bytes = Bytes::from(get.encode_to_vec());
-        let mut read = v1::GetResponse::default();
-        assert_eq!((get_response(&mut read, &bytes, &bytes), read), (Some(()), get));
-        let put = v1::PutResponse { header, previous: Some(kv("a")), lease: 8 };
-        let bytes = Bytes::from(put.encode_to_vec());
-        let mut read = v1::PutResponse::default();
-        assert_eq!((put_response(&mut read, &bytes, &bytes), read), (Some(()), put));
         let kvs = vec![kv("a"), v1::KeyValue::default(), kv("c")];
         let range = v1::RangeResponse { header, kvs, count: Some(0), more: true, next: "d".into() };
         let bytes = Bytes::from(range.encode_to_vec());
@@ -189,15 +123,12 @@ mod tests {
                 let (key, value) = (vec![b'k'; length], vec![b'v'; 2 * length]);
                 let (create_revision, mod_revision, version, lease) = (number, number / 2, 3 & number, number);
                 let kv = KeyValue { key: &key, value: &value, create_revision, mod_revision, version, lease };
-                let header = v1::ResponseHeader { cluster_id: number, revision: number, term: 2, ..Default::default() };
                 let mut response = Vec::new();
-                write_header(&mut response, &header);
                 kv.write(&mut response);
                 let (key, value) = (key.clone().into(), value.clone().into());
                 let whole = v1::KeyValue { key, value, create_revision, mod_revision, version, lease };
-                let expected = v1::GetResponse { header: Some(header), kv: Some(whole.clone()) };
-                assert_eq!(v1::GetResponse::decode(&response[..]), Ok(expected));
                 let alone = v1::GetResponse { header: None, kv: Some(whole) };
+                assert_eq!(v1::GetResponse::decode(&response[..]).as_ref(), Ok(&alone));
                 assert_eq!(kv.len_in_response(), alone.encoded_len(), "{length} {number}");
             }
         }

@@ -202,15 +202,6 @@ pub fn put_number(message: &mut Vec<u8>, field: u32, value: u64) {
     }
 }
 
-/// Appends a number of eight bytes; nothing if it is 0.
-#[inline]
-pub fn put_fixed64(message: &mut Vec<u8>, field: u32, value: u64) {
-    if value != 0 {
-        put_varint(message, u64::from(field) << 3 | 1);
-        message.extend_from_slice(&value.to_le_bytes());
-    }
-}
-
 /// Appends bytes; nothing if there are none.
 #[inline]
 pub fn put_bytes(message: &mut Vec<u8>, field: u32, bytes: &[u8]) {
@@ -265,7 +256,7 @@ mod tests {
     fn a_field_is_read_only_if_it_is_the_next_one() {
         for number in numbers().filter(|number| *number != 0) {
             let mut message = Vec::new();
-            put_fixed64(&mut message, 1, number);
+            prost::encoding::fixed64::encode(1, &number, &mut message);
             put_number(&mut message, 2, number);
             put_bytes(&mut message, 4, b"bytes");
             let mut fields = Fields::of(&message);
@@ -290,9 +281,8 @@ mod tests {
     #[test]
     fn written_fields_are_read_by_the_generated_types() {
         for number in numbers() {
-            let expected = v1::ResponseHeader { cluster_id: number, revision: number, ..Default::default() };
+            let expected = v1::ResponseHeader { revision: number, ..Default::default() };
             let mut header = Vec::new();
-            put_fixed64(&mut header, 1, number);
             put_number(&mut header, 3, number);
             assert_eq!(header, expected.encode_to_vec());
         }

@@ -1,5 +1,6 @@
-//! Reads puts field by field on their way into the log and out of it, and writes their answers in the same way: they
-//! are so frequent that this pays.
+//! Reads puts field by field on their way into the log and out of it, and writes their replies in the same way. With 64
+//! puts in flight, one takes 23,000 instructions in a client and a single member together. The generated types would add
+//! 1,300 to [`request`], 2,700 on every member to [`command`] and [`write_reply`], and 1,100 to [`reply`].
 //!
 //! The result is the same as with the generated types. `None` stands for unusual fields or malformed bytes: use the
 //! generated types for those.
@@ -7,7 +8,7 @@
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::encoding::{WireType, encode_key, encode_varint};
 
-use crate::fields::{Field, Fields, number_len, put_bytes, put_message, put_number};
+use crate::fields::{Field, Fields, number_len};
 use crate::v1;
 
 /// A put as the log has it, under its session if it has one.
@@ -36,26 +37,6 @@ pub fn request(whole: &Bytes, part: &[u8]) -> Option<v1::PutRequest> {
         }
     }
     Some(put)
-}
-
-/// Appends a put request to a message, as its field of this number.
-#[inline]
-pub fn write_request(message: &mut Vec<u8>, field: u32, put: &v1::PutRequest) {
-    let v1::PutRequest { key, value, lease, return_previous, ttl_ms, session } = put;
-    put_message(message, field, |put| {
-        put_bytes(put, 1, key);
-        put_bytes(put, 2, value);
-        put_number(put, 3, *lease);
-        put_number(put, 4, u64::from(*return_previous));
-        put_number(put, 5, *ttl_ms);
-        if let Some(v1::SessionCall { session, sequence, acknowledged_through }) = session {
-            put_message(put, 15, |call| {
-                put_number(call, 1, *session);
-                put_number(call, 2, *sequence);
-                put_number(call, 3, *acknowledged_through);
-            });
-        }
-    });
 }
 
 /// The put in an encoded [`v1::Command`] whose fields stand in their order.

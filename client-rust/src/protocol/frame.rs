@@ -4,8 +4,8 @@
 //! On the wire these are `v1::OperationBatch` and `v1::AnswerBatch`.
 
 use bytes::Bytes;
-use d_engine_proto::fields::{Field, Fields, Malformed, put_bytes, put_message, put_number};
-use d_engine_proto::{DetailedStatus, puts, v1};
+use d_engine_proto::fields::{Field, Fields, Malformed, put_message, put_number};
+use d_engine_proto::{DetailedStatus, v1};
 use prost::Message;
 use prost::encoding::message;
 
@@ -40,7 +40,7 @@ pub(crate) fn operation<R: Unary>(
 ) -> Vec<u8> {
     let trace_bytes = trace.map_or(0, |trace| message::encoded_len(TRACE, trace));
     let mut operation = Vec::with_capacity(bytes + OVERHEAD_BYTES + trace_bytes);
-    request.put_into(&mut operation);
+    put_request(&mut operation, request);
     if let Some(trace) = trace {
         message::encode(TRACE, trace, &mut operation);
     }
@@ -48,32 +48,12 @@ pub(crate) fn operation<R: Unary>(
     operation
 }
 
-/// Appends a get to an operation. Gets are so frequent that encoding them field by field pays off.
-pub(crate) fn put_get(operation: &mut Vec<u8>, get: &v1::GetRequest) {
-    let v1::GetRequest { key, read } = get;
-    put_message(operation, v1::GetRequest::TAG, |get| {
-        put_bytes(get, 1, key);
-        if let Some(v1::ReadOptions { consistency, min_revision, revision }) = read {
-            put_message(get, 2, |read| {
-                put_number(read, 1, u64::try_from(*consistency).unwrap_or_default());
-                put_number(read, 2, *min_revision);
-                put_number(read, 3, *revision);
-            });
-        }
-    });
-}
-
-/// Appends a put to an operation, for the same reason.
-pub(crate) fn put_put(operation: &mut Vec<u8>, put: &v1::PutRequest) {
-    puts::write_request(operation, v1::PutRequest::TAG, put);
-}
-
 /// Appends a request to an operation.
 ///
 /// A server of 0.8.0 closes the stream on a request that it does not know, and so fails every other operation in
 /// flight. The increment is its last request, so a later one follows a transaction with one empty operation. The last
 /// member of a `oneof` counts, so only a server that lacks the request sees the transaction, and rejects it.
-pub(crate) fn put_request<R: Unary>(operation: &mut Vec<u8>, request: &R) {
+fn put_request<R: Unary>(operation: &mut Vec<u8>, request: &R) {
     const THEN: u32 = 2;
     if R::TAG > v1::IncrementRequest::TAG {
         put_message(operation, v1::TxnRequest::TAG, |txn| put_message(txn, THEN, |_| ()));

@@ -21,10 +21,6 @@ pub(crate) trait Unary: prost::Message + AddPrefix + Clone + 'static {
     /// Whether applying the request a second time has no further effect that matters. Requests that use a session do
     /// not need this.
     const IDEMPOTENT: bool = false;
-    /// Appends the request to a pipeline operation, as the field [`TAG`](Self::TAG).
-    fn put_into(&self, operation: &mut Vec<u8>) {
-        super::frame::put_request(operation, self);
-    }
     /// Decodes the reply into `reply`, which is empty, from `bytes`, which are a part of `answer`. Returns `None` if
     /// they are malformed.
     fn decode_reply(reply: &mut Self::Reply, answer: &Bytes, bytes: &[u8]) -> Option<()> {
@@ -54,7 +50,7 @@ macro_rules! unary {
     ($(
         $operation:literal, $path:literal: $tag:literal $request:ident => $reply:ident
         $(| idempotent: $idempotent:literal)? $(| check: $check:path)? $(| options: $read:ident)?
-        $(| encode: $encode:path)? $(| decode: $decode:path)? $(| has_password: $has_password:path)? $(, $session:ident)?;
+        $(| decode: $decode:path)? $(| has_password: $has_password:path)? $(, $session:ident)?;
     )*) => {$(
         impl Unary for v1::$request {
             type Reply = v1::$reply;
@@ -62,9 +58,6 @@ macro_rules! unary {
             const PATH: &'static str = $path;
             const TAG: u32 = $tag;
             $(const IDEMPOTENT: bool = $idempotent;)?
-            $(fn put_into(&self, operation: &mut Vec<u8>) {
-                $encode(operation, self);
-            })?
             $(fn decode_reply(reply: &mut v1::$reply, answer: &Bytes, bytes: &[u8]) -> Option<()> {
                 $decode(reply, answer, bytes)
             })?
@@ -88,8 +81,8 @@ macro_rules! unary {
 }
 
 unary! {
-    "put", "/d_engine.v1.Kv/Put": 5 PutRequest => PutResponse | encode: super::frame::put_put | decode: d_engine_proto::answers::put_response, session;
-    "get", "/d_engine.v1.Kv/Get": 6 GetRequest => GetResponse | options: read | encode: super::frame::put_get | decode: d_engine_proto::answers::get_response;
+    "put", "/d_engine.v1.Kv/Put": 5 PutRequest => PutResponse, session;
+    "get", "/d_engine.v1.Kv/Get": 6 GetRequest => GetResponse | options: read;
     "get many", "/d_engine.v1.Kv/GetMany": 7 GetManyRequest => GetManyResponse | options: read;
     "range", "/d_engine.v1.Kv/Range": 8 RangeRequest => RangeResponse | options: read | decode: d_engine_proto::answers::range_response;
     "delete", "/d_engine.v1.Kv/Delete": 9 DeleteRequest => DeleteResponse, session;

@@ -319,8 +319,9 @@ fn without_payload(operation: &[u8]) -> Result<v1::Operation, Status> {
     Ok(without_payload)
 }
 
-/// Decodes the ID, the timeout and the request of a get without a trace context; `None` for any other operation. Gets
-/// are so frequent that decoding them by hand pays off. `operation` must be a slice of `message`.
+/// Decodes the ID, the timeout and the request of a get without a trace context; `None` for any other operation.
+/// `operation` must be a slice of `message`. With the generated decoder, a get takes 14 % more instructions in client
+/// and server together.
 pub(super) fn fast_decode_get(message: &Bytes, operation: &[u8]) -> Option<(u64, u64, v1::GetRequest)> {
     let (mut id, mut timeout_us, mut get) = (0, 0, None);
     for field in Fields::of(operation) {

@@ -21,8 +21,6 @@ libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {
     if let Some(revision) = puts::reply(&message) {
         assert_eq!(v1::CommandReply::decode(bytes).expect("prost reads it too").revision, revision);
     }
-    // These skip fields of an unexpected type, and take the last of two parts where prost merges them.
-    let _ = answers::get_response(&mut v1::GetResponse::default(), &message, &message);
-    let _ = answers::put_response(&mut v1::PutResponse::default(), &message, &message);
+    // It skips fields of an unexpected type, and takes the last of two parts where prost merges them.
     let _ = answers::range_response(&mut v1::RangeResponse::default(), &message, &message);
 });

@@ -7,10 +7,10 @@ use std::collections::VecDeque;
 use std::ptr;
 
 use d_engine_proto::ErrorCode;
-use d_engine_proto::answers::write_header;
 use d_engine_proto::fields::{put_message, put_number};
 use d_engine_proto::v1::{self, answer::Reply};
 use prost::Message as _;
+use prost::encoding::message;
 
 use super::table::Telemetry;
 use crate::engine::{Deadline, ResponseMemory};
@@ -24,6 +24,8 @@ const ID: u32 = 1;
 const PUT: u32 = 5;
 const GET: u32 = 6;
 const RANGE: u32 = 8;
+/// The field of every response that holds its header.
+const HEADER: u32 = 1;
 
 /// The result of a read from memory. A `KeyVersion` is a stored key with its value, revisions and lease.
 pub(super) enum ReadResult {
@@ -220,7 +222,7 @@ impl HeaderCache {
         if self.bytes.is_empty() || self.header != *header {
             self.header = *header;
             self.bytes.clear();
-            write_header(&mut self.bytes, header);
+            message::encode(HEADER, header, &mut self.bytes);
         }
         response.extend_from_slice(&self.bytes);
     }
