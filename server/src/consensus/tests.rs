@@ -234,6 +234,11 @@ impl Node {
     }
 }
 
+pub(super) async fn with_peers_of_leader<T>(work: impl AsyncFnOnce(&super::peers::Peers) -> T) -> T {
+    let cluster = Cluster::start_stable(1).await;
+    work(&cluster.leader().await.consensus.inner.peers).await
+}
+
 struct Cluster {
     nodes: Vec<Node>,
     /// The logs of all nodes that were started, by ascending ID.

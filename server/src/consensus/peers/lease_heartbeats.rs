@@ -19,7 +19,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use d_engine_common::{reached, without};
+use d_engine_common::reached;
 use d_engine_proto::v1;
 use futures_util::stream::BoxStream;
 use futures_util::{FutureExt, StreamExt, TryFutureExt};
@@ -211,9 +211,6 @@ impl HeartbeatStream {
                 // An older heartbeat's response has just granted an extension, so there is no need to keep waiting.
                 // The responses that have arrived are still read: in later calls, they would count as slow round trips.
                 if !was_covered && is_covered() {
-                    if without!("heartbeat-backlog") {
-                        break;
-                    }
                     wait_deadline = wait_deadline.min(Instant::now());
                 }
             }
@@ -304,6 +301,8 @@ impl HeartbeatStream {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::consensus::peers::wire::append_result_to_wire;
+    use crate::consensus::tests::with_peers_of_leader;
     use crate::consensus::types::RaftVote;
 
     #[test]
@@ -317,5 +316,30 @@ mod tests {
         assert!(extensions.covers(follower, at(990)) && !extensions.covers(follower, at(1000)));
         assert!(!extensions.covers(FollowerSession { incarnation: 8, ..follower }, at(1)));
         assert!(!extensions.covers(FollowerSession { leader_vote: RaftVote::new_committed(4, 1), ..follower }, at(1)));
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn responses_that_have_piled_up_during_a_pause_are_read_at_once() {
+        const PILED_UP: usize = 5;
+        const EXTENSION: Duration = Duration::from_secs(600);
+        let (sent, extension_ms) = (Moment::now(), milliseconds(EXTENSION));
+        let pending = |_| PendingHeartbeat { sent, extension_ms, has_later_prev_log_id: false };
+        let response = v1::AppendResponse { extension_ms, ..append_result_to_wire(&Ok(None)) };
+        let responses = futures_util::stream::repeat(Ok(response)).take(PILED_UP);
+        let mut stream = HeartbeatStream {
+            requests: mpsc::channel(1).0,
+            responses: responses.chain(futures_util::stream::pending()).boxed(),
+            unanswered: (0..PILED_UP).map(pending).collect(),
+            waited: Duration::ZERO,
+            last_polled: sent,
+            last_resumed: sent,
+        };
+        let vote = RaftVote::new_committed(1, 1);
+        let follower = FollowerSession { id: 2, incarnation: 7, leader_vote: vote };
+        let request = AppendEntriesRequest { vote, prev_log_id: None, entries: Vec::new(), leader_commit: None };
+
+        let exchange = async |peers: &Peers| stream.exchange(peers, follower, &request, EXTENSION).await;
+        assert!(matches!(with_peers_of_leader(exchange).await, Ok(Ok(Ok(None)))));
+        assert_eq!(stream.unanswered.len(), 1, "only the new heartbeat has no response");
     }
 }

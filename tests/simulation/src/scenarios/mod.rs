@@ -60,7 +60,6 @@ pub(crate) const SCENARIOS: &[Scenario] = scenarios! {
     leadership::slow_links_do_not_rotate_slow_leaders,   DEFAULT,    [];
     stalls::short_pauses_cause_no_election,              DEFAULT,    ["leader-timeout"];
     stalls::short_pauses_move_no_preferred_leader,       PRIORITIES, [];
-    stalls::paused_followers_keep_their_leader,          DEFAULT,    ["heartbeat-backlog"];
     stalls::exited_leader_is_replaced_fast,              DEFAULT,    [];
     stalls::hung_leader_is_replaced_fast,                DEFAULT,    [];
     stalls::partitioned_leader_is_replaced_fast,         DEFAULT,    [];

@@ -41,21 +41,6 @@ pub(super) async fn short_pauses_move_no_preferred_leader(cluster: &'static Clus
     short_pauses_cause_no_election(cluster).await
 }
 
-/// After the pause, the leader gets the responses to many heartbeats at once. Its links must not look slow.
-pub(super) async fn paused_followers_keep_their_leader(cluster: &'static Cluster) -> Result<(), String> {
-    let [leader, first, second] = members(cluster);
-    for pause in (400..=700).step_by(20).map(Duration::from_millis) {
-        trace::say(&format!("both followers pause for about {pause:?}"));
-        first.pause(clock::elapsed() + pause);
-        second.pause(clock::elapsed() + pause + Duration::from_millis(fastrand::u64(..100)));
-        wait::pass(3 * SECOND).await;
-        if !leader.leads() {
-            return Err(format!("{leader} no longer leads, after its followers paused for {pause:?}"));
-        }
-    }
-    Ok(())
-}
-
 pub(super) async fn exited_leader_is_replaced_fast(cluster: &'static Cluster) -> Result<(), String> {
     time_failovers(cluster, Duration::ZERO, Machine::kill, FAILOVER_AFTER_EXIT).await
 }
