@@ -56,7 +56,10 @@ impl Store {
     /// Whether a rule covers the key.
     #[inline]
     pub(super) fn keeps_history_of(&self, key: &[u8]) -> bool {
-        self.history_rules().iter().any(|rule| key.starts_with(&rule.prefix))
+        // Most keys differ in their first byte, and `starts_with` calls `memcmp`, which costs 2 % of applying a put.
+        let covers =
+            |prefix: &[u8]| prefix.first().is_none_or(|first| key.first() == Some(first) && key.starts_with(prefix));
+        self.history_rules().iter().any(|rule| covers(&rule.prefix))
     }
 
     /// Whether a command is applied only with a stamp, because it changes the rules or may change a key below one.
