@@ -6,12 +6,14 @@
 use std::hint::black_box;
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Waker};
+use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use d_engine::client::{CancellationToken, Client, ClientBuilder, Consistency, Observer};
 use d_engine::prelude::{EmbeddedClient, EmbeddedEngine};
 use d_engine::server::engine::Engine;
 use d_engine::server::services::instruction_guard;
+use d_engine_proto::defaults::CLIENT_CALL_TIMEOUT_MS;
 use d_engine_proto::v1::access_change::Change;
 use d_engine_proto::v1::password::Form;
 use d_engine_proto::v1::{self, answer};
@@ -28,6 +30,8 @@ use crate::data::{BATCH, KEYS, Random, key};
 const ROUNDS: usize = 16;
 /// A client's rounds go over a socket, and the number of reads per round varies.
 const CLIENT_ROUNDS: usize = 16;
+/// Counted calls have this timeout, because longer ones take another path. The others need longer under callgrind.
+const DEFAULT_TIMEOUT: Duration = Duration::from_millis(CLIENT_CALL_TIMEOUT_MS);
 /// The limit for a transaction is 128.
 const PUTS_PER_TXN: usize = 100;
 /// The prefix of a gRPC message: whether it is compressed, and its length.
@@ -175,6 +179,7 @@ fn count_client(address: &str, random: &mut Random) {
     count_client_puts("put", &runtime, &client, &keys, &value);
 
     runtime.block_on(switch_users_on(&user));
+    runtime.block_on(user.get(&keys[0]).into_future()).expect("it logs in");
     let get = || get_all(&runtime, &user, &keys, Consistency::Lease);
     get();
     let work = || (0..CLIENT_ROUNDS).for_each(|_| get());
@@ -215,14 +220,14 @@ async fn switch_users_on(client: &Client) {
 }
 
 fn get_all(runtime: &Runtime, client: &Client, keys: &[Bytes], consistency: Consistency) {
-    let get = |key| client.get(key).consistency(consistency).into_future();
+    let get = |key| client.get(key).consistency(consistency).timeout(DEFAULT_TIMEOUT).into_future();
     for answer in runtime.block_on(async { join_all(keys.iter().map(get)).await }) {
         assert!(black_box(answer.expect("it is answered")).into_value().is_some());
     }
 }
 
 fn put_all(runtime: &Runtime, client: &Client, keys: &[Bytes], value: &Bytes) {
-    let put = |key| client.put(key, value).into_future();
+    let put = |key| client.put(key, value).timeout(DEFAULT_TIMEOUT).into_future();
     for answer in runtime.block_on(async { join_all(keys.iter().map(put)).await }) {
         black_box(answer.expect("it is written"));
     }
