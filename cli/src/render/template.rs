@@ -107,7 +107,7 @@ fn compile(name: &str, source: &str) -> Result<Environment<'static>, Error> {
     environment.add_filter("fromjson", from_json);
     environment.add_filter("tojson", to_json);
     environment.add_test("address", is_address);
-    comparisons::add_template(&mut environment, name, &source)?;
+    comparisons::add_template(&mut environment, name, source)?;
     Ok(environment)
 }
 
