@@ -9,32 +9,31 @@
 #[cfg(simulation)]
 pub use registry::{Guard, Mark, disable, guards, marks, rare_branches, submit};
 
-/// The condition under which it is safe to continue; true if the simulation has disabled the guard.
-#[macro_export]
-macro_rules! guard {
-    ($name:literal, $condition:expr) => {
-        $crate::without!($name) || $condition
-    };
-}
-
-/// Whether the simulation has disabled a guard.
+/// `guard!("name")` is true while the guard is in force. `guard!("name", condition)` is the condition under which it is
+/// safe to continue, or true if the simulation has disabled the guard.
 #[cfg(not(simulation))]
 #[macro_export]
-macro_rules! without {
+macro_rules! guard {
     ($name:literal) => {
-        false
+        true
+    };
+    ($name:literal, $condition:expr) => {
+        $condition
     };
 }
 
-/// Whether the simulation has disabled a guard.
+/// Like the macro of a normal build, but [`disable`] can turn the guard off.
 #[cfg(simulation)]
 #[macro_export]
-macro_rules! without {
+macro_rules! guard {
     ($name:literal) => {{
         static GUARD: $crate::simulation::Guard = $crate::simulation::Guard::new($name);
         $crate::simulation::submit!(&GUARD);
-        GUARD.is_disabled()
+        !GUARD.is_disabled()
     }};
+    ($name:literal, $condition:expr) => {
+        !$crate::guard!($name) || $condition
+    };
 }
 
 /// Tells the simulation that a rare branch was taken.
@@ -102,7 +101,7 @@ mod registry {
         counts.into_iter().collect()
     }
 
-    /// One use of [`without!`].
+    /// One use of [`guard!`].
     #[doc(hidden)]
     #[derive(Debug)]
     pub struct Guard {

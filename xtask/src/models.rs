@@ -72,7 +72,7 @@ fn check_names(x: &Checkout, searches: &[Search]) -> Result<()> {
     let lost: Vec<&str> = in_models.filter(|guard| !in_code.contains(*guard)).collect();
     ensure!(
         lost.is_empty(),
-        "the models need guards that no `guard!` or `without!` names in the code: {}. Restore them, or update the \
+        "the models need guards that no `guard!` names in the code: {}. Restore them, or update the \
          models: see {DIRECTORY}/README.md",
         lost.join(", ")
     );

@@ -260,9 +260,9 @@ fn lead_is_installed_without_compiling_rocksdb() {
 fn guard_of_a_model_must_be_marked_in_the_code() {
     let machine = Machine::new();
     machine.write("checkout/tests/models/reads.pml", "/*\n * holds:\n * needs: quorum applied\n */");
-    machine.write("checkout/server/src/consensus/read.rs", r#"guard!("applied", a) && !without!("quorum")"#);
+    machine.write("checkout/server/src/consensus/read.rs", r#"guard!("applied", a) && guard!("quorum")"#);
     assert!(machine.run("test model_guards").status.success());
-    machine.write("checkout/server/src/consensus/read.rs", r#"guard!("applied", a) // without!("quorum")"#);
+    machine.write("checkout/server/src/consensus/read.rs", r#"guard!("applied", a) // guard!("quorum")"#);
     let output = machine.run("test model_guards");
     assert!(!output.status.success());
     assert!(String::from_utf8_lossy(&output.stdout).contains("in the code: quorum."), "{output:?}");

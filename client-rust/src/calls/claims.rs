@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use d_engine_common::clock::Moment;
-use d_engine_common::without;
+use d_engine_common::guard;
 use d_engine_proto::{LeaseId, Revision, v1};
 use futures_util::{FutureExt, StreamExt, stream};
 use parking_lot::Mutex;
@@ -212,7 +212,7 @@ impl Shared {
     pub(super) async fn end_claims(self: &Arc<Self>, deadline: Instant) {
         self.claims.ended.cancel();
         let mut working: BTreeSet<u64> = self.work.holds().iter().map(|hold| hold.lease.get()).collect();
-        if without!("running-work") {
+        if !guard!("running-work") {
             working.clear();
         }
         self.revoke_claims(|entry| !entry.is_registration && !working.contains(&entry.hold.lease.get()), deadline)

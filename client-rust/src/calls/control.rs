@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use d_engine_common::clock::Moment;
-use d_engine_common::{reached, without};
+use d_engine_common::{guard, reached};
 use d_engine_proto::{DetailedStatus, ErrorCode, v1};
 use futures_util::stream::{self, BoxStream};
 use futures_util::{StreamExt, TryFutureExt};
@@ -141,8 +141,7 @@ impl ReconnectState {
         let opened = Instant::now();
         let mut retries = if shared.state.lock().topology.may_be_balancer(&address) { PROXY_RETRIES } else { 0 };
         let (stream, end) = loop {
-            let mut stream =
-                ControlStream::open(shared, &address, &connection, retries > 0 && !without!("proxy-retries"));
+            let mut stream = ControlStream::open(shared, &address, &connection, retries > 0 && guard!("proxy-retries"));
             let end = stream.run().await;
             shared.renewals.put_back(stream.pending.values().map(|pending| pending.renewal.clone()));
             match end {
@@ -294,7 +293,7 @@ impl ControlStream {
         if self.is_probing() {
             return self.connection.silence_allowed().clamp(pending.timeout / 8, pending.timeout);
         }
-        let round_trip = self.round_trip.filter(|_| !without!("renewal-timeout")).unwrap_or_default();
+        let round_trip = self.round_trip.filter(|_| guard!("renewal-timeout")).unwrap_or_default();
         (RENEWAL_ROUND_TRIPS * round_trip).clamp(pending.timeout, 2 * pending.timeout)
     }
 
@@ -378,7 +377,7 @@ impl ControlStream {
         // Any other address may merely have passed to another cluster.
         let is_at_leader = self.shared.state.lock().topology.is_leader_address(&self.address);
         match failure {
-            Failure::WrongCluster(_) if is_at_leader && !without!("restore-lock") => {
+            Failure::WrongCluster(_) if is_at_leader && guard!("restore-lock") => {
                 self.pending.values().for_each(|pending| pending.renewal.hold.lose(LossReason::ClusterRestored));
             }
             Failure::Lost(_) => self.shared.network.connections.discard(&self.address, &self.connection),

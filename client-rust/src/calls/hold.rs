@@ -29,7 +29,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use d_engine_common::clock::Moment;
-use d_engine_common::without;
+use d_engine_common::guard;
 use d_engine_proto::{LeaseId, v1};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
@@ -186,7 +186,7 @@ impl Hold {
 
     /// Keeps the clock from ending the hold for this long.
     pub(crate) fn defer_expiry(&self, duration: Duration) {
-        if !without!("lapsed-lease") {
+        if guard!("lapsed-lease") {
             self.read(|validity, now| validity.exclusive_from = now + duration);
         }
     }

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use d_engine_common::without;
+use d_engine_common::guard;
 use tokio::time::Instant;
 
 use super::closing::RELEASE_TIMEOUT;
@@ -77,7 +77,7 @@ impl Shared {
 
     /// Whether a release has waited for the cluster in vain, and no member has responded with a leader since.
     pub(super) fn is_unreachable(&self) -> bool {
-        self.state.lock().is_unreachable && !without!("one-wait")
+        self.state.lock().is_unreachable && guard!("one-wait")
     }
 
     /// Runs a `release` with its timeout: `budget`, or else the call timeout. An application that exits releases its

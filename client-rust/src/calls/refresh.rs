@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use d_engine_common::without;
+use d_engine_common::guard;
 use d_engine_proto::{ErrorCode, v1};
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
@@ -271,7 +271,7 @@ async fn refresh(shared: &Shared, queries: &mut MemberQueries<'_>) {
     if let Some(rejection) = rejection
         && !answered
     {
-        if rejection.kind == ErrorKind::WrongCluster && !without!("restore-lock") {
+        if rejection.kind == ErrorKind::WrongCluster && guard!("restore-lock") {
             shared.cluster_replaced.notify_waiters();
         }
         if rejection.kind != ErrorKind::WrongCluster || !shared.follow_restore(&mut state) {

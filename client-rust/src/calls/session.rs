@@ -20,7 +20,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use d_engine_common::clock::Moment;
-use d_engine_common::without;
+use d_engine_common::guard;
 use d_engine_proto::{SessionId, defaults, limits, v1};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
@@ -334,7 +334,7 @@ impl Shared {
         }
         // In a backlog, the first waiting call is always about to time out. So the registration gets back the time that
         // the call has waited, and outlives the call.
-        let waited = if without!("session-backlog") { Duration::ZERO } else { begun.elapsed() };
+        let waited = if guard!("session-backlog") { begun.elapsed() } else { Duration::ZERO };
         let (shared, at) = (Arc::clone(self), deadline.at + waited);
         let register = async move {
             let _registering = registering;

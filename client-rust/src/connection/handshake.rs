@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use d_engine_common::{reached, without};
+use d_engine_common::{guard, reached};
 use d_engine_proto::defaults;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
@@ -52,7 +52,7 @@ pub(super) async fn race<T, F: Future<Output = Result<T, Cause>>>(
     overdue: &Notify,
     open: impl Fn(Duration, Arc<AtomicBool>) -> F,
 ) -> Result<T, Cause> {
-    if timeouts.handshake <= timeouts.wait || without!("slow-handshake") {
+    if timeouts.handshake <= timeouts.wait || !guard!("slow-handshake") {
         return open(timeouts.wait, Arc::default()).await;
     }
     let mut flags = vec![Arc::<AtomicBool>::default()];

@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use d_engine_common::clock::Moment;
-use d_engine_common::without;
+use d_engine_common::guard;
 use d_engine_proto::{LeaseId, v1};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
@@ -352,7 +352,7 @@ async fn until_unneeded(shared: &Shared, hold: &Hold) {
     match hold.state().loss() {
         Some(LossReason::ClientClosed) => shared.claims.ended().cancelled().await,
         // The cluster may have kept the lease through an outage.
-        Some(LossReason::Expired) if hold.key.get().is_some() && !without!("expired-work") => {
+        Some(LossReason::Expired) if hold.key.get().is_some() && guard!("expired-work") => {
             shared.claims.ended().run_until_cancelled(hold.unused()).await;
         }
         _ => {}

@@ -5,7 +5,7 @@
 //! then has no keys, and expires.
 
 use bytes::Bytes;
-use d_engine_common::without;
+use d_engine_common::guard;
 use d_engine_proto::LeaseId;
 use d_engine_proto::v1::compare::{Relation, Target};
 use d_engine_proto::v1::{self, txn_operation::Operation};
@@ -28,7 +28,7 @@ impl PendingKey {
         let key = client.scope().namespace.join(key);
         let has = |target| v1::Compare { key: key.clone(), relation: Relation::Equal.into(), target: Some(target) };
         let mut compare = vec![has(Target::Lease(lease.get()))];
-        if !without!("own-value") {
+        if guard!("own-value") {
             compare.push(has(Target::Value(value.clone())));
         }
         let delete = Operation::Delete(v1::DeleteRequest { key, ..Default::default() });
@@ -47,7 +47,7 @@ impl PendingKey {
 impl Drop for PendingKey {
     fn drop(&mut self) {
         let shared = self.client.shared();
-        if without!("withdrawal") {
+        if !guard!("withdrawal") {
             shared.claims.remove(self.id);
         }
         if self.name.as_ref().is_none_or(|name| shared.claims.record_release(self.id, name)) {

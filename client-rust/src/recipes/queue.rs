@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use d_engine_common::without;
+use d_engine_common::guard;
 use d_engine_proto::{LeaseId, Revision};
 use futures_util::future::join_all;
 use tokio_util::sync::CancellationToken;
@@ -230,7 +230,7 @@ impl Claim {
                     let Some(blockers) = entry.blockers().await? else { return Ok::<_, Error>(hold.make_exclusive()) };
                     entry.wait_for_blockers(blockers).await?;
                     // The blockers may have given up, while an earlier claimant holds the name.
-                    Ok(without!("queue-reread") && hold.make_exclusive())
+                    Ok(!guard!("queue-reread") && hold.make_exclusive())
                 };
                 tokio::select! {
                     biased;

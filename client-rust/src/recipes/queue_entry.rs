@@ -19,7 +19,7 @@ use std::cmp::{Ordering, Reverse};
 use std::collections::HashSet;
 
 use bytes::Bytes;
-use d_engine_common::{guard, without};
+use d_engine_common::guard;
 use d_engine_proto::v1::{self, txn_operation::Operation, txn_result};
 use d_engine_proto::{Epoch, LeaseId, Revision, limits};
 use tokio::sync::OwnedSemaphorePermit;
@@ -169,7 +169,7 @@ impl QueueEntry {
         let then = then.map(|step| v1::TxnOperation { operation: Some(step) }).into();
         let target = Some(v1::compare::Target::CreateRevision(0));
         let is_absent = v1::Compare { key, relation: v1::compare::Relation::Equal.into(), target };
-        let compare = if without!("absent-key") { Vec::new() } else { vec![is_absent] };
+        let compare = if guard!("absent-key") { vec![is_absent] } else { Vec::new() };
         let mut request = v1::TxnRequest { compare, then, ..Default::default() };
         let mut response = write(client, &mut request, client.call_timeout()).await?;
         if !response.succeeded {
@@ -183,7 +183,7 @@ impl QueueEntry {
         if let (Some(greater), Some(below)) = (last_list(), last_list())
             && !greater.more
         {
-            let kvs = below.kvs.into_iter().chain(greater.kvs.into_iter().filter(|_| !without!("greater-keys")));
+            let kvs = below.kvs.into_iter().chain(greater.kvs.into_iter().filter(|_| guard!("greater-keys")));
             let claimants = self.claimants(kvs.map(KeyValue::from).collect());
             self.greater_keys = Some(self.greater_among(&claimants).collect());
             self.listed = Some(Blockers { claimants, is_complete: !below.more, revision: self.seen });

@@ -6,7 +6,7 @@
 
 use bytes::Bytes;
 use d_engine_common::clock::Moment;
-use d_engine_common::{guard, without};
+use d_engine_common::guard;
 use d_engine_proto::{LeaseId, Revision};
 use futures_util::future::{OptionFuture, join};
 use tokio::sync::OwnedSemaphorePermit;
@@ -98,7 +98,7 @@ async fn grant(
         pending.dismiss();
     }
     let (ttl, granted_at) = match granted {
-        Err(error) if without!("own-grant") && error.kind() == ErrorKind::LeaseExists => (request.ttl, Revision(0)),
+        Err(error) if !guard!("own-grant") && error.kind() == ErrorKind::LeaseExists => (request.ttl, Revision(0)),
         granted => granted.map(|granted| (granted.ttl, granted.header.revision))?,
     };
     let keeper = LeaseKeeper::adopt(client.clone(), lease, ttl, sent, client.call_timeout()).await;

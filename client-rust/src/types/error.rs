@@ -3,7 +3,7 @@
 use std::fmt;
 use std::time::Duration;
 
-use d_engine_common::without;
+use d_engine_common::guard;
 use d_engine_proto::{ErrorCode, RetryWhere, Revision, v1};
 
 use super::cluster::Leader;
@@ -165,7 +165,7 @@ impl Error {
     /// corrected.
     pub(crate) fn may_be_temporary(&self) -> bool {
         let is_recoverable = matches!(self.kind(), ErrorKind::SessionExpired | ErrorKind::Unauthenticated);
-        (is_recoverable || self.kind().is_transient()) && !without!("late-cleanup")
+        (is_recoverable || self.kind().is_transient()) && guard!("late-cleanup")
     }
 
     pub(crate) fn new(operation: &'static str, kind: ErrorKind, outcome: Outcome, message: impl Into<String>) -> Self {

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use d_engine_common::without;
+use d_engine_common::guard;
 
 use super::error::{Error, Outcome};
 use super::error_kind::ErrorKind;
@@ -88,7 +88,7 @@ impl LossReason {
     pub(crate) fn of(error: &Error) -> Option<Self> {
         match error.kind() {
             ErrorKind::LeaseNotFound => Some(Self::Revoked),
-            ErrorKind::WrongCluster if !without!("restore-lock") => Some(Self::ClusterRestored),
+            ErrorKind::WrongCluster if guard!("restore-lock") => Some(Self::ClusterRestored),
             // `Unauthenticated` proves no loss: the password file may get the new password within the TTL.
             _ => error.is_permission_denied().then_some(Self::PermissionLost),
         }

@@ -14,7 +14,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use d_engine_common::exclusive::poll_cooperatively;
-use d_engine_common::without;
+use d_engine_common::guard;
 use d_engine_proto::{DetailedStatus, ErrorCode, Revision, v1};
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, Stream};
@@ -440,7 +440,7 @@ impl ResumeState {
         };
         if served && active.begun.elapsed() >= STABLE_AFTER {
             self.failures = 0;
-            if without!("watch-rotation") {
+            if !guard!("watch-rotation") {
                 self.tried.clear();
             }
         }

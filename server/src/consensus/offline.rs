@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use bytes::Bytes;
-use d_engine_common::{reached, without};
+use d_engine_common::{guard, reached};
 use d_engine_proto::{LogIndex, NodeId};
 
 use super::election::{RESTORED_POSITION, restore_term_from_clock};
@@ -51,7 +51,7 @@ pub(crate) fn initial_state_of_new_cluster(
     // Voters that are restored separately must agree on the cluster ID, so they derive it from the restore's input. An
     // earlier restore from the same input then has the same cluster ID. To keep the new voters from following a leader
     // of that earlier cluster, the first term is the Unix time in seconds, which exceeds that cluster's terms.
-    let needs_new_term = voters.len() > 1 && !without!("restore-term");
+    let needs_new_term = voters.len() > 1 && guard!("restore-term");
     let term = if needs_new_term { position.term.max(restore_term_from_clock()) } else { position.term };
     let incarnation = voters.get(&node_id).map_or(0, |member| member.incarnation);
     let identity = Identity { node_id, incarnation, cluster_id: Some(cluster_id) };

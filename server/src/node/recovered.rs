@@ -8,7 +8,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use d_engine_common::{reached, without};
+use d_engine_common::{guard, reached};
 
 use super::NodeError;
 use crate::config::RaftNodeConfig;
@@ -58,8 +58,7 @@ pub(super) async fn reject_if_former_cluster_runs(
 ) -> Result<(), NodeError> {
     let cluster = &config.cluster;
     let this_member = cluster.initial_cluster.iter().find(|member| member.id == cluster.node_id);
-    // `without!` is false except in a simulation that disables this check on purpose.
-    let Some(this_member) = this_member.filter(|_| !without!("former-quorum")) else { return Ok(()) };
+    let Some(this_member) = this_member.filter(|_| guard!("former-quorum")) else { return Ok(()) };
     for former in FormerCluster::read_all(directory) {
         let has_survivor_address = this_member.address == former.survivor_address;
         // With `--force-new-cluster`, the configured address is checked even if it is not `survivor_address`. That

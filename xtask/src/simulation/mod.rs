@@ -105,13 +105,13 @@ fn guards(x: &Checkout, names: &[String]) -> Result<()> {
     Ok(cmd!(x, "{simulate} guards {names...} --minutes {minutes}").run()?)
 }
 
-/// The names in every `guard!` and `without!` of the server and the Rust client. Needs no build.
+/// The names in every `guard!` of the server and the Rust client. Needs no build.
 pub fn guards_in_code(x: &Checkout) -> Result<BTreeSet<String>> {
-    let files = cmd!(x, "grep -rlsF --include=*.rs -e guard! -e without! server/src client-rust/src");
+    let files = cmd!(x, "grep -rlsF --include=*.rs guard! server/src client-rust/src");
     let mut names = BTreeSet::new();
     for file in files.ignore_status().read()?.lines() {
         let code: String = x.read_file(file)?.lines().filter_map(|line| line.split("//").next()).collect();
-        let arguments = ["guard!(", "without!("].into_iter().flat_map(|start| code.split(start).skip(1));
+        let arguments = code.split("guard!(").skip(1);
         names.extend(arguments.filter_map(|rest| rest.split('"').nth(1)).map(str::to_owned));
     }
     Ok(names)

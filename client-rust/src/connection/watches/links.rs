@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use d_engine_common::exclusive::can_wait;
-use d_engine_common::without;
+use d_engine_common::guard;
 use d_engine_proto::v1::watch_response::Kind;
 use d_engine_proto::{ErrorCode, Revision, v1};
 use futures_util::{StreamExt, stream};
@@ -244,7 +244,7 @@ impl Link {
             }
             self.requests.notify_one();
             tokio::time::sleep(PING_PERIOD / 2).await;
-            if received.bytes() == before && !without!("watch-ping") {
+            if received.bytes() == before && guard!("watch-ping") {
                 return;
             }
         }

@@ -28,7 +28,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use d_engine_common::{reached, without};
+use d_engine_common::{guard, reached};
 use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::raft::VoteRequest;
@@ -220,7 +220,7 @@ impl Failover {
             LeaderStreams { term, is_transferring: true, .. } if term == leader.term => return None,
             // All streams have closed, so the leader has exited: wait only for the promise.
             LeaderStreams { term, open: 0, .. } if term == leader.term => election_max,
-            _ if without!("leader-timeout") => election_max,
+            _ if !guard!("leader-timeout") => election_max,
             _ => self.latency.leader_timeout,
         };
         // The time added for this process's pauses is bounded, so that a node that stalls all the time still campaigns.
@@ -252,7 +252,7 @@ impl Failover {
             round_trip,
             self.latency.timings,
         );
-        now < backoff_ends && !without!("election-backoff")
+        now < backoff_ends && guard!("election-backoff")
     }
 
     /// Whether this node denies a pre-vote because its leader has not timed out, or because it still leads itself.
@@ -291,7 +291,7 @@ impl Failover {
         if is_silent {
             reached!("leader/silent");
         }
-        is_silent && !without!("leader-silence")
+        is_silent && guard!("leader-silence")
     }
 
     /// When this leader goes silent; `None` unless this node leads and has lost its quorum. The quorum counts as lost

@@ -16,7 +16,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use d_engine_common::quorum::Quorum;
-use d_engine_common::{guard, reached, without};
+use d_engine_common::{guard, reached};
 use openraft::RaftMetrics;
 use openraft::alias::WatchReceiverOf;
 use openraft::async_runtime::watch::WatchReceiver;
@@ -192,7 +192,7 @@ impl LatencyTracker {
             _ => return Duration::ZERO,
         };
         // A leader without a quorum must not keep the members that it reaches from electing another leader.
-        if self.quorum_responds() && !without!("lease-extension") { extension } else { Duration::ZERO }
+        if self.quorum_responds() && guard!("lease-extension") { extension } else { Duration::ZERO }
     }
 
     /// Whether a quorum responds, but only over slow links. Also true if [`Self::voters_with_faster_quorum`] finds a
@@ -350,9 +350,8 @@ impl PeerEstimate {
 
     /// Twice the timeout that was last exceeded, if that was recently, and otherwise `link_timeout`.
     fn append_timeout(&self, now: Moment, link_timeout: Duration) -> Duration {
-        let exceeded = self
-            .exceeded_timeout
-            .filter(|(_, at)| now.since(*at) < APPEND_TIMEOUT_RESET && !without!("append-timeout"));
+        let exceeded =
+            self.exceeded_timeout.filter(|(_, at)| now.since(*at) < APPEND_TIMEOUT_RESET && guard!("append-timeout"));
         exceeded
             .map_or(link_timeout, |(timeout, _)| (2 * timeout).clamp(link_timeout, TIMEOUT_GROWTH_MAX * link_timeout))
     }

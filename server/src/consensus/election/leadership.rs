@@ -46,7 +46,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU8, AtomicU64, Ordering};
 use std::time::Duration;
 
-use d_engine_common::{guard, without};
+use d_engine_common::guard;
 use d_engine_proto::{Term, v1};
 use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver;
@@ -370,7 +370,7 @@ impl Leadership {
             let (store_now, max) = if is_same_term {
                 let max = self.store_time_max.load(Ordering::Acquire);
                 (now.saturating_add_signed(self.clock_offset.load(Ordering::Acquire)).min(max), max)
-            } else if without!("store-clock") {
+            } else if !guard!("store-clock") {
                 (now.saturating_add_signed(self.clock_offset.load(Ordering::Acquire)), 0)
             } else {
                 (duration_nanoseconds(applied.0), 0)
@@ -418,7 +418,7 @@ impl VotePromiseDurations {
     pub(crate) fn note_response(&self, peer: u32, response: &v1::AppendResponse) {
         // 0: the peer follows another leader, or its release is too old to report the duration.
         let promise_ms = response.promise_ms;
-        if promise_ms > 0 && !without!("shorter-promise") {
+        if promise_ms > 0 && guard!("shorter-promise") {
             self.0.send_if_modified(|durations| durations.insert(peer, promise_ms) != Some(promise_ms));
         }
     }
@@ -434,7 +434,7 @@ impl VotePromiseDurations {
     /// The heartbeat interval, shortened in the same proportion as the shortest promise shortens the lease.
     pub(crate) fn heartbeat_interval(&self, timings: Timings) -> Duration {
         let shortest = self.0.borrow().values().copied().min().map(lease_ms_below).map(Duration::from_millis);
-        let lease = shortest.filter(|lease| *lease < timings.lease && !without!("shorter-interval"));
+        let lease = shortest.filter(|lease| *lease < timings.lease && guard!("shorter-interval"));
         lease.map_or(timings.heartbeat, |lease| timings.heartbeat.mul_f64(lease.div_duration_f64(timings.lease)))
     }
 }
@@ -561,7 +561,7 @@ impl LeadershipMonitor {
         // A leader publishes itself only while its lease is valid. Any other node publishes its leader only while it
         // hears from that leader. Both wait until the first entry of the term is applied.
         let (leader_id, lease_end) = if observed.role == Role::Leader {
-            let end = acknowledged.map(|at| if without!("lease-end") { now } else { at } + observed.lease);
+            let end = acknowledged.map(|at| if guard!("lease-end") { at } else { now } + observed.lease);
             let valid_end = end.filter(|end| guard!("first-entry", first_entry_is_applied) && *end > now);
             (valid_end.map(|_| self.raft.node_id()), valid_end.map_or(0, nanoseconds))
         } else {
@@ -570,7 +570,7 @@ impl LeadershipMonitor {
         };
         let leader = leader_id.map(|leader_id| LeaderInfo { leader_id: *leader_id, term: observed.term });
         let is_leading = observed.role == Role::Leader && guard!("first-entry", first_entry_is_applied);
-        let acknowledged = if without!("quorum-clock") { Some(now) } else { acknowledged };
+        let acknowledged = if guard!("quorum-clock") { acknowledged } else { Some(now) };
         // The clock is updated before the lease is published, because a lease read needs a store time.
         let runs_until = acknowledged.map(|acknowledged| acknowledged + self.timings.election_max).unwrap_or_default();
         self.leadership.update_store_clock(is_leading.then_some(observed.term), applied.store_time, runs_until);

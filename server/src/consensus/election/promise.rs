@@ -33,7 +33,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use d_engine_common::{reached, without};
+use d_engine_common::{guard, reached};
 use openraft::raft::VoteRequest;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -91,14 +91,14 @@ impl VotePromise {
         // A sole voter has promised nothing, unless its last vote was for a leader that has removed itself since.
         let has_voted_for_itself = state.vote.is_none_or(|vote| vote.node_id == identity.node_id);
         let has_promised_nothing = log_is_unused || (is_sole_voter && has_voted_for_itself);
-        !(has_promised_nothing || without!("vote-withholding"))
+        !(has_promised_nothing || !guard!("vote-withholding"))
     }
 
     /// Resumes the promise from before the restart. Call it before this node can vote. The promise lasts from now for
     /// `election_max` plus the extension that the file at `path` records.
     pub(crate) async fn resume_after_restart(&self, path: PathBuf, election_max: Duration) {
         let recorded = spawn_blocking(move || read(&path)).await.unwrap_or(EXTENSION_MAX);
-        let extension = if without!("extended-promise") { Duration::ZERO } else { recorded };
+        let extension = if guard!("extended-promise") { recorded } else { Duration::ZERO };
         if !extension.is_zero() {
             reached!("vote/extended-promise");
         }
@@ -198,7 +198,7 @@ impl VotePromise {
 
 impl State {
     fn ends_at(&self) -> Moment {
-        if without!("extended-promise") { self.inherited_until } else { self.until.max(self.inherited_until) }
+        if guard!("extended-promise") { self.until.max(self.inherited_until) } else { self.inherited_until }
     }
 
     /// The extension that the file has to record from now on, if that has changed; zero: the file is to be removed.

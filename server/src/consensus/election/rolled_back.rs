@@ -24,7 +24,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use d_engine_common::{reached, without};
+use d_engine_common::{guard, reached};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
@@ -63,7 +63,7 @@ impl DiskRollbackTracker {
         let opened = spawn_blocking(io_gate.unless_closed(move || {
             let mut file = PositionFile::open(path, incarnation)?;
             // If the log has caught up, `lost` is `None`, and saving that removes the file.
-            let lost = file.positions().filter(|[lost]| Some(*lost) > log_end && !without!("rollback-record"));
+            let lost = file.positions().filter(|[lost]| Some(*lost) > log_end && guard!("rollback-record"));
             file.save(lost).map(|()| file)
         }));
         // Three steps can fail: running the blocking task, passing `io_gate`, and the file operations.

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use d_engine_common::{reached, without};
+use d_engine_common::{guard, reached};
 use d_engine_proto::NodeId;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::raft::VoteRequest;
@@ -213,7 +213,7 @@ impl LeadershipTransfer {
         }
         tracing::info!(successor, "transferring leadership");
         // The lease of `term` stays suspended for good. That of any later term is suspended until this returns.
-        let _no_lease_meanwhile = (!without!("transfer")).then(|| self.leadership.suspend_lease(term));
+        let _no_lease_meanwhile = (guard!("transfer")).then(|| self.leadership.suspend_lease(term));
         self.wait_for_successor_to_catch_up(initiator, term, successor).await?;
         let mut leader_changes = self.leadership.subscribe();
         self.raft.trigger().transfer_leader(successor).await.map_err(|_| TransferError::Stopped)?;
@@ -230,7 +230,7 @@ impl LeadershipTransfer {
     /// begun: twice the duration of this node's last write. `None` if the minimum election timeout suffices.
     pub(crate) fn slow_disk_append_time(&self) -> Option<Duration> {
         let time = 2 * self.latency.log_write_times.lock().last_write_duration.min(SYNC_AND_ROUND_TRIP_MAX);
-        (time > self.timings.election_min && !without!("slow-successor")).then_some(time)
+        (time > self.timings.election_min && guard!("slow-successor")).then_some(time)
     }
 
     /// On slow disks, waits for the successor to store the log, because openraft allows only the minimum election
@@ -247,7 +247,7 @@ impl LeadershipTransfer {
         } else {
             self.slow_disk_append_time()
         };
-        let Some(time) = time.filter(|_| !without!("transfer-drain")) else { return Ok(()) };
+        let Some(time) = time.filter(|_| guard!("transfer-drain")) else { return Ok(()) };
         let deadline = Moment::now() + time;
         loop {
             // The transfer must not continue in a later term, because it has given up only the lease of `term`.

@@ -7,7 +7,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use d_engine_common::{text, without};
+use d_engine_common::{guard, text};
 
 use super::{MembershipRefused, StartError};
 use crate::storage::layout::{CLUSTER_REPLACED_FILE, DIVERGED_FILE, LOG_CONFLICT_FILE, read_divergence_marker};
@@ -43,7 +43,7 @@ impl StopRecord {
         Self::check_not_diverged(&self.directory)?;
         // This file holds the two positions of `StopReason::LogConflict`, and `LostByOthers` is that reason's error.
         let conflict = self.file(LOG_CONFLICT_FILE).map_err(Arc::new)?.positions();
-        if let Some([committed, leaders]) = conflict.filter(|_| !without!("conflict-record")) {
+        if let Some([committed, leaders]) = conflict.filter(|_| guard!("conflict-record")) {
             return Err(Arc::new(StorageError::LostByOthers { committed, leaders }).into());
         }
         // This file holds no positions: its existence is the record.

@@ -32,7 +32,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
-use d_engine_common::{reached, without};
+use d_engine_common::{guard, reached};
 use d_engine_proto::LogIndex;
 use d_engine_proto::v1::SnapshotPhase;
 use futures_util::future::BoxFuture;
@@ -354,7 +354,7 @@ impl CompactionTask {
     async fn has_disk_space(&self, log_bytes: u64) -> bool {
         let snapshots = self.snapshots.clone();
         let free = crate::work::spawn_blocking(move || snapshots.log_disk_free_bytes()).await;
-        matches!(free, Ok(Ok(free)) if log_bytes < free) && !without!("catch-up-log")
+        matches!(free, Ok(Ok(free)) if log_bytes < free) && guard!("catch-up-log")
     }
 
     /// Whether a snapshot after `last` may free enough space. Purging has been requested up to `purge_target`.

@@ -21,7 +21,7 @@ use std::ops::{Bound, RangeBounds};
 use std::pin::pin;
 use std::sync::Arc;
 
-use d_engine_common::{reached, without};
+use d_engine_common::{guard, reached};
 use d_engine_proto::LogIndex;
 use futures_util::{Stream, StreamExt, TryStreamExt, stream};
 use openraft::storage::{IOFlushed, RaftLogStorage};
@@ -109,7 +109,7 @@ impl Log {
         // After a restart with a committed vote, openraft itself withholds its vote for a while. That would hide the
         // bug that the simulation expects when it disables the guard `vote-withholding`.
         #[cfg(simulation)]
-        let vote = vote.map(|vote| RaftVote { committed: vote.committed && !without!("vote-withholding"), ..vote });
+        let vote = vote.map(|vote| RaftVote { committed: vote.committed && guard!("vote-withholding"), ..vote });
         let shared = Arc::new(Shared {
             engine: engine.clone(),
             recent: RwLock::new(RecentEntries::new(state.last, state.purged)),
@@ -454,17 +454,17 @@ impl Writer {
     fn commit(&self, group: Group) {
         let disk_error = self.disk_error.borrow().clone();
         let is_vote = |operation: &StorageOperation| matches!(operation, StorageOperation::SaveVote(_));
-        // The arms with `without!`, here and below, are bugs that only the simulation enables.
+        // The arms with `!guard!`, here and below, are bugs that only the simulation enables.
         let durability = match &self.flusher {
-            _ if without!("vote-sync") && group.operations.iter().all(is_vote) => Durability::OperatingSystem,
+            _ if !guard!("vote-sync") && group.operations.iter().all(is_vote) => Durability::OperatingSystem,
             Some(_) if !group.needs_fsync => Durability::OperatingSystem,
-            None if without!("sync") && !group.needs_fsync => Durability::OperatingSystem,
+            None if !guard!("sync") && !group.needs_fsync => Durability::OperatingSystem,
             _ => Durability::Fsync,
         };
         let result = match disk_error {
             Some(error) => Err(error),
             None => match self.engine.write(&group.operations, durability) {
-                Err(StorageError::Io { action: "sync", .. }) if without!("sync-error") => Ok(()),
+                Err(StorageError::Io { action: "sync", .. }) if !guard!("sync-error") => Ok(()),
                 written => written.map_err(Arc::new),
             },
         };

@@ -27,7 +27,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use d_engine_common::{guard, reached, text, without};
+use d_engine_common::{guard, reached, text};
 use d_engine_proto::{PEER_PROTOCOL_VERSION, v1};
 use futures_util::future::join_all;
 use openraft::async_runtime::watch::WatchReceiver;
@@ -272,7 +272,7 @@ impl Bootstrap {
             // only after `JOINING_ROUNDS`, and only if nothing shows that a cluster exists.
             // The response of a node that is too old does not count, but that node may hold such data too.
             let may_have_cluster = has_met_cluster || peers.too_old_problem(None).is_some();
-            let awaits_joining = (may_have_cluster || rounds < JOINING_ROUNDS) && !without!("ask-joining");
+            let awaits_joining = (may_have_cluster || rounds < JOINING_ROUNDS) && guard!("ask-joining");
             let awaited = missing.keys().filter(|id| awaits_joining || !self.is_joining(**id));
             let step = next_step(self.status(&local_membership), &hellos, awaited.count());
             let is_isolated = local_membership.is_member && self.is_isolated(&leadership);
@@ -524,7 +524,7 @@ impl Bootstrap {
     /// Whether this node hears from no leader, or leads without a quorum.
     fn is_isolated(&self, leadership: &Leadership) -> bool {
         match leadership.role() {
-            Role::Leader => leadership.has_lost_quorum() && !without!("predecessor-stops"),
+            Role::Leader => leadership.has_lost_quorum() && guard!("predecessor-stops"),
             _ => leadership.leader_silent_for() > self.timings.liveness_timeout(),
         }
     }
@@ -626,7 +626,7 @@ impl Bootstrap {
             let should_ask = if local_membership.is_member {
                 local_membership.members.contains_key(&initial.id)
             } else {
-                !initial.joining || (local_membership.members.is_empty() && !without!("ask-joining"))
+                !initial.joining || (local_membership.members.is_empty() && guard!("ask-joining"))
             };
             let known = addresses.entry(initial.id).or_default();
             if should_ask && !known.contains(&initial.address) {

@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use d_engine_common::{guard, reached, without};
+use d_engine_common::{guard, reached};
 use d_engine_proto::{NodeId, v1};
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
@@ -48,7 +48,7 @@ impl MembershipTask {
         }
         // Every result below depends on the latest membership, including "nothing to do" and "no such member", which a
         // caller that retries a change treats as success.
-        if !without!("change-complete") {
+        if guard!("change-complete") {
             view.check_no_change_in_progress()?;
         }
         // Without a valid leader lease, another node may have been elected and have changed the membership.

@@ -12,7 +12,7 @@
 
 use std::collections::BTreeMap;
 
-use d_engine_common::{guard, reached, without};
+use d_engine_common::{guard, reached};
 use d_engine_proto::{PEER_PROTOCOL_VERSION, v1};
 
 use crate::consensus::failure::MembershipRefused;
@@ -296,7 +296,7 @@ impl HelloRound<'_> {
             && hello.membership.map(log_id_from_wire) > local.position
             && !there.is_empty()
             && ![there, &hello.known_address].contains(&own)
-            && !without!("left-behind")
+            && guard!("left-behind")
         {
             reached!("handshake/left-behind");
             return Err(MembershipRefused::InUse { node_id: self.node_id, here: own.clone(), there: there.clone() });

@@ -10,7 +10,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 
-use d_engine_common::{guard, without};
+use d_engine_common::guard;
 use d_engine_proto::v1;
 use openraft::alias::WatchReceiverOf;
 use openraft::async_runtime::watch::WatchReceiver;
@@ -55,7 +55,7 @@ impl Addresses {
         // missing guard.
         #[expect(clippy::disallowed_methods, reason = "`watch_server_state` lags behind by a task")]
         self.server_metrics
-            .get_or_init(|| if without!("stream-address") { watch_server_state(raft) } else { raft.server_metrics() });
+            .get_or_init(|| if guard!("stream-address") { raft.server_metrics() } else { watch_server_state(raft) });
     }
 
     /// The addresses under the latest membership. Blocks all other lookups until it is dropped.
@@ -166,7 +166,7 @@ impl KnownAddresses {
             && hello.in_place_at.is_some_and(|position| Some(log_id_from_wire(position)) < latest)
             && !may_return
             && !has_stayed
-            && !without!("left-behind")
+            && guard!("left-behind")
     }
 
     /// Uses `address` for a member until the member's record changes, and returns whether the address was accepted.

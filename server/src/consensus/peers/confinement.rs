@@ -19,7 +19,7 @@
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
-use d_engine_common::without;
+use d_engine_common::guard;
 use d_engine_proto::v1;
 
 use crate::consensus::types::StoredMembership;
@@ -40,7 +40,7 @@ impl Confinement {
     pub(super) fn new(node_id: u32, initial_cluster: &[v1::InitialMember]) -> Option<Self> {
         let own_address = initial_cluster.iter().find(|member| member.id == node_id).map(|own| own.address.clone());
         let configured = initial_cluster.iter().map(|member| member.address.clone()).collect();
-        Some(Self { own_address, configured, reported_leaders: BTreeMap::new() }).filter(|_| !without!("confinement"))
+        Some(Self { own_address, configured, reported_leaders: BTreeMap::new() }).filter(|_| guard!("confinement"))
     }
 
     pub(super) fn allows(&self, address: &str) -> bool {

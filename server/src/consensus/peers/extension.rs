@@ -12,7 +12,7 @@
 
 use std::time::Duration;
 
-use d_engine_common::{reached, without};
+use d_engine_common::{guard, reached};
 use futures_util::future::join_all;
 
 use super::network::Peers;
@@ -50,7 +50,7 @@ impl Peers {
         }
         // `lacks_fast_quorum_without` is true only if the links are known to be slow. Otherwise a fast quorum may
         // exist: unless the heartbeats suggest a pause, measure the links again to find out.
-        if !self.latency.lacks_fast_quorum_without(leader.voted_for) && !without!("extension-limit") {
+        if !self.latency.lacks_fast_quorum_without(leader.voted_for) && guard!("extension-limit") {
             let arrived_on_schedule = (heartbeat / 2..2 * heartbeat).contains(&since_last_heartbeat);
             // Boxed, so that the future of an ordinary heartbeat stays small.
             if !arrived_on_schedule || !Box::pin(self.try_measure_fast_links(leader.voted_for)).await {

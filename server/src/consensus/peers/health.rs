@@ -4,7 +4,7 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use d_engine_common::without;
+use d_engine_common::guard;
 use d_engine_proto::v1;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
@@ -126,7 +126,7 @@ impl NodeHealth {
     /// apply.
     async fn fetch_applied_index(&self, id: u32) -> (u32, u64, Duration) {
         let applied = self.peers.probe_member(id).await.map_or(0, |hello| hello.applied_index());
-        let round_trip = self.peers.latency.round_trip_if_slow(id).filter(|_| !without!("report-delay"));
+        let round_trip = self.peers.latency.round_trip_if_slow(id).filter(|_| guard!("report-delay"));
         (id, applied, round_trip.unwrap_or_default())
     }
 }

@@ -11,7 +11,7 @@ use std::collections::VecDeque;
 use std::pin::pin;
 use std::time::Duration;
 
-use d_engine_common::{reached, without};
+use d_engine_common::{guard, reached};
 use futures_util::{StreamExt, TryFutureExt};
 use openraft::raft::AppendError;
 use parking_lot::Mutex;
@@ -83,7 +83,7 @@ impl ReadIndexHeartbeats {
             }
             reached!("read/hedged");
             // Only in the simulation: confirms without a quorum, to show that the tests detect this bug.
-            if without!("quickest-quorum") {
+            if !guard!("quickest-quorum") {
                 return true;
             }
             *self.preferred.lock() = None;

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::{fs, io};
 
-use d_engine_common::{reached, text, without};
+use d_engine_common::{guard, reached, text};
 use d_engine_proto::v1;
 use parking_lot::Mutex;
 
@@ -47,7 +47,7 @@ impl PeerFeatureLevels {
         let path = data_directory.join(PEER_FEATURE_LEVELS_FILE);
         *self.path.lock() = Some(path.clone());
         if let Ok(Ok(entries)) = crate::work::spawn_blocking(move || read(&path)).await
-            && !without!("saved-levels")
+            && guard!("saved-levels")
         {
             reached!("level/loaded");
             *self.entries.lock() = entries;

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
-use d_engine_common::{guard, without};
+use d_engine_common::guard;
 use d_engine_proto::v1::peer_client::PeerClient;
 use d_engine_proto::{LogIndex, v1};
 use futures_util::future::BoxFuture;
@@ -690,7 +690,7 @@ impl NetVote<TypeConfig> for RaftClient {
             return Err(unreachable_error(Status::failed_precondition("the leader may still hold its lease")));
         }
         // `VOTE_TIMEOUT` is long, because a late vote still counts unless the next election has begun.
-        let timeout = if without!("election-backoff") { option.soft_ttl() } else { VOTE_TIMEOUT.max(self.timeout()) };
+        let timeout = if guard!("election-backoff") { VOTE_TIMEOUT.max(self.timeout()) } else { option.soft_ttl() };
         let mut client = self.control_client()?;
         let call = client.vote(vote_request_to_wire(self.route(), &rpc, &self.peers.own_address()));
         let response = with_timeout(timeout, call).await.map_err(unreachable_error)?.into_inner();

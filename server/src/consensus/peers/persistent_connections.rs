@@ -11,7 +11,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use d_engine_common::without;
+use d_engine_common::guard;
 use d_engine_proto::{NodeId, v1};
 use futures_util::future::join_all;
 use tokio::sync::{Notify, watch};
@@ -94,7 +94,7 @@ async fn run_rounds(peers: &Peers, mut membership: watch::Receiver<Membership>, 
                     check_connection(peers, *id, address, member.incarnation, ConnectionClass::Data).await.is_some();
                 peers.links.close(address, ConnectionClass::Data);
             }
-            if without!("background-save") {
+            if !guard!("background-save") {
                 save_peer_data(peers, &current).await;
             }
             round_ended.notify_one();

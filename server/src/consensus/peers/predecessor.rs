@@ -24,7 +24,7 @@
 //! predecessor then hears from no leader or loses its quorum. That makes it send hellos to the members, whose responses
 //! show that it was replaced, and it stops.
 
-use d_engine_common::{reached, without};
+use d_engine_common::{guard, reached};
 use d_engine_proto::v1;
 
 use crate::consensus::types::{NO_NODE_ID, RaftVote, StoredMembership, to_log_position};
@@ -37,7 +37,7 @@ pub(crate) fn is_vote_for(vote: &RaftVote, id: u32) -> bool {
 /// Returns `vote` unchanged, unless it is for node `id`. Then returns a vote of the same term for no node. A node that
 /// adopts the result follows no leader, and votes for no candidate in that term.
 pub(crate) fn clear_vote_if_for(vote: RaftVote, id: u32) -> RaftVote {
-    if is_vote_for(&vote, id) && !without!("own-vote") {
+    if is_vote_for(&vote, id) && guard!("own-vote") {
         reached!("vote/name-removed");
         RaftVote::new(vote.leader_id().term, NO_NODE_ID)
     } else {
@@ -74,7 +74,7 @@ pub(crate) fn is_sender_replaced(
         && recorded(effective) != Some(route.from_incarnation)
         // `None` is less than every term.
         && term < committed_membership_term()
-        && !without!("superseded")
+        && guard!("superseded")
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use d_engine_common::{reached, without};
+use d_engine_common::{guard, reached};
 
 use crate::clock::Moment;
 use crate::consensus::election::TIMEOUT_GROWTH_MAX;
@@ -34,7 +34,7 @@ impl LinkTimeout {
     /// After `true`, the caller must call `end_measurement`. No other measurement begins until then.
     pub(super) fn begin_measurement(&mut self, now: Moment, hello_round_trip: Duration) -> bool {
         let may_need_change =
-            (3 * hello_round_trip > self.current || self.current > self.shortest) && !without!("link-timeout");
+            (3 * hello_round_trip > self.current || self.current > self.shortest) && guard!("link-timeout");
         self.next_measurement.take_if(|next| may_need_change && now >= *next).is_some()
     }
 

@@ -27,7 +27,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use d_engine_common::quorum::Quorum;
-use d_engine_common::{reached, without};
+use d_engine_common::{guard, reached};
 use d_engine_proto::v1;
 use futures_util::future::join_all;
 use openraft::async_runtime::watch::WatchReceiver;
@@ -225,7 +225,7 @@ impl TransferMonitor {
             // the accumulated lag has reached `LOG_STALL_MAX`. Urgent if one entry alone has waited for that long.
             HealthProblem::ApplyLag => {
                 let lag = self.health.lag.lock();
-                (lag.overdue_entry().is_some() && !without!("slow-leader"), lag.is_hung())
+                (lag.overdue_entry().is_some() && guard!("slow-leader"), lag.is_hung())
             }
             // Due at once if this leader's round trips to a quorum outlast its lease, and a voter reports fast links to
             // a quorum without this leader.
@@ -233,7 +233,7 @@ impl TransferMonitor {
                 lasted >= NETWORK_PROBLEM_MIN || !peers.latency.voters_with_faster_quorum().is_empty(),
                 self.transfer.leadership.has_lost_quorum(),
             ),
-            HealthProblem::Unreachable => (lasted >= NETWORK_PROBLEM_MIN && !without!("unreachable-leader"), false),
+            HealthProblem::Unreachable => (lasted >= NETWORK_PROBLEM_MIN && guard!("unreachable-leader"), false),
             // Due only if the other voters could elect a leader among themselves.
             HealthProblem::ReplicationStalled => (peers.replication.transfer_would_help(), false),
             HealthProblem::CorruptSnapshot => (view.member_needing_snapshot().is_some(), false),

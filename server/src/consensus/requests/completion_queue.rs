@@ -7,7 +7,7 @@ use std::mem;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
-use d_engine_common::without;
+use d_engine_common::guard;
 use parking_lot::Mutex;
 
 use super::answer::Answer;
@@ -107,7 +107,7 @@ impl SharedCompletionQueue {
         let mut state = self.state.lock();
         if state.closed {
             drop(state);
-            if !without!("others-answer") {
+            if guard!("others-answer") {
                 answers.for_each(drop);
             }
             return;

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use d_engine_common::without;
+use d_engine_common::guard;
 use openraft::errors::ClientWriteError;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot, watch};
@@ -316,7 +316,7 @@ impl Batcher {
         let write =
             self.raft.write(encoded).responder(ProposalCallback { committed, completed: Box::new(respond_to_all) });
         let write = match term_time {
-            Some(term_time) if !without!("stamp-term") => write.with_leader(term_time.term),
+            Some(term_time) if guard!("stamp-term") => write.with_leader(term_time.term),
             _ => write,
         };
         // An error means that openraft has stopped. It drops the callback, and so every proposal is answered with

@@ -34,7 +34,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use d_engine_common::quorum::Quorum;
-use d_engine_common::{guard, reached, without};
+use d_engine_common::{guard, reached};
 use d_engine_proto::LogIndex;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{LinearizableReadError, RaftError};
@@ -241,7 +241,7 @@ impl Confirmer {
         }
         #[cfg(simulation)]
         let state = match self.previous_vote.lock().replace(state.vote) {
-            Some(vote) if without!("reader-vote") => LocalRaftState { vote, ..state },
+            Some(vote) if !guard!("reader-vote") => LocalRaftState { vote, ..state },
             _ => state,
         };
         let leader_id = state.vote.leader_id().voted_for;
@@ -279,7 +279,7 @@ impl Confirmer {
         // A valid leader lease shows that a quorum has recently acknowledged heartbeats (see the module comment).
         // When the simulation disables one of these guards, it expects a stale read. The lease check would prevent that
         // read, so it is skipped then.
-        let disabled_guards = [without!("reader-quorum"), without!("reader-vote"), without!("own-term-commit")];
+        let disabled_guards = [!guard!("reader-quorum"), !guard!("reader-vote"), !guard!("own-term-commit")];
         let has_lease = disabled_guards.contains(&true) || self.leadership.lease_is_valid();
         // A clone of the member has the same ID and incarnation, but is not the process at the member's address.
         let address = self.peers.address_of(requester.id, member);

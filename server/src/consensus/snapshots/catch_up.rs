@@ -11,7 +11,7 @@
 
 use std::collections::BTreeMap;
 
-use d_engine_common::without;
+use d_engine_common::guard;
 use parking_lot::Mutex;
 
 use crate::clock::Moment;
@@ -64,7 +64,7 @@ impl SnapshotCatchUpTracker {
         matched: impl Fn(u32) -> Option<u64>,
     ) -> bool {
         let mut members = self.0.lock();
-        if without!("catch-up-log") {
+        if !guard!("catch-up-log") {
             return members.values().any(|catch_up| catch_up.round.is_none() && now < catch_up.expires);
         }
         members.retain(|id, catch_up| {

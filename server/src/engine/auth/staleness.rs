@@ -15,7 +15,7 @@
 //! Requests that a member serves from its own state, without a quorum, do not come here: they are authorized against
 //! that possibly stale state, as `SECURITY.md` describes.
 
-use d_engine_common::{guard, without};
+use d_engine_common::guard;
 use d_engine_proto::v1::Consistency;
 
 use super::audit::is_denial;
@@ -35,7 +35,7 @@ impl Engine {
             EngineError::Unavailable { .. } => self.is_joining(),
             error => is_denial(error) && self.caller.as_ref().is_none_or(|caller| caller.has_credentials()),
         };
-        depends_on_state && !self.is_leader() && !without!("stale-denial")
+        depends_on_state && !self.is_leader() && guard!("stale-denial")
     }
 
     /// Returns the result of a request that only the leader serves. On any other member, a denial may be due to stale
@@ -112,7 +112,7 @@ impl Engine {
         // Always false outside the simulation. Renewals of client leases and membership changes check the leader lease
         // again themselves. When the simulation disables one of those checks, it must find the resulting bug, which
         // `confirm_leadership` below would mask.
-        let skips_confirm = [without!("renewal-lease"), without!("change-lease")].contains(&true);
+        let skips_confirm = [!guard!("renewal-lease"), !guard!("change-lease")].contains(&true);
         if self.caller.is_some() && !guard!("leader-permissions", self.is_leader()) && !skips_confirm {
             // A caller who is denied must not cause load on the cluster.
             check()?;

@@ -7,7 +7,7 @@
 
 use std::time::Duration;
 
-use d_engine_common::without;
+use d_engine_common::guard;
 use futures_util::{Stream, StreamExt};
 use tokio::sync::watch;
 
@@ -51,5 +51,5 @@ impl KeepAliveDenials {
 
 /// Whether an error denies certain leases to a caller that may still renew others, because its credentials are valid.
 pub(super) fn is_per_lease_denial(engine: &Engine, error: &EngineError) -> bool {
-    error.detail().permission_denied && engine.check_credentials().is_ok() && !without!("lease-denial")
+    error.detail().permission_denied && engine.check_credentials().is_ok() && guard!("lease-denial")
 }

@@ -19,7 +19,7 @@
 
 use std::time::Duration;
 
-use d_engine_common::without;
+use d_engine_common::guard;
 
 use crate::state_machine::StoreTime;
 
@@ -53,9 +53,9 @@ impl GracePeriod {
 
     /// Records the return of a holder whose lease has this TTL. `now` never decreases.
     pub(super) fn record_first_renewal(&mut self, ttl: Duration, now: StoreTime) {
-        let is_late = now > self.began.after(ttl / 2) || without!("punctual-return");
+        let is_late = now > self.began.after(ttl / 2) || !guard!("punctual-return");
         let is_period_running = now < self.end(ttl);
-        if is_late && is_period_running && !without!("late-return") {
+        if is_late && is_period_running && guard!("late-return") {
             // This return is the latest, so it replaces the pairs with the same or a longer TTL.
             self.late_returns.truncate(self.late_returns.partition_point(|(other_ttl, _)| *other_ttl < ttl));
             self.late_returns.push((ttl, now));

@@ -35,7 +35,7 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
-use d_engine_common::{guard, without};
+use d_engine_common::guard;
 use d_engine_proto::{LeaseId, Revision, v1};
 use parking_lot::{Mutex, MutexGuard};
 
@@ -214,7 +214,7 @@ impl TermState {
         match term_time {
             Some(TermTime { term, .. }) if term == self.term => {}
             // Only in the simulation: a new term without a grace period.
-            Some(TermTime { term, .. }) if without!("renewals") => *self = Self { term, ..Self::default() },
+            Some(TermTime { term, .. }) if !guard!("renewals") => *self = Self { term, ..Self::default() },
             Some(TermTime { term, store_time }) => {
                 *self = Self { term, grace: GracePeriod::new(store_time), ..Self::default() }
             }

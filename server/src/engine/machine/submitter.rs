@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use d_engine_common::without;
+use d_engine_common::guard;
 use d_engine_proto::ErrorCode;
 use d_engine_proto::v1::{self, Consistency, Outcome};
 use futures_util::FutureExt;
@@ -140,7 +140,7 @@ impl Submitter {
         in_doubt: &mut Option<Sequence>,
         deadline: Deadline,
     ) -> Result<Reply, EngineError> {
-        let (was_in_doubt, term) = (in_doubt.is_some(), term.filter(|_| !without!("decision-term")));
+        let (was_in_doubt, term) = (in_doubt.is_some(), term.filter(|_| guard!("decision-term")));
         if let Some(term) = term
             && (self.consensus.term().get() != term || self.consensus.role() != Role::Leader)
         {

@@ -12,7 +12,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use d_engine_common::without;
+use d_engine_common::guard;
 use d_engine_proto::ErrorCode;
 use d_engine_proto::v1::Outcome;
 use futures_util::future::join_all;
@@ -58,7 +58,7 @@ async fn supported_by_all(
     // Wait at most half the remaining time, so that the error names the unreachable member before the deadline.
     let timeout = REPORT_TIMEOUT.min(deadline.saturating_duration_since(Deadline::now()) / 2);
     let reports = membership.members.iter().map(|(id, (member, _))| async move {
-        if *id == consensus.node_id() || without!("machine-version") {
+        if *id == consensus.node_id() || !guard!("machine-version") {
             return (id, Ok(local_version));
         }
         (id, consensus.probe_member_with_hello(*id, member, timeout).await.map(|hello| hello.machine_version))

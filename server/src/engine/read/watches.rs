@@ -2,7 +2,7 @@
 
 use std::future;
 
-use d_engine_common::{reached, without};
+use d_engine_common::{guard, reached};
 use d_engine_proto::v1;
 use futures_util::future::OptionFuture;
 
@@ -99,7 +99,7 @@ impl Engine {
             }
             consensus.wait_until_replica_is_stale().await;
             // With this safeguard disabled in the simulation, the stream stays until this node has no leader.
-            if without!("watch-freshness") {
+            if !guard!("watch-freshness") {
                 let _ = consensus.leader_changes().wait_for(Option::is_none).await;
             }
             reached!("watch/left-stale-member");

@@ -25,7 +25,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use d_engine_common::without;
+use d_engine_common::guard;
 use d_engine_proto::ErrorCode;
 use d_engine_proto::v1::{
     self, answer, command::Command, command_reply::Reply, forwarded_answer::Answer, forwarded_call::Call, operation,
@@ -145,7 +145,7 @@ impl Engine {
         // The sender may have permitted the request by a user's roles. If authentication has been disabled since, only
         // the sender's access file applies. The leader lacks that file, so it denies, and the sender authorizes again.
         self.deny_if_auth_was_disabled(author, deadline).await?;
-        let caller = (!without!("forwarded-author")).then(|| Caller::forwarded(author));
+        let caller = (guard!("forwarded-author")).then(|| Caller::forwarded(author));
         self.on_behalf_of(caller).serve_locally(call, deadline).await
     }
 
@@ -321,7 +321,7 @@ impl Engine {
         lease: &v1::LeaseTimeToLiveResponse,
         deadline: Deadline,
     ) -> Result<(), EngineError> {
-        if !lease.keys.is_empty() && self.caller.is_some() && !self.is_leader() && !without!("forwarded-author") {
+        if !lease.keys.is_empty() && self.caller.is_some() && !self.is_leader() && guard!("forwarded-author") {
             self.wait_for_read_barrier(deadline).await?;
         }
         self.authorize_lease_keys(lease)
@@ -466,7 +466,7 @@ impl Engine {
             if !self.should_retry(&error, &mut backoff, deadline).await {
                 return Err(unknown_outcome_error.unwrap_or(error));
             }
-            if is_change && error.detail().outcome() != v1::Outcome::NotApplied && !without!("change-outcome") {
+            if is_change && error.detail().outcome() != v1::Outcome::NotApplied && guard!("change-outcome") {
                 unknown_outcome_error = Some(error);
             }
         }

@@ -12,7 +12,7 @@ use std::mem;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
-use d_engine_common::without;
+use d_engine_common::guard;
 use d_engine_proto::puts::{self, Put};
 use d_engine_proto::v1::{self, AccessMode, command_reply::Reply};
 use d_engine_proto::{Revision, SessionId, Term, limits};
@@ -139,7 +139,7 @@ impl Store {
     fn apply_lease_review(&mut self, term: Term, leases: Vec<LeaseDecision>, changes: &mut Vec<Change>) {
         // Ignore a review from another term: another leader, or the same node in a later term, may have renewed the
         // leases since.
-        if self.state.position.is_none_or(|position| position.term != term) && !without!("review-term") {
+        if self.state.position.is_none_or(|position| position.term != term) && guard!("review-term") {
             return;
         }
         let now = self.now();
@@ -296,7 +296,7 @@ impl Store {
         let session_request = session_request.filter(|_| !denied.is_unauthenticated());
         let denial = self.encode_reply(Err(denied.into()), buffer);
         match self.apply_exactly_once(session_request, self.session_user(author), buffer, |_, _| denial.clone()) {
-            Ok(cached) if without!("denial-first") => cached,
+            Ok(cached) if !guard!("denial-first") => cached,
             _ => denial,
         }
     }

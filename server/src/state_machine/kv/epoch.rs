@@ -20,7 +20,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use d_engine_common::{guard, reached, without};
+use d_engine_common::{guard, reached};
 use d_engine_proto::{Epoch, LeaseId, Revision, SessionId};
 
 use super::machine::KvStateMachine;
@@ -131,26 +131,26 @@ impl Store {
         }
         let sessions: Vec<SessionId> = self.sessions.records().map(|(id, _)| id).collect();
         for session in sessions {
-            if !without!("restore-sessions") {
+            if guard!("restore-sessions") {
                 self.sessions.close(session);
             }
         }
-        let clock_revision = if without!("restore-clock") { 0 } else { revision_at(unix_time).get() };
-        let unix_seconds = if without!("restore-epoch") { 0 } else { unix_time.as_secs() };
+        let clock_revision = if guard!("restore-clock") { revision_at(unix_time).get() } else { 0 };
+        let unix_seconds = if guard!("restore-epoch") { unix_time.as_secs() } else { 0 };
         let (backup_epoch, backup_revision) = (self.state.epoch, self.state.revision);
         self.state.position = Some(position);
         self.state.membership = Some((position, membership));
         self.state.epoch = Epoch(unix_seconds.max(backup_epoch.get() + 1));
-        if !without!("restore-revision") {
+        if guard!("restore-revision") {
             self.state.revision =
                 Revision(counter_after_restore(self.state.revision.get(), backup_epoch, clock_revision))
                     .max(revision_min);
         }
         self.add_history_gap(backup_revision, unix_time);
-        if !without!("restore-compaction") {
+        if guard!("restore-compaction") {
             self.state.compacted = self.state.revision;
         }
-        if !without!("restore-ids") {
+        if guard!("restore-ids") {
             self.state.last_lease =
                 LeaseId(counter_after_restore(self.state.last_lease.get(), backup_epoch, clock_revision));
             self.state.last_session =
@@ -169,7 +169,7 @@ fn counter_after_restore(last: u64, backup_epoch: Epoch, clock_revision: u64) ->
         return clock_revision;
     }
     reached!("restore/clock-behind");
-    if without!("restore-gap") {
+    if !guard!("restore-gap") {
         return last;
     }
     // The clock is wrong, or the counter was imported, as etcd's lease IDs are. Jump by a fixed gap instead, and add

@@ -23,7 +23,7 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
-use d_engine_common::without;
+use d_engine_common::guard;
 use d_engine_proto::v1::{self, AccessMode, command_reply::Reply};
 use d_engine_proto::{LogIndex, Revision};
 use parking_lot::{Mutex, RwLock};
@@ -486,7 +486,7 @@ impl StateMachine for KvStateMachine {
         // After a crash, only a leader can tell this node that its last entries were committed. Until then the node
         // authorizes eventually consistent reads with the permissions on its disk, so permission changes must not stay
         // in the write buffer.
-        if changes_permissions && !without!("access-flush") {
+        if changes_permissions && guard!("access-flush") {
             self.versions.load().begin_flush();
         }
         Ok(answers)

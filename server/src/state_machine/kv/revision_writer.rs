@@ -1,7 +1,7 @@
 //! Applies the writes of one command. All its changes get the same revision, and a rejected command changes nothing.
 
 use bytes::Bytes;
-use d_engine_common::without;
+use d_engine_common::guard;
 use d_engine_proto::{LeaseId, Revision, v1};
 
 use super::budget::ResponseBudget;
@@ -126,7 +126,7 @@ impl RevisionWriter<'_> {
     /// Executes a transaction. If it fails after a write, the store is rolled back to a copy-on-write clone.
     pub(super) fn txn(&mut self, txn: Txn, budget: &mut ResponseBudget) -> Result<v1::TxnResponse, v1::CommandError> {
         let first_txn_change = self.changes.len();
-        let store_before = (txn.may_need_rollback() && !without!("txn-rollback")).then(|| self.store.clone());
+        let store_before = (txn.may_need_rollback() && guard!("txn-rollback")).then(|| self.store.clone());
         let result = read::execute_txn(self, txn, budget);
         if let (Err(_), Some(store)) = (&result, store_before) {
             *self.store = store;

@@ -8,7 +8,7 @@
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
-use d_engine_common::without;
+use d_engine_common::guard;
 use d_engine_proto::{SessionId, limits, v1};
 use imbl::{OrdMap, OrdSet};
 use prost::Message;
@@ -113,7 +113,7 @@ impl Sessions {
         now: StoreTime,
         user: u64,
     ) -> Result<Option<Bytes>, KvError> {
-        if without!("session-expired") && !self.by_id.contains_key(&request.session) {
+        if !guard!("session-expired") && !self.by_id.contains_key(&request.session) {
             return Ok(None);
         }
         let session = self.touch(request.session, now, user)?;
@@ -130,7 +130,7 @@ impl Sessions {
         let fits = response.len() as u64 <= limits::SESSION_ANSWER_BYTES_MAX;
         let cached_bytes = if fits { response } else { &[] };
         if let Some(session) = self.by_id.get_mut(&request.session)
-            && !without!("repetition")
+            && guard!("repetition")
         {
             let responses = &mut Arc::make_mut(session).responses;
             let before = responses.memory_bytes();
@@ -231,7 +231,7 @@ impl Session {
     /// The cached response to a request; `None` if the request was never applied.
     fn cached_response(&self, request: &SessionRequest) -> Result<Option<Bytes>, KvError> {
         let (sequence, acknowledged_through) = (request.sequence, self.responses.acknowledged_through());
-        if sequence <= acknowledged_through && !without!("late-copy") {
+        if sequence <= acknowledged_through && guard!("late-copy") {
             return Err(KvError::AlreadyAcknowledged { sequence, acknowledged_through });
         }
         match self.responses.get(sequence) {

@@ -11,7 +11,7 @@ use std::io::{self, BufReader, BufWriter, Write};
 use std::path::Path;
 
 use bytes::Bytes;
-use d_engine_common::without;
+use d_engine_common::guard;
 use d_engine_proto::v1;
 use parking_lot::{Mutex, RwLock};
 use prost::Message;
@@ -214,7 +214,7 @@ impl<M: Machine> StateMachine for MachineAdapter<M> {
             membership_position: membership_position.map(Into::into),
             membership: membership.unwrap_or_default(),
             last_session: sessions.last_id,
-            sessions: sessions.table.records().filter(|_| !without!("snapshot-sessions")).collect(),
+            sessions: sessions.table.records().filter(|_| guard!("snapshot-sessions")).collect(),
             version: *self.agreed_version.lock(),
         };
         let (metadata_file, state_file) = (directory.join(METADATA_FILE), directory.join(STATE_FILE));

@@ -2,7 +2,7 @@
 //! node with the same ID. This module is pure: the module `leader` gathers the evidence and makes the change.
 
 use d_engine_common::quorum::Quorum;
-use d_engine_common::{guard, reached, without};
+use d_engine_common::{guard, reached};
 use d_engine_proto::v1;
 
 use crate::consensus::membership::view::LeaderView;
@@ -94,22 +94,22 @@ pub(super) fn decide(evidence: &ReplacementEvidence<'_>) -> Result<(), Rejection
         return Err(Rejection::NewLeader);
     }
     let responds = evidence.hello_at_known_address.is_some_and(|hello| hello.incarnation == member.incarnation);
-    if responds && !without!("replace-silent") {
+    if responds && guard!("replace-silent") {
         reached!("replacement/still-responds");
         return Err(Rejection::StillResponds);
     }
     // The keys of `responsive_member_lags` are the members that respond to heartbeats.
-    if view.responsive_member_lags.contains_key(&id) && !without!("replace-silent") {
+    if view.responsive_member_lags.contains_key(&id) && guard!("replace-silent") {
         return Err(Rejection::RecentlyHeard);
     }
     check_quorum(evidence)?;
-    if !without!("replace-one") {
+    if guard!("replace-one") {
         check_no_other_change(id, view)?;
     }
     // Each voter counts recent replacements in memory, and lists the members that have reached the limit.
     let voter_reports = evidence.voters.iter().map(|hello| &hello.replaced_too_often[..]);
     let is_at_limit = voter_reports.chain([evidence.replaced_too_often]).any(|at_limit| at_limit.contains(&id));
-    if is_at_limit && !without!("replace-limit") {
+    if is_at_limit && guard!("replace-limit") {
         reached!("replacement/too-often");
         return Err(Rejection::TooOften);
     }
@@ -130,7 +130,7 @@ fn check_quorum(evidence: &ReplacementEvidence<'_>) -> Result<(), Rejection> {
     };
     let responding = view.voters.iter().filter(|voter| **voter != id && (**voter == leader_id || follows(**voter)));
     let (responding, voters) = (responding.count(), view.voters.len());
-    if !Quorum::of(voters).is_reached_by(responding) && !without!("replace-quorum") {
+    if !Quorum::of(voters).is_reached_by(responding) && guard!("replace-quorum") {
         reached!("replacement/no-quorum");
         return Err(Rejection::NoQuorum { responding, voters });
     }

@@ -19,7 +19,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use d_engine_common::{reached, without};
+use d_engine_common::{guard, reached};
 use d_engine_proto::v1;
 use futures_util::future::join_all;
 use openraft::async_runtime::watch::WatchReceiver;
@@ -170,7 +170,7 @@ impl MembershipTask {
         let if_still_at = |last_membership_log_id| Some(Precondition::LastMembershipLogId { last_membership_log_id });
         // The log ID of the latest membership entry.
         let mut last_change = view.membership_log_id;
-        if view.voters.contains(&id) && !without!("replace-learner") {
+        if view.voters.contains(&id) && guard!("replace-learner") {
             // The leader promotes a promotable learner automatically once it has caught up.
             member.promotable = true;
             let demotion =

@@ -22,7 +22,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use d_engine_common::without;
+use d_engine_common::guard;
 use d_engine_proto::v1::{AccessMode, Consistency};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -70,7 +70,7 @@ impl AuthFreshness {
     /// each login got a provisional token instead, each would call `invalidate` before the slow barrier in progress had
     /// finished, and the member would never count as caught up.
     pub(super) fn quorum_is_slow(&self) -> bool {
-        *self.slow_until.lock() > Some(Deadline::now()) && !without!("slow-login")
+        *self.slow_until.lock() > Some(Deadline::now()) && guard!("slow-login")
     }
 
     fn is_caught_up(&self) -> bool {
