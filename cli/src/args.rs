@@ -380,7 +380,7 @@ impl ClientArgs {
 /// Parses a path. Trims invisible characters around it, unless a file of exactly that name exists.
 pub(crate) fn path() -> impl TypedValueParser<Value = PathBuf> {
     OsStringValueParser::new().map(|typed| match typed.to_str() {
-        Some(text) if !Path::new(text).exists() => text::trim(text).into(),
+        Some(text) if !Path::new(text).exists() => text.trim().into(),
         _ => typed.into(),
     })
 }
@@ -388,7 +388,7 @@ pub(crate) fn path() -> impl TypedValueParser<Value = PathBuf> {
 /// Parses an address or a name. Trims invisible characters around it. Invalid UTF-8 is rejected later, where it is
 /// known what the value was for.
 pub(crate) fn word() -> impl TypedValueParser<Value = String> {
-    OsStringValueParser::new().map(|typed| text::trim(&typed.to_string_lossy()).to_owned())
+    OsStringValueParser::new().map(|typed| typed.to_string_lossy().trim().to_owned())
 }
 
 /// Trims invisible characters around a value before `parser` sees it.
@@ -403,7 +403,7 @@ impl<P: TypedValueParser> TypedValueParser for Trimmed<P> {
     type Value = P::Value;
 
     fn parse_ref(&self, command: &clap::Command, arg: Option<&Arg>, value: &OsStr) -> Result<P::Value, clap::Error> {
-        self.0.parse_ref(command, arg, value.to_str().map_or(value, |value| text::trim(value).as_ref()))
+        self.0.parse_ref(command, arg, value.to_str().map_or(value, |value| value.trim().as_ref()))
     }
 
     fn possible_values(&self) -> Option<Box<dyn Iterator<Item = PossibleValue> + '_>> {

@@ -69,7 +69,7 @@ pub(crate) enum CertCommand {
 
 /// Parses what becomes a directory, a common name, a user, a role and a word in commands.
 fn name(typed: &str) -> Result<String, String> {
-    let name = text::trim(typed).trim_end_matches('/');
+    let name = typed.trim().trim_end_matches('/');
     let is_valid = name.starts_with(|first: char| first.is_ascii_alphanumeric())
         && name.chars().all(|character| character.is_ascii_alphanumeric() || "-._@".contains(character))
         && name.len() <= NAME_BYTES_MAX;

@@ -8,7 +8,7 @@ use d_engine_cli_common::encoding::base64;
 use d_engine_cli_common::review::Scope;
 use d_engine_cli_common::units::{self, format_duration, format_size, format_time};
 use d_engine_client::{Client, ErrorKind, Header, HistoryBegin, HistoryRule};
-use d_engine_common::text::{parse_duration, trim};
+use d_engine_common::text::parse_duration;
 use serde::Serialize;
 use serde_json::{Value, json};
 
@@ -87,7 +87,7 @@ impl From<HistoryBegin> for BeginJson {
 }
 
 fn size(typed: &str) -> Result<u64, &'static str> {
-    trim(typed).parse().map(|size: ByteSize| size.as_u64()).map_err(|_| "expected a size such as 1GiB or 500MB")
+    typed.trim().parse().map(|size: ByteSize| size.as_u64()).map_err(|_| "expected a size such as 1GiB or 500MB")
 }
 
 pub(crate) async fn run(command: HistoryCommand, args: &ClientArgs) -> Result<(), Failure> {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use clap::Subcommand;
 use d_engine_cli_common::units::{self, format_age, format_duration};
 use d_engine_client::{ErrorKind, LeaseId};
-use d_engine_common::text::{parse_duration, trim};
+use d_engine_common::text::parse_duration;
 use serde_json::json;
 use tokio::time::Instant;
 
@@ -57,7 +57,7 @@ pub(crate) enum LeaseCommand {
 /// `etcdctl` prints. Read as decimal, that form would name another lease.
 pub(crate) fn lease_id(text: &str) -> Result<LeaseId, String> {
     const EXPECTED: &str = "expected a positive decimal number without leading zeros, as printed by `lease list`";
-    let text = trim(text);
+    let text = text.trim();
     match (text.parse(), u64::from_str_radix(text.strip_prefix("0x").unwrap_or(text), 16)) {
         (Ok(number @ 1..), _) if !text.starts_with('0') => Ok(LeaseId(number)),
         (_, Ok(number @ 1..)) => Err(format!(

@@ -38,7 +38,7 @@ pub(crate) fn start(
     program_log::report_panics(&lines);
     let setting = ["D_ENGINE_LOG", "RUST_LOG"].into_iter().find_map(|name| {
         let value = std::env::var(name).ok()?;
-        Some((name, text::trim(&value).to_owned())).filter(|(_, value)| !value.is_empty())
+        Some((name, value.trim().to_owned())).filter(|(_, value)| !value.is_empty())
     });
     let filter = match setting {
         Some((name, value)) => filter(name, &value, default, &mut lines),

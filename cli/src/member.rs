@@ -69,7 +69,7 @@ pub(crate) enum MemberCommand {
 
 /// Parses a peer address. For `4=10.0.0.4`, the cluster would look up a host of that name until the command times out.
 fn peer_address(typed: &str) -> Result<String, String> {
-    let address = text::trim(typed);
+    let address = typed.trim();
     if let Some((_, bare)) = address.split_once('=') {
         return Err(format!("omit the ID, which the node reports itself; write {}", bare.trim()));
     }
@@ -330,7 +330,7 @@ mod tests {
     #[test]
     fn an_address_that_leads_nowhere_is_refused_with_what_to_write() {
         for good in ["10.0.0.4:9081", "[::1]:9081", " node-4.example:9081\r"] {
-            assert_eq!(peer_address(good).as_deref(), Ok(text::trim(good)));
+            assert_eq!(peer_address(good).as_deref(), Ok(good.trim()));
         }
         for bad in ["127.0.0.1", "node-4", "10.0.0.4:", "10.0.0.4:0", ":9081", "::1", "me@10.0.0.4:9081", ""] {
             assert!(peer_address(bad).unwrap_err().contains("such as 10.0.0.4:9081"), "{bad}");

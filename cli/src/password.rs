@@ -20,8 +20,8 @@ pub(crate) fn ask(prompt: &str, option: &str) -> Result<String, Failure> {
     typed.map_err(Failure::io("cannot read the password"))
 }
 
-/// Reads a file whose only line is a password; `-` is standard input. The file may be UTF-8 or UTF-16, and a byte-order
-/// mark and trailing line ends are ignored.
+/// Reads a file whose only line is a password; `-` is standard input. The file may be UTF-8, or UTF-16 with a
+/// byte-order mark. That mark and trailing line ends are ignored.
 pub(crate) fn read_file(path: &Path) -> Result<String, Failure> {
     let content = read_text(path)?;
     let password = content.trim_end_matches(['\r', '\n']);
@@ -47,5 +47,5 @@ pub(crate) fn check(password: &str) -> Result<(), String> {
 
 /// Whether a password begins or ends with a space or an invisible character, which is usually a mistake.
 pub(crate) fn is_padded(password: &str) -> bool {
-    text::trim(password) != password
+    password.trim_matches(|character| character == ' ' || text::is_unseen(character)) != password
 }

@@ -9,7 +9,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum, value_parser};
-use d_engine_common::text;
 use d_engine_server::config::{ConfigError, InitialMember, RaftNodeConfig};
 use d_engine_server::consensus::{MembershipRefused, StartError};
 use d_engine_server::engine::Engine;
@@ -166,13 +165,13 @@ impl ServerArgs {
 }
 
 fn node_count(typed: &str) -> Result<u16, String> {
-    let count = text::trim(typed).parse().ok().filter(|count| (1..=NODES_MAX).contains(count));
+    let count = typed.trim().parse().ok().filter(|count| (1..=NODES_MAX).contains(count));
     count.ok_or_else(|| format!("expected a number from 1 to {NODES_MAX}; a failover needs at least 3 nodes"))
 }
 
 /// The only member on the host of this name, which may be the first part of its full name.
 fn member_on(host: &str, members: &[InitialMember]) -> Option<u32> {
-    let host = text::trim(host);
+    let host = host.trim();
     if host.parse::<u32>().is_ok() {
         return None;
     }

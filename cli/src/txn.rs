@@ -8,7 +8,6 @@ use console::truncate_str;
 use d_engine_cli_common::encoding::from_base64;
 use d_engine_cli_common::units;
 use d_engine_client::{Compare, KeyRange, LeaseId, Op, RangeCutShort, Relation, Revision, Txn, TxnResponse, TxnResult};
-use d_engine_common::text::{look_alike, trim, visible};
 use d_engine_proto::limits;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -188,21 +187,20 @@ fn cut_range(answer: &TxnResponse) -> Option<RangeCutShort> {
 /// Parses a description.
 fn parse(text: &str) -> Result<Txn, String> {
     // serde also accepts an array with the fields in order, which no user intends.
-    if let Some(line) = text.lines().map(trim).find(|line| !line.is_empty()).filter(|line| !line.starts_with('{')) {
+    if let Some(line) = text.lines().map(str::trim).find(|line| !line.is_empty()).filter(|line| !line.starts_with('{'))
+    {
         return Err(format!("the transaction is not a JSON object: it begins with `{}`", truncate_str(line, 40, "…")));
     }
-    let text: TxnText = serde_json::from_str(text).map_err(|error| match look_alike_at_error(text, &error) {
-        Some((character, name)) => format!("{error}: `{}` is {name}", visible(&character.to_string())),
-        None => error.to_string(),
+    let text: TxnText = serde_json::from_str(text).map_err(|error| match character_at_error(text, &error) {
+        Some(character) if error.is_syntax() && !character.is_ascii() => format!("{error}: unexpected {character:?}"),
+        _ => error.to_string(),
     })?;
     text.build()
 }
 
-/// The character at which parsing failed, with its name, if it looks like another one.
-fn look_alike_at_error(text: &str, error: &serde_json::Error) -> Option<(char, &'static str)> {
+fn character_at_error(text: &str, error: &serde_json::Error) -> Option<char> {
     let line = text.split('\n').nth(error.line().checked_sub(1)?)?;
-    let (_, character) = line.char_indices().take_while(|(at, _)| *at < error.column()).last()?;
-    Some((character, look_alike(character)?.0))
+    line.char_indices().take_while(|(at, _)| *at < error.column()).last().map(|(_, character)| character)
 }
 
 impl TxnText {
@@ -456,10 +454,8 @@ mod tests {
 
     #[test]
     fn a_character_that_was_taken_for_another_is_named() {
-        for (text, name) in [
-            ("{\n  “when”: [] }", "`“` is a typographic quotation mark"),
-            ("{ \"when\":\u{a0}[] }", "`\\u{a0}` is a no-break space"),
-        ] {
+        for (text, name) in [("{\n  “when”: [] }", "unexpected '“'"), ("{ \"when\":\u{a0}[] }", "unexpected '\\u{a0}'")]
+        {
             let problem = parse(text).unwrap_err();
             assert!(problem.contains(name), "{problem}");
         }

@@ -1,122 +1,64 @@
-//! Parsing of text that users type, paste and save: in whatever encoding an editor writes, with invisible white space
-//! around it, and with characters that only look like the intended ones.
+//! Decodes and parses text that users type and save, and escapes it for messages.
 //!
 //! For configuration and paths. Users' keys and values are bytes, and stay as they are.
 
 use std::fmt;
 use std::path::Path;
+#[cfg(feature = "duration")]
 use std::time::Duration;
 
 use crate::secret;
 
-/// The reason why a file cannot be read as text. Its message names the problem and the remedy.
+/// A file that is not valid in its encoding. The message names the line and the remedy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum EncodingError {
-    /// Neither UTF-8 nor marked as something else.
-    Unknown {
-        /// The line, counted from 1, of the first byte that does not fit.
-        line: usize,
-        /// That byte.
-        byte: u8,
-    },
-    /// UTF-16 that is truncated or invalid.
-    DamagedUtf16,
-    /// UTF-32.
-    Utf32,
+pub struct EncodingError {
+    line: usize,
+    encoding: &'static str,
 }
 
 impl fmt::Display for EncodingError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Unknown { line, byte } => write!(f, "line {line} has the byte 0x{byte:02X}, which is not UTF-8")?,
-            Self::DamagedUtf16 => f.write_str("it is invalid UTF-16")?,
-            Self::Utf32 => f.write_str("it is UTF-32")?,
-        }
-        f.write_str("; save it as UTF-8")
+        write!(f, "line {} is not valid {}; save the file as UTF-8", self.line, self.encoding)
     }
 }
 
 impl std::error::Error for EncodingError {}
 
-/// A text that is not a duration. Its message names the expected format.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// The text of a file in UTF-8, or in UTF-16 with a byte-order mark. The mark is left out.
+///
+/// # Errors
+/// When the bytes are not valid in that encoding.
+pub fn decode(bytes: &[u8]) -> Result<String, EncodingError> {
+    let (text, encoding, has_errors) = encoding_rs::UTF_8.decode(bytes);
+    if !has_errors {
+        return Ok(text.into_owned());
+    }
+    let valid = text.split(char::REPLACEMENT_CHARACTER).next().unwrap_or_default();
+    Err(EncodingError { line: valid.split('\n').count(), encoding: encoding.name() })
+}
+
+/// A text that is not a duration.
+#[cfg(feature = "duration")]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("a number above 0 with a unit is expected, such as 500ms, 5s, 10m, 1h30m or 7d")]
 pub struct InvalidDuration;
 
-impl fmt::Display for InvalidDuration {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a number above 0 with a unit is expected, such as 500ms, 5s, 10m, 1h30m or 7d")
-    }
-}
-
-impl std::error::Error for InvalidDuration {}
-
-/// The units of a duration, with their milliseconds.
-const UNITS: [(&str, u64); 5] = [("d", 86_400_000), ("h", 3_600_000), ("m", 60_000), ("s", 1000), ("ms", 1)];
-
-/// The text of a file that people edit: UTF-8 or UTF-16, with a byte-order mark or without. The mark is left out.
+/// Parses a duration such as `500ms`, `1.5s`, `1h30m` or `7d`, in any letter case. Longer units come first.
 ///
 /// # Errors
-/// When it is in another encoding.
-pub fn decode(bytes: &[u8]) -> Result<String, EncodingError> {
-    // The text of such files begins with an ASCII character, so a zero byte beside it also means UTF-16.
-    match bytes {
-        [0xFF, 0xFE, 0, 0, ..] | [0, 0, 0xFE, 0xFF, ..] => return Err(EncodingError::Utf32),
-        [0xFF, 0xFE, rest @ ..] => return utf16(rest, u16::from_le_bytes),
-        [0xFE, 0xFF, rest @ ..] => return utf16(rest, u16::from_be_bytes),
-        [first, 0, ..] if *first != 0 => return utf16(bytes, u16::from_le_bytes),
-        [0, second, ..] if *second != 0 => return utf16(bytes, u16::from_be_bytes),
-        _ => {}
-    }
-    let bytes = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes);
-    std::str::from_utf8(bytes).map(str::to_owned).map_err(|error| {
-        let (before, rest) = bytes.split_at(error.valid_up_to());
-        let line = before.iter().filter(|byte| **byte == b'\n').count() + 1;
-        EncodingError::Unknown { line, byte: rest.first().copied().unwrap_or_default() }
-    })
-}
-
-fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, EncodingError> {
-    let (pairs, rest) = bytes.as_chunks::<2>();
-    let units = pairs.iter().map(|pair| unit(*pair));
-    let text: Result<String, _> = char::decode_utf16(units).collect();
-    text.ok().filter(|_| rest.is_empty()).ok_or(EncodingError::DamagedUtf16)
-}
-
-/// The text without the white space around it, and without the zero-width marks that come along when text is copied.
-#[must_use]
-pub fn trim(text: &str) -> &str {
-    text.trim_matches(|character| character == ' ' || is_unseen(character))
-}
-
-/// The items of a list, each [trimmed](trim): separated by commas, semicolons or white space, except white space beside
-/// a `=`. Empty ones do not count.
-pub fn list(text: &str) -> impl Iterator<Item = &str> {
-    text.split([',', ';']).flat_map(words).map(trim).filter(|item| !item.is_empty())
-}
-
-/// Parses a duration above 0, such as `500ms`, `5s`, `1h30m` or `7d`: numbers with their units, in any order.
-///
-/// # Errors
-/// When the text is not a duration, or 0.
+/// When the text is not a duration of at least a millisecond.
+#[cfg(feature = "duration")]
 pub fn parse_duration(text: &str) -> Result<Duration, InvalidDuration> {
-    let text = trim(text).to_lowercase().replace(' ', "");
-    milliseconds(&text).filter(|total| *total > 0).map(Duration::from_millis).ok_or(InvalidDuration)
+    let span: jiff::Span = text.trim().to_lowercase().parse().map_err(|_| InvalidDuration)?;
+    let duration = span.to_duration(jiff::SpanRelativeTo::days_are_24_hours()).and_then(Duration::try_from);
+    // jiff takes a comma for a decimal point, which would make `1,000ms` one millisecond.
+    duration.ok().filter(|duration| duration.as_millis() > 0 && !text.contains(',')).ok_or(InvalidDuration)
 }
 
-fn milliseconds(mut text: &str) -> Option<u64> {
-    let mut total = 0u64;
-    while !text.is_empty() {
-        let (number, rest) = split_after(text, |character| character.is_ascii_digit());
-        let (name, rest) = split_after(rest, char::is_alphabetic);
-        let (_, unit) = UNITS.iter().find(|(unit, _)| *unit == name)?;
-        total = total.checked_add(number.parse::<u64>().ok()?.checked_mul(*unit)?)?;
-        text = rest;
-    }
-    Some(total)
-}
-
-fn split_after(text: &str, belongs: fn(char) -> bool) -> (&str, &str) {
-    text.split_at(text.find(|character| !belongs(character)).unwrap_or(text.len()))
+/// The items of a list, which are separated by commas, semicolons or white space, except white space beside a `=`.
+/// Items are trimmed, and empty ones do not count.
+pub fn list(text: &str) -> impl Iterator<Item = &str> {
+    text.split([',', ';']).flat_map(words).map(str::trim).filter(|item| !item.is_empty())
 }
 
 fn words(text: &str) -> impl Iterator<Item = &str> {
@@ -157,7 +99,8 @@ pub fn path(path: &Path) -> String {
 }
 
 /// Whether a character shows nothing, or looks like a plain space without being one. Texts that differ by such
-/// characters alone look the same, and a terminal obeys some of them.
+/// characters alone look the same, and a terminal obeys some of them. `char::escape_debug` cannot decide this: it also
+/// escapes the combining marks that many scripts are written with.
 #[must_use]
 pub fn is_unseen(character: char) -> bool {
     character.is_control() || is_mark(character) || (character.is_whitespace() && character != ' ')
@@ -179,24 +122,6 @@ fn is_mark(character: char) -> bool {
         | '\u{ffa0}' | '\u{fff9}'..='\u{fffb}' | '\u{e0000}'..='\u{e007f}')
 }
 
-/// The name of a character that is easily mistaken for an ASCII character, and that ASCII character, if there is one.
-/// Word processors, chats and web pages put such characters into text that is copied.
-#[must_use]
-pub fn look_alike(character: char) -> Option<(&'static str, Option<char>)> {
-    Some(match character {
-        '\u{a0}' | '\u{202f}' | '\u{2007}' => ("a no-break space", Some(' ')),
-        '“' | '”' | '„' | '‟' | '«' | '»' => ("a typographic quotation mark", Some('"')),
-        '‘' | '’' | '‚' | '‛' | '´' => ("a typographic apostrophe", Some('\'')),
-        '\u{2010}'..='\u{2015}' | '\u{2212}' => ("a dash", Some('-')),
-        '\u{ff01}'..='\u{ff5e}' => {
-            ("a full-width character", char::from_u32(u32::from(character) - u32::from('\u{ff01}') + u32::from('!')))
-        }
-        _ if is_mark(character) => ("an invisible character", None),
-        _ if character.is_whitespace() && !character.is_ascii() => ("a special space", Some(' ')),
-        _ => return None,
-    })
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -210,46 +135,38 @@ mod tests {
     #[test]
     fn a_file_reads_alike_in_every_encoding_that_editors_mark() {
         let marked = format!("\u{feff}{TEXT}");
-        for text in [TEXT, &marked] {
-            assert_eq!(decode(text.as_bytes()).as_deref(), Ok(TEXT));
-            assert_eq!(decode(&utf16_of(text, u16::to_le_bytes)).as_deref(), Ok(TEXT));
-            assert_eq!(decode(&utf16_of(text, u16::to_be_bytes)).as_deref(), Ok(TEXT));
-        }
-        for short in ["", "a"] {
-            assert_eq!(decode(short.as_bytes()).as_deref(), Ok(short));
+        let (little, big) = (utf16_of(&marked, u16::to_le_bytes), utf16_of(&marked, u16::to_be_bytes));
+        for file in [TEXT.as_bytes(), marked.as_bytes(), &little, &big] {
+            assert_eq!(decode(file).as_deref(), Ok(TEXT));
         }
         assert_eq!(decode(b"\xFF\xFE").as_deref(), Ok(""));
     }
 
     #[test]
-    fn another_encoding_is_named_with_its_line() {
-        let refused = decode(b"a = 1\nb = \"Zo\xEB\"").unwrap_err();
-        assert_eq!(refused, EncodingError::Unknown { line: 2, byte: 0xEB });
-        assert_eq!(refused.to_string(), "line 2 has the byte 0xEB, which is not UTF-8; save it as UTF-8");
+    fn another_encoding_is_rejected_with_its_line() {
+        let latin = decode(b"a = 1\nb = \"Zo\xEB\"").unwrap_err();
+        assert_eq!(latin.to_string(), "line 2 is not valid UTF-8; save the file as UTF-8");
         let whole = utf16_of(&format!("\u{feff}{TEXT}"), u16::to_le_bytes);
-        assert_eq!(decode(&whole[..whole.len() - 1]), Err(EncodingError::DamagedUtf16));
-        assert_eq!(decode(b"\xFF\xFE\0\0a\0\0\0"), Err(EncodingError::Utf32));
+        assert_eq!(decode(&whole[..whole.len() - 1]), Err(EncodingError { line: 1, encoding: "UTF-16LE" }));
     }
 
     #[test]
-    fn invisible_characters_around_text_are_trimmed() {
-        assert_eq!(trim("\u{feff} \t a b\u{a0}\u{200b}\r\n"), "a b");
-        assert_eq!(trim("\r\n"), "");
+    fn list_has_any_usual_separator() {
         assert_eq!(list("1=a:1, 2=b:1 ;\n3=c:1,\r\n").collect::<Vec<_>>(), ["1=a:1", "2=b:1", "3=c:1"]);
         assert_eq!(list(" 1 = a:1  2= b:1\t3 =c:1 ").collect::<Vec<_>>(), ["1 = a:1", "2= b:1", "3 =c:1"]);
         assert_eq!(list(" , ").count(), 0);
     }
 
     #[test]
+    #[cfg(feature = "duration")]
     fn durations_need_a_unit() {
         for (text, seconds) in
-            [("120s", 120), ("2m", 120), ("36h", 36 * 3600), ("7d", 7 * 86_400), ("1h30m", 5400), (" 5 S\r", 5)]
+            [("120s", 120), ("2M", 120), ("36h", 36 * 3600), ("7d", 7 * 86_400), ("1h30m", 5400), (" 5 S\r", 5)]
         {
             assert_eq!(parse_duration(text), Ok(Duration::from_secs(seconds)), "{text}");
         }
-        assert_eq!(parse_duration("250ms"), Ok(Duration::from_millis(250)));
-        for text in ["", "5", "s", "0s", "-1s", "1w", "1.5s", "1h30", "99999999999999999999s", "18446744073709551615m"]
-        {
+        assert_eq!(["1500ms", "1.5s"].map(parse_duration), [Ok(Duration::from_millis(1500)); 2]);
+        for text in ["", "5", "s", "0s", "-1s", "1us", "1mo", "1,000ms", "1h30", "18446744073709551615m"] {
             assert_eq!(parse_duration(text), Err(InvalidDuration), "{text}");
         }
     }
@@ -266,18 +183,6 @@ mod tests {
         for byte in 0..=u8::MAX {
             let expected = byte.is_ascii() && !is_unseen(byte.into());
             assert_eq!(is_printable_ascii(&[b'a', byte, b'z']), expected, "{byte:#04x}");
-        }
-    }
-
-    #[test]
-    fn look_alikes_have_a_name_and_what_was_meant() {
-        assert_eq!(look_alike('\u{a0}'), Some(("a no-break space", Some(' '))));
-        assert_eq!(look_alike('\u{3000}'), Some(("a special space", Some(' '))));
-        assert_eq!(look_alike('“'), Some(("a typographic quotation mark", Some('"'))));
-        assert_eq!(look_alike('＝'), Some(("a full-width character", Some('='))));
-        assert_eq!(look_alike('\u{feff}'), Some(("an invisible character", None)));
-        for plain in ['a', ' ', '"', 'ë', '烩'] {
-            assert_eq!(look_alike(plain), None, "{plain}");
         }
     }
 }

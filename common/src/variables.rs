@@ -28,11 +28,11 @@ pub const PASSWORD: &str = "D_ENGINE_PASSWORD";
 /// or have it from another program, could not find out where the value comes from.
 #[must_use]
 pub fn holding(value: &str) -> Option<&'static str> {
-    let value = text::trim(value);
+    let value = value.trim();
     [ENDPOINTS, TLS_CA, TLS_CERT, TLS_KEY, TLS_SERVER_NAME].into_iter().filter(|_| !value.is_empty()).find(|name| {
         let held = env::var_os(name).unwrap_or_default();
         let held = held.to_string_lossy();
-        text::trim(&held) == value || text::list(&held).any(|item| item == value)
+        held.trim() == value || text::list(&held).any(|item| item == value)
     })
 }
 
@@ -41,7 +41,7 @@ pub fn holding(value: &str) -> Option<&'static str> {
 /// # Errors
 /// Any other text.
 pub fn parse_switch(value: &str) -> Result<bool, String> {
-    match text::trim(value).to_ascii_lowercase().as_str() {
+    match value.trim().to_ascii_lowercase().as_str() {
         "true" | "yes" | "on" | "1" => Ok(true),
         "false" | "no" | "off" | "0" | "" => Ok(false),
         other => Err(format!("{other:?} is neither true nor false")),

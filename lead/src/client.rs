@@ -68,7 +68,7 @@ impl Arguments {
     /// The TLS options; `None` if none was given.
     fn tls(&self) -> Result<Option<TlsOptions>, Failure> {
         let file = |path: &Option<PathBuf>| path.clone().filter(|path| !path.as_os_str().is_empty());
-        let name = self.tls_server_name.as_deref().map(text::trim).filter(|name| !name.is_empty());
+        let name = self.tls_server_name.as_deref().map(str::trim).filter(|name| !name.is_empty());
         let tls = match (file(&self.tls_ca), file(&self.tls_cert), file(&self.tls_key)) {
             (None, None, None) if name.is_none() => return Ok(None),
             (None, ..) => return Err("--tls-ca is missing: the other TLS options have no effect without it".into()),

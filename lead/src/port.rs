@@ -4,7 +4,6 @@ use std::io::{self, ErrorKind};
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV6};
 use std::time::Duration;
 
-use d_engine_common::text;
 use socket2::SockRef;
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 
@@ -17,7 +16,7 @@ const WAITING_MAX: u32 = 1024;
 
 /// Listens on an address, given as host:port. The host `[::]` stands for all addresses, those of IPv4 included.
 pub(crate) async fn bind(address: &str) -> Result<TcpListener, Failure> {
-    let address = text::trim(address);
+    let address = address.trim();
     let bound = match address.parse::<SocketAddr>() {
         Ok(SocketAddr::V6(all)) if all.ip().is_unspecified() => bind_all(all).await,
         _ => TcpListener::bind(address).await,

@@ -2,7 +2,6 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use d_engine_common::text;
 use http::{Uri, uri};
 
 /// Parses `HOST:PORT`, an address to connect to.
@@ -10,7 +9,7 @@ use http::{Uri, uri};
 /// # Errors
 /// A message that says why the text is invalid.
 pub fn address(typed: &str) -> Result<String, String> {
-    let address = text::trim(typed);
+    let address = typed.trim();
     let port = match address.parse::<SocketAddr>() {
         Ok(address) => Some(address.port()),
         Err(_) => address.rsplit_once(':').filter(|(host, _)| is_host(host)).and_then(|(_, port)| port.parse().ok()),
@@ -32,7 +31,7 @@ pub fn is_host(text: &str) -> bool {
 /// # Errors
 /// A message that says why the text is invalid.
 pub fn url(typed: &str) -> Result<Uri, String> {
-    let url: Uri = text::trim(typed).parse().map_err(|error: uri::InvalidUri| error.to_string())?;
+    let url: Uri = typed.trim().parse().map_err(|error: uri::InvalidUri| error.to_string())?;
     match (url.scheme_str(), url.authority()) {
         (Some("http"), Some(_)) => Ok(url),
         _ => Err("expected a plain HTTP URL such as http://127.0.0.1:8080/health; HTTPS is not supported".to_owned()),
@@ -44,7 +43,7 @@ pub fn url(typed: &str) -> Result<Uri, String> {
 /// # Errors
 /// A message that says why the text is invalid.
 pub fn not_blank(typed: &str) -> Result<String, &'static str> {
-    if text::trim(typed).is_empty() { Err("the value must not be empty") } else { Ok(typed.to_owned()) }
+    if typed.trim().is_empty() { Err("the value must not be empty") } else { Ok(typed.to_owned()) }
 }
 
 #[cfg(test)]

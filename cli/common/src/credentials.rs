@@ -6,7 +6,6 @@ use std::fmt;
 use std::path::Path;
 
 use d_engine_client::ClientBuilder;
-use d_engine_common::text;
 
 /// The text of `--user`. It may contain a password, so `Debug` hides what follows a colon.
 #[derive(Clone, PartialEq, Eq)]
@@ -31,7 +30,7 @@ impl UserArg {
 
 impl From<String> for UserArg {
     fn from(typed: String) -> Self {
-        Self(text::trim(&typed).to_owned())
+        Self(typed.trim().to_owned())
     }
 }
 

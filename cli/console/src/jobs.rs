@@ -7,7 +7,6 @@ use axum::extract::{Query, State};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use d_engine_client::RunRecord;
-use d_engine_common::text::trim;
 use maud::{Markup, html};
 use serde::Deserialize;
 
@@ -69,7 +68,7 @@ impl Live for Updates {
 }
 
 async fn list(app: &App, params: &Params) -> Markup {
-    let prefix = String::from_utf8_lossy(&key_bytes(trim(&params.prefix))).into_owned();
+    let prefix = String::from_utf8_lossy(&key_bytes(params.prefix.trim())).into_owned();
     let found = app.client.namespace(key_bytes(&params.namespace)).jobs(&prefix).await;
     html! {
         section #jobs {

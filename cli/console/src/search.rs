@@ -2,7 +2,6 @@
 
 use std::ops::Range;
 
-use d_engine_common::text::trim;
 use maud::{Markup, html};
 
 use crate::page::{key_bytes, key_text, spaced};
@@ -18,7 +17,7 @@ impl Search {
     /// Ignores the spaces around a pasted text, unless there is nothing else. An escape such as `\x20` and the
     /// character that it stands for are the same.
     pub(crate) fn new(typed: &str) -> Self {
-        let typed = Some(trim(typed)).filter(|trimmed| !trimmed.is_empty()).unwrap_or(typed);
+        let typed = Some(typed.trim()).filter(|trimmed| !trimmed.is_empty()).unwrap_or(typed);
         Self { typed: typed.to_owned(), lower_case: lower_case(&key_text(&key_bytes(typed))) }
     }
 

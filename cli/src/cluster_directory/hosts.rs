@@ -28,7 +28,7 @@ impl FromStr for Host {
     type Err = String;
 
     fn from_str(typed: &str) -> Result<Self, String> {
-        let typed = text::trim(typed).to_ascii_lowercase();
+        let typed = typed.trim().to_ascii_lowercase();
         let invalid = || {
             let typed = text::visible(&typed);
             format!("`{typed}` is not HOST or HOST:PORT, such as db1.example.org, 10.0.0.1:9081 or [fd00::1]:9081")

@@ -3,8 +3,6 @@
 //! Its directory has one member, `n1`, whose host is the Service for clients. All pods share that member's certificate,
 //! so scaling needs no new one.
 
-use d_engine_common::text;
-
 use super::authority::{PEER_NAME, Role};
 use super::hosts::{Host, Members};
 use super::{ACCESS, CERTIFICATE, ClusterDirectory, KEY, NewFile, REVOCATION_LIST, Step, member_name};
@@ -24,7 +22,7 @@ pub(crate) fn client_service(typed: &str) -> Result<Host, String> {
             && label.trim_matches('-') == label
     };
     let is_name = |name: &str| is_label(name, NAME_BYTES_MAX) && name.starts_with(char::is_alphabetic);
-    match text::trim(typed).split_once('.') {
+    match typed.trim().split_once('.') {
         Some((name, namespace)) if is_name(name) && is_label(namespace, NAMESPACE_BYTES_MAX) => {
             format!("{name}-client.{namespace}.svc").parse()
         }

@@ -59,7 +59,7 @@ impl Given {
     }
 
     pub(super) fn list(&self) -> impl Iterator<Item = &str> {
-        self.value.split(',').map(text::trim).filter(|item| !item.is_empty())
+        self.value.split(',').map(str::trim).filter(|item| !item.is_empty())
     }
 
     /// At least one URL.
@@ -127,7 +127,7 @@ impl Settings {
 
     /// The last value counts, and an empty one is the default.
     fn set(&mut self, flag: Flag, value: &str, origin: String) {
-        match text::trim(value) {
+        match value.trim() {
             "" => self.given.remove(flag.name),
             value => self.given.insert(flag.name, Given { flag, value: value.to_owned(), origin }),
         };
@@ -136,7 +136,7 @@ impl Settings {
     /// As Go's `flag` package: one dash or two, and the value after `=` or, unless it is a boolean, as the next argument.
     fn read_arguments(&mut self, arguments: &[String]) -> Result<Task, Failure> {
         let mut task = Task::Serve;
-        let mut arguments = arguments.iter().map(|argument| text::trim(argument)).filter(|argument| *argument != "--");
+        let mut arguments = arguments.iter().map(|argument| argument.trim()).filter(|argument| *argument != "--");
         while let Some(argument) = arguments.next() {
             let Some(written) = argument.strip_prefix("--").or(argument.strip_prefix('-')) else {
                 let remedy = match argument {
@@ -170,14 +170,14 @@ impl Settings {
     /// Reads all variables. An error is about one that disagrees with its flag.
     fn read_variables(&mut self, variables: &[(String, String)]) -> Result<(), Failure> {
         let (mut unknown, mut conflict) = (Vec::new(), Ok(()));
-        for (variable, value) in variables.iter().filter(|(_, value)| !text::trim(value).is_empty()) {
+        for (variable, value) in variables.iter().filter(|(_, value)| !value.trim().is_empty()) {
             let Some(name) = variable.strip_prefix("ETCD_") else { continue };
             let Some(flag) = flags::find(&name.replace('_', "-").to_ascii_lowercase()) else {
                 unknown.push(variable.as_str());
                 continue;
             };
             match self.given.get(flag.name) {
-                Some(given) if given.value != text::trim(value) => {
+                Some(given) if given.value != value.trim() => {
                     conflict =
                         Err(given.error(format!("{variable} is set to a different value; remove one of the two")));
                 }

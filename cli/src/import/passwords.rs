@@ -35,7 +35,7 @@ pub(super) struct Passwords<'a> {
 impl PasswordsFile {
     pub(super) fn read(path: &Path) -> Result<Self, Failure> {
         let content = read_text(path)?;
-        let lines = (1..).zip(content.lines()).filter(|(_, line)| !text::trim(line).is_empty());
+        let lines = (1..).zip(content.lines()).filter(|(_, line)| !line.trim().is_empty());
         let lines = lines.map(|(number, line)| (number, line.to_owned())).collect();
         Ok(Self { name: Some(text::path(path)), lines })
     }
@@ -55,11 +55,11 @@ impl PasswordsFile {
         let mut passwords = Passwords::default();
         for (number, line) in &self.lines {
             let invalid = |problem: &str| Failure::Usage(format!("{}: {problem}", self.location(*number)));
-            if line.split_once(':').is_none_or(|(user, _)| text::trim(user).is_empty()) {
+            if line.split_once(':').is_none_or(|(user, _)| user.trim().is_empty()) {
                 return Err(invalid("expected USER:PASSWORD"));
             }
             let colons = line.match_indices(':').map(|(at, _)| at).take_while(|at| *at <= NAME_END_MAX);
-            let mut readings = colons.flat_map(|at| [(&line[..at], at), (text::trim(&line[..at]), at)]);
+            let mut readings = colons.flat_map(|at| [(&line[..at], at), (line[..at].trim(), at)]);
             let Some((user, colon)) = readings.find(|(user, _)| is_user(user)) else {
                 passwords.unused.push(*number);
                 continue;

@@ -4,7 +4,6 @@ use std::io::{IsTerminal, Write, stderr, stdin, stdout};
 
 use d_engine_cli_common::units;
 use d_engine_client::{Client, KeyRange};
-use d_engine_common::text::trim;
 use rustix::process::{getpid, test_kill_process_group};
 
 use crate::failure::Failure;
@@ -49,7 +48,7 @@ pub(crate) async fn ask(question: &str) -> Result<(), Failure> {
     // On another thread, so that the client's connections stay alive.
     let typed = tokio::task::spawn_blocking(|| stdin().lines().next()).await;
     match typed {
-        Ok(Some(Ok(line))) if matches!(trim(&line).to_lowercase().as_str(), "y" | "yes") => Ok(()),
+        Ok(Some(Ok(line))) if matches!(line.trim().to_lowercase().as_str(), "y" | "yes") => Ok(()),
         _ => Err(Failure::ConditionFailed("the change was not confirmed. Outcome: not applied".to_owned())),
     }
 }

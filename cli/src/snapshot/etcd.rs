@@ -235,7 +235,7 @@ pub(super) fn restore(
     start_hint: &str,
     format: OutputFormat,
 ) -> Result<(), Failure> {
-    let token = args.initial_cluster_token.as_deref().map(text::trim).unwrap_or_default();
+    let token = args.initial_cluster_token.as_deref().map(str::trim).unwrap_or_default();
     // Without it, a member that is left from an earlier restore of the same file would have the same cluster ID.
     if token.is_empty() && members.addresses.len() > 1 {
         let problem = "restoring several members needs --initial-cluster-token: pass the same random token on all \

@@ -105,8 +105,8 @@ fn numbered(list: &str, own: &str) -> Result<Members, Failure> {
             return Err(Failure::Usage(format!("`{member}` in --initial-cluster is not NAME=URL")));
         };
         // A name is repeated for each of its URLs.
-        let first = urls.entry(text::trim(name)).or_insert(text::trim(url));
-        *first = text::trim(url).min(*first);
+        let first = urls.entry(name.trim()).or_insert(url.trim());
+        *first = url.trim().min(*first);
     }
     let Some((_, id)) = urls.keys().zip(1..).find(|(name, _)| **name == own) else {
         let names = urls.into_keys().collect::<Vec<_>>().join(", ");

@@ -394,7 +394,7 @@ impl ClientBuilder {
         }
         self.settings.security.apply_environment(|name| {
             // A path need not be UTF-8, and must not be ignored if it is not: the client would connect without TLS.
-            let trimmed = variable(name)?.into_string().map_or_else(|path| path, |set| text::trim(&set).into());
+            let trimmed = variable(name)?.into_string().map_or_else(|path| path, |set| set.trim().into());
             Some(trimmed).filter(|value| !value.is_empty())
         });
         self.settings.credentials.apply_environment(&variable);

@@ -65,7 +65,7 @@ impl Credentials {
     /// and is not used for another user.
     pub(crate) fn apply_environment(&mut self, variable: impl Fn(&'static str) -> Option<OsString>) {
         let set = |name| variable(name).filter(|value| !value.is_empty());
-        let user = set(variables::USER).map(|user| text::trim(&user.to_string_lossy()).to_owned());
+        let user = set(variables::USER).map(|user| user.to_string_lossy().trim().to_owned());
         let is_other_user = self.user.is_some() && user.is_some() && self.user != user;
         self.user = self.user.take().or(user);
         if self.password.is_none() && !is_other_user {

@@ -2,7 +2,8 @@
 //!
 //! For a name with at least `ndots` dots (one by default), glibc tries the name as it is, and then in each search
 //! domain. musl tries only the name as it is, so it cannot resolve `node1.dc1`. It also ignores `LOCALDOMAIN`, and
-//! derives no search domain from the host name. So when musl fails, the search domains are tried here.
+//! derives no search domain from the host name. So when musl fails, the search domains are tried here. Every lookup
+//! of this module therefore uses the same search domains, whatever the C library is.
 
 use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
@@ -17,7 +18,7 @@ use tower_service::Service;
 /// The shortest timeout that `/etc/resolv.conf` can set for a name server.
 const NAME_SERVER_TIMEOUT_MIN: Duration = Duration::from_secs(1);
 
-/// As [`TcpListener::bind`] for `host:port`, with the same search domains whatever the C library is.
+/// As [`TcpListener::bind`] for `host:port`.
 ///
 /// # Errors
 /// If the lookup fails, or no address can be bound.
@@ -25,8 +26,8 @@ pub async fn bind(address: &str) -> io::Result<TcpListener> {
     TcpListener::bind(lookup(address.to_owned()).await?.as_slice()).await
 }
 
-/// As [`TcpStream::connect`] for `host:port`, with the same search domains whatever the C library is. Unlike a
-/// [`Dialer`](super::Dialer), it never uses an address that DNS has not just confirmed.
+/// As [`TcpStream::connect`] for `host:port`. Unlike a [`Dialer`](super::Dialer), it never uses an address that DNS
+/// has not just confirmed.
 ///
 /// # Errors
 /// If the lookup fails, or no address accepts the connection.
@@ -34,7 +35,7 @@ pub async fn connect(address: &str) -> io::Result<TcpStream> {
     TcpStream::connect(lookup(address.to_owned()).await?.as_slice()).await
 }
 
-/// Resolves names for hyper's connector, with the same search domains whatever the C library is.
+/// Resolves names for hyper's connector.
 #[derive(Clone, Copy, Debug)]
 pub struct Resolver;
 
@@ -52,7 +53,7 @@ impl Service<Name> for Resolver {
     }
 }
 
-/// The addresses of `host:port`, with the same search domains whatever the C library is.
+/// The addresses of `host:port`.
 ///
 /// # Errors
 /// If the lookup fails.

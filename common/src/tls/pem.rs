@@ -97,7 +97,7 @@ impl Block {
 /// When a block is incomplete.
 pub fn blocks(file: &[u8]) -> Result<Vec<Block>, PemError> {
     // PEM is ASCII. Dropping all other bytes reads UTF-16 and byte-order marks, even if files in different encodings
-    // have been concatenated.
+    // have been concatenated. `text::decode` would turn the blocks in the second encoding into text to be ignored.
     let ascii: String = file.iter().filter(|byte| (1..0x80).contains(*byte)).map(|byte| char::from(*byte)).collect();
     let mut parser = Parser::default();
     for (line, mut rest) in (1..).zip(ascii.replace("\r\n", "\n").split(['\n', '\r'])) {

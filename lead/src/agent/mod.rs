@@ -25,7 +25,7 @@ use clap::Args;
 use d_engine_cli_common::health::{self, CheckArguments, Health, PaceArguments};
 use d_engine_cli_common::{arguments, shell_command};
 use d_engine_client::{CancellationToken, Election, Error, ErrorKind, HoldState, Leadership, LossReason, Op, Txn};
-use d_engine_common::text::{self, parse_duration};
+use d_engine_common::text::parse_duration;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
@@ -79,7 +79,7 @@ pub(crate) struct Arguments {
 
 /// The proxy needs `HOST:PORT`, the controller a pod's name, and another observer of the election may want a URL.
 fn address(typed: &str) -> Result<String, String> {
-    let address = text::trim(typed);
+    let address = typed.trim();
     let is_url = address.parse::<Uri>().is_ok_and(|url| url.scheme().is_some());
     if is_url || arguments::is_host(address) { Ok(address.to_owned()) } else { arguments::address(address) }
 }

@@ -168,7 +168,7 @@ impl Reader<'_> {
 }
 
 fn given<'a>(service: &'a Service, name: &str) -> Option<&'a str> {
-    service.annotations().get(name).map(|value| text::trim(value)).filter(|value| !value.is_empty())
+    service.annotations().get(name).map(|value| value.trim()).filter(|value| !value.is_empty())
 }
 
 fn boolean(typed: &str) -> Option<bool> {

@@ -3,7 +3,6 @@
 
 use std::collections::BTreeMap;
 
-use d_engine_common::text;
 use futures_util::StreamExt;
 use k8s_openapi::api::discovery::v1::{EndpointPort, EndpointSlice};
 use kube::runtime::WatchStreamExt;
@@ -27,7 +26,7 @@ pub(super) struct Service {
 
 /// Parses `[NAMESPACE/]NAME[:PORT]`.
 pub(super) fn service(typed: &str) -> Result<Service, String> {
-    let typed = text::trim(typed);
+    let typed = typed.trim();
     let (namespace, rest) = typed.split_once('/').map_or((None, typed), |(namespace, rest)| (Some(namespace), rest));
     let (name, port) = rest.split_once(':').map_or((rest, None), |(name, port)| (name, Some(port)));
     let is_name = |name: &str| !name.is_empty() && !name.contains(['/', ':', ' ']);

@@ -3,6 +3,9 @@
 use std::fmt;
 use std::net::{IpAddr, Ipv6Addr};
 
+pub(super) const ADDRESS_REMEDY: &str =
+    "write host:port, such as \"127.0.0.1:9081\", \"node1.example.org:9081\" or \"[::1]:9081\"";
+
 /// A parsed host:port. Port 0 stands for an ephemeral port, which the operating system chooses.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Address {

@@ -2,9 +2,8 @@
 
 use std::time::Duration;
 
-use super::{
-    FlushBatch, FlushPolicy, PersistenceConfig, PersistenceStrategy, RaftConfig, RaftNodeConfig, milliseconds,
-};
+use super::{FlushBatch, FlushPolicy, PersistenceConfig, PersistenceStrategy, RaftConfig, RaftNodeConfig};
+use crate::clock::milliseconds;
 use crate::limits;
 
 /// Raft's timeouts. Validation has checked that they are consistent with each other.
@@ -28,7 +27,7 @@ impl Timings {
         2 * self.election_max
     }
 
-    /// The lowest valid leader timeout, which is how long a follower waits for a silent leader before it campaigns.
+    /// The lowest valid leader timeout.
     pub(crate) fn leader_timeout_min(self) -> Duration {
         self.election_max + self.election_min
     }
@@ -82,9 +81,8 @@ impl RaftConfig {
 }
 
 impl RaftNodeConfig {
-    /// How long a follower waits for a silent leader before it campaigns. Unless configured, this is `election_min +
-    /// election_max` or `LEADER_TIMEOUT_MS_DEFAULT`, whichever is longer. An operator who has set an election timeout
-    /// or a short leader lease wants a specific failover time, and gets `election_min + election_max`.
+    /// [`ElectionConfig::leader_timeout`](super::ElectionConfig::leader_timeout), or its default. An operator who has set
+    /// an election timeout or a short leader lease wants a specific failover time, and so gets no floor.
     pub(crate) fn effective_leader_timeout(&self) -> Duration {
         let (election, timings) = (&self.raft.election, self.raft.timings());
         let is_tuned = election.timeout_min.or(election.timeout_max).is_some()

@@ -3,7 +3,7 @@
 use d_engine_common::text;
 use serde::{Serialize, Serializer};
 
-use super::{ENVIRONMENT_PREFIX, ElectionConfig, InitialClusterState, RaftNodeConfig, keys, source};
+use super::{ElectionConfig, InitialClusterState, Place, RaftNodeConfig, keys};
 use crate::storage::layout::has_log;
 
 /// For each derived key, the keys that it is derived from unless it is set itself. If a key has several rows, the first
@@ -74,9 +74,7 @@ impl RaftNodeConfig {
             members => format!("starts as one of {members} initial members"),
         };
         let mut sources: Vec<String> = Vec::new();
-        for source in self.sources.iter().map(source::ConfigSource::name) {
-            // The note is empty unless the variable `CONFIG_PATH` named the file.
-            let source = format!("{source}{}", source.config_path_note());
+        for source in self.sources.iter().map(Place::with_note) {
             if !sources.contains(&source) {
                 sources.push(source);
             }
@@ -104,7 +102,7 @@ impl RaftNodeConfig {
     #[must_use]
     pub fn origin(&self, key: &str) -> String {
         match self.location_of(key) {
-            Some(location) => format!("{location}{}: {key}", location.config_path_note()),
+            Some(location) => format!("{}: {key}", location.with_note()),
             None => format!("{key} ({})", self.source_of(key)),
         }
     }
@@ -125,18 +123,7 @@ impl RaftNodeConfig {
     }
 }
 
-/// The variable that the user probably meant, if `name` differs from it only in underscores and letter case.
-pub(super) fn suggest_variable(name: &str) -> Option<String> {
-    let normalize = |name: &str| name.replace('_', "").to_ascii_uppercase();
-    if !normalize(name).starts_with(&normalize(ENVIRONMENT_PREFIX)) {
-        return None;
-    }
-    let keys = RaftNodeConfig::default().settings().into_iter().map(|setting| setting.key);
-    let mut variables = keys.map(|key| format!("{ENVIRONMENT_PREFIX}{}", key.replace('.', "__").to_ascii_uppercase()));
-    variables.find(|variable| normalize(variable) == normalize(name))
-}
-
 /// Serializes a value with its TOML type, such as a number or a list, instead of as a string.
 fn serialize_typed<S: Serializer>(value: &Option<String>, serializer: S) -> Result<S::Ok, S::Error> {
-    value.as_deref().and_then(source::parse_toml_value).serialize(serializer)
+    value.as_deref().and_then(|value| value.parse::<toml::Value>().ok()).serialize(serializer)
 }

@@ -20,9 +20,8 @@ impl RaftNodeConfig {
             let mut config =
                 Self::from_environment(std::env::vars_os().filter(|(name, _)| name != CONFIG_PATH_VARIABLE))?;
             let variable_path = text::path(Path::new(&variable_path));
-            config
-                .environment_warnings
-                .push(format!("{CONFIG_PATH_VARIABLE} is ignored: {variable_path} is not a d-engine configuration"));
+            let warning = format!("{CONFIG_PATH_VARIABLE} is ignored: {variable_path} is not a d-engine configuration");
+            config.source_warnings.push(warning);
             Ok::<_, ConfigError>(config)
         })?;
         base.with_override_config(path)
@@ -39,9 +38,9 @@ fn is_application_config(path: &Path) -> bool {
     }
     match source::read_config_file(path) {
         Ok((_, text)) => match text.parse::<toml::Table>() {
-            Ok(table) => !table.keys().any(|name| keys::is_top_level_section(name)),
+            Ok(table) => !table.keys().any(|name| keys::is_section(name)),
             // Invalid TOML may be a d-engine file with a typo, so look for a section name line by line.
-            Err(_) => !text.lines().filter_map(toml_section).any(keys::is_top_level_section),
+            Err(_) => !text.lines().filter_map(toml_section).any(keys::is_section),
         },
         Err(ConfigError::Unreadable { source, .. }) => source.kind() == ErrorKind::IsADirectory,
         Err(_) => false,

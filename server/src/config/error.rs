@@ -1,11 +1,10 @@
-//! Configuration errors.
+//! Configuration errors, and the locations that they name.
 
-use std::io;
 use std::path::{Path, PathBuf};
+use std::{fmt, io};
 
 use d_engine_common::text;
 
-use super::source::Place;
 use super::{CONFIG_PATH_VARIABLE, path};
 use crate::refusal;
 
@@ -39,7 +38,7 @@ pub enum ConfigError {
         r#source: io::Error,
     },
     /// Not TOML, an unknown key, or a value of the wrong type.
-    #[error("{place}{}: {message}", place.config_path_note())]
+    #[error("{}: {message}", place.with_note())]
     Malformed {
         /// Where the mistake is.
         place: Place,
@@ -47,10 +46,7 @@ pub enum ConfigError {
         message: String,
     },
     /// A value that is out of range or contradicts another.
-    #[error(
-        "{}{key}: {problem}; {remedy}",
-        place.as_ref().map_or_else(String::new, |place| format!("{place}{}: ", place.config_path_note()))
-    )]
+    #[error("{}{key}: {problem}; {remedy}", place.as_ref().map_or_else(String::new, |place| place.with_note() + ": "))]
     Invalid {
         /// Where it was set; `None` for a default or a value that the application set.
         place: Option<Place>,
@@ -63,11 +59,46 @@ pub enum ConfigError {
     },
 }
 
+/// The source location at which a key was set.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Place {
+    /// In a file.
+    File {
+        /// The file.
+        path: PathBuf,
+        /// The line, counted from 1; `None` if unknown.
+        line: Option<usize>,
+    },
+    /// By an environment variable or a flag of this name.
+    Setting(String),
+}
+
+impl Place {
+    /// The location for a message, with its [`config_path_note`].
+    pub(super) fn with_note(&self) -> String {
+        match self {
+            Self::File { path, .. } => format!("{self}{}", config_path_note(path)),
+            Self::Setting(_) => self.to_string(),
+        }
+    }
+}
+
+impl fmt::Display for Place {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::File { path, line } => {
+                f.write_str(&text::path(path))?;
+                line.map_or(Ok(()), |line| write!(f, ":{line}"))
+            }
+            Self::Setting(name) => f.write_str(&text::visible(name)),
+        }
+    }
+}
+
 fn why_unreadable(path: &Path, source: &io::Error) -> String {
     match source.kind() {
         // The file has another encoding, and the message already includes the remedy.
         io::ErrorKind::InvalidData => source.to_string(),
-        // Names a specific cause if there is one, such as file permissions, and otherwise gives this advice.
         _ => refusal::explain(path, source, "name a TOML file"),
     }
 }
@@ -75,15 +106,9 @@ fn why_unreadable(path: &Path, source: &io::Error) -> String {
 /// Returns a note for error messages if `file` comes from `CONFIG_PATH`, and otherwise an empty string. Without the
 /// note, users who forgot the variable, or set it for another application, could not tell where the path comes from.
 /// The environment is read when the message is formatted, because the errors are public and have no field for the note.
-pub(super) fn config_path_note(file: &Path) -> &'static str {
-    let Some(variable_path) = std::env::var_os(CONFIG_PATH_VARIABLE).filter(|variable_path| !variable_path.is_empty())
-    else {
-        return "";
-    };
-    let variable_path = path::trim_unless_exists(Path::new(&variable_path)).as_os_str().to_owned();
-    let mut with_extension = variable_path.clone();
-    with_extension.push(".toml");
-    match [variable_path, with_extension].contains(&file.as_os_str().to_owned()) {
+fn config_path_note(file: &Path) -> &'static str {
+    let Some(variable) = std::env::var_os(CONFIG_PATH_VARIABLE).filter(|path| !path.is_empty()) else { return "" };
+    match path::config_file_names(Path::new(&variable)).iter().any(|name| name == file) {
         true => " (named by the environment variable CONFIG_PATH)",
         false => "",
     }

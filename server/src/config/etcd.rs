@@ -5,9 +5,9 @@ use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use super::RaftNodeConfig;
 use super::address::Address;
-use super::validate::invalid_setting;
-use super::{ConfigError, RaftNodeConfig};
+use super::validate::{Violation, check_range, first_key, reject};
 use crate::limits;
 
 /// The release of etcd whose API is served.
@@ -147,58 +147,43 @@ impl RaftNodeConfig {
 }
 
 /// Checks the member's name and URLs, and the ranges of `EtcdConfig`.
-pub(super) fn validate(config: &RaftNodeConfig) -> Result<(), ConfigError> {
-    // The keys that errors name.
+pub(super) fn validate(config: &RaftNodeConfig) -> Result<(), Violation> {
     const NAME: &str = "cluster.name";
     const URLS: &str = "cluster.advertise_urls";
-    const REQUEST_SIZE: &str = "etcd.request_bytes_max";
     let RaftNodeConfig { cluster, etcd, .. } = config;
     for url in &cluster.advertise_urls {
         MemberUrl::parse(url)
-            .map_err(|problem| invalid_setting(config, URLS, problem, "write http://host:port or https://host:port"))?;
+            .map_err(|problem| Violation::new(URLS, problem, "write http://host:port or https://host:port"))?;
     }
     if cluster.self_replacement && cluster.auto_node_id {
-        let problem = "it cannot be combined with cluster.auto_node_id, which `d-engine etcd` sets".to_owned();
+        let problem = "it cannot be combined with cluster.auto_node_id, which `d-engine etcd` sets";
         let remedy = "remove the setting, and replace members with `etcdctl member remove` and `etcdctl member add`";
-        return Err(invalid_setting(config, "cluster.self_replacement", problem, remedy));
+        return reject("cluster.self_replacement", problem, remedy);
     }
     match &cluster.name {
         Some(name) if name.is_empty() || name.contains(['=', ',']) || name.contains(char::is_control) => {
             let remedy = "choose a name that is not empty and contains no `=`, `,` or control character";
-            return Err(invalid_setting(config, NAME, format!("{name:?} is not a valid name"), remedy));
+            return reject(NAME, format!("{name:?} is not a valid name"), remedy);
         }
         Some(_) if !cluster.application_address.is_empty() => {
-            let problem = "a member has either a name or cluster.application_address".to_owned();
-            return Err(invalid_setting(config, NAME, problem, "remove one of the two"));
+            let problem = "a member has either a name or cluster.application_address";
+            return reject(NAME, problem, "remove one of the two");
         }
         Some(_) => {}
         None => {
-            let needs_name =
-                [(URLS, !cluster.advertise_urls.is_empty()), ("cluster.auto_node_id", cluster.auto_node_id)];
-            if let Some((key, _)) = needs_name.into_iter().find(|(_, is_set)| *is_set) {
-                return Err(invalid_setting(
-                    config,
-                    key,
-                    "this value needs cluster.name".into(),
-                    "give every member a name",
-                ));
+            if let Some(key) =
+                first_key(&[(URLS, !cluster.advertise_urls.is_empty()), ("cluster.auto_node_id", cluster.auto_node_id)])
+            {
+                return reject(key, "this value needs cluster.name", "give every member a name");
             }
         }
     }
     // The proposal queue reserves a part of its memory for small requests, so one request may take at most half of it.
     let request_bytes_max = limits::ETCD_REQUEST_BYTES_MAX.min(config.raft.backpressure.max_pending_bytes / 2);
     let interval_ms = usize::try_from(etcd.progress_interval.as_millis()).unwrap_or(usize::MAX);
-    for (key, value, bounds) in [
-        (REQUEST_SIZE, etcd.request_bytes_max, limits::ETCD_REQUEST_BYTES_MIN..=request_bytes_max),
-        ("etcd.txn_operations_max", etcd.txn_operations_max, 1..=limits::ETCD_TXN_OPERATIONS_MAX),
-        ("etcd.progress_interval_ms", interval_ms, limits::ETCD_PROGRESS_INTERVAL_MS),
-    ] {
-        if !bounds.contains(&value) {
-            let remedy = format!("choose {} to {}", bounds.start(), bounds.end());
-            return Err(invalid_setting(config, key, format!("{value} is out of range"), remedy));
-        }
-    }
-    Ok(())
+    check_range("etcd.request_bytes_max", etcd.request_bytes_max, limits::ETCD_REQUEST_BYTES_MIN..=request_bytes_max)?;
+    check_range("etcd.txn_operations_max", etcd.txn_operations_max, 1..=limits::ETCD_TXN_OPERATIONS_MAX)?;
+    check_range("etcd.progress_interval_ms", interval_ms, limits::ETCD_PROGRESS_INTERVAL_MS)
 }
 
 #[cfg(test)]

@@ -70,7 +70,7 @@ pub(super) fn server_variables() -> Vec<(String, String)> {
 }
 
 fn filter_server_variables(variables: impl Iterator<Item = (String, String)>) -> Vec<(String, String)> {
-    let variables = variables.map(|(name, value)| (name, text::trim(&value).to_ascii_lowercase()));
+    let variables = variables.map(|(name, value)| (name, value.trim().to_ascii_lowercase()));
     let mut variables: Vec<_> = variables.filter(|(_, value)| !value.is_empty()).collect();
     let has_client = variables.iter().any(|(name, _)| name == "ETCD_ENDPOINTS");
     variables.retain(|(name, value)| {

@@ -4,28 +4,24 @@
 //! syntax of a value depends only on the type of its field, through the trait `ConfigValue`. For example, a duration is
 //! a number of milliseconds.
 
-use std::fmt;
-
-use serde::de::{DeserializeSeed, Error, MapAccess, Visitor};
-use serde::{Deserialize, Deserializer};
+use serde::de::Error as _;
+use toml::de::Error;
 
 use super::RaftNodeConfig;
-use super::values::{ConfigValue, Parsed};
+use super::values::{ConfigValue, Value};
 
 /// Generates the list of keys, and the functions that set and show their values.
 macro_rules! keys {
     ($($key:literal => $($field:ident).+;)+) => {
-        const KEYS: &[&str] = &[$($key),+];
+        pub(super) const KEYS: &[&str] = &[$($key),+];
 
-        /// Reads the value of `key`, and returns the closure that assigns it.
-        fn assignment<'de, A: MapAccess<'de>>(key: &str, source: &mut A) -> Result<Assignment, A::Error> {
+        /// Sets the field of the dotted `key`.
+        pub(super) fn assign(config: &mut RaftNodeConfig, key: &str, value: &Value<'_>) -> Result<(), Error> {
             match key {
-                $($key => {
-                    let Parsed(value) = source.next_value()?;
-                    Ok(Box::new(move |config| config.$($field).+ = value))
-                })+
-                _ => Err(unknown(key)),
+                $($key => config.$($field).+ = ConfigValue::read(value)?,)+
+                _ => return Err(not_a_key(key)),
             }
+            Ok(())
         }
 
         /// Every key with its value in TOML (`None` if unset), in the order of the documentation.
@@ -125,85 +121,18 @@ keys! {
     "monitoring.otlp_sample_ratio" => monitoring.otlp_sample_ratio;
 }
 
-/// Sets one field of the configuration to a value that was already parsed.
-type Assignment = Box<dyn FnOnce(&mut RaftNodeConfig)>;
+pub(super) fn is_section(name: &str) -> bool {
+    !names_in(&format!("{name}.")).is_empty()
+}
 
-/// The assignments that one source makes.
-#[derive(Default)]
-pub(super) struct Assignments(Vec<Assignment>);
-
-impl Assignments {
-    pub(super) fn apply_to(self, config: &mut RaftNodeConfig) {
-        self.0.into_iter().for_each(|assign| assign(config));
+/// The error for a value that is assigned to a section or to an unknown key. It lists the valid names.
+fn not_a_key(key: &str) -> Error {
+    if is_section(key) {
+        return Error::custom(format!("expected a table with {}", names_in(&format!("{key}."))));
     }
-}
-
-impl<'de> Deserialize<'de> for Assignments {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let mut assignments = Self::default();
-        Section { prefix: "", assignments: &mut assignments }.deserialize(deserializer)?;
-        Ok(assignments)
-    }
-}
-
-/// Deserializes the TOML table whose keys begin with `prefix`.
-struct Section<'a> {
-    prefix: &'a str,
-    assignments: &'a mut Assignments,
-}
-
-impl<'de> DeserializeSeed<'de> for Section<'_> {
-    type Value = ();
-
-    fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<(), D::Error> {
-        deserializer.deserialize_map(self)
-    }
-}
-
-impl<'de> Visitor<'de> for Section<'_> {
-    type Value = ();
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "a table with {}", names_in(self.prefix))
-    }
-
-    fn visit_map<A: MapAccess<'de>>(self, mut source: A) -> Result<(), A::Error> {
-        while let Some(key) = source.next_key_seed(KeyInSection(self.prefix))? {
-            if KEYS.contains(&key.as_str()) {
-                self.assignments.0.push(assignment(&key, &mut source)?);
-            } else {
-                let prefix = format!("{key}.");
-                source.next_value_seed(Section { prefix: &prefix, assignments: &mut *self.assignments })?;
-            }
-        }
-        Ok(())
-    }
-}
-
-/// Deserializes a name in the section with this prefix, and returns the full dotted key. An unknown key fails here, so
-/// that the error has the name's position.
-struct KeyInSection<'a>(&'a str);
-
-impl<'de> DeserializeSeed<'de> for KeyInSection<'_> {
-    type Value = String;
-
-    fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<String, D::Error> {
-        let name = String::deserialize(deserializer)?;
-        let key = format!("{}{name}", self.0);
-        let equals_or_extends_key =
-            |known: &&str| known.strip_prefix(&key).is_some_and(|rest| rest.is_empty() || rest.starts_with('.'));
-        if KEYS.iter().any(equals_or_extends_key) && !name.contains('.') { Ok(key) } else { Err(unknown(&key)) }
-    }
-}
-
-pub(super) fn is_top_level_section(name: &str) -> bool {
-    KEYS.iter().any(|key| key.split('.').next() == Some(name))
-}
-
-/// The error for an unknown key, which lists the valid names in the key's section.
-fn unknown<E: Error>(key: &str) -> E {
-    let (section, name) = key.rsplit_once('.').map_or(("", key), |(section, name)| (&key[..=section.len()], name));
-    E::custom(format!("unknown field `{name}`, expected {}", names_in(section)))
+    let section_end = key.rmatch_indices('.').find(|(at, _)| is_section(&key[..*at])).map_or(0, |(at, _)| at + 1);
+    let (prefix, name) = key.split_at(section_end);
+    Error::custom(format!("unknown field `{name}`, expected {}", names_in(prefix)))
 }
 
 /// The names of the keys and subsections in the section with this prefix, for an error message.

@@ -39,10 +39,19 @@ impl RaftNodeConfig {
 /// Strips the white space around a path, unless a file or directory has exactly the untrimmed name. An existing data
 /// directory may have such a name.
 pub(super) fn trim_unless_exists(path: &Path) -> &Path {
-    match path.to_str().map(|written| (written, text::trim(written))) {
+    match path.to_str().map(|written| (written, written.trim())) {
         Some((written, trimmed)) if trimmed != written && !path.exists() => Path::new(trimmed),
         _ => path,
     }
+}
+
+/// The names under which a configuration file is looked for: `path`, and then `path` with `.toml` if it lacks that.
+pub(super) fn config_file_names(path: &Path) -> Vec<PathBuf> {
+    let path = trim_unless_exists(path);
+    let mut with_extension = path.as_os_str().to_owned();
+    with_extension.push(".toml");
+    let lacks_extension = path.extension().is_none_or(|extension| extension != "toml");
+    std::iter::once(path.to_owned()).chain(lacks_extension.then(|| with_extension.into())).collect()
 }
 
 /// Parses a configured path. The error describes the problem.
@@ -56,6 +65,10 @@ pub(super) fn parse(value: &str) -> Result<PathBuf, String> {
     if (has_shell_variable || path.starts_with("~")) && !path.exists() {
         let shown = text::visible(value);
         return Err(format!("`{shown}` contains a ~ or $ that only a shell would expand: write the whole path"));
+    }
+    // A node would otherwise start with a new, empty directory beside the one that is meant.
+    if value.trim().trim_matches(text::is_unseen) != value.trim() && !path.exists() {
+        return Err(format!("`{}` begins or ends with an invisible character: delete it", text::visible(value)));
     }
     Ok(path.to_owned())
 }

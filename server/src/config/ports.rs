@@ -3,11 +3,9 @@
 
 use std::path::PathBuf;
 
-use serde::{Deserialize, Serialize};
-
-use super::address::Address;
-use super::validate::{ADDRESS_REMEDY, invalid_setting};
-use super::{ConfigError, RaftNodeConfig};
+use super::RaftNodeConfig;
+use super::address::{ADDRESS_REMEDY, Address};
+use super::validate::{Violation, first_key, reject};
 
 /// A separate port for peers. If it is configured, it serves only peers, and no other port serves peers.
 #[derive(Clone, Debug)]
@@ -66,30 +64,6 @@ impl PeerConfig {
     }
 }
 
-/// Which names in a client's certificate count as its user name.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
-#[serde(rename_all = "snake_case")]
-#[non_exhaustive]
-pub enum ClientIdentity {
-    /// The common name, the DNS names and the URIs.
-    #[default]
-    AllNames,
-    /// Only the common name.
-    CommonName,
-    /// No name: the certificate allows the connection, but identifies no user.
-    None,
-}
-
-/// The cipher suites that are implemented for TLS 1.2.
-pub const TLS12_CIPHER_SUITES: [&str; 6] = [
-    "TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256",
-    "TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384",
-    "TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305_SHA256",
-    "TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256",
-    "TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384",
-    "TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256",
-];
-
 impl RaftNodeConfig {
     /// The lists of addresses to listen on, each with the name of its setting.
     pub(crate) fn extra_listen_address_lists(&self) -> [(&'static str, &[String]); 4] {
@@ -102,61 +76,42 @@ impl RaftNodeConfig {
     }
 }
 
-/// Checks the addresses, the cipher suites and the peer port, and warns of self-signed certificates. Call it after
-/// `cluster.listen_address` has been filled in.
-pub(super) fn validate(config: &mut RaftNodeConfig) -> Result<(), ConfigError> {
+pub(super) fn validate(config: &mut RaftNodeConfig) -> Result<(), Violation> {
     let main_addresses = [&config.cluster.listen_address, &config.monitoring.listen_address].into_iter().flatten();
     let mut used_addresses: Vec<_> = main_addresses.filter_map(|address| Address::parse(address).ok()).collect();
     for (setting, addresses) in config.extra_listen_address_lists() {
         for address in addresses {
             let address =
-                Address::parse(address).map_err(|problem| invalid_setting(config, setting, problem, ADDRESS_REMEDY))?;
+                Address::parse(address).map_err(|problem| Violation::new(setting, problem, ADDRESS_REMEDY))?;
             if let Some(other) = used_addresses.iter().find(|other| other.collides_with(&address)) {
                 let problem = format!("{address} has the same port as {other}, on which this node also listens");
-                return Err(invalid_setting(config, setting, problem, "choose a different port"));
+                return reject(setting, problem, "choose a different port");
             }
             used_addresses.push(address);
         }
     }
-    let mut suites = config.tls.tls12_cipher_suites.iter().flatten();
-    if let Some(unknown) = suites.find(|suite| !TLS12_CIPHER_SUITES.contains(&suite.as_str())) {
-        let remedy = format!("choose from {}", TLS12_CIPHER_SUITES.join(", "));
-        return Err(invalid_setting(
-            config,
-            "tls.tls12_cipher_suites",
-            format!("{unknown} is not implemented"),
-            remedy,
-        ));
+    if config.tls.self_signed && config.tls.is_on() {
+        warn_of_self_signed(config, "tls.self_signed", "clients cannot tell this node from an impostor");
     }
-    for (setting, is_set, risk) in [
-        (
-            "tls.self_signed",
-            config.tls.self_signed && config.tls.is_on(),
-            "clients cannot tell this node from an impostor",
-        ),
-        (
+    if config.peer.self_signed {
+        warn_of_self_signed(
+            config,
             "peer.self_signed",
-            config.peer.self_signed,
             "any host that reaches the peer port can read and write all keys",
-        ),
-    ] {
-        if is_set {
-            // The setting's name, together with where it was set.
-            let origin = config.origin(setting);
-            config
-                .warnings
-                .push(format!("{origin}: a self-signed certificate encrypts but does not authenticate, so {risk}"));
-        }
+        );
     }
     check_peer_port(config)
 }
 
+fn warn_of_self_signed(config: &mut RaftNodeConfig, key: &str, risk: &str) {
+    let origin = config.origin(key);
+    config.warnings.push(format!("{origin}: a self-signed certificate encrypts but does not authenticate, so {risk}"));
+}
+
 /// Checks that the `[peer]` settings are set only with a separate peer port, and are complete and consistent.
-fn check_peer_port(config: &RaftNodeConfig) -> Result<(), ConfigError> {
+fn check_peer_port(config: &RaftNodeConfig) -> Result<(), Violation> {
     let RaftNodeConfig { peer, tls, .. } = config;
-    let first_set = |list: &[(&'static str, bool)]| list.iter().find(|(_, is_set)| *is_set).map(|(name, _)| *name);
-    // The first setting that is set and that concerns the verification of peers.
-    let verification_setting = first_set(&[
+    let verification_setting = first_key(&[
         ("peer.ca_file", peer.ca_file.is_some()),
         ("peer.allowed_common_names", !peer.allowed_common_names.is_empty()),
         ("peer.allowed_hosts", !peer.allowed_hosts.is_empty()),
@@ -164,8 +119,7 @@ fn check_peer_port(config: &RaftNodeConfig) -> Result<(), ConfigError> {
         ("peer.client_key_file", peer.client_key_file.is_some()),
         ("peer.crl_file", peer.crl_file.is_some()),
     ]);
-    // The first setting that is set and that implies TLS on the peer port.
-    let tls_setting = first_set(&[
+    let tls_setting = first_key(&[
         ("peer.cert_file", peer.cert_file.is_some()),
         ("peer.key_file", peer.key_file.is_some()),
         ("peer.self_signed", peer.self_signed),
@@ -173,37 +127,27 @@ fn check_peer_port(config: &RaftNodeConfig) -> Result<(), ConfigError> {
     .or(verification_setting);
     if !peer.is_separate() {
         let plain = [("cluster.plain_listen_addresses", !config.cluster.plain_listen_addresses.is_empty())];
-        return tls_setting.or(first_set(&plain)).map_or(Ok(()), |setting| {
-            let problem = "this setting needs a separate port for peers".to_owned();
-            Err(invalid_setting(config, setting, problem, "set peer.listen_addresses, or remove the setting"))
+        return tls_setting.or(first_key(&plain)).map_or(Ok(()), |setting| {
+            let problem = "this setting needs a separate port for peers";
+            reject(setting, problem, "set peer.listen_addresses, or remove the setting")
         });
     }
     if let Some(setting) =
-        first_set(&[("tls.peer_ca_file", tls.peer_ca_file.is_some()), ("tls.peer_name", tls.peer_name.is_some())])
+        first_key(&[("tls.peer_ca_file", tls.peer_ca_file.is_some()), ("tls.peer_name", tls.peer_name.is_some())])
     {
-        let problem = "peers have their own port, peer.listen_addresses, to which [tls] does not apply".to_owned();
-        return Err(invalid_setting(
-            config,
-            setting,
-            problem,
-            "remove it, and set peer.cert_file, peer.key_file and peer.ca_file",
-        ));
+        let problem = "peers have their own port, peer.listen_addresses, to which [tls] does not apply";
+        return reject(setting, problem, "remove it, and set peer.cert_file, peer.key_file and peer.ca_file");
     }
     if let Some(setting) = verification_setting.filter(|_| peer.self_signed) {
-        let problem = "peers with self-signed certificates cannot be verified".to_owned();
-        return Err(invalid_setting(
-            config,
-            setting,
-            problem,
-            "remove the setting, or give the peers certificates from a CA",
-        ));
+        let problem = "peers with self-signed certificates cannot be verified";
+        return reject(setting, problem, "remove the setting, or give the peers certificates from a CA");
     }
     if peer.client_cert_file.is_some() != peer.client_key_file.is_some() {
         let name = if peer.client_cert_file.is_some() { "peer.client_cert_file" } else { "peer.client_key_file" };
-        let problem = "a certificate and its private key belong together".to_owned();
-        return Err(invalid_setting(config, name, problem, "set both peer.client_cert_file and peer.client_key_file"));
+        let problem = "a certificate and its private key belong together";
+        return reject(name, problem, "set both peer.client_cert_file and peer.client_key_file");
     }
-    let missing_setting = first_set(&[
+    let missing_setting = first_key(&[
         ("peer.cert_file", peer.cert_file.is_none()),
         ("peer.key_file", peer.key_file.is_none()),
         ("peer.ca_file", peer.ca_file.is_none() && !peer.self_signed),
@@ -211,7 +155,7 @@ fn check_peer_port(config: &RaftNodeConfig) -> Result<(), ConfigError> {
     match (tls_setting, missing_setting) {
         (Some(tls_setting), Some(missing_setting)) => {
             let remedy = "TLS for peers needs peer.cert_file, peer.key_file and peer.ca_file";
-            Err(invalid_setting(config, tls_setting, format!("{missing_setting} is not set"), remedy))
+            reject(tls_setting, format!("{missing_setting} is not set"), remedy)
         }
         _ => Ok(()),
     }

@@ -1,133 +1,106 @@
-//! Reads and parses configuration sources, and finds where a source sets a key, for error messages. A source is a TOML
-//! file, or a single setting from an environment variable or a flag.
+//! Applies a TOML file, or a single setting from an environment variable or a flag, and records where each key was set.
+//!
+//! No message quotes a line of a file, which may hold a secret.
 
-use std::fmt;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
-use d_engine_common::text;
-use serde::Deserialize;
+use d_engine_common::{secret, text};
 use serde::de::DeserializeOwned;
 use toml::Spanned;
-use toml::de::{DeTable, DeValue};
+use toml::de::{DeTable, DeValue, Deserializer, Error};
 
-use super::error::{ConfigError, config_path_note};
-use super::keys::Assignments;
-use super::{diagnostics, path};
+use super::values::Value;
+use super::{ConfigError, Place, RaftNodeConfig, keys, path};
 
-/// The source location at which a key was set.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Place {
-    /// In a file.
-    File {
-        /// The file.
-        path: PathBuf,
-        /// The line, counted from 1; `None` if unknown.
-        line: Option<usize>,
-    },
-    /// By an environment variable or a flag of this name.
-    Setting(String),
-}
+/// Finds the location of a byte offset in a source.
+type Locate<'a> = &'a dyn Fn(usize) -> Place;
 
-impl Place {
-    /// Returns a note for error messages if `CONFIG_PATH` named the file, and otherwise an empty string.
-    pub(super) fn config_path_note(&self) -> &'static str {
-        match self {
-            Self::File { path, .. } => config_path_note(path),
-            Self::Setting(_) => "",
+impl RaftNodeConfig {
+    /// Applies a file, which overrides everything except the environment. The path may omit `.toml`.
+    ///
+    /// # Errors
+    /// When the file cannot be read, or a key in it is unknown or malformed.
+    pub fn with_override_config(mut self, path: impl AsRef<Path>) -> Result<Self, ConfigError> {
+        let (path, content) = read_config_file(path.as_ref())?;
+        let at_line = |line| Place::File { path: path.clone(), line };
+        let document = parse_document(&content)
+            .map_err(|(line, message)| ConfigError::Malformed { place: at_line(line), message })?;
+        self.apply_table("", document.get_ref(), &|offset| at_line(Some(line_number(&content, offset))))?;
+        if has_no_key(document.get_ref()) {
+            self.source_warnings.push(format!("{} sets no key, so the defaults apply", at_line(None)));
         }
+        self.sources.push(at_line(None));
+        self.with_environment()
+    }
+
+    /// Sets one key, overriding every other source, as a command-line flag does. `origin` names the flag
+    /// in errors, `key` is dotted, and `value` is written as in a file; a string may leave out its quotes, and white
+    /// space around the value does not count.
+    ///
+    /// # Errors
+    /// When the key is unknown or the value malformed.
+    pub fn with_setting(mut self, origin: &str, key: &str, value: &str) -> Result<Self, ConfigError> {
+        let (place, value) = (Place::Setting(origin.to_owned()), value.trim());
+        // The first reading that fits the key's type is used. If none fits, the first error is reported.
+        let mut rejection = None;
+        for reading in readings(value) {
+            let line = format!("value = {reading}");
+            let Ok(document) = DeTable::parse(&line) else { continue };
+            let Some(parsed) = document.get_ref().get("value") else { continue };
+            let Err(error) = self.apply(key, 0, parsed, &|_| place.clone()) else {
+                self.sources.push(place);
+                return Ok(self);
+            };
+            rejection.get_or_insert(error);
+        }
+        Err(rejection.filter(|_| !value.is_empty()).unwrap_or_else(|| malformed(place, key, "the value is empty")))
+    }
+
+    fn apply_table(&mut self, prefix: &str, table: &DeTable<'_>, locate: Locate<'_>) -> Result<(), ConfigError> {
+        table.iter().try_for_each(|(name, value)| {
+            // In TOML, `"a.b"` is one name, and not the key `a.b`.
+            let quote = if name.get_ref().contains('.') { "\"" } else { "" };
+            self.apply(&format!("{prefix}{quote}{}{quote}", name.get_ref()), name.span().start, value, locate)
+        })
+    }
+
+    /// Sets a key, or the keys of a section, whose name is at `offset`.
+    fn apply(&mut self, key: &str, offset: usize, value: &Value<'_>, locate: Locate<'_>) -> Result<(), ConfigError> {
+        match value.get_ref() {
+            DeValue::Table(table) if keys::is_section(key) => self.apply_table(&format!("{key}."), table, locate)?,
+            _ => keys::assign(self, key, value).map_err(|error| {
+                malformed(locate(error.span().map_or(offset, |span| span.start)), key, error.message())
+            })?,
+        }
+        self.locations.insert(key.to_owned(), locate(offset));
+        Ok(())
     }
 }
 
-impl fmt::Display for Place {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::File { path, line } => {
-                f.write_str(&text::path(path))?;
-                line.map_or(Ok(()), |line| write!(f, ":{line}"))
-            }
-            Self::Setting(name) => f.write_str(&text::visible(name)),
-        }
-    }
+/// What the value of a variable or flag may mean, in TOML: itself; a boolean in any letter case; and itself without the
+/// quotes that some readers of environment files leave, or else with quotes.
+fn readings(value: &str) -> impl Iterator<Item = String> {
+    let boolean = Some(value.to_ascii_lowercase()).filter(|word| word.parse::<bool>().is_ok());
+    let requoted = match value.parse() {
+        Ok(toml::Value::String(unquoted)) => unquoted,
+        _ => toml::Value::from(value).to_string(),
+    };
+    [Some(value.to_owned()), boolean, Some(requoted)].into_iter().flatten()
 }
 
-/// A source of configuration values.
-#[derive(Clone, Debug)]
-pub(super) enum ConfigSource {
-    /// A file, with its content.
-    File { path: PathBuf, text: String },
-    /// One key, set by the environment variable or flag whose name is `origin`.
-    Setting { origin: String, key: String, value: String },
+fn malformed(place: Place, key: &str, problem: &str) -> ConfigError {
+    ConfigError::Malformed { place, message: format!("{}: {}", text::visible(key), redacted(problem)) }
 }
 
-impl ConfigSource {
-    /// Parses the source into the values that it assigns to configuration keys.
-    pub(super) fn parse(&self) -> Result<Assignments, ConfigError> {
-        match self {
-            Self::File { path, text } => parse_toml(text).map_err(|(line, message)| {
-                let place = Place::File { path: path.clone(), line };
-                ConfigError::Malformed { place, message }
-            }),
-            Self::Setting { origin, key, value } => parse_setting(key, value).map_err(|message| {
-                let place = Place::Setting(origin.clone());
-                ConfigError::Malformed { place, message: format!("{key}: {}", diagnostics::redact_and_hint(&message)) }
-            }),
-        }
-    }
-
-    /// The location at which this source sets `key`, if it does.
-    pub(super) fn location_of(&self, key: &str) -> Option<Place> {
-        match self {
-            Self::File { path, text } => {
-                let document = DeTable::parse(text).ok()?;
-                let offset = offset_of(document.get_ref(), key)?;
-                Some(Place::File { path: path.clone(), line: Some(line_number(text, offset)) })
-            }
-            Self::Setting { origin, key: setting_key, value } => {
-                let is_set = match key.strip_prefix(setting_key.as_str()) {
-                    Some("") => true,
-                    // The setting may assign a whole section that contains the key.
-                    Some(rest) => rest.strip_prefix('.').is_some_and(|rest| {
-                        let value = parse_toml_value(value);
-                        value
-                            .as_ref()
-                            .and_then(|value| rest.split('.').try_fold(value, |table, name| table.get(name)))
-                            .is_some()
-                    }),
-                    None => false,
-                };
-                is_set.then(|| Place::Setting(origin.clone()))
-            }
-        }
-    }
-
-    /// Whether the source is a file without any key.
-    pub(super) fn is_empty(&self) -> bool {
-        match self {
-            Self::File { text, .. } => DeTable::parse(text).is_ok_and(|document| has_no_key(document.get_ref())),
-            Self::Setting { .. } => false,
-        }
-    }
-
-    /// The name of the file, variable or flag.
-    pub(super) fn name(&self) -> Place {
-        match self {
-            Self::File { path, .. } => Place::File { path: path.clone(), line: None },
-            Self::Setting { origin, .. } => Place::Setting(origin.clone()),
-        }
-    }
+fn redacted(message: &str) -> String {
+    text::visible(&secret::hidden(message))
 }
 
 /// Reads a file whose path may omit `.toml`, and returns its actual path and its content. The file may be a pipe.
 pub(super) fn read_config_file(path: &Path) -> Result<(PathBuf, String), ConfigError> {
-    let path = path::trim_unless_exists(path);
-    let mut candidates = vec![path.to_owned()];
-    if path.extension().is_none_or(|extension| extension != "toml") {
-        let mut name = path.as_os_str().to_owned();
-        name.push(".toml");
-        candidates.push(name.into());
-    }
-    let with_extension = candidates.get(1).cloned();
+    let candidates = path::config_file_names(path);
+    let (path, with_extension) = (path::trim_unless_exists(path).to_owned(), candidates.get(1).cloned());
     let mut rejected = None;
     for candidate in candidates {
         let io_error = match std::fs::read(&candidate) {
@@ -145,59 +118,40 @@ pub(super) fn read_config_file(path: &Path) -> Result<(PathBuf, String), ConfigE
             break;
         }
     }
-    Err(rejected.unwrap_or_else(|| ConfigError::NotFound { path: path.to_owned(), with_extension }))
+    Err(rejected.unwrap_or(ConfigError::NotFound { path, with_extension }))
 }
 
 /// Parses the text of a file. An error has the line, counted from 1, and a description of the problem.
-pub(crate) fn parse_toml<T: DeserializeOwned>(text: &str) -> Result<T, (Option<usize>, String)> {
-    toml::from_str(text).map_err(|error| {
-        let span = error.span();
-        let line = span.as_ref().map(|span| line_number(text, span.start));
-        (line, diagnostics::describe_parse_error(error.message(), text, span))
+pub(crate) fn parse_toml<T: DeserializeOwned>(content: &str) -> Result<T, (Option<usize>, String)> {
+    T::deserialize(Deserializer::from(parse_document(content)?))
+        .map_err(|error| (error.span().map(|span| line_number(content, span.start)), redacted(error.message())))
+}
+
+fn parse_document(content: &str) -> Result<Spanned<DeTable<'_>>, (Option<usize>, String)> {
+    DeTable::parse(content).map_err(|error| {
+        let line = error.span().map(|span| line_number(content, span.start));
+        (line, describe_syntax_error(&error, content).unwrap_or_else(|| redacted(error.message())))
     })
 }
 
-/// Parses `value` as TOML, and falls back to a bare string. Also tries it without surrounding quotes, which some tools
-/// that read environment files do not remove. The first interpretation that fits the key's type is used. If none fits,
-/// the first error is reported.
-fn parse_setting(key: &str, value: &str) -> Result<Assignments, String> {
-    let value = text::trim(value);
-    let parsed = parse_toml_value(value);
-    // For example, `"5"` with its quotes becomes the number 5.
-    let unquoted = parsed.as_ref().and_then(toml::Value::as_str).and_then(parse_toml_value);
-    // TOML accepts only `true` and `false`. This also accepts `True` and `FALSE`.
-    let boolean = value.to_ascii_lowercase().parse::<bool>().ok().map(toml::Value::Boolean);
-    let text = toml::Value::String(value.to_owned());
-    let mut rejection = None;
-    for interpretation in [parsed, unquoted, boolean, Some(text)].into_iter().flatten() {
-        match Assignments::deserialize(nested(key, interpretation)) {
-            Ok(assignments) => return Ok(assignments),
-            Err(error) => rejection = rejection.or_else(|| Some(error.message().to_owned())),
-        }
+/// Adds to the parser's message the key on that line, and the character at fault if it is not printable ASCII.
+fn describe_syntax_error(error: &Error, content: &str) -> Option<String> {
+    let span = error.span()?;
+    let (before, rest) = content.split_at_checked(span.start)?;
+    let (name, value) = before.rsplit('\n').next()?.split_once('=').unwrap_or_default();
+    // Text that is not the name of a key may be part of a secret.
+    let is_key = keys::KEYS.iter().any(|key| format!(".{key}").ends_with(&format!(".{}", name.trim())));
+    let mut message = redacted(error.message());
+    if is_key {
+        message = format!("{}: {message}", name.trim());
     }
-    Err(if value.is_empty() { "the value is empty".to_owned() } else { rejection.unwrap_or_default() })
-}
-
-/// Parses the text that would follow `=` in a TOML file.
-pub(super) fn parse_toml_value(value: &str) -> Option<toml::Value> {
-    toml::from_str::<toml::Table>(&format!("value = {value}")).ok()?.remove("value")
-}
-
-/// `a.b = value` as nested tables.
-fn nested(key: &str, value: toml::Value) -> toml::Value {
-    key.rsplit('.').fold(value, |value, name| toml::Table::from_iter([(name.to_owned(), value)]).into())
-}
-
-/// The byte offset in the file at which the dotted `key` is set.
-fn offset_of(table: &DeTable<'_>, key: &str) -> Option<usize> {
-    let (first_name, rest) = key.split_once('.').map_or((key, None), |(first_name, rest)| (first_name, Some(rest)));
-    let (name, value): (&Spanned<_>, &Spanned<DeValue<'_>>) =
-        table.iter().find(|(name, _)| name.get_ref().as_ref() == first_name)?;
-    match (rest, value.get_ref()) {
-        (None, _) => Some(name.span().start),
-        (Some(rest), DeValue::Table(table)) => offset_of(table, rest),
-        _ => None,
-    }
+    // An empty span refers to the character at its start.
+    let mut characters = rest.char_indices().take_while(|(at, _)| *at < span.len().max(1));
+    Some(match characters.find(|(_, character)| !character.is_ascii_graphic() && !character.is_ascii_whitespace()) {
+        Some((_, character)) => format!("{message}; unexpected {character:?}"),
+        None if is_key && !value.contains(['"', '\'']) => message + "; text needs quotes, and a number has no unit",
+        None => message,
+    })
 }
 
 fn has_no_key(table: &DeTable<'_>) -> bool {

@@ -3,10 +3,11 @@
 mod effective;
 mod typed;
 
-use std::path::PathBuf;
+use std::time::Duration;
 
 use super::*;
 use crate::config::consensus::{Persistence, Timings};
+use crate::limits;
 
 const THREE_NODES: &str = r#"
 [cluster]
@@ -289,6 +290,7 @@ fn an_unknown_key_is_refused_with_line_and_valid_keys() {
     assert_rejected("[cluster]\nnode = 1", &["n1.toml:2", "unknown field `node`", "`node_id`", "`db_root_dir`"]);
     assert_rejected("[clutser]\nnode_id = 1", &["n1.toml:1", "`clutser`", "`cluster`", "`monitoring`"]);
     assert_rejected("[raft.elections]", &["n1.toml:1", "`elections`", "`election`"]);
+    assert_rejected("\"cluster.node_id\" = 1", &["n1.toml:1", "unknown field"]);
     assert_rejected("[network]\n\nfast = true", &["n1.toml:3", "`fast`", "`call_timeout_ms`"]);
     assert_rejected(
         "[cluster]\ninitial_cluster = [\n{ id = 1, adress = \"a:1\" }]",
@@ -301,6 +303,7 @@ fn an_unknown_key_is_refused_with_line_and_valid_keys() {
 #[test]
 fn a_value_of_the_wrong_kind_is_refused_with_line_and_expectation() {
     assert_rejected("[cluster]\nnode_id = \"one\"", &["n1.toml:2", "node_id", "u32"]);
+    assert_rejected("cluster = 1", &["n1.toml:1: cluster: expected a table with `node_id`"]);
     assert_rejected("[cluster]\nnode_id = -1", &["n1.toml:2", "u32"]);
     assert_rejected("[raft.read_consistency]\ndefault_policy = \"Fast\"", &["n1.toml:2", "`LeaseRead`"]);
     assert_rejected("[raft.persistence]\nstrategy = \"Never\"", &["n1.toml:2", "`DiskFirst`"]);

@@ -1,43 +1,37 @@
 //! Parses and formats configuration values according to their types.
 
-use std::fmt;
-use std::marker::PhantomData;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use d_engine_common::{secret, text};
-use serde::de::value::SeqAccessDeserializer;
-use serde::de::{DeserializeOwned, Error, SeqAccess, Unexpected, Visitor};
+use serde::de::{DeserializeOwned, Error as _, Unexpected, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, forward_to_deserialize_any};
+use toml::Spanned;
+use toml::de::{DeValue, Error, ValueDeserializer};
 
 use super::{
     AuditScope, ClientAuth, ClientIdentity, FlushPolicy, InitialClusterState, InitialMember, LogEngine, MemberRole,
-    MemberStatus, PersistenceStrategy, ReadPolicy, milliseconds, path,
+    MemberStatus, PersistenceStrategy, ReadPolicy, path,
 };
+use crate::clock::milliseconds;
+
+/// A TOML value with its position in its source.
+pub(super) type Value<'a> = Spanned<DeValue<'a>>;
 
 /// A type that a configuration key can have.
 pub(super) trait ConfigValue: Sized {
-    fn read<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error>;
+    fn read(value: &Value<'_>) -> Result<Self, Error>;
 
     /// The value in TOML, with passwords redacted; `None` if it is unset.
     fn to_toml(&self) -> Option<String>;
-}
-
-/// Deserializes a `T` through [`ConfigValue::read`].
-pub(super) struct Parsed<T>(pub(super) T);
-
-impl<'de, T: ConfigValue> Deserialize<'de> for Parsed<T> {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        T::read(deserializer).map(Self)
-    }
 }
 
 /// Implements `ConfigValue` for the listed types. The name before the colon is the function below that reads them.
 macro_rules! impl_config_value {
     ($read:ident: $($type:ty),+) => {$(
         impl ConfigValue for $type {
-            fn read<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-                $read(deserializer)
+            fn read(value: &Value<'_>) -> Result<Self, Error> {
+                $read(value)
             }
 
             fn to_toml(&self) -> Option<String> {
@@ -47,17 +41,16 @@ macro_rules! impl_config_value {
     )+};
 }
 
-impl_config_value! { read_plain: bool, f64, u32, u64, usize }
+impl_config_value! { read_plain: bool, f64 }
+impl_config_value! { read_integer: u32, u64, usize }
 impl_config_value! { read_trimmed: String }
 impl_config_value! { read_path: PathBuf }
-impl_config_value! { read_keyword: ClientIdentity }
-impl_config_value! {
-    read_keyword: AuditScope, ClientAuth, FlushPolicy, InitialClusterState, LogEngine, PersistenceStrategy, ReadPolicy
-}
+impl_config_value! { read_keyword: AuditScope, ClientAuth, ClientIdentity, InitialClusterState }
+impl_config_value! { read_keyword: FlushPolicy, LogEngine, PersistenceStrategy, ReadPolicy }
 
 impl<T: ConfigValue> ConfigValue for Option<T> {
-    fn read<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        T::read(deserializer).map(Some)
+    fn read(value: &Value<'_>) -> Result<Self, Error> {
+        T::read(value).map(Some)
     }
 
     fn to_toml(&self) -> Option<String> {
@@ -67,8 +60,8 @@ impl<T: ConfigValue> ConfigValue for Option<T> {
 
 /// A duration is written in milliseconds.
 impl ConfigValue for Duration {
-    fn read<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        u64::deserialize(deserializer).map(Self::from_millis)
+    fn read(value: &Value<'_>) -> Result<Self, Error> {
+        u64::read(value).map(Self::from_millis)
     }
 
     fn to_toml(&self) -> Option<String> {
@@ -78,12 +71,10 @@ impl ConfigValue for Duration {
 
 /// A TOML array, or a string of comma-separated items.
 impl ConfigValue for Vec<String> {
-    fn read<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        match toml::Value::deserialize(deserializer)? {
-            toml::Value::String(items) => Ok(text::list(&items).map(str::to_owned).collect()),
-            list => Vec::<Parsed<String>>::deserialize(list)
-                .map(|items| items.into_iter().map(|Parsed(item)| item).collect())
-                .map_err(D::Error::custom),
+    fn read(value: &Value<'_>) -> Result<Self, Error> {
+        match value.get_ref().as_str() {
+            Some(items) => Ok(text::list(items).map(str::to_owned).collect()),
+            None => Ok(read_plain::<Self>(value)?.iter().map(|item| item.trim().to_owned()).collect()),
         }
     }
 
@@ -92,9 +83,27 @@ impl ConfigValue for Vec<String> {
     }
 }
 
+/// An array of tables, or a string such as `1=host:port,2=host:port`.
 impl ConfigValue for Vec<InitialMember> {
-    fn read<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        member_list(deserializer)
+    fn read(value: &Value<'_>) -> Result<Self, Error> {
+        const EXPECTED: &str =
+            "a list such as [{ id = 1, address = \"10.0.0.1:9081\" }] or \"1=10.0.0.1:9081,2=10.0.0.2:9081\"";
+        let invalid = |text: &str| Error::invalid_value(Unexpected::Str(text), &EXPECTED);
+        let members: Vec<Member> = match value.get_ref() {
+            DeValue::Array(_) => read_plain(value)?,
+            DeValue::String(list) if text::list(list).next().is_none() => return Err(invalid(list)),
+            DeValue::String(list) => text::list(list)
+                .map(|item| Member::parse(item).ok_or_else(|| invalid(item)))
+                .collect::<Result<_, _>>()?,
+            other => return Err(Error::invalid_type(Unexpected::Other(other.type_str()), &EXPECTED)),
+        };
+        let trimmed = |Member { id, address, role, status }| InitialMember {
+            id,
+            address: address.trim().to_owned(),
+            role,
+            status,
+        };
+        Ok(members.into_iter().map(trimmed).collect())
     }
 
     /// Formats one member per line.
@@ -136,29 +145,33 @@ fn quoted(text: &str) -> String {
     quoted
 }
 
-fn read_plain<'de, T: Deserialize<'de>, D: Deserializer<'de>>(deserializer: D) -> Result<T, D::Error> {
-    T::deserialize(deserializer)
+fn read_plain<T: DeserializeOwned>(value: &Value<'_>) -> Result<T, Error> {
+    T::deserialize(ValueDeserializer::from(value.clone()))
 }
 
-/// Reads a string, and trims white space and invisible characters.
-fn read_trimmed<'de, D: Deserializer<'de>>(deserializer: D) -> Result<String, D::Error> {
-    String::deserialize(deserializer).map(|text| text::trim(&text).to_owned())
+fn read_integer<T: DeserializeOwned>(value: &Value<'_>) -> Result<T, Error> {
+    let hint = if value.get_ref().is_str() { " (a plain number, without a unit)" } else { "" };
+    read_plain(value).map_err(|error| Error::custom(format!("{}{hint}", error.message())))
 }
 
-fn read_path<'de, D: Deserializer<'de>>(deserializer: D) -> Result<PathBuf, D::Error> {
-    path::parse(&String::deserialize(deserializer)?).map_err(D::Error::custom)
+fn read_trimmed(value: &Value<'_>) -> Result<String, Error> {
+    Ok(read_plain::<String>(value)?.trim().to_owned())
+}
+
+fn read_path(value: &Value<'_>) -> Result<PathBuf, Error> {
+    path::parse(&read_plain::<String>(value)?).map_err(Error::custom)
 }
 
 /// Reads a variant name of the enum `T`, ignoring letter case and surrounding white space.
-fn read_keyword<'de, T: DeserializeOwned, D: Deserializer<'de>>(deserializer: D) -> Result<T, D::Error> {
-    T::deserialize(Keyword(toml::Value::deserialize(deserializer)?)).map_err(D::Error::custom)
+fn read_keyword<T: DeserializeOwned>(value: &Value<'_>) -> Result<T, Error> {
+    T::deserialize(Keyword(read_plain(value)?))
 }
 
 /// A deserializer that matches a string, or a table's only key, to an enum's variants as [`read_keyword`] describes.
 struct Keyword(toml::Value);
 
 impl<'de> Deserializer<'de> for Keyword {
-    type Error = toml::de::Error;
+    type Error = Error;
 
     fn deserialize_enum<V: Visitor<'de>>(
         self,
@@ -166,11 +179,10 @@ impl<'de> Deserializer<'de> for Keyword {
         variants: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, Self::Error> {
-        let canonical =
-            |written: String| match variants.iter().find(|word| word.eq_ignore_ascii_case(text::trim(&written))) {
-                Some(word) => (*word).to_owned(),
-                None => written,
-            };
+        let canonical = |written: String| {
+            let variant = variants.iter().find(|variant| variant.eq_ignore_ascii_case(written.trim()));
+            variant.map_or(written, |variant| (*variant).to_owned())
+        };
         let value = match self.0 {
             toml::Value::String(written) => toml::Value::String(canonical(written)),
             toml::Value::Table(table) => {
@@ -191,104 +203,51 @@ impl<'de> Deserializer<'de> for Keyword {
     }
 }
 
-/// A list of tables, or on the command line and in the environment also `1=host:port,2=host:port`.
-fn member_list<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<InitialMember>, D::Error> {
-    #[derive(Deserialize)]
-    #[serde(deny_unknown_fields)]
-    struct Member {
-        id: u32,
-        address: String,
-        #[serde(default)]
-        role: MemberRole,
-        #[serde(default)]
-        status: MemberStatus,
-    }
-    struct MemberListVisitor;
-    impl<'de> Visitor<'de> for MemberListVisitor {
-        type Value = Vec<InitialMember>;
-
-        fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-            f.write_str(
-                "a list such as [{ id = 1, address = \"10.0.0.1:9081\" }] or \"1=10.0.0.1:9081,2=10.0.0.2:9081\"",
-            )
-        }
-
-        fn visit_seq<A: SeqAccess<'de>>(self, seq: A) -> Result<Self::Value, A::Error> {
-            let members = Vec::<Member>::deserialize(SeqAccessDeserializer::new(seq))?;
-            let member = |Member { id, address, role, status }| InitialMember {
-                id,
-                address: text::trim(&address).to_owned(),
-                role,
-                status,
-            };
-            Ok(members.into_iter().map(member).collect())
-        }
-
-        fn visit_str<E: Error>(self, text: &str) -> Result<Self::Value, E> {
-            let member = |item: &str| {
-                let (id, address) = item.split_once('=')?;
-                let id = text::trim(id).parse().ok()?;
-                let (role, status) = (MemberRole::default(), MemberStatus::default());
-                Some(InitialMember { id, address: text::trim(address).to_owned(), role, status })
-            };
-            let members: Vec<_> = text::list(text)
-                .map(|item| member(item).ok_or_else(|| E::invalid_value(Unexpected::Str(item), &self)))
-                .collect::<Result<_, _>>()?;
-            // An empty list is an error: a single-node cluster needs no list.
-            if members.is_empty() { Err(E::invalid_value(Unexpected::Str(text), &self)) } else { Ok(members) }
-        }
-    }
-    deserializer.deserialize_any(MemberListVisitor)
+/// An [`InitialMember`] as it is written.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Member {
+    id: u32,
+    address: String,
+    #[serde(default)]
+    role: MemberRole,
+    #[serde(default)]
+    status: MemberStatus,
 }
 
-/// A visitor for a value that is written as a name or as a number.
-struct WordOrNumber<T> {
-    expected: &'static str,
-    read: fn(&str) -> Option<T>,
-    value_type: PhantomData<T>,
+impl Member {
+    /// Parses `ID=host:port`.
+    fn parse(item: &str) -> Option<Self> {
+        let (id, address) = item.split_once('=')?;
+        let (role, status) = Default::default();
+        Some(Self { id: id.trim().parse().ok()?, address: address.to_owned(), role, status })
+    }
 }
 
-impl<T> Visitor<'_> for WordOrNumber<T> {
-    type Value = T;
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.expected)
-    }
-
-    fn visit_i64<E: Error>(self, number: i64) -> Result<T, E> {
-        (self.read)(&number.to_string()).ok_or_else(|| E::invalid_value(Unexpected::Signed(number), &self))
-    }
-
-    fn visit_str<E: Error>(self, word: &str) -> Result<T, E> {
-        (self.read)(&text::trim(word).to_ascii_lowercase())
-            .ok_or_else(|| E::invalid_value(Unexpected::Str(word), &self))
-    }
+/// Reads a name or a number, as text in lower case.
+fn read_word<'de, D: Deserializer<'de>>(deserializer: D) -> Result<String, D::Error> {
+    let value = toml::Value::deserialize(deserializer)?;
+    Ok(value.as_str().map_or_else(|| value.to_string(), |word| word.trim().to_ascii_lowercase()))
 }
 
 impl<'de> Deserialize<'de> for MemberRole {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_any(WordOrNumber {
-            expected: "a role: \"voter\" (also \"follower\", 1; \"candidate\", 2; \"leader\", 3) or \"learner\" (also 4)",
-            read: |text| match text {
-                "voter" | "follower" | "candidate" | "leader" | "1" | "2" | "3" => Some(Self::Voter),
-                "learner" | "4" => Some(Self::Learner),
-                _ => None,
-            },
-            value_type: PhantomData,
-        })
+        let expected = r#"a role: "voter" (also "follower", 1; "candidate", 2; "leader", 3) or "learner" (also 4)"#;
+        match read_word(deserializer)?.as_str() {
+            "voter" | "follower" | "candidate" | "leader" | "1" | "2" | "3" => Ok(Self::Voter),
+            "learner" | "4" => Ok(Self::Learner),
+            other => Err(D::Error::invalid_value(Unexpected::Other(other), &expected)),
+        }
     }
 }
 
 impl<'de> Deserialize<'de> for MemberStatus {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_any(WordOrNumber {
-            expected: "a status: \"active\" (also 2, 3) or \"joining\" (also \"promotable\", 1)",
-            read: |text| match text {
-                "joining" | "promotable" | "1" => Some(Self::Joining),
-                "active" | "2" | "3" => Some(Self::Active),
-                _ => None,
-            },
-            value_type: PhantomData,
-        })
+        let expected = r#"a status: "active" (also 2, 3) or "joining" (also "promotable", 1)"#;
+        match read_word(deserializer)?.as_str() {
+            "joining" | "promotable" | "1" => Ok(Self::Joining),
+            "active" | "2" | "3" => Ok(Self::Active),
+            other => Err(D::Error::invalid_value(Unexpected::Other(other), &expected)),
+        }
     }
 }

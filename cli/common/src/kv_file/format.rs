@@ -8,7 +8,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use d_engine_common::text::{look_alike, parse_duration, trim};
+use d_engine_common::text::parse_duration;
 use d_engine_proto::limits;
 
 use super::document::{Document, FileLocation};
@@ -134,7 +134,8 @@ pub(super) fn parse(text: &str, has_stated: bool) -> Result<Document, String> {
     let mut has_end = false;
     let mut bad_line = None;
     let lines = text.lines().flat_map(|line| line.trim_end_matches('\r').split('\r'));
-    for (number, line) in (1..).zip(lines.map(trim)) {
+    // Each of several concatenated files may begin with a byte-order mark.
+    for (number, line) in (1..).zip(lines.map(|line| line.trim_start_matches('\u{feff}').trim())) {
         // Text that is copied from a web page or a chat may have no-break spaces.
         let comment = if line.starts_with('#') { line.replace('\u{a0}', " ") } else { String::new() };
         if pending.is_none() && bad_line.is_none() && document.prefixes.is_empty() && bracket(line).is_some() {
@@ -143,7 +144,7 @@ pub(super) fn parse(text: &str, has_stated: bool) -> Result<Document, String> {
             if let Some(start) = open_export.replace(number) {
                 return Err(truncated(start));
             }
-            document.prefixes.push(unescape(number, trim(prefix), escape_key)?);
+            document.prefixes.push(unescape(number, prefix.trim(), escape_key)?);
         } else if comment == END {
             (open_export, has_end) = (None, true);
         } else if !line.is_empty() && !line.starts_with('#') && bad_line.is_none() {
@@ -182,7 +183,7 @@ fn parse_line(
         *count += 1;
         value.extend(unescape_value(number, rest.strip_prefix([' ', '\u{a0}']).unwrap_or(rest), escape_line)?);
     } else if let Some((key, value)) = line.split_once('=') {
-        let (key, value) = (trim(key), trim(value));
+        let (key, value) = (key.trim(), value.trim());
         if !is_known {
             lookalikes::check(number, key, value)?;
         }
@@ -203,7 +204,7 @@ fn parse_line(
         };
         *ttl = Some(parse_ttl(duration).map_err(|problem| format!("line {number} has an invalid TTL: {problem}"))?);
     } else {
-        return Err(without_separator(number, line));
+        return Err(without_separator(number));
     }
     Ok(())
 }
@@ -228,15 +229,11 @@ fn truncated(start: usize) -> String {
     format!("the export that begins on line {start} is truncated: the line `{END}` is missing. Export it again")
 }
 
-fn without_separator(number: usize, line: &str) -> String {
-    let instead = line.chars().filter_map(look_alike).find(|(_, meant)| *meant == Some('='));
-    match instead {
-        Some((name, _)) => format!("line {number} has {name} instead of `=`"),
-        None => format!(
-            "line {number} has no `=`. Write `KEY = VALUE`, begin each line of a multi-line value with `|`, and begin \
-             a comment with `#`. For a .properties file, pass `--text-format properties`"
-        ),
-    }
+fn without_separator(number: usize) -> String {
+    format!(
+        "line {number} has no `=`. Write `KEY = VALUE`, begin each line of a multi-line value with `|`, and begin a \
+         comment with `#`. For a .properties file, pass `--text-format properties`"
+    )
 }
 
 #[cfg(test)]

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use clap::ValueEnum;
-use d_engine_common::text::{trim, visible};
+use d_engine_common::text::visible;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::Value;
@@ -106,7 +106,7 @@ struct JsonEntry {
 
 /// The opening bracket, if the text begins like JSON. A key may also begin with a bracket, as in `{user}:1`.
 pub(super) fn bracket(text: &str) -> Option<char> {
-    let mut start = trim(text).chars().filter(|character| !character.is_whitespace());
+    let mut start = text.chars().filter(|character| !character.is_whitespace());
     match (start.next()?, start.next()) {
         (bracket @ '{', Some('"' | '}') | None) | (bracket @ '[', Some('{' | '"' | ']') | None) => Some(bracket),
         _ => None,

@@ -5,7 +5,6 @@ use std::str::FromStr;
 use std::time::SystemTime;
 
 use d_engine_client::Revision;
-use d_engine_common::text::trim;
 use jiff::civil::{DateTime, Time};
 use jiff::{Span, Timestamp, Zoned};
 
@@ -41,7 +40,7 @@ impl FromStr for Target {
 fn parse_at(typed: &str, now: &Zoned) -> Result<Target, String> {
     const EXPECTED: &str =
         "expected a revision, or a time such as '10m ago', 14:30, '2027-01-05 14:30' or 2027-01-05T13:30:00Z";
-    let text = trim(typed);
+    let text = typed.trim();
     let local = |time: DateTime| {
         let zoned = now.time_zone().to_ambiguous_zoned(time).unambiguous();
         zoned.map_err(|_| format!("the clocks were changed around {time}: add the offset from UTC, such as +01:00"))

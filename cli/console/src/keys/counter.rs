@@ -2,7 +2,6 @@
 
 use axum::extract::{Form, State};
 use axum::response::Response;
-use d_engine_common::text::trim;
 use maud::{Markup, html};
 use serde::Deserialize;
 
@@ -18,7 +17,7 @@ pub(super) struct Params {
 }
 
 fn integer(text: &str) -> Option<i64> {
-    trim(text).parse().ok()
+    text.trim().parse().ok()
 }
 
 /// The form that increments a key; nothing if its value is not an integer.

@@ -5,7 +5,6 @@ use std::time::SystemTime;
 use d_engine_cli_common::review::Scope;
 use d_engine_cli_common::rollback::{Rollback, Target, check_gaps};
 use d_engine_client::{Client, HistoryPage, KeyRange, Revision};
-use d_engine_common::text::trim;
 use maud::{Markup, html};
 
 use super::history::{before, kept_extent};
@@ -32,7 +31,7 @@ impl PointInTime {
     pub(super) async fn find(client: &Client, scope: Scope, at: &str, revision: Option<u64>) -> Result<Self, Failure> {
         let (revision, time) = match revision.filter(|revision| *revision > 0) {
             Some(revision) => (Revision(revision), None),
-            None if trim(at).is_empty() => return Ok(Self::Now),
+            None if at.trim().is_empty() => return Ok(Self::Now),
             None => match at.parse().map_err(Failure::Request)? {
                 Target::Revision(revision) => (revision, None),
                 Target::Time(time) => (revision_at(client, scope, time).await?, Some(time)),

@@ -16,40 +16,30 @@ fn a_file_means_the_same_in_every_encoding_that_editors_mark() {
         assert_eq!((config.cluster.node_id, config.cluster.db_root_dir), (2, PathBuf::from("./dätä")));
     }
     let error = with_variables(b"[cluster]\ndb_root_dir = \"d\xE4t\xE4\"", &[]).unwrap_err().to_string();
-    assert!(error.contains("n1.toml: line 2 has the byte 0xE4, which is not UTF-8; save it as UTF-8"), "{error}");
+    assert!(error.contains("n1.toml: line 2 is not valid UTF-8; save the file as UTF-8"), "{error}");
 }
 
 #[test]
-fn a_character_that_was_taken_for_another_is_named_with_its_column() {
-    let cluster = |line: &str| format!("[cluster]\n{line}");
-    assert_rejected(&cluster("db_root_dir =\u{a0}\"x\""), &["n1.toml:2", "column 14 has a no-break space (U+00A0)"]);
-    // Escaped, so that it is not taken for a plain space again.
-    assert_rejected(&cluster("db_root_dir\u{a0}= \"x\""), &["column 12", "`db_root_dir\\u{a0}= \"x\"`"]);
-    assert_rejected(&cluster("node_id = 2\u{a0}"), &["column 12 has a no-break space"]);
-    assert_rejected(
-        &cluster("  db_root_dir = “x”"),
-        &["column 17 has a typographic quotation mark", "type a plain \""],
-    );
-    assert_rejected(&cluster("\u{200b}node_id = 2"), &["column 1 has an invisible character (U+200B): delete it"]);
-    assert_rejected(&cluster("node_id ＝ 2"), &["column 9 has a full-width character", "type a plain ="]);
-    assert_rejected(&cluster("\"node_id\u{a0}\" = 2"), &["unknown field `node_id\\u{a0}`"]);
-    // A look-alike character in a valid position is not mentioned.
-    assert!(!error_of(&cluster("node_id = 0 # “none”")).contains("column"));
-}
-
-#[test]
-fn text_without_quotes_is_told_how_it_is_written() {
-    for (line, hint) in [
-        ("a = 500ms", "write a plain number, without a unit, or text in quotes, in `a = 500ms`"),
-        ("listen_address = 127.0.0.1:9081 # here", "needs quotes: write \"127.0.0.1:9081\" in `listen_address = 127"),
-        ("listen_address = localhost:9081", "write \"localhost:9081\""),
-        ("listen_address = [::1]:9081", "write \"[::1]:9081\""),
-        ("initial_cluster = [{ id = 1, address = 10.0.0.1:9081 }]", "write \"10.0.0.1:9081\""),
-        ("db_root_dir = ./db", "write \"./db\""),
+fn syntax_error_names_the_key_and_its_cause() {
+    for (line, cause) in [
+        ("db_root_dir =\u{a0}\"x\"", r"unexpected '\u{a0}'"),
+        ("db_root_dir\u{a0}= \"x\"", r"unexpected '\u{a0}'"),
+        ("node_id = 2\u{a0}", r"unexpected '\u{a0}'"),
+        ("  db_root_dir = “x”", "unexpected '“'"),
+        ("\u{200b}node_id = 2", r"unexpected '\u{200b}'"),
+        ("node_id ＝ 2", "unexpected '＝'"),
+        ("\"node_id\u{a0}\" = 2", r"unknown field `node_id\u{a0}`"),
+        ("db_root_dir = \"x\u{200b}\"", r"`x\u{200b}` begins or ends with an invisible character"),
+        ("node_id = 500ms", "a number has no unit"),
+        ("listen_address = 127.0.0.1:9081 # here", "text needs quotes"),
+        ("listen_address = localhost:9081", "listen_address: string values must be quoted"),
+        ("listen_address = [::1]:9081", "text needs quotes"),
+        ("initial_cluster = [{ id = 1, address = 10.0.0.1:9081 }]", "text needs quotes"),
+        ("db_root_dir = ./db", "text needs quotes"),
+        ("auto_node_id = True", "auto_node_id: invalid boolean, expected `true`"),
     ] {
-        assert_rejected(&format!("[cluster]\n{line}"), &["n1.toml:2", hint]);
+        assert_rejected(&format!("[cluster]\n{line}"), &["n1.toml:2", cause]);
     }
-    assert_rejected("[tls]\nenabled = True", &["write true, in lowercase, in `enabled = True`"]);
 }
 
 #[test]
@@ -118,7 +108,8 @@ fn keywords_are_read_in_any_letter_case_and_others_are_told_what_is_valid() {
         ("raft.read_consistency", "default_policy = \"Linearizable\"", "LinearizableRead"),
         ("tls", "client_auth = true", "none"),
     ] {
-        assert_rejected(&format!("[{section}]\n{line}"), &["n1.toml:2", line, valid]);
+        let key = line.split(' ').next().unwrap();
+        assert_rejected(&format!("[{section}]\n{line}"), &[&format!("n1.toml:2: {section}.{key}: "), valid]);
     }
 }
 
@@ -187,6 +178,7 @@ fn no_log_directory_is_none() {
 fn a_message_repeats_no_secret() {
     for text in [
         "[cluster]\npassword = \"hunter2\"",
+        "[cluster]\npassword = hunter2",
         "[cluster]\nadvertise_address = \"http://ops:hunter2@host:1\"",
         "[monitoring]\notlp_endpoint = \"http://ops:hunter2@host:1\"",
         "[monitoring]\notlp_endpoint = \"http://host:1/?token=hunter2\"",
