@@ -159,8 +159,9 @@ impl Purpose {
             BenchLanguages => (
                 &[Bench, Kotlin, Node],
                 &[
-                    // The crate etcd-client needs it.
+                    // The crate etcd-client needs these two.
                     Package("protobuf-compiler", "command -v protoc"),
+                    Package("libprotobuf-dev", "test -e /usr/include/google/protobuf/descriptor.proto"),
                     Environment { directory: "bench-python", requirements: "bench/languages/python/requirements.txt" },
                 ],
             ),
