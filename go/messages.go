@@ -1,7 +1,5 @@
 // Code generated from bindings/bridge/messages.proto by `make generate`; change it there. DO NOT EDIT.
 
-// tidy: long because it has every message.
-
 package dengine
 
 // The fields of Answer.

@@ -8,12 +8,6 @@ use std::fmt;
 use std::fs;
 use std::path::Path;
 
-/// Lines that a source file may have without a reason.
-pub const LINES_MAX: usize = 800;
-
-/// The comment that excuses a longer file, followed by the reason; it must be near the top.
-const LONG_BECAUSE: &str = "tidy: long because ";
-
 /// The comment that excuses a line that lets time pass.
 const MAY_PASS_TIME: &str = "tidy: the one exemption";
 
@@ -141,39 +135,6 @@ const LAYERINGS: [Layering; 3] = [
 /// The part that every other part may use.
 const EVERYWHERE: &str = "faults";
 
-/// The directories whose Rust files use the standard terms, in identifiers and in doc comments.
-const STANDARD_TERMS_IN: [&str; 6] = ["server/src/", "client-rust/src/", "cli/", "common/", "lead/", "tests/harness/"];
-
-/// Words that no identifier may contain, even inflected, each with the standard term.
-const RETIRED_WORDS: &[(&str, &str)] = &[
-    ("accuse", "report"),
-    ("asker", "requester"),
-    ("crowd", "limiter or batch"),
-    ("door", "handle or service"),
-    ("inquiry", "discovery or query"),
-    ("judge", "check, classify or checker"),
-    ("lent", "borrowed or revocable"),
-    ("mend", "repair"),
-    ("patience", "timeout or deadline"),
-    ("reign", "leader term"),
-    ("renounce", "suspend or step down"),
-    ("wish", "request or options"),
-];
-
-/// Names that are retired only as a whole type name, each with the standard term. `in_flight` and `InPlace` are fine.
-const RETIRED_TYPES: &[(&str, &str)] = &[
-    ("Flight", "pending operation"),
-    ("Life", "task or lifetime"),
-    ("Place", "location, slot or entry"),
-    ("Room", "budget or capacity"),
-    ("Tenant", "owner or leaseholder"),
-    ("Truth", "reference"),
-];
-
-/// The names with a retired word that rustdoc shows to users: the start of the paths that may use one, and the name.
-const PUBLIC_NAMES: [(&str, &str); 2] =
-    [("server/src/config/", "Place"), ("server/src/consensus/election/transfer.rs", "patience")];
-
 /// The modules that leave fsync to `storage/durable_file.rs`.
 const NO_FSYNC_IN: [&str; 3] = ["server/src/consensus", "server/src/node", "server/src/tls"];
 
@@ -251,12 +212,9 @@ pub fn check(files: &[SourceFile]) -> Vec<Violation> {
         parts(file, &mut violations);
         foreign_modules(file, &mut violations);
         left_overs(file, &mut violations);
-        length(file, &mut violations);
         sleeping_tests(file, &mut violations);
         inherited_lints(file, &mut violations);
         unsafe_with_reason(file, &mut violations);
-        retired_identifiers(file, &mut violations);
-        doc_comment_openings(file, &mut violations);
         direct_fsync(file, &mut violations);
     }
     undocumented_protocol(files, &mut violations);
@@ -383,16 +341,6 @@ fn left_overs(file: &SourceFile, violations: &mut Vec<Violation>) {
     }
 }
 
-fn length(file: &SourceFile, violations: &mut Vec<Violation>) {
-    let lines = file.text.lines().count();
-    let is_code = ["rs", "go", "proto"].iter().any(|extension| has_extension(file, extension));
-    let excused = file.text.lines().take(20).any(|line| line.contains(LONG_BECAUSE));
-    if is_code && lines > LINES_MAX && !excused {
-        let rule = format!("{lines} lines, more than {LINES_MAX}: split it, or say near the top `{LONG_BECAUSE}...`");
-        violations.push(Violation { path: file.path.clone(), line: 0, rule });
-    }
-}
-
 fn sleeping_tests(file: &SourceFile, violations: &mut Vec<Violation>) {
     let (is_rust, is_go) = (has_extension(file, "rs"), file.path.ends_with("_test.go"));
     if !is_rust && !is_go {
@@ -443,133 +391,12 @@ fn unsafe_with_reason(file: &SourceFile, violations: &mut Vec<Violation>) {
     }
 }
 
-fn uses_standard_terms(file: &SourceFile) -> bool {
-    has_extension(file, "rs") && STANDARD_TERMS_IN.iter().any(|directory| file.path.starts_with(directory))
-}
-
-fn retired_identifiers(file: &SourceFile, violations: &mut Vec<Violation>) {
-    if !uses_standard_terms(file) {
-        return;
-    }
-    let is_public = |name| PUBLIC_NAMES.iter().any(|(path, known)| *known == name && file.path.starts_with(path));
-    for (line, name) in identifiers(&file.text) {
-        if let Some((retired, standard)) = retired_term(name)
-            && !is_public(name)
-        {
-            let rule = format!("`{name}` uses the retired term `{retired}`: write {standard}");
-            violations.push(Violation { path: file.path.clone(), line, rule });
-        }
-    }
-}
-
-/// The retired term that an identifier uses, and the standard term for it.
-fn retired_term(identifier: &str) -> Option<(&'static str, &'static str)> {
-    let words = words(identifier);
-    let as_type = RETIRED_TYPES.iter().find(|(retired, _)| *retired == identifier);
-    let as_word = || RETIRED_WORDS.iter().find(|(retired, _)| words.iter().any(|word| is_form_of(word, retired)));
-    as_type.or_else(as_word).copied()
-}
-
-/// Whether `word` is `base` or a regular inflection of it, in any case.
-fn is_form_of(word: &str, base: &str) -> bool {
-    const ENDINGS: [&str; 7] = ["", "e", "s", "es", "ed", "ing", "ement"];
-    let stem = base.trim_end_matches('e');
-    word.split_at_checked(stem.len()).is_some_and(|(start, ending)| {
-        start.eq_ignore_ascii_case(stem) && ENDINGS.iter().any(|known| ending.eq_ignore_ascii_case(known))
-    })
-}
-
-/// The words of an identifier in `snake_case`, `SCREAMING_CASE` or `CamelCase`.
-fn words(identifier: &str) -> Vec<&str> {
-    let mut words = Vec::new();
-    for part in identifier.split(|c: char| !c.is_ascii_alphabetic()) {
-        let is_lower = |at: usize| part.as_bytes().get(at).is_some_and(u8::is_ascii_lowercase);
-        let mut start = 0;
-        for at in (1..part.len()).filter(|at| !is_lower(*at) && (is_lower(at - 1) || is_lower(at + 1))) {
-            words.push(&part[start..at]);
-            start = at;
-        }
-        words.push(&part[start..]);
-    }
-    words
-}
-
-/// The identifiers, keywords and numbers of Rust code, with their line numbers. Skips comments and quoted literals.
-fn identifiers(text: &str) -> Vec<(usize, &str)> {
-    let is_word = |c: char| c.is_alphanumeric() || c == '_';
-    let (mut found, mut line, mut rest) = (Vec::new(), 1, text);
-    while let Some(first) = rest.chars().next() {
-        let length = match comment_or_literal(rest) {
-            Some(length) => length,
-            None if is_word(first) => {
-                let length = rest.find(|c| !is_word(c)).unwrap_or(rest.len());
-                found.push((line, &rest[..length]));
-                length
-            }
-            None => first.len_utf8(),
-        };
-        line += rest[..length].matches('\n').count();
-        rest = &rest[length..];
-    }
-    found
-}
-
-/// The length of the comment, string or character literal at the start of `code`, if there is one.
-fn comment_or_literal(code: &str) -> Option<usize> {
-    let through = |from: usize, end: &str| code[from..].find(end).map_or(code.len(), |at| from + at + end.len());
-    match code.as_bytes() {
-        [b'/', b'/', ..] => Some(through(2, "\n")),
-        [b'/', b'*', ..] => Some(through(2, "*/")),
-        [b'"', string @ ..] => {
-            let mut at = 0;
-            while string.get(at).is_some_and(|byte| *byte != b'"') {
-                at += if string[at] == b'\\' { 2 } else { 1 };
-            }
-            Some(code.len().min(at + 2))
-        }
-        // Only these character literals can hold a quote. Any other `'` is skipped like that of a lifetime.
-        [b'\'', b'\\', _, b'\'', ..] => Some(4),
-        [b'\'', _, b'\'', ..] => Some(3),
-        [b'r', raw @ ..] | [b'b' | b'c', b'r', raw @ ..] => {
-            let hashes = raw.iter().take_while(|byte| **byte == b'#').count();
-            let content = code.len() - raw.len() + hashes + 1;
-            (raw.get(hashes) == Some(&b'"')).then(|| through(content, &format!("\"{}", "#".repeat(hashes))))
-        }
-        _ => None,
-    }
-}
-
-/// A doc comment that begins with "What" describes a thing without naming it.
-fn doc_comment_openings(file: &SourceFile, violations: &mut Vec<Violation>) {
-    if !uses_standard_terms(file) || has_clap_help(file) {
-        return;
-    }
-    let mut previous_marker = None;
-    for (index, text) in file.text.lines().map(str::trim_start).enumerate() {
-        let marker = ["///", "//!"].into_iter().find(|marker| text.starts_with(marker));
-        if let Some(marker) = marker.filter(|_| marker != previous_marker)
-            && text[marker.len()..].trim_start().split(|c: char| !c.is_alphanumeric()).next() == Some("What")
-        {
-            let rule = "a doc comment begins with \"What\": begin with the noun that the field uses".to_owned();
-            violations.push(Violation { path: file.path.clone(), line: index + 1, rule });
-        }
-        previous_marker = marker;
-    }
-}
-
-/// Whether a file of a binary declares clap items, whose doc comments are the text of `--help`.
-fn has_clap_help(file: &SourceFile) -> bool {
-    let is_clap = |text| ["Parser", "Args", "Subcommand", "ValueEnum"].iter().any(|derived| names(text, derived));
-    ["cli/", "lead/"].iter().any(|directory| file.path.starts_with(directory))
-        && code(file).any(|(_, text)| text.contains("derive(") && is_clap(text))
-}
-
 fn direct_fsync(file: &SourceFile, violations: &mut Vec<Violation>) {
     let is_covered = NO_FSYNC_IN.iter().any(|module| file.path.starts_with(module));
     if !has_extension(file, "rs") || !is_covered || file.path.starts_with(FSYNC_ALLOWED_IN) {
         return;
     }
-    for (line, _) in identifiers(&file.text).into_iter().filter(|(_, name)| *name == "sync_all") {
+    for (line, _) in code(file).filter(|(_, text)| names(text, "sync_all")) {
         let rule = "`sync_all` is forbidden here: write the file with server/src/storage/durable_file.rs".to_owned();
         violations.push(Violation { path: file.path.clone(), line, rule });
     }

@@ -13,7 +13,7 @@ const SOURCES: [&str; 3] = ["src", "client-rust/src", "server/src"];
 /// Copies every example out of the documentation of this checkout.
 pub(crate) fn record(release: &Release) {
     let (mut text, mut all) = (String::new(), String::new());
-    writeln!(text, "// Examples of a release's documentation. tidy: long because they are kept as they were").unwrap();
+    writeln!(text, "// Examples of a release's documentation, kept as they were.").unwrap();
     for source in SOURCES {
         let files = files_below(&repository().join(source)).into_iter();
         for file in files.filter(|file| file.extension().is_some_and(|found| found == "rs")) {

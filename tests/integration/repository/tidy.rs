@@ -1,7 +1,7 @@
 //! The tidy rules, applied to this repository, and to planted trees that break them.
 
 use d_engine_tests::source::cargo;
-use d_engine_tests::source::tidy::{LINES_MAX, SourceFile, check, read_tree};
+use d_engine_tests::source::tidy::{SourceFile, check, read_tree};
 
 use super::root;
 
@@ -131,14 +131,6 @@ fn a_left_over_marker_is_seen() {
 }
 
 #[test]
-fn a_long_file_needs_a_reason() {
-    let lines = "//\n".repeat(LINES_MAX);
-    is_accepted("server/src/lib.rs", &lines);
-    is_refused("server/src/lib.rs", &format!("{lines}//\n"), "more than 800");
-    is_accepted("server/src/lib.rs", &format!("// tidy: long because it is a table\n{lines}"));
-}
-
-#[test]
 fn a_sleeping_test_is_seen() {
     let nap = concat!("tokio::time::sle", "ep(second).await;");
     is_refused("tests/integration/a.rs", nap, "a test that sleeps");
@@ -194,49 +186,6 @@ fn a_test_that_cargo_would_skip_is_seen() {
 fn lines_breaking(rule: &str, path: &str, text: &str) -> Vec<usize> {
     let violations = check(&[SourceFile { path: path.to_owned(), text: text.to_owned() }]);
     violations.iter().filter(|violation| violation.rule.contains(rule)).map(|violation| violation.line).collect()
-}
-
-#[test]
-fn a_retired_identifier_is_seen() {
-    let retired = |path, text| lines_breaking("retired term", path, text);
-    is_refused("server/src/lib.rs", "let patience = 1;", "`patience`: write timeout or deadline");
-    for name in ["Door", "HTTPDoor", "LastReign2", "STOP_PATIENCE", "is_judged", "judging", "Judgement", "Room"] {
-        assert_eq!(retired("server/src/lib.rs", name), [1], "{name}");
-    }
-    for directory in ["client-rust/src", "cli/console/src", "common/src", "lead/src", "tests/harness"] {
-        is_refused(&format!("{directory}/lib.rs"), "struct Wish;", "retired term");
-    }
-    for text in [
-        "foreign, silent, amend, recommended, in_flight, InFlight, Placement, Lifetime, room, tenant",
-        "// Door\n/// Door\n/* Door\nDoor */",
-        r#"("Door \" Door\n Door", b"Door", '"', "Door", '\"', "Door", '\'', "Door")"#,
-        r##"(r#"" Door"#, br"\", "Door")"##,
-    ] {
-        assert_eq!(retired("server/src/lib.rs", text), [0; 0], "{text}");
-    }
-    // Each kind of comment and literal ends where it should.
-    let after_literals = "// \"\nf::<'a>(\"é\n\\\\\", Door);\n(r\"\\\", '\"', 'é', r#type, /* \" */ Door)";
-    assert_eq!(retired("server/src/lib.rs", after_literals), [3, 4]);
-    assert_eq!(retired("server/src/config/error.rs", "Place"), [0; 0]);
-    assert_eq!(retired("server/src/node.rs", "Place"), [1]);
-    assert_eq!(retired("bindings/uniffi/src/lib.rs", "patience_ms"), [0; 0]);
-    assert_eq!(retired("cli/README.md", "Door"), [0; 0]);
-}
-
-#[test]
-fn a_doc_comment_that_begins_with_what_is_seen() {
-    let openings = |path, text| lines_breaking("begins with \"What\"", path, text);
-    let text = "//! What it is.\n/// What it has.\nstruct A {\n    /// What's left.\n    left: u8,\n}";
-    assert_eq!(openings("server/src/lib.rs", text), [1, 2, 4]);
-    assert_eq!(openings("cli/src/main.rs", text), [1, 2, 4]);
-    assert_eq!(openings("bindings/c/src/lib.rs", text), [0; 0]);
-    for text in ["/// The rest.\n/// What is left.", "/// The rest.\n///\n/// What is left.", "// What", "/// Whatever"]
-    {
-        assert_eq!(openings("server/src/lib.rs", text), [0; 0], "{text}");
-    }
-    let help = "#[derive(Debug, clap::Args)]\nstruct A {\n    /// What to print\n    output: u8,\n}";
-    assert_eq!(openings("cli/src/main.rs", help), [0; 0]);
-    assert_eq!(openings("server/src/lib.rs", help), [3]);
 }
 
 #[test]

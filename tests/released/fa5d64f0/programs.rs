@@ -1,4 +1,4 @@
-// Examples of a release's documentation. tidy: long because they are kept as they were
+// Examples of a release's documentation, kept as they were.
 
 // src/client_api.rs:28
 pub mod src_client_api_28 {

@@ -5,10 +5,7 @@ use std::fmt::Write as _;
 use super::{Field, Holds, Message, Messages, NOTICE, Times, Use, camel, capital};
 
 pub(super) fn file(Messages { messages, enums }: &Messages) -> String {
-    let mut out = format!(
-        "// Code {} DO NOT EDIT.\n\n// tidy: long because it has every message.\n\npackage dengine\n",
-        NOTICE.replace("Generated", "generated")
-    );
+    let mut out = format!("// Code {} DO NOT EDIT.\n\npackage dengine\n", NOTICE.replace("Generated", "generated"));
     for message in messages {
         match message.use_ {
             Use::Numbers => {
