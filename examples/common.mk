@@ -4,16 +4,16 @@ CACHE_DIR := $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/d-engine
 # Relative, because make would split the checkout's path at a space.
 DEBUG_DIR := $(or $(CARGO_TARGET_DIR),../../target)/debug
 BINARIES ?= $(DEBUG_DIR)
-# The tools that `scripts/setup` installs, such as Go, come first. Debian has haproxy in /usr/sbin, which is not in the
+# The tools that `scripts/xtask setup` installs, such as Go, come first. Debian has haproxy in /usr/sbin, which is not in the
 # PATH of ordinary users.
 export PATH := $(CACHE_DIR)/tools/bin:$(PATH):/usr/sbin
 
 # The PROGRAMS that cargo builds. Programs that BINARIES or a variable of their own names elsewhere are used as they
 # are. So are all programs in a copy of an example, which has no sources: that is how the tests run examples.
-built = $(if $(wildcard ../../scripts/cargo),$(filter $(DEBUG_DIR)/%,$(PROGRAMS)))
+built = $(if $(wildcard ../../scripts/xtask),$(filter $(DEBUG_DIR)/%,$(PROGRAMS)))
 
 # $(call setup,postgres): installs the missing tools for that purpose, except in a copy of an example.
-setup = $(if $(wildcard ../../scripts/setup),../../scripts/setup $(1))
+setup = $(if $(wildcard ../../scripts/xtask),../../scripts/xtask setup $(1))
 
 # `build: needs-curl` installs Debian's package of that name if the program is missing.
 needs-%:
@@ -22,7 +22,7 @@ needs-%:
 .PHONY: build
 # Always runs cargo, which knows what is out of date.
 build:
-	@$(if $(filter-out $(wildcard $(built)),$(built)),../../scripts/setup demo)
+	@$(if $(filter-out $(wildcard $(built)),$(built)),../../scripts/xtask setup demo)
 	@$(if $(built),../../scripts/xtask binaries $(notdir $(built)))
 	@for program in $(PROGRAMS); do command -v $$program >/dev/null || { echo "cannot find $$program"; exit 1; }; done
 

@@ -348,7 +348,7 @@
   </build>
 
   <profiles>
-    <!-- For `scripts/test kotlin`, which passes the library in native.directory. It has a build directory of its own, so
+    <!-- For the stage `kotlin`, which passes the library in native.directory. It has a build directory of its own, so
          that `mvn install` replaces nothing that a running test uses. -->
     <profile>
       <id>stage</id>

@@ -43,5 +43,6 @@ jobs:
         with:
           persist-credentials: false
       - uses: ./.github/actions/prepare
+      - run: scripts/xtask setup faults
       # Starts at a random seed, and prints the seed that fails.
-      - run: make simulate MINUTES=240 OPTIMISED=1
+      - run: OPTIMISED=1 scripts/xtask simulate --minutes 240

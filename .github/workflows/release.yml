@@ -41,7 +41,7 @@ jobs:
           fi
       - uses: ./.github/actions/prepare
       # Without a compiler, the Swift package would not be tested.
-      - run: make setup-swift
+      - run: scripts/xtask setup swift
       - name: Build and test the packages
         run: |
           # The Go tag is a commit of its own, which needs an author.

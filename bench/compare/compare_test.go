@@ -57,7 +57,7 @@ func TestInvalidArgumentsAreRejected(t *testing.T) {
 
 func TestReportedCommandHasNoPaths(t *testing.T) {
 	s, err := parse("peers", strings.Fields("-d-engine /a -plain /b -zookeeper /c -picture /d -rounds 2 -seconds 1.5"))
-	if want := `make bench-peers ARGS="-rounds=2 -seconds=1.5" PLAIN=…`; err != nil || s.command != want {
+	if want := `PLAIN=… scripts/xtask bench peers -rounds=2 -seconds=1.5`; err != nil || s.command != want {
 		t.Errorf("error %v and the command %s", err, s.command)
 	}
 }

@@ -27,7 +27,7 @@ func measureEmbedded(arguments []string) error {
 	arguments = append([]string{"embedded"}, flags.Args()...)
 	version := cluster.DEngine.Version(*server)
 	table := &report.Table{
-		Name: "embedded", Machine: describeMachine(), Command: makeCommand("bench-engine", "WHAT", arguments),
+		Name: "embedded", Machine: describeMachine(), Command: taskCommand("engine", arguments),
 		Columns: []report.Column{{Name: oneNode, Version: version}, {Name: threeNodes, Version: version}},
 	}
 	var printed strings.Builder

@@ -17,7 +17,7 @@ import (
 )
 
 var growth = benchmark{
-	target:  "bench-growth",
+	task:    "growth",
 	usage:   "[WORKLOAD[=SIZE,...]]...\n\nWorkloads: " + list(slices.Sorted(maps.Keys(workloads))),
 	systems: []string{dEngine, etcd},
 	rounds:  1, duration: 15 * time.Second,

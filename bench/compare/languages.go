@@ -15,7 +15,7 @@ import (
 	"d-engine/bench/compare/internal/process"
 )
 
-// The run of "make bench-languages": every row through every interface, beside the interface's peers.
+// The run of "scripts/xtask bench languages": every row through every interface, beside the interface's peers.
 type languages struct {
 	sizes
 	interfaces          []matrix.Interface
@@ -89,7 +89,7 @@ func parseLanguages(arguments []string) (*languages, error) {
 		etcd:      flags.String(etcd, "", "the etcd `binary`"),
 		zooKeeper: flags.String(zooKeeper, "", "the `directory` with ZooKeeper's jars"),
 	}
-	interfaces := flags.String("interfaces", "", "JSON `file` with the interfaces and their libraries, which make writes")
+	interfaces := flags.String("interfaces", "", "JSON `file` with the interfaces and their libraries, which xtask writes")
 	only := flags.String("only", "", "measure only where \"INTERFACE: MEASUREMENT\" matches this `regexp`, in which . stands for a space")
 	flags.StringVar(&l.reportFile, "report", "", "JSON `file` for the results")
 	flags.IntVar(&l.rounds, "rounds", 3, "number of rounds; the table shows medians")
@@ -114,10 +114,10 @@ func parseLanguages(arguments []string) (*languages, error) {
 	if _ = flags.Parse(arguments); flags.NArg() > 0 {
 		return nil, fmt.Errorf("unexpected argument %q", flags.Arg(0))
 	}
-	l.command = makeCommand("bench-languages", "ARGS", repeatableFlags(flags))
+	l.command = taskCommand("languages", repeatableFlags(flags))
 	for _, variable := range []string{"LANGUAGES", "PGO", "PROFILE"} {
 		if value := os.Getenv(variable); value != "" {
-			l.command += fmt.Sprintf(" %s=%q", variable, value)
+			l.command = fmt.Sprintf("%s=%q %s", variable, value, l.command)
 		}
 	}
 

@@ -12,7 +12,7 @@ import (
 )
 
 var peers = benchmark{
-	target:  "bench-peers",
+	task:    "peers",
 	systems: split(list(systems)),
 	rounds:  3, duration: 2 * time.Second,
 	define: definePeers,

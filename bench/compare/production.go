@@ -16,7 +16,7 @@ import (
 )
 
 var production = benchmark{
-	target:  "bench-production",
+	task:    "production",
 	usage:   "[part...]\n\nParts (default: all but registry; stalls only as root and without -quick): " + list(productionParts),
 	systems: []string{dEngine, dEngine + viaEtcdAPI, before, etcd},
 	rounds:  3, duration: 3 * time.Second,

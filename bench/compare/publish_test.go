@@ -20,7 +20,7 @@ func TestPagesShowThePublishedReport(t *testing.T) {
 			t.Fatal(err)
 		}
 		if text, _, err := render(string(old), contents); err != nil || text != string(old) || !blockPattern.Match(old) {
-			t.Errorf("%s does not show the results in bench/ (error: %v). Run `cargo xtask bench publish`, or restore them", page, err)
+			t.Errorf("%s does not show the results in bench/ (error: %v). Run `scripts/xtask bench publish`, or restore them", page, err)
 		}
 	}
 }

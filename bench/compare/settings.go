@@ -14,8 +14,8 @@ import (
 
 // A subcommand that starts clusters and measures them.
 type benchmark struct {
-	// The make target that runs it, and what follows its flags.
-	target, usage string
+	// The task of `scripts/xtask bench` that runs it, and what follows its flags.
+	task, usage string
 	// The systems that it can measure. By default, it measures those whose binary is given.
 	systems []string
 	// The defaults of -rounds and -duration.
@@ -34,7 +34,7 @@ type settings struct {
 	reportFile, pictureFile string
 	// The flags on the command line.
 	given map[string]bool
-	// The make command that repeats the run.
+	// The command that repeats the run.
 	command string
 	// The directory for the clusters' data.
 	workspace string
@@ -82,9 +82,9 @@ func parse(name string, arguments []string) (*settings, error) {
 		rest = append(rest, flags.Arg(0))
 	}
 	flags.Visit(func(f *flag.Flag) { s.given[f.Name] = true })
-	s.command = makeCommand(b.target, "ARGS", append(repeatableFlags(flags), rest...))
+	s.command = taskCommand(b.task, append(repeatableFlags(flags), rest...))
 	if s.given[plain] {
-		s.command += " PLAIN=…"
+		s.command = "PLAIN=… " + s.command
 	}
 
 	for _, system := range systems {
@@ -100,7 +100,7 @@ func parse(name string, arguments []string) (*settings, error) {
 	var err error
 	if *names != "" {
 		if s.systems, err = choose("system", s.systems, split(*names)); err != nil {
-			return s, fmt.Errorf("%w. Any other system needs the flag for its binary, or BEFORE or PLAIN with make", err)
+			return s, fmt.Errorf("%w. Any other system needs the flag for its binary, or BEFORE or PLAIN with scripts/xtask", err)
 		}
 	}
 	s.inTurn = s.systems
@@ -134,11 +134,8 @@ func repeatableFlags(flags *flag.FlagSet) (repeatable []string) {
 	return repeatable
 }
 
-func makeCommand(target, variable string, arguments []string) string {
-	if len(arguments) == 0 {
-		return "make " + target
-	}
-	return fmt.Sprintf("make %s %s=%q", target, variable, strings.Join(arguments, " "))
+func taskCommand(task string, arguments []string) string {
+	return strings.Join(append([]string{"scripts/xtask bench", task}, arguments...), " ")
 }
 
 // A flag for a duration without a unit.

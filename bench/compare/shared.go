@@ -16,7 +16,7 @@ import (
 )
 
 var shared = benchmark{
-	target:  "bench-etcd-api",
+	task:    "etcd-api",
 	usage:   "[ROUNDS [SECONDS [WORKLOAD]]]\n\nWORKLOAD is the beginning of a name, such as put.",
 	systems: []string{dEngine, dEngine + viaEtcdAPI, etcd},
 	rounds:  5, duration: 3 * time.Second,

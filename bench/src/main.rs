@@ -2,7 +2,7 @@
 //! and the duration of a failover and a start.
 //!
 //! Three real server processes on loopback, which share the machine with the load. Every put is on the disks of a
-//! majority before its answer. `make bench-engine` runs it.
+//! majority before its answer. `scripts/xtask bench engine` runs it.
 
 #![expect(
     clippy::expect_used,
@@ -90,10 +90,10 @@ async fn measure_usual(arguments: &Arguments) {
         measure_load(arguments).await;
     }
     if !arguments.watches.contains(&0) {
-        eprintln!("--watches is ignored: `make bench-growth ARGS=watches` measures watches");
+        eprintln!("--watches is ignored: `scripts/xtask bench growth watches` measures watches");
     }
     if arguments.idle_clients > 0 {
-        eprintln!("--idle-clients is ignored: `make bench-production ARGS=registry` measures idle clients");
+        eprintln!("--idle-clients is ignored: `scripts/xtask bench production registry` measures idle clients");
     }
     if arguments.starts > 0 {
         let alone = failover::times_to_ready(1, arguments.starts).await;

@@ -23,7 +23,7 @@ start: build $(COREDNS)
 
 # Takes some minutes, once.
 $(COREDNS):
-	@../../scripts/setup go
+	@../../scripts/xtask setup go
 	@mkdir -p $(@D)
 	@cd ../../bench/dns && go build -mod=readonly -o $@ ./coredns
 

@@ -22,7 +22,7 @@ start-store: build
 
 data/dns-go: *.go go.mod
 	@mkdir -p data
-	@[ -e ../../go/lib/d_engine.h ] || ../../go/build
+	@[ -e ../../go/lib/d_engine.h ] || ../../scripts/xtask go build
 	@go build -o $@ .
 
 stop-store:

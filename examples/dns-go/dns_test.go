@@ -51,7 +51,7 @@ func (s server) dig(t *testing.T, question ...string) string {
 	arguments := append([]string{"@" + s.host, "-p", s.port, "+time=2", "+tries=15"}, question...)
 	said, err := exec.Command("dig", arguments...).Output()
 	if _, ended := err.(*exec.ExitError); err != nil && !ended {
-		t.Fatalf("%v: scripts/setup go", err)
+		t.Fatalf("%v: scripts/xtask setup go", err)
 	}
 	return string(said)
 }

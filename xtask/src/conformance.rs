@@ -5,6 +5,7 @@ use xshell::Cmd;
 
 use crate::checkout::Checkout;
 use crate::languages::{self, c, go, kotlin, node, python, swift};
+use crate::process::CmdExt as _;
 
 type Step = fn(&Checkout) -> Result<()>;
 
@@ -20,28 +21,38 @@ const CLIENTS: [(&[&str], Step, Step); 5] = [
 /// The stage `conformance`, which uses what the stage `build` has built.
 pub fn test(x: &Checkout) -> Result<()> {
     CLIENTS.iter().try_for_each(|(_, prepare, _)| prepare(x))?;
-    Ok(command(x, &["--built".to_owned()])?.run()?)
+    Ok(command(x, &[], false)?.run()?)
 }
 
-/// Builds the suite and its drivers, and returns the command that runs it with these arguments.
-pub fn command<'a>(x: &'a Checkout, args: &[String]) -> Result<Cmd<'a>> {
-    let is_built = args.first().is_some_and(|first| first == "--built");
-    let args = &args[usize::from(is_built)..];
+/// Runs the suite on these drivers, whose client its stage has built.
+pub fn test_drivers(x: &Checkout, drivers: &[&str]) -> Result<()> {
+    let args: Vec<String> = drivers.iter().map(|name| format!("--language={name}")).collect();
+    Ok(command(x, &args, drivers.contains(&"swift"))?.run()?)
+}
+
+/// Builds the suite and the clients, and runs it with these arguments.
+pub fn run(x: &Checkout, args: &[String]) -> Result<()> {
     let named = named_languages(args);
     // `setup` does not install the compiler for Swift.
-    let with_swift = named.contains(&"swift") || (named.is_empty() && !is_built && swift::is_installed(x));
-    // A language has drivers such as `python` and `python_aio`.
-    let is_wanted =
-        |language: &str| named.is_empty() || named.iter().any(|name| name.split('_').next() == Some(language));
-    let clients = || CLIENTS.iter().filter(|(languages, ..)| languages.iter().any(|language| is_wanted(language)));
-    if !is_built {
-        languages::build_for_clients(x)?;
-        clients().try_for_each(|(_, prepare, _)| prepare(x))?;
-        if with_swift {
-            swift::build(x, &[])?;
-        }
+    let with_swift = named.contains(&"swift") || (named.is_empty() && swift::is_installed(x));
+    languages::build_for_clients(x)?;
+    clients(&named).try_for_each(|(_, prepare, _)| prepare(x))?;
+    if with_swift {
+        swift::build(x, &[])?;
     }
-    clients().try_for_each(|(.., write_drivers)| write_drivers(x))?;
+    command(x, args, with_swift)?.exec()
+}
+
+/// The clients of these drivers, such as `python_aio`. If none is named, all clients.
+fn clients(drivers: &[&str]) -> impl Iterator<Item = (&'static [&'static str], Step, Step)> {
+    let is_wanted = |language: &&str| drivers.iter().any(|name| name.split('_').next() == Some(*language));
+    CLIENTS.into_iter().filter(move |(languages, ..)| drivers.is_empty() || languages.iter().any(is_wanted))
+}
+
+/// Writes the drivers, and returns the command that runs the suite with these arguments.
+fn command<'a>(x: &'a Checkout, args: &[String], with_swift: bool) -> Result<Cmd<'a>> {
+    let named = named_languages(args);
+    clients(&named).try_for_each(|(.., write_drivers)| write_drivers(x))?;
     let mut suite = x.cmd(x.debug().join("d-engine-conformance"));
     if with_swift {
         swift::write_driver(x)?;

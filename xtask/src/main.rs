@@ -1,4 +1,4 @@
-//! Sets up, builds, tests and packages d-engine: `cargo xtask --help`.
+//! Sets up, builds, tests and packages d-engine: `scripts/xtask --help`.
 //!
 //! | Module | Job |
 //! | --- | --- |
@@ -12,8 +12,7 @@
 //! | [`cargo`], [`librocksdb`] | Cargo with a cached RocksDB |
 //! | [`checkout`], [`process`], [`platform`], [`debian`] | What the other modules are made of |
 //!
-//! `scripts/xtask` builds and starts this program. The `make` targets and the symbolic links such as `scripts/test`
-//! and `go/build` call that script.
+//! `scripts/xtask` builds and starts this program, and the `make` targets call that script.
 
 mod adapters;
 mod bench;
@@ -46,6 +45,7 @@ use clap::{Args, Parser};
 use crate::checkout::Checkout;
 use crate::languages::{Language, c, go, kotlin, node, python, rust, swift};
 use crate::process::CmdExt as _;
+use crate::setup::Purpose;
 
 /// The checksum of this program's sources. Reading it makes cargo rebuild when it changes: see `scripts/xtask`.
 const SOURCES: &str = match option_env!("XTASK_SOURCES") {
@@ -55,15 +55,17 @@ const SOURCES: &str = match option_env!("XTASK_SOURCES") {
 
 /// Sets up, builds, tests and packages d-engine
 #[derive(Parser)]
-#[command(name = "xtask", bin_name = "cargo xtask", version = SOURCES)]
+#[command(name = "xtask", bin_name = "scripts/xtask", version = SOURCES)]
 enum Task {
     /// Installs missing tools
     Setup {
         #[arg(default_value = "all")]
-        purposes: Vec<setup::Purpose>,
+        purposes: Vec<Purpose>,
     },
     /// Runs the stages of `make test`, or the given ones
     Test(suite::Options),
+    /// Runs the stage of one client, and its part of the conformance suite
+    TestClient { language: Language },
     /// Runs one stage for `test`
     #[command(hide = true)]
     Stage { name: String },
@@ -72,7 +74,7 @@ enum Task {
     VmSteps(vm::Steps),
     /// Runs cargo with a cached RocksDB; without arguments, only prepares that
     Cargo(Forwarded),
-    /// Runs cargo for ARM64 Linux, and its binaries under QEMU
+    /// Runs cargo for ARM64 Linux, and its binaries under QEMU; without arguments, the tests of server, client and clusters
     Arm64(Forwarded),
     /// Compiles RocksDB for the Cargo project in the current directory, and prints the directory of the archive
     Rocksdb,
@@ -86,8 +88,6 @@ enum Task {
         #[arg(required = true)]
         names: Vec<String>,
     },
-    /// Builds the servers and native libraries that the tests of the other languages use
-    BuildForClients,
     /// Builds and runs an example that is a single binary
     #[command(disable_help_flag = true)]
     Example {
@@ -107,25 +107,18 @@ enum Task {
     /// Builds the documentation site into target/docs
     Docs,
 
-    /// Runs the conformance suite on every client; with `--built` first, builds only the drivers
+    /// Runs the conformance suite on every client
     Conformance(Forwarded),
-    /// Runs the fault test on real processes; with `--built` first, builds only the checker
+    /// Runs the fault test on real processes
     Faults(Forwarded),
-    /// Runs the fault test, and draws it into PICTURE or the cache directory
-    Soak(Forwarded),
     /// Runs the deterministic simulation; with OPTIMISED set, a fully optimised build of it
     Simulate(Forwarded),
-    /// Tests the simulation itself
-    #[command(subcommand)]
-    Simulation(simulation::Task),
+    /// Runs `simulate` with these options, and prints the code of the server and the Rust client that no seed has reached
+    Coverage(Forwarded),
     /// Checks the protocol models, with and without each of their guards
     Models(models::Options),
-    /// Runs the examples that docs/guides/clients.md shows, with the libraries that the test stages have built
-    Programs { languages: Vec<Language> },
     /// Runs clippy for other platforms, as `rustup target list` names them
     Targets { targets: Vec<String> },
-    /// Upgrades three servers of the last release to this checkout while clients work
-    Upgrade,
     /// Runs the last release's own tests against today's CLI and clients
     ReleasedTests {
         /// By default, all of them
@@ -171,11 +164,24 @@ enum Task {
     #[command(subcommand)]
     Deploy(package::Task),
     /// Builds and tests all packages from a clean clone of the last commit
-    #[command(visible_alias = "release")]
     Packages {
-        /// Makes a release for all platforms in this directory, with tags. Without it, a dry run for this platform
-        directory: Option<PathBuf>,
+        /// Receives the release for all platforms. The stage `packages` is a dry run for this platform
+        directory: PathBuf,
     },
+}
+
+impl Task {
+    /// The tools that are installed first. The Makefile installs those of its targets, because it may also have to
+    /// install Rust.
+    fn needs(&self) -> &'static [Purpose] {
+        match self {
+            Self::Arm64(_) => &[Purpose::Arm64],
+            Self::Conformance(_) => &[Purpose::Conformance],
+            Self::Faults(_) | Self::Simulate(_) | Self::Coverage(_) | Self::Etcd { .. } => &[Purpose::Faults],
+            Self::Bench(task) => task.needs(),
+            _ => &[],
+        }
+    }
 }
 
 /// Arguments that a task passes on unchanged.
@@ -199,9 +205,11 @@ fn main() -> ExitCode {
 }
 
 fn run(x: &Checkout, task: Task) -> Result<()> {
+    setup::run(x, task.needs())?;
     match task {
         Task::Setup { purposes } => setup::run(x, &purposes),
         Task::Test(options) => suite::run(x, &options),
+        Task::TestClient { language } => language.test(x),
         Task::Stage { name } => suite::run_stage(x, &name),
         Task::VmSteps(steps) => steps.run(x),
         Task::Cargo(Forwarded { args }) if args.is_empty() => cargo::prepare(x, cargo::Rocksdb::Prebuilt).map(drop),
@@ -214,7 +222,6 @@ fn run(x: &Checkout, task: Task) -> Result<()> {
         }
         Task::RocksdbPrebuilt => librocksdb::prebuilt_for_caller(x).map(|path| println!("{}", path.display())),
         Task::Demo => rust::demo(x),
-        Task::BuildForClients => languages::build_for_clients(x),
         Task::Binaries { names } => rust::build_binaries(x, &Vec::from_iter(names.iter().map(String::as_str))),
         Task::Example { name, rest } => rust::example(x, &name, &rest.args),
         Task::Install { prefix } => rust::install(x, &prefix),
@@ -222,15 +229,12 @@ fn run(x: &Checkout, task: Task) -> Result<()> {
         Task::Fmt => sources::format(x),
         Task::Generate => sources::generate(x),
         Task::Docs => sources::docs(x),
-        Task::Conformance(Forwarded { args }) => conformance::command(x, &args)?.exec(),
-        Task::Faults(Forwarded { args }) => faults::command(x, &args)?.exec(),
-        Task::Soak(Forwarded { args }) => faults::soak(x, &args),
+        Task::Conformance(Forwarded { args }) => conformance::run(x, &args),
+        Task::Faults(Forwarded { args }) => faults::run(x, &args),
         Task::Simulate(Forwarded { args }) => x.cmd(simulation::build(x)?).args(args).exec(),
-        Task::Simulation(task) => task.run(x),
+        Task::Coverage(Forwarded { args }) => simulation::coverage::measure(x, &args),
         Task::Models(options) => models::run(x, &options),
-        Task::Programs { languages } => languages.into_iter().try_for_each(|language| language.check_program(x)),
         Task::Targets { targets } => rust::check_targets(x, &targets),
-        Task::Upgrade => compatibility::upgrade(x),
         Task::ReleasedTests { suites } => compatibility::released_tests::run(x, &suites),
         Task::Fuzz { seconds, targets } => fuzz::run(x, seconds, &targets),
         Task::Etcd { suites } => compatibility::etcd::run(x, &suites),
@@ -243,7 +247,7 @@ fn run(x: &Checkout, task: Task) -> Result<()> {
         Task::Python(task) => task.run(x),
         Task::Swift(task) => task.run(x),
         Task::Deploy(task) => task.run(x),
-        Task::Packages { directory } => package::release(x, directory.map(|path| x.caller.join(path)).as_deref()),
+        Task::Packages { directory } => package::release(x, Some(&x.caller.join(directory))),
     }
 }
 

@@ -41,7 +41,7 @@ enum Verdict {
     Counterexample,
 }
 
-/// `make models`, and the stage `models`.
+/// The task and the stage `models`.
 pub fn run(x: &Checkout, options: &Options) -> Result<()> {
     let mut searches = read_searches(x, &options.models)?;
     if let Some(guard) = &options.without {

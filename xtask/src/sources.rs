@@ -9,7 +9,6 @@ use crate::cargo::{self, Rocksdb};
 use crate::checkout::Checkout;
 use crate::languages::{go, kotlin, node, python};
 use crate::process::CmdExt as _;
-use crate::setup;
 
 const ADVISORY_DATABASE: &str = "https://github.com/RustSec/advisory-db";
 const XTASK: [&str; 2] = ["--manifest-path", "xtask/Cargo.toml"];
@@ -88,6 +87,5 @@ pub fn generate(x: &Checkout) -> Result<()> {
 }
 
 pub fn docs(x: &Checkout) -> Result<()> {
-    setup::run(x, &[setup::Purpose::Docs])?;
     x.cmd(x.path("scripts/docs")).exec()
 }

@@ -50,8 +50,6 @@ fn each_target_asks_only_for_what_it_uses() {
     let machine = Machine::with("ip");
     for (target, packages) in [
         ("install-lead", "g++ make"),
-        ("build", "clang g++ make"),
-        ("bench-engine", "clang g++ make"),
         ("install", "clang g++ make"),
         ("demo", "clang g++ make maven"),
         ("check", "clang g++ make maven openssl procps python3-pip"),
@@ -62,6 +60,15 @@ fn each_target_asks_only_for_what_it_uses() {
         let setup = steps.lines().find_map(|line| line.strip_prefix("scripts/")).unwrap();
         let (succeeded, printed) = machine.run(setup, "");
         assert!(!succeeded && printed.contains(&format!("missing packages: {packages}\n")), "{target}: {printed}");
+    }
+}
+
+#[test]
+fn task_without_a_make_target_asks_for_its_tools() {
+    let machine = Machine::with("ip");
+    for (task, packages) in [("bench engine", "clang g++ make"), ("simulate", "clang faketime g++ make maven")] {
+        let (succeeded, printed) = machine.run(&format!("xtask {task}"), "");
+        assert!(!succeeded && printed.contains(&format!("missing packages: {packages}\n")), "{task}: {printed}");
     }
 }
 

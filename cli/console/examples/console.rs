@@ -1,6 +1,6 @@
 //! The console alone, for work on its pages: compiled in seconds, as it contains no server.
 //!
-//! `scripts/cargo run --example console -- 127.0.0.1:9081`
+//! `scripts/xtask cargo run --example console -- 127.0.0.1:9081`
 
 use d_engine_client::Client;
 use d_engine_console::{Console, MessageTypes, Settings};

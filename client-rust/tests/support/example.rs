@@ -7,7 +7,7 @@
 /// If there is none, or the example fails.
 fn run(example: impl AsyncFnOnce(d_engine_client::Client) -> Result<(), d_engine_client::Error>) {
     let endpoints = std::env::var("D_ENGINE_ENDPOINTS")
-        .expect("the examples need a server: `scripts/test rustdoc` starts one and names it in D_ENGINE_ENDPOINTS");
+        .expect("the examples need a server: `scripts/xtask test rustdoc` starts one and sets D_ENGINE_ENDPOINTS");
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     runtime.block_on(async {
         let client =

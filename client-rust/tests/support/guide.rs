@@ -6,7 +6,7 @@ fn check<E: std::fmt::Debug>(example: impl AsyncFnOnce(&d_engine_client::Client)
     let name = std::any::type_name_of_val(&example).rsplit("::").next().expect("a name");
     let inherited = std::env::var(guide::NAMESPACE).ok();
     let namespace = inherited.clone().unwrap_or_else(|| format!("guide/{}/", fastrand::u64(..)));
-    let endpoints = std::env::var("D_ENGINE_ENDPOINTS").expect("a server: `scripts/test rustdoc` starts one");
+    let endpoints = std::env::var("D_ENGINE_ENDPOINTS").expect("a server: `scripts/xtask test rustdoc` starts one");
     tokio::runtime::Runtime::new().expect("a runtime").block_on(async {
         let builder = d_engine_client::Client::builder().endpoints(endpoints.split(',')).call_timeout(guide::TIMEOUT);
         let built = builder.connect().await.expect("a server");

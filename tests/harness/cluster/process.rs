@@ -33,7 +33,7 @@ pub fn built(name: &str) -> PathBuf {
         .take(2)
         .map(|directory| directory.join(name))
         .find(|path| path.is_file())
-        .unwrap_or_else(|| panic!("no {name} near {}: run `scripts/test build` first", exe.display()))
+        .unwrap_or_else(|| panic!("no {name} near {}: run `scripts/xtask test build` first", exe.display()))
 }
 
 /// A command whose process the kernel kills when the thread that started it ends, so that a test that dies leaves no

@@ -15,7 +15,7 @@ impl WallClock {
     /// Gives the node a wall clock of its own, from its next start on. Its offset is kept in a file in `directory`.
     ///
     /// # Panics
-    /// When libfaketime is not installed: see `scripts/setup`.
+    /// When libfaketime is not installed: see `scripts/xtask setup`.
     #[must_use]
     pub fn give(node: &mut Node, directory: &Path) -> Self {
         let clock = Self { offset: directory.join(format!("n{}-wall-clock", node.id)) };
@@ -43,12 +43,12 @@ impl WallClock {
 /// shared memory that outlives it, and refuses to start if it finds that of another process.
 ///
 /// # Panics
-/// When it is not installed: see `scripts/setup`.
+/// When it is not installed: see `scripts/xtask setup`.
 #[must_use]
 pub fn libfaketime() -> PathBuf {
     const WITHIN: &str = "faketime/libfaketimeMT.so.1";
     // Debian has it in the directory of its architecture, and Fedora in /usr/lib64.
     let directories = ["/usr/lib", "/usr"].into_iter().flat_map(std::fs::read_dir).flatten().flatten();
     let library = directories.map(|directory| directory.path().join(WITHIN)).find(|path| path.exists());
-    library.expect("faketime is installed: see scripts/setup")
+    library.expect("faketime is installed: see scripts/xtask setup")
 }

@@ -111,7 +111,6 @@ fn the_options_of_the_agent_and_the_proxy_are_those_that_are_shown() {
     let help = help("agent") + &help("proxy");
     let known = words(&help, "--", letter);
     let manual = read("docs/guides/lead-agent.md");
-    let manual: String = manual.lines().filter(|line| !line.contains("scripts/cargo")).collect();
     let shown = words(&manual, "--", letter);
     for option in known.iter().filter(|option| !option.starts_with("--tls-") && !["--help", "--"].contains(option)) {
         assert!(shown.contains(option), "docs/guides/lead-agent.md does not mention {option}");

@@ -5,7 +5,7 @@ use d_engine_tests::source::cargo;
 
 use super::root;
 
-/// Runs what `cargo test --doc` runs, which needs a server: `scripts/test rustdoc`.
+/// Runs what `cargo test --doc` runs, which needs a server: `scripts/xtask test rustdoc`.
 #[tokio::test(flavor = "multi_thread")]
 async fn every_example_of_the_documentation_runs() {
     let cluster = Cluster::start_stable(3).await;

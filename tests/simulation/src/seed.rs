@@ -57,7 +57,8 @@ pub(crate) fn run(seed: u64, arguments: &Arguments) -> ExitCode {
             if std::fs::remove_dir(&place).is_err() {
                 println!("{LEFT}{}", place.display());
             }
-            println!("at commit {}, repeat it with: scripts/simulate {}", commit(), arguments.for_seed(seed).join(" "));
+            let options = arguments.for_seed(seed).join(" ");
+            println!("at commit {}, repeat it with: scripts/xtask simulate {options}", commit());
             ExitCode::FAILURE
         }
     }

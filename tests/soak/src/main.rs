@@ -84,7 +84,7 @@ fn main() -> ExitCode {
         }
     };
     let seed = arguments.seed.unwrap_or_else(|| fastrand::u64(..1_000_000));
-    println!("seed {seed}: `SEED={seed} make soak` gives this schedule again");
+    println!("seed {seed}: `scripts/xtask faults --seed {seed}` gives this schedule again");
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
     runtime.block_on(run(&arguments, seed, private))
 }

@@ -2,7 +2,7 @@
 //! passes the arguments on to `scripts/xtask`, with the environment that the user's shell had.
 //!
 //! Build scripts such as that of `ring` watch variables that `cargo run` sets. If a task inherited them, cargo would
-//! compile nearly everything again, and once more at the next `scripts/cargo`.
+//! compile nearly everything again, and once more at the next `scripts/xtask cargo`.
 
 use std::env;
 use std::os::unix::process::CommandExt as _;

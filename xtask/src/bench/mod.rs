@@ -15,6 +15,7 @@ use crate::checkout::Checkout;
 use crate::compatibility::{kubernetes_binaries, newest_etcd};
 use crate::languages::{go, rust};
 use crate::process::{self, CmdExt as _};
+use crate::setup::Purpose;
 
 /// Not in `bench/compare/go.mod`, where it could change the dependencies that etcd is built with.
 const NATS_SERVER: &str = "github.com/nats-io/nats-server/v2@v2.15.3";
@@ -26,10 +27,10 @@ pub enum Task {
     Build,
     /// Measures the Rust client, failovers and the embedded engine; or runs `d-engine-bench` with the arguments
     Engine(Forwarded),
-    /// Measures all that the documentation shows, and runs `publish`; with arguments, only `peers` into bench/report.json
-    Compare(Forwarded),
-    /// Runs a short `peers` and `production`, only with etcd; with arguments, only `peers`
-    Quick(Forwarded),
+    /// Measures all that the documentation shows, and runs `publish`
+    All,
+    /// Runs a short `peers` and `production`, only with etcd, in about four minutes
+    Quick,
     /// Rewrites the tables in README.md and docs/reference/performance.md from the results in bench/
     Publish,
     /// Compares with etcd, ZooKeeper and NATS, or with the binary in BEFORE. SERVER names a binary to measure, and
@@ -63,6 +64,17 @@ pub enum Task {
 }
 
 impl Task {
+    pub fn needs(&self) -> &'static [Purpose] {
+        match self {
+            Self::Publish => &[],
+            Self::Build | Self::Engine(_) => &[Purpose::Install],
+            Self::All | Self::Languages(_) => &[Purpose::BenchLanguages],
+            Self::Limiters { .. } => &[Purpose::Bench, Purpose::Node],
+            Self::GuardUpdate => &[Purpose::Guard],
+            _ => &[Purpose::Bench],
+        }
+    }
+
     pub fn run(self, x: &Checkout) -> Result<()> {
         let release = x.release();
         match self {
@@ -75,12 +87,11 @@ impl Task {
                 }
                 Ok(())
             }
-            Self::Compare(Forwarded { args }) if args.is_empty() => measure_and_publish(x),
-            Self::Compare(Forwarded { args }) => peers(x, &Compare::new(x)?)?.arg(REPORT).args(args).exec(),
-            Self::Quick(Forwarded { args }) => {
+            Self::All => measure_and_publish(x),
+            Self::Quick => {
                 let compare = Compare::new(x)?;
-                compare.run("peers").args([REPORT, "-rounds=2", "-seconds=0.5", "-rest=1s"]).args(&args).run()?;
-                if args.is_empty() { compare.run("production").arg("-quick").exec() } else { Ok(()) }
+                compare.run("peers").args([REPORT, "-rounds=2", "-seconds=0.5", "-rest=1s"]).run()?;
+                compare.run("production").arg("-quick").exec()
             }
             Self::Publish => x.cmd(build_compare(x)?).arg("publish").exec(),
             Self::Peers(Forwarded { args }) => peers(x, &Compare::new(x)?)?.args(args).exec(),

@@ -29,8 +29,6 @@ pub const WARNINGS: [&str; 3] = ["-Wall", "-Wextra", "-Werror"];
 pub enum Task {
     /// Builds the libraries for PROFILE and TARGET, and puts them into a directory with the header and the licences
     Build { directory: PathBuf },
-    /// Runs the tests and the example under AddressSanitizer and valgrind, with the directory that `build` made
-    Check { directory: PathBuf },
     /// Builds the libraries and installs them below DESTDIR and the prefix, with the header and d_engine.pc
     Install { prefix: PathBuf },
 }
@@ -39,7 +37,6 @@ impl Task {
     pub fn run(self, x: &Checkout) -> Result<()> {
         match self {
             Self::Build { directory } => build(x, &x.caller.join(directory)),
-            Self::Check { directory } => check(x, &x.caller.join(directory)),
             Self::Install { prefix } => install(x, &prefix),
         }
     }

@@ -27,14 +27,13 @@ use xshell::cmd;
 use crate::cargo::{self, Rocksdb};
 use crate::checkout::{Checkout, code_blocks};
 use crate::process::{self, CmdExt as _};
-use crate::{pgo, platform};
+use crate::{conformance, pgo, platform, suite};
 
 /// The files that `write_licences` writes.
 pub const LICENCE_FILES: [&str; 2] = ["LICENSES-linked", "sbom.cdx.json"];
 
 #[derive(Clone, Copy, Debug, PartialEq, ValueEnum)]
 pub enum Language {
-    Rust,
     C,
     Go,
     Kotlin,
@@ -44,13 +43,27 @@ pub enum Language {
 }
 
 impl Language {
+    /// `make test-LANGUAGE`.
+    pub fn test(self, x: &Checkout) -> Result<()> {
+        let (stage, drivers): (_, &[&str]) = match self {
+            Self::C => ("c_client", &["c", "c_blocking"]),
+            Self::Go => ("go_client", &["go"]),
+            Self::Kotlin => ("kotlin", &["kotlin", "java"]),
+            Self::Python => ("python", &["python", "python_aio"]),
+            Self::Node => ("node", &["node"]),
+            // Its stage runs the conformance suite.
+            Self::Swift => ("swift", &[]),
+        };
+        build_for_clients(x)?;
+        suite::run(x, &suite::Options::for_stage(stage))?;
+        if drivers.is_empty() { Ok(()) } else { conformance::test_drivers(x, drivers) }
+    }
+
     /// Compiles and runs the program in docs/guides/clients.md, with the library that the language's stage has built.
     pub fn check_program(self, x: &Checkout) -> Result<()> {
-        let x = &if x.setting("D_ENGINE_PROGRAM").is_some() { x.clone() } else { for_tests(x) };
         let directory = shared_temp_dir()?;
         let work = directory.path();
         match self {
-            Self::Rust => bail!("the example in Rust is a doc test: run `scripts/test rustdoc`"),
             Self::C => c::run_program(x, work),
             Self::Go => go::run_program(x, work),
             Self::Kotlin => kotlin::run_program(x),
@@ -81,7 +94,7 @@ fn cached(x: &Checkout, name: &str, inputs: &[&Path], fill: impl FnOnce(&Path) -
     let (_lock, stamp) = (x.lock(directory.with_extension("lock"))?, directory.with_extension("inputs"));
     let mut state = format!("{}\n", crate::SOURCES);
     for entry in inputs.iter().flat_map(|input| WalkDir::new(x.path(input)).sort_by_file_name()) {
-        let entry = entry.context("an input is missing: run `scripts/test build`")?;
+        let entry = entry.context("an input is missing: run `scripts/xtask test build`")?;
         state += &format!("{} {:?}\n", entry.path().display(), entry.metadata()?.modified()?);
     }
     if !directory.exists() || !x.read_file(&stamp).is_ok_and(|earlier| earlier == state) {
@@ -108,7 +121,7 @@ pub fn write_program(x: &Checkout, language: &str, file: impl AsRef<Path>) -> Re
 /// The server that checks run.
 pub fn server(x: &Checkout) -> Result<PathBuf> {
     let name = x.setting("D_ENGINE_PROGRAM").unwrap_or_else(|| "d-engine".to_owned());
-    x.which(&name).with_context(|| format!("cannot find the server {name}: build it with `scripts/test build`"))
+    x.which(&name).with_context(|| format!("cannot find the server {name}: build it with `scripts/xtask test build`"))
 }
 
 /// Runs `task` with a server of its own on a free port, which clients find in D_ENGINE_ENDPOINTS.

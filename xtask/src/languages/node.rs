@@ -30,18 +30,9 @@ pub const TESTED: &str = "node/target";
 pub enum Task {
     /// Builds the native addon for PROFILE and TARGET, its licences and node/dist. npm runs this to install from source
     Build,
-    /// Builds, lints, type-checks and tests the client, its example and the code in its guide
-    Check {
-        /// Only formats
-        #[arg(long)]
-        fix: bool,
-        /// Only compiles the tests
-        #[arg(long)]
-        compile: bool,
-    },
     /// Builds the npm packages. With FOR_REGISTRY=1, they refer to each other by version instead of by file name
     Package { directory: PathBuf, targets: Vec<String> },
-    /// Builds an npm package from each archive of the server that `deploy/package` has put into the directory
+    /// Builds an npm package from each archive of the server that `deploy package` has put into the directory
     PackageServer { directory: PathBuf },
 }
 
@@ -49,12 +40,6 @@ impl Task {
     pub fn run(self, x: &Checkout) -> Result<()> {
         match self {
             Self::Build => build(x),
-            Self::Check { fix: true, .. } => format(x),
-            Self::Check { compile, .. } => {
-                super::build_test_libraries(x)?;
-                prepare_tests(x)?;
-                if compile { Ok(()) } else { lint(x).and_then(|()| run_tests(x)) }
-            }
             Self::Package { directory, targets } => package(x, &x.create_dir(x.caller.join(directory))?, &targets),
             Self::PackageServer { directory } => package_server(x, &x.caller.join(directory)),
         }
@@ -156,10 +141,6 @@ pub fn prepare_tests_in(x: &Checkout, tree: &Path) -> Result<()> {
     tool(x, "tsc", &["--project", &x.path("node/test").to_string_lossy()])
 }
 
-fn run_tests(x: &Checkout) -> Result<()> {
-    Ok(test_command(&x.at(TESTED), &[])?.run()?)
-}
-
 /// The command that runs the compiled tests in the shell's directory.
 pub fn test_command<'a>(x: &'a Checkout, options: &[&str]) -> Result<Cmd<'a>> {
     // One file at a time, because other stages share the machine. The timeout only ends a test that hangs.
@@ -172,7 +153,7 @@ pub fn test_command<'a>(x: &'a Checkout, options: &[&str]) -> Result<Cmd<'a>> {
 pub fn test(x: &Checkout) -> Result<()> {
     let x = &super::for_tests(x);
     prepare_tests(x)?;
-    run_tests(x)?;
+    test_command(&x.at(TESTED), &[])?.run()?;
     Language::Node.check_program(x)
 }
 
@@ -256,7 +237,11 @@ fn package_server(x: &Checkout, packages: &Path) -> Result<()> {
         x.write_file(root.join("package.json"), format!("{manifest:#}\n"))?;
         cmd!(x, "npm pack --silent --pack-destination {packages} {root}").run()?;
     }
-    ensure!(is_found, "{} has no archive of the server {version}: run deploy/package first", packages.display());
+    ensure!(
+        is_found,
+        "{} has no archive of the server {version}: run `scripts/xtask deploy package` first",
+        packages.display()
+    );
     Ok(())
 }
 

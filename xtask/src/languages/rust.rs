@@ -216,8 +216,18 @@ pub fn check_targets(x: &Checkout, targets: &[String]) -> Result<()> {
     Ok(())
 }
 
-/// Runs cargo for ARM64 Linux on another architecture. This needs Linux 6.7 or later, and `setup arm64`.
+/// Runs cargo for ARM64 Linux on another architecture. This needs Linux 6.7 or later. Without arguments, it runs tests,
+/// which on two cores compile for a quarter of an hour and run for 40 minutes.
 pub fn arm64(x: &Checkout, args: &[String]) -> Result<()> {
+    let mut args = args.to_vec();
+    if args.is_empty() {
+        let packages = ["server", "client", "cli", "tests", "embedded-tests"];
+        args.extend(["nextest", "run", "--lib"].map(str::to_owned));
+        args.extend(packages.map(|name| format!("--package=d-engine-{name}")));
+        args.extend(
+            ["client", "commands", "calls", "cluster", "embedded", "faults"].map(|name| format!("--test={name}")),
+        );
+    }
     let target = "aarch64-unknown-linux-gnu";
     platform::add_standard_library(x, target)?;
     let x = x.with("TARGET", target).with("CARGO_BUILD_TARGET", target).with("NEXTEST_PROFILE", "qemu");

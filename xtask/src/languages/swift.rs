@@ -15,7 +15,7 @@ use super::c::{self, GUIDES};
 use super::{Language, with_server};
 use crate::checkout::{Checkout, code_blocks};
 use crate::package::Release;
-use crate::process::{self, CmdExt as _, Reported};
+use crate::process::{self, CmdExt as _};
 use crate::{Forwarded, conformance, debian, suite};
 
 /// Enters the Debian. Arguments: its root, the directories to share, `--`, and a command.
@@ -35,7 +35,7 @@ const ENTER: &str = r#"
 pub enum Task {
     /// Builds the package and its tests with the C library of this checkout; takes arguments for `swift build`
     Build(Forwarded),
-    /// Runs a command with the Swift compiler; with `--is-there`, only tells by its exit code whether one is installed
+    /// Runs a command with the Swift compiler
     Run(Forwarded),
 }
 
@@ -43,9 +43,7 @@ impl Task {
     pub fn run(self, x: &Checkout) -> Result<()> {
         match self {
             Self::Build(Forwarded { args }) => super::build_test_libraries(x).and_then(|()| build(x, &args)),
-            Self::Run(Forwarded { args }) if args != ["--is-there"] => command(&x.at(&x.caller))?.args(args).exec(),
-            Self::Run(_) if is_installed(x) => Ok(()),
-            Self::Run(_) => Err(Reported.into()),
+            Self::Run(Forwarded { args }) => command(&x.at(&x.caller))?.args(args).exec(),
         }
     }
 }
@@ -116,7 +114,7 @@ pub fn test(x: &Checkout) -> Result<()> {
     check(tested)?;
     check_guide(tested)?;
     Language::Swift.check_program(tested)?;
-    Ok(conformance::command(x, &["--built", "--language", "swift"].map(str::to_owned))?.run()?)
+    conformance::test_drivers(x, &["swift"])
 }
 
 /// Runs the linter, the tests and the example.
@@ -151,7 +149,11 @@ fn check_example(x: &Checkout, work: &Path) -> Result<()> {
     let built = x.target.join("swift-keys");
     inside(x, cmd!(x, "swift build --quiet --package-path examples/keys-swift --scratch-path {built}"))?.run()?;
     x.link(super::server(x)?, work.join("d-engine"))?;
-    x.write_launcher(&work.join("keys"), &[], &[&x.path("scripts/swift"), &built.join("debug/keys")])?;
+    x.write_launcher(
+        &work.join("keys"),
+        &[],
+        &[&x.path("scripts/xtask"), &"swift", &"run", &built.join("debug/keys")],
+    )?;
     // The commands in a test comment are part of the session, but hidden from the reader.
     let page = x.read_file("examples/keys-swift/README.md")?;
     let page = page.replace("<!-- test\n", "```console\n").replace("\n-->\n", "\n```\n");
@@ -206,7 +208,11 @@ fn compile(x: &Checkout, work: &Path) -> Result<PathBuf> {
 /// Writes the conformance driver. It runs where the compiler is, because Swift's runtime libraries are there.
 pub fn write_driver(x: &Checkout) -> Result<()> {
     let (driver, program) = (x.debug().join("d-engine-driver-swift"), x.target.join("swift/debug/Conformance"));
-    x.write_launcher(&driver, &[("LD_LIBRARY_PATH", &library(x).join("lib"))], &[&x.path("scripts/swift"), &program])
+    x.write_launcher(
+        &driver,
+        &[("LD_LIBRARY_PATH", &library(x).join("lib"))],
+        &[&x.path("scripts/xtask"), &"swift", &"run", &program],
+    )
 }
 
 /// Builds the xcframework for a release, and uses the package from the repository's tag if a compiler is installed.
@@ -228,7 +234,7 @@ pub fn release(x: &Checkout, release: &Release) -> Result<()> {
         println!("Swift: the libraries for Apple's systems");
     }
     if !is_installed(x) {
-        println!("Swift: not run: there is no compiler; `scripts/swift true` installs one");
+        println!("Swift: not run: there is no compiler; `scripts/xtask setup swift` installs one");
         return Ok(());
     }
     let manifest = format!(

@@ -2,7 +2,7 @@
 //! docs/guides/clients.md.
 //!
 //! For each processor that has packages, the systems are a bare Debian and, like Alpine, musl and BusyBox alone. This
-//! needs root, and for another processor what `scripts/arm64` needs.
+//! needs root, and for another processor what the task `arm64` needs.
 
 use std::path::PathBuf;
 use std::time::Instant;

@@ -3,13 +3,12 @@
 //! It is selected by `--cfg simulation`, which a wrapper of rustc adds. A feature would not do: cargo unifies the
 //! features of a workspace, so real servers would get the simulated network.
 
-mod coverage;
+pub mod coverage;
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Result, ensure};
-use clap::Subcommand;
 use xshell::cmd;
 
 use crate::cargo::{self, Rocksdb};
@@ -20,31 +19,6 @@ use crate::suite;
 const BINARY: &str = "d-engine-simulation";
 const SELECTION: [&str; 5] = ["--workspace", "--bin", BINARY, "--features", "d-engine-simulation/simulation"];
 const GUARDS: &str = "tests/simulation/guards.md";
-
-#[derive(Subcommand)]
-pub enum Task {
-    /// Disables one safety check of the server after the other, and shows how soon the simulation finds the bug.
-    /// MINUTES limits the search for each, and OPTIMISED selects the fast build
-    Guards {
-        /// Names from tests/simulation/guards.md; all by default
-        names: Vec<String>,
-    },
-    /// Runs ten minutes of seeds, and prints the code of the server and the Rust client that none has reached
-    Coverage {
-        /// Options of `simulate`, such as `--minutes 1`
-        #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
-        arguments: Vec<String>,
-    },
-}
-
-impl Task {
-    pub fn run(self, x: &Checkout) -> Result<()> {
-        match self {
-            Self::Guards { names } => guards(x, &names),
-            Self::Coverage { arguments } => coverage::measure(x, &arguments),
-        }
-    }
-}
 
 /// Builds the simulation, and returns its binary. Unless OPTIMISED is set, it reuses most dependencies of the usual
 /// build.
@@ -88,7 +62,7 @@ pub fn test_if_built(x: &Checkout) -> Result<()> {
     let modified = |path: &Path| path.metadata().and_then(|it| it.modified()).ok();
     let is_unchanged = |source: PathBuf| source.starts_with(&x.root) && modified(&source) <= modified(&built);
     if rule.is_empty() || !sources.filter(|source| !source.starts_with(&x.target)).all(is_unchanged) {
-        println!("simulation: not run: it is not built from these sources; `make simulate` builds it");
+        println!("simulation: not run: it is not built from these sources; `scripts/xtask simulate` builds it");
         return Ok(());
     }
     Ok(x.cmd(built).args(["--from", &suite::seed(x), "--minutes", "0.2"]).run()?)
@@ -98,11 +72,6 @@ pub fn test_if_built(x: &Checkout) -> Result<()> {
 pub fn lint(x: &Checkout) -> Result<()> {
     let x = cargo::prepare(x, Rocksdb::Prebuilt)?.with("RUSTC_WORKSPACE_WRAPPER", x.path("tests/simulation/clippy"));
     Ok(cmd!(x, "cargo check {SELECTION...}").run()?)
-}
-
-fn guards(x: &Checkout, names: &[String]) -> Result<()> {
-    let (simulate, minutes) = (build(x)?, x.setting("MINUTES").unwrap_or_else(|| "10".to_owned()));
-    Ok(cmd!(x, "{simulate} guards {names...} --minutes {minutes}").run()?)
 }
 
 /// The names in every `guard!` of the server and the Rust client. Needs no build.

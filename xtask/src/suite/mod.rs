@@ -31,7 +31,7 @@ pub const MAY_SKIP: &str = "XTASK_MAY_SKIP";
 /// What `make test` says at its end.
 const LEFT_OUT: &str = "\
 This run covers the server, the CLI and the Rust client. It leaves out:
-  the cases of long tests that this seed has not chosen: scripts/test exhaustive
+  the cases of long tests that this seed has not chosen: scripts/xtask test exhaustive
   the other clients: make test-c, test-go, test-kotlin, test-node, test-python or test-swift
   the linearizability checks, the etcd API, d-engine-lead, the examples, the linters, and the tests that need a
   browser, a proxy, Prometheus or PostgreSQL: make test-all, which runs everything";
@@ -42,7 +42,7 @@ const LOGS: &str = "target/test-logs";
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 const PROGRESS_INTERVAL_IN_CI: Duration = Duration::from_secs(120);
 
-#[derive(Args)]
+#[derive(Args, Default)]
 pub struct Options {
     /// Runs the stages of `make check`
     #[arg(long, conflicts_with_all = ["stages", "all", "remaining"])]
@@ -64,6 +64,10 @@ pub struct Options {
 }
 
 impl Options {
+    pub fn for_stage(name: &str) -> Self {
+        Self { stages: vec![name.to_owned()], ..Self::default() }
+    }
+
     fn selects(&self, stage: &Stage) -> bool {
         match stage.set {
             _ if !self.stages.is_empty() => self.stages.iter().any(|name| name == stage.name),
@@ -81,7 +85,7 @@ impl Options {
             Self { check: true, .. } => "make check".to_owned(),
             Self { all: true, .. } | Self { remaining: true, .. } => "make test-all".to_owned(),
             Self { stages, .. } if stages.is_empty() => "make test".to_owned(),
-            Self { stages, .. } => format!("scripts/test {}", stages.join(" ")),
+            Self { stages, .. } => format!("scripts/xtask test {}", stages.join(" ")),
         }
     }
 }

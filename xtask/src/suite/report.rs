@@ -66,7 +66,7 @@ impl Outcome {
     }
 
     pub fn left_out(stage: &str, reason: &str) -> Self {
-        let notice = format!("{stage}: not run: {reason}; `scripts/test {stage}` runs it");
+        let notice = format!("{stage}: not run: {reason}; `scripts/xtask test {stage}` runs it");
         Self { seconds: None, ..Self::new(stage, 0, true, &notice) }
     }
 

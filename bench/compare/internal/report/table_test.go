@@ -15,7 +15,7 @@ var (
 )
 
 func newTable(name string) *Table {
-	return &Table{Name: name, Machine: "2 cores", Command: "make bench", Columns: []Column{
+	return &Table{Name: name, Machine: "2 cores", Command: "bench all", Columns: []Column{
 		{"d-engine", "d-engine 1"}, {"etcd", "etcd 2"}, {"nats", "NATS 3"},
 	}}
 }

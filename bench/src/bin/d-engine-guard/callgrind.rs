@@ -70,7 +70,7 @@ pub(crate) fn run() -> Vec<Count> {
         .arg("--paths")
         .env("GLIBC_TUNABLES", SAME_PROCESSOR)
         .output()
-        .unwrap_or_else(|error| panic!("valgrind does not start: {error}; scripts/setup guard installs it"));
+        .unwrap_or_else(|error| panic!("valgrind does not start: {error}; scripts/xtask setup guard installs it"));
     let (paths, log) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
     assert!(output.status.success(), "the paths do not come to their end: {}\n{paths}{log}", output.status);
     let mut totals = (1..).map(|dump: u32| {

@@ -9,7 +9,8 @@ use comfy_table::{Cell, CellAlignment, Table, presets};
 const ALLOWED_WITH_OTHER_TOOLS: u32 = 25;
 
 const HEAD: &str = "\
-# Instructions per operation of the hot paths: `scripts/test guard` compares them, `make guard-update` counts them anew.
+# Instructions per operation of the hot paths: `scripts/xtask test guard` compares them.
+# `scripts/xtask bench guard-update` counts them anew.
 # See CONTRIBUTING.md, \"The instruction guard\".
 ";
 const TOOLS: &str = "counted with: ";
@@ -130,11 +131,12 @@ impl Report {
                 "guard: FAILED: {}.\n\
                  A path that takes more instructions than before, and was not meant to, got a copy, an allocation, a lock or a \
                  second encoding: `git diff` shows it, or callgrind_annotate as in CONTRIBUTING.md. If it was meant, or the \
-                 path is new or gone, run `make guard-update` and commit bench/instructions.txt with the reason.\n",
+                 path is new or gone, run `scripts/xtask bench guard-update` and commit bench/instructions.txt with \
+                 the reason.\n",
                 failed.join("; ")
             )
         } else if self.rows.iter().any(|row| row.verdict() == "shorter") {
-            "guard: passed; `make guard-update` keeps what was won where a path is shorter.\n".to_owned()
+            "guard: passed; `scripts/xtask bench guard-update` keeps what was won where a path is shorter.\n".to_owned()
         } else {
             String::new()
         }
@@ -165,7 +167,8 @@ impl fmt::Display for Report {
             writeln!(
                 f,
                 "The kept numbers were counted with {kept}; here are {now}, so more is allowed. If that is all that \
-                 changed, `make guard-update` on a tree without other changes makes the guard as strict as it was."
+                 changed, `scripts/xtask bench guard-update` on a tree without other changes makes the guard as \
+                 strict as it was."
             )?;
         }
         Ok(())

@@ -1,5 +1,5 @@
 //! Counts the instructions of the hot paths and compares them with the numbers that are kept in the repository. So
-//! `scripts/test guard` notices what makes a path longer, on any machine and however busy that is.
+//! `scripts/xtask test guard` notices what makes a path longer, on any machine and however busy that is.
 //!
 //! ```text
 //! this program ── runs itself under callgrind ──► paths ──► instructions of each

@@ -56,7 +56,7 @@ fn selected(x: &Checkout) -> Result<Vec<Selection>> {
     let mut all = Selection::value_variants().to_vec();
     let Some(names) = x.setting("LANGUAGES").filter(|names| !names.trim().is_empty()) else {
         if !swift::is_installed(x) {
-            eprintln!("Swift is left out: there is no compiler; `scripts/swift true` installs one");
+            eprintln!("Swift is left out: there is no compiler; `scripts/xtask setup swift` installs one");
             all.retain(|selection| *selection != Selection::Swift);
         }
         return Ok(all);

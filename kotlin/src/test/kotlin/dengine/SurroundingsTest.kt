@@ -23,7 +23,7 @@ class SurroundingsTest {
     @TempDir
     lateinit var directory: File
 
-    /** Later JDKs no longer pin a virtual thread inside `synchronized`. `cargo xtask test kotlin` sets the variable. */
+    /** Later JDKs no longer pin a virtual thread inside `synchronized`. The stage `kotlin` sets the variable. */
     @Test
     fun `pinned virtual threads hold up no request and no loss on JDK 21`(cluster: DEngineCluster) {
         val java = System.getenv("JAVA_21")
