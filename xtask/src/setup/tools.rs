@@ -116,6 +116,7 @@ impl Purpose {
     }
 
     /// The purposes that this one includes, and its further tools.
+    #[expect(clippy::too_many_lines, reason = "a flat table")]
     fn needs(self) -> (&'static [Self], &'static [Tool]) {
         use Purpose::*;
         match self {
