@@ -1,5 +1,4 @@
-//! The client of an embedded engine. `EmbeddedEngine` starts and stops the node; the client passes requests to the
-//! node's request engine, the inner layer that executes them on the key-value store or on a custom state machine.
+//! The client of an embedded engine.
 
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -39,7 +38,7 @@ const SNAPSHOT_WATCH_ATTEMPTS_MAX: u32 = 5;
 /// The client may outlive its engine. Every request, including eventual reads, then returns
 /// [`LocalClientError::Stopped`], or [`LocalClientError::Failed`] if the node has failed.
 pub struct EmbeddedClient {
-    /// The engine of either the key-value store or a custom state machine. `None` once the engine has stopped.
+    /// `None` once the engine has stopped.
     request_engine: ArcSwapOption<RequestEngine>,
     /// The error that requests return once the engine is gone.
     close_reason: OnceLock<LocalClientError>,
@@ -89,7 +88,6 @@ impl EmbeddedClient {
         }
     }
 
-    /// The node's fatal error, if it has failed. `StartError` also covers the failures of a running node.
     pub(super) fn failure(&self) -> Option<StartError> {
         self.fatal_error.failure().borrow().clone()
     }
@@ -142,7 +140,6 @@ impl EmbeddedClient {
             Ok(_) => Err(LocalClientError::Unsupported { operation, remedy: USE_CUSTOM_API }),
             Err(error) => Err(error.clone()),
         };
-        // Yields first if the task has used up its scheduling budget.
         return_after_yield(result).await
     }
 
@@ -182,7 +179,6 @@ impl EmbeddedClient {
     /// See [`LocalClientError`]. For every write, its [`outcome`](LocalClientError::outcome) tells whether the write
     /// may have been applied.
     pub async fn put(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<(), LocalClientError> {
-        // A TTL of 0: the key does not expire.
         self.put_request(key.as_ref(), value.as_ref(), 0).await
     }
 
@@ -247,11 +243,10 @@ impl EmbeddedClient {
                 && let Some(request_engine @ RequestEngine::Kv(engine)) = self.request_engine.load().as_deref()
             {
                 match engine.try_get_value(key, consistency) {
-                    // `found` is `None` for a missing key. No yield is needed while the task has Tokio budget left,
-                    // unless the caller runs inside `while_leader` and leadership has ended: the yield then stops it.
+                    // No yield is needed while the task has Tokio budget left, unless the caller runs inside
+                    // `while_leader` and leadership has ended: the yield then stops it.
                     Ok(Some(found)) if read_may_skip_yield() => return Ok(found),
                     Ok(Some(found)) => break 'read Ok(found),
-                    // The read has to wait, so it takes the slow path below.
                     Ok(None) => {}
                     Err(error) => break 'read Err(self.convert_error(error, request_engine)),
                 }
@@ -290,7 +285,6 @@ impl EmbeddedClient {
         let scan = async |engine: &Engine, deadline| {
             engine.get_key_values(start, end, Consistency::Unspecified, deadline).await
         };
-        // Returns the pairs without the revision at which they were read.
         Ok(self.run_on_kv_store("scan_prefix", scan).await?.1)
     }
 

@@ -17,7 +17,6 @@ use crate::services::{InProcessRequest, InProcessResponse, InProcessServices};
 /// Serves gRPC requests as function calls, with the permissions of the embedding application.
 #[derive(Debug)]
 pub struct InProcessEndpoint {
-    /// Gives access to the node's layer that executes requests, until the node stops or fails.
     client: Arc<EmbeddedClient>,
     services: InProcessServices,
     stopped: CancellationToken,
@@ -57,8 +56,7 @@ impl InProcessEndpoint {
     /// Returns whether `address` is this node's client address or peer address in the member list.
     #[must_use]
     pub fn has_address(&self, address: &str) -> bool {
-        // `running_engine` fails only once the node has stopped. `client.engine()` would also fail if the node runs a
-        // custom state machine.
+        // `client.engine()` would fail if the node runs a custom state machine.
         let Ok(engine) = self.client.running_engine() else { return false };
         let consensus = engine.consensus();
         let membership = consensus.membership();

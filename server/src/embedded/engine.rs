@@ -1,11 +1,4 @@
 //! The lifecycle of an embedded engine: startup, readiness, leadership and shutdown.
-//!
-//! `while_leader` runs the application's work in an `exclusive::scope`, so that it continues only while this node
-//! leads. Async methods call `cooperative_yield` or `return_after_yield`. These yield to the runtime if the task has
-//! run for too long, and never return to such work once its leadership has ended.
-//!
-//! The engine's `client` holds the node's request engine, the inner layer that executes requests and owns the handle to
-//! consensus. `client.running_engine()` returns that request engine, or an error once the node has stopped or failed.
 
 use std::fmt;
 use std::future::poll_fn;
@@ -205,7 +198,6 @@ impl EmbeddedEngine {
         Self::launch(config, built_in_storage, Some(state_machine.into())).await
     }
 
-    /// Starts a node with the built-in storage engine and the key-value store.
     async fn launch_built_in(config: RaftNodeConfig) -> Result<Self, EmbeddedError> {
         let (storage, state_machine) = (None, None);
         Self::launch(config, storage, state_machine).await
@@ -238,7 +230,6 @@ impl EmbeddedEngine {
         if let Some(state_machine) = state_machine {
             builder = builder.state_machine(state_machine);
         }
-        // The node holds this guard until it has closed its files and ports. `released` then closes.
         let shutdown_guard = builder.shutdown_guard();
         let (directory, released) = (original_config.cluster.db_root_dir.clone(), shutdown_guard.subscribe());
         let registration = OpenEngine {
@@ -258,7 +249,6 @@ impl EmbeddedEngine {
             let node = match builder.start_with_optional_port(opens_grpc_port).await {
                 Ok(node) => node,
                 Err(error) => {
-                    // `explain` uses the configuration to add where the offending setting was made.
                     tracing::error!("the embedded engine failed to start: {}", error.explain(&original_config));
                     return drop(start_sender.send(Err(error)));
                 }
@@ -322,7 +312,6 @@ impl EmbeddedEngine {
                 return None;
             }
             if let Ok(consensus) = self.consensus() {
-                // Waits until this node has applied everything that was committed when it became a member.
                 consensus.wait_until_joined().await;
             }
             *leader.wait_for(Option::is_some).await.ok()?
@@ -434,7 +423,6 @@ impl EmbeddedEngine {
             consensus.lease_may_have_changed(lease_was_valid).await;
         };
         let (client, term) = (self.client(), leadership.term);
-        // Within this scope, every request to the engine first checks that this node still leads in `term`.
         let mut work = pin!(exclusive::scope(move || client.is_leader_in_term(term), work(term)));
         // `work` is polled only while this node leads in `term`.
         let checked = poll_fn(|context| match self.inner.client.is_leader_in_term(term) {

@@ -20,8 +20,7 @@ pub(super) struct EngineTask {
     client: Arc<EmbeddedClient>,
     /// Cancelled when the node stops or fails. That closes the in-process gRPC clients, and stops `leader_publisher`.
     stopped: CancellationToken,
-    /// The thread that tells the application, through a watch channel, which node is the leader. Setting this field to
-    /// `None` joins the thread, which leaves the channel closed.
+    /// Setting this to `None` joins the publisher's thread, which leaves the application's leader channel closed.
     leader_publisher: Option<LeaderPublisher>,
     /// Sends the exit result to the application, which awaits it in `EmbeddedEngine::stop` or `EmbeddedEngine::ended`.
     /// The value is `None` until the result is known.
@@ -41,19 +40,17 @@ impl EngineTask {
     /// Runs the node until it is asked to stop, or fails.
     pub(super) async fn run(mut self, node: Node, mut stop_requested: watch::Receiver<bool>) {
         let shutdown_signal = async {
-            // A dropped sender also means "stop".
             let _ = stop_requested.wait_for(|stop| *stop).await;
             self.client.close(LocalClientError::Stopped);
         };
-        // Watches the node's first fatal error.
         let mut failure_receiver = node.request_engine().consensus().failure();
         // A node that has failed must not serve anything while it shuts down.
         let close_on_failure = async {
             let failure = failure_receiver.wait_for(Option::is_some).await.ok().and_then(|failure| failure.clone());
             self.stopped.cancel();
             // A failed node shuts itself down, and `run_until` then returns the error, which drops this future. If that
-            // shutdown hangs, publish the error here after `ABANDON_TIMEOUT` (10 seconds), so that the application
-            // still learns of it. `StartError::Stopped` marks a requested stop, which is not a failure.
+            // shutdown hangs, publish the error here after `ABANDON_TIMEOUT`, so that the application still learns of
+            // it. `StartError::Stopped` marks a requested stop, which is not a failure.
             if let Some(failure) = failure.filter(|failure| !matches!(failure, StartError::Stopped)) {
                 tokio::time::sleep(ABANDON_TIMEOUT).await;
                 self.exit_sender.send_replace(Some(Err(NodeError::from(failure).into())));

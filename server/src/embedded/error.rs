@@ -187,8 +187,7 @@ impl LocalClientError {
     }
 
     /// Converts an error of the engine into the error for an embedded client. A fatal error of the node takes the place
-    /// of `NotLeader` and `Unavailable`. `request_engine`, the node's layer that executes requests, is only consulted
-    /// for the node's state and the leader's address.
+    /// of `NotLeader` and `Unavailable`.
     pub(super) fn from_engine_error(error: EngineError, request_engine: &RequestEngine) -> Self {
         let has_cluster_formed = request_engine.consensus().cluster_id().is_some();
         match error {
@@ -204,13 +203,11 @@ impl LocalClientError {
         }
     }
 
-    /// The error of a node that has failed.
     pub(super) fn failed(fatal_error: &FatalError) -> Self {
         let reason = fatal_error.failure().borrow().as_ref().map_or_else(String::new, ToString::to_string);
         Self::Failed { reason }
     }
 
-    /// The error of a node that is not ready. `problem()` gives the reason, or `None` if the node is ready by now.
     fn not_ready(request_engine: &RequestEngine) -> Self {
         Self::NotReady {
             problem: request_engine.problem().unwrap_or_else(|| "the node has just become ready".to_owned()),

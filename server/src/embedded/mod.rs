@@ -16,19 +16,6 @@
 //!
 //! A [`Replica`] is an engine that replicates the application's own state instead of the key-value store.
 
-// - `client`: `EmbeddedClient`, and `LocalKvClient`, another name for it.
-// - `endpoint`: the server side of the in-process gRPC transport.
-// - `engine`: startup, readiness, leadership and shutdown.
-// - `engine_task`: the task that runs the node, and reports its shutdown or failure.
-// - `error`: `EmbeddedError` for the engine, and `LocalClientError` for a client's requests.
-// - `leader`: the channel that tells the application which node is the leader.
-// - `open_engines`: makes a starting engine wait until a stopping engine has released the same data directory.
-// - `replica`: `Replica`, with typed commands and reads.
-// - `replica_leader`: `Leader`, a handle that executes a `Replica`'s commands during one term of leadership.
-// - `runtime`: the node's Tokio runtime, which is the application's or a dedicated one.
-// - `watch`: key watches. An `EventReceiver` yields full events, and a `WatchReceiver` only keys and values. A
-//   `SnapshotWatch` has the watched keys at one revision, and a watch of their later changes.
-
 mod client;
 mod endpoint;
 mod engine;

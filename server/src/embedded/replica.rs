@@ -1,11 +1,4 @@
 //! An embedded node that replicates a [`Machine`], the application's own state machine, with typed commands and reads.
-//!
-//! `EmbeddedEngine` starts and stops the node, and its `client()` holds the node's request engine, the inner layer that
-//! executes requests and owns the handle to consensus. `client().running_engine()` returns that request engine, or an
-//! error once the node has stopped or failed, so it also serves as the check that the node still runs.
-//!
-//! `return_after_yield` returns its argument, but first lets other tasks run if this task has used up its scheduling
-//! budget. Inside the work of `while_leader`, it never returns once leadership has ended.
 
 use std::convert::Infallible;
 use std::fmt;
@@ -64,9 +57,7 @@ use crate::work::return_after_yield;
 /// ```
 pub struct Replica<M> {
     engine: EmbeddedEngine,
-    /// Holds this node's copy of the `Machine`, and applies the log to it.
     adapter: Arc<MachineAdapter<M>>,
-    /// Sends commands to the leader, retries them, and confirms reads with a quorum.
     submitter: Arc<Submitter>,
 }
 
@@ -104,7 +95,6 @@ impl<M: Machine> Replica<M> {
         machine: M,
         start: impl FnOnce(RaftNodeConfig, Arc<MachineAdapter<M>>) -> F,
     ) -> Result<Self, EmbeddedError> {
-        // The settings are copied first, because `start` consumes `config`.
         let (reads, timeout) = (&config.raft.read_consistency, config.network.call_timeout);
         let policy =
             ReadPolicy { default: reads.default_policy.into(), allow_client_override: reads.allow_client_override };
@@ -122,9 +112,6 @@ impl<M: Machine> Replica<M> {
         // through a weak reference.
         submitter
             .install_forward_handler::<M>(move || Some(client.upgrade()?.running_engine().ok()?.consensus().clone()));
-        // While this node leads, these tasks fire the machine's timers. A timer is a command that the machine asks to
-        // have proposed at a given store time (`Machine::next_timer`), for example to expire an entry. The tasks also
-        // raise the cluster's version of the machine once every member supports a higher one.
         let leader_tasks = LeaderTasks {
             consensus: consensus.clone(),
             adapter: adapter.clone(),
@@ -171,8 +158,8 @@ impl<M: Machine> Replica<M> {
         let submission = Submission::of::<M>(&command).map(|submission| Submission { term, ..submission });
         let adapter = self.adapter.clone();
         drop(command); // Only its encoded form is needed from here on.
-        // The command runs on the node's runtime, because it may open the connection to the leader and the session (for
-        // deduplicating retries) that all commands share.
+        // The command runs on the node's runtime, because it may open the connection to the leader and the session that
+        // all commands share.
         let submitted = self.run_on_node_runtime(move |submitter, deadline| async move {
             let reply = submitter.submit(submission?, deadline).await?;
             // An error of this wait is ignored: the command has succeeded even if this node never applies it.
@@ -181,8 +168,7 @@ impl<M: Machine> Replica<M> {
         });
         let response = return_after_yield(submitted.await).await?;
         codec::read_response(&response[..]).map_err(|error| {
-            // A member that cannot encode the result of `Machine::apply` returns an empty response, and reports the
-            // cause with `tracing`. "The log" in the message is that diagnostic output, not the Raft log.
+            // A member that cannot encode the response returns an empty one, and logs the cause.
             let message = match response.is_empty() {
                 true => "the command was applied, but its response cannot be encoded: see the log".to_owned(),
                 false => format!("the command was applied, but its response cannot be decoded: {error}"),
@@ -198,8 +184,7 @@ impl<M: Machine> Replica<M> {
         request: impl FnOnce(Arc<Submitter>, Deadline) -> F + Send + 'static,
     ) -> Result<T, LocalClientError> {
         let (client, submitter) = (self.engine.client(), self.submitter.clone());
-        // `engine_for_errors` is the request engine. It does not run the request: `convert_error` only looks up details
-        // in it, such as the node's fatal error or the leader's address. The `JoinSet` aborts its task when dropped.
+        // The `JoinSet` aborts its task when dropped.
         let (engine_for_errors, mut task) = (client.running_engine()?, JoinSet::new());
         let client_for_deadline = client.clone();
         task.spawn_on(async move { request(submitter, client_for_deadline.deadline()).await }, self.engine.runtime());
@@ -245,7 +230,6 @@ impl<M: Machine> Replica<M> {
 
     /// Returns once this node's state may be read with this consistency.
     async fn confirm_read(&self, consistency: Consistency) -> Result<(), LocalClientError> {
-        // The fast path: an eventual read on a member that has the cluster's data, or a lease read under a valid lease.
         if self.engine.client().running_engine().is_ok() && self.submitter.is_readable(consistency) {
             return Ok(());
         }
@@ -294,8 +278,7 @@ impl<M: Machine> Replica<M> {
         condition: impl FnMut(&M) -> Option<T>,
     ) -> Result<T, LocalClientError> {
         let found = async {
-            // Retries until the read is confirmed, for example once there is a quorum. `FORWARD_RETRY_PAUSE` is the
-            // backoff.
+            // Retries until the read is confirmed, for example once there is a quorum.
             while confirms_read_first && self.confirm_read(Consistency::Unspecified).await.is_err() {
                 self.run_on_node_runtime(|_, _| async { tokio::time::sleep(FORWARD_RETRY_PAUSE).map(Ok).await })
                     .await?;

@@ -82,7 +82,6 @@ pub struct EventReceiver {
     /// The current batch of events, and how many of its events have been returned.
     delivery: Option<(Arc<Delivery>, usize)>,
     end_reason: Option<LocalClientError>,
-    /// Kept between polls for `poll_cooperatively`, which makes a long run of ready events yield to other tasks.
     has_yielded: bool,
 }
 
@@ -117,7 +116,6 @@ impl EventReceiver {
             let Some(watch) = &mut self.watch else { return Poll::Ready(None) };
             match ready!(watch.poll_next(context)) {
                 Some(Ok(Update::Events(delivery))) => self.delivery = Some((delivery, 0)),
-                // A bookmark only reports progress, and has no event.
                 Some(Ok(Update::Bookmark(_))) => {}
                 Some(Err(error)) => self.end(match error {
                     WatchError::Stopping => LocalClientError::Stopped,

@@ -10,8 +10,7 @@ pub(super) fn leader_hint(consensus: &Consensus) -> Option<v1::LeaderHint> {
     leader_hint_for(consensus, consensus.leader()?)
 }
 
-/// The addresses of `leader`. `None` on a node that may run on a copy of a member's data directory (a *clone*), because
-/// it started at another address than its log records: it must not direct its clients to the original cluster.
+/// The addresses of `leader`. `None` on a possible clone, which must not direct its clients to the original cluster.
 pub(super) fn leader_hint_for(consensus: &Consensus, leader: LeaderInfo) -> Option<v1::LeaderHint> {
     let membership = consensus.membership();
     let member = membership.get(NodeId(leader.leader_id)).filter(|_| !consensus.may_be_clone())?;
@@ -112,7 +111,6 @@ fn first_problem(consensus: &Consensus, progress_problem: Option<String>) -> Opt
     if let Some(failure) = &*consensus.failure().borrow() {
         return Some(failure.to_string());
     }
-    // This node has not formed or joined a cluster yet.
     if let Some(problem) = consensus.membership_problem() {
         return Some(problem);
     }

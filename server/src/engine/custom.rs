@@ -31,7 +31,6 @@ impl CustomEngine {
         Self { consensus, state_machine, read_policy, admin: None }
     }
 
-    /// The node's consensus layer.
     #[must_use]
     pub(crate) fn consensus(&self) -> &Consensus {
         &self.consensus
@@ -51,8 +50,7 @@ impl CustomEngine {
         }
     }
 
-    /// Queries the state machine on the caller's thread, after the read barrier (`ReadIndex`, the leader lease, or
-    /// none) that the read's consistency requires.
+    /// Queries the state machine on the caller's thread, after the read barrier.
     ///
     /// # Errors
     /// See [`EngineError`]; a query is always safe to retry.
@@ -64,7 +62,6 @@ impl CustomEngine {
     ) -> Result<Bytes, EngineError> {
         let policy = self.read_policy.choose(consistency)?;
         read_barrier(&self.consensus, policy, deadline).await?;
-        // A new member serves no query until it has applied everything that was committed when it joined.
         availability::until_joined(&self.consensus, deadline).await?;
         self.state_machine.query(query).map_err(|error| EngineError::Storage(Arc::new(error)))
     }

@@ -52,8 +52,8 @@ pub enum EngineError {
         /// The precondition that is not met.
         reason: String,
     },
-    /// Permission is denied by `tls.access_file` (permissions by client certificate), by the rule for other hosts, or by
-    /// the leader that the request was forwarded to.
+    /// Permission is denied by `tls.access_file`, by the rule for other hosts, or by the leader that the request was
+    /// forwarded to.
     #[error("{reason}")]
     Forbidden {
         /// The caller, the denied action, and the permission that would allow it.

@@ -1,15 +1,5 @@
-//! The operations behind etcd's API. A *plan* is a transaction with etcd's semantics, a *selection* is a range read,
-//! and *forget* is a compaction. A selection at revision 0 reads the current state. Any member serves these operations.
-//!
-//! A large response counts against one of the node's *response pools* (memory budgets) until it is sent. While a
-//! response is being built, its memory is limited by the read's *allowance*. A read that exceeds its allowance fails
-//! with `AnswerTooLarge`, and is run once more with a larger allowance.
-//!
-//! Each read is described by a `RangeRead`: `evaluate_current` runs on the store in memory, `evaluate_past`
-//! on the history, and `build_response` on the result of either. If the read `is_small`, it needs no blocking thread.
-//!
-//! `cooperative_yield` and `return_after_yield` only let other tasks run, before or after a request that may never
-//! have to wait.
+//! The operations behind etcd's API: *plans* (transactions), *selections* (range reads) and *forget* (compaction). A
+//! selection at revision 0 reads the current state. Any member serves these operations.
 
 use std::future::ready;
 use std::sync::Arc;
@@ -122,7 +112,7 @@ impl Engine {
     ) -> Result<T, EngineError> {
         // A range at a past revision may be far larger than the current store, and not all of it can stay on disk: its
         // keys must be in memory, and so must its values if it is sorted by value. So an allowance above the size of a
-        // whole response pool (`WHOLE_POOL_COST.own_bytes`) is cut to the memory that the node can spare.
+        // whole response pool is cut to the memory that the node can spare.
         let is_limited_by_memory = selection.revision != 0 && allowance.bytes_max > WHOLE_POOL_COST.own_bytes;
         if is_limited_by_memory {
             allowance.bytes_max = self.response_memory_limit().max(WHOLE_POOL_COST.own_bytes);
@@ -204,8 +194,7 @@ impl Engine {
                 let _slot = self.acquire_past_plan_slot(deadline).await?;
                 self.read_past_selections(selections, allowance, deadline).await
             };
-            // `read_any_size` runs `read` with a small allowance, and again with a larger one if that was not enough.
-            // `|_| None` charges no memory, because the caller charges the whole response to a response pool.
+            // No memory is charged here, because the caller charges the whole response to a response pool.
             let (selected, _) =
                 Box::pin(self.response_pools().read_any_size(deadline, read, |_| None)).await.map_err(|error| {
                     // The plan's writes have been applied, and only its response is lost.
@@ -288,7 +277,6 @@ impl Engine {
         // read point is never `Past`.
         match self.wait_for_read_point(v1::Consistency::Eventual, v1::ReadOptions::default(), deadline).await?.0 {
             ReadPoint::Current(store) => {
-                // Starts after the ID 0, which no lease has.
                 let leases: Vec<_> = store.leases(LeaseId(0)).map(|lease| lease.id).collect();
                 self.authorize_lease_list(&store, &leases)?;
                 Ok((self.header(store.revision()), leases))
@@ -298,9 +286,8 @@ impl Engine {
     }
 
     /// Enables plans on a cluster that this node has just formed, while all members are up. Otherwise the first plan of
-    /// a client would raise the cluster's feature level (the set of commands that every member must support). That
-    /// needs a response from every member, and a member may be down by then. Returns once plans are enabled, or once
-    /// that is not this node's job.
+    /// a client would raise the cluster's feature level. That needs a response from every member, and a member may be
+    /// down by then. Returns once plans are enabled, or once that is not this node's job.
     pub(crate) async fn enable_etcd_commands(&self) {
         // Until there is a leader, this node may not know the members, and would check none of them.
         if self.consensus().leader_changes().wait_for(Option::is_some).await.is_err() {

@@ -15,18 +15,6 @@
 //! Writes, linearizable reads and lease reads then wait until every overdue client lease has expired: see
 //! `lease::expiry`.
 
-// admin          members, status, alarms, backups, compaction and consistency checks
-// auth           authentication (a request's `Caller`, a `JwtVerifier`), authorization and the audit log
-// availability   readiness, and the errors of a node that cannot serve a request
-// custom         the engine for an application's state machine whose commands are opaque bytes
-// etcd           the operations behind etcd's API
-// headroom       rejects writes that would exhaust a voter's disk or memory
-// lease          leases: their requests, keep-alive streams, renewal and expiry
-// machine        submits the commands of an application's typed state machine, and runs its tasks on the leader
-// operation      each operation of the protocol, and how it is executed; `UNARY_METHODS` lists their RPCs
-// pipeline       one client's stream of concurrent operations, whose responses are sent in batches
-// read, write    the read path, with the memory pools for unsent responses, and the write path
-
 mod admin;
 mod auth;
 mod availability;
@@ -158,13 +146,9 @@ struct Inner {
     config: EngineConfig,
     /// The storage quota; 0: there is none.
     store_bytes_max: AtomicU64,
-    /// Proposes the log entries that expire leases and client sessions when no other entries flow.
     expirer: Expirer,
-    /// The lease renewals that the leader has confirmed from memory, without a log entry.
     lessor: Arc<Lessor>,
-    /// Batches the lease renewals that do go through the log.
     renewal_queue: RenewalQueue,
-    /// For each lease that backs a distributed lock, the client that was last confirmed as the lock's holder.
     lock_holders: Mutex<LockHolders>,
     /// Limits the concurrent reads whose responses may be large.
     range_slots: Arc<Semaphore>,
@@ -173,26 +157,19 @@ struct Inner {
     /// Limits the concurrent plans (etcd transactions) that read past revisions: such a plan keeps its partial response
     /// in memory from one of its reads to the next.
     past_txn_slots: Semaphore,
-    /// Bounds the memory of responses that are not sent yet.
     responses: ResponsePools,
-    /// Slows down clients whose forwarded writes make this follower fall behind.
     pacing: Pacing,
-    /// Tracks the members' free disk space and memory, and rejects writes that would exhaust them.
     headroom: Arc<Headroom>,
-    /// Samples of which revision was current at which store time, for compaction by age.
     revision_times: Arc<RevisionTimes>,
-    /// The consistency checks, which compare hashes of the members' states.
     consistency_checker: ConsistencyChecker,
     backups: Backups,
     password_auth: PasswordAuth,
-    /// In its dry-run mode, RBAC logs the requests that it would deny, but allows them. This is the Unix second of the
-    /// last such log line.
+    /// The Unix second at which the authentication dry run last logged a request.
     dry_run_logged_at: AtomicU64,
     /// Unset: there is no audit log.
     audit_log: OnceLock<AuditLog>,
     /// Unset if JWT authentication is disabled.
     jwt_verifier: OnceLock<JwtVerifier>,
-    /// This node's TLS certificates, for the alarms about them.
     certificates: OnceLock<OwnCertificates>,
     /// Whether an operator has disarmed the quota alarm, and no write has been rejected since.
     alarm_disarmed: AtomicBool,
@@ -249,7 +226,6 @@ impl Engine {
                 tasks.spawn(fatal_error.guard("the periodic consistency check", checking));
             }
             tasks.spawn(fatal_error.guard("alarm monitoring", admin::alarms::publish_periodically(engine.clone())));
-            // Registers the counters of the consistency checks.
             metrics.compares_states();
             let consistency_checker = ConsistencyChecker::new(consensus.clone(), metrics.clone());
             let backups = Backups::new(metrics.clone(), config.data_directories.first());
@@ -288,11 +264,7 @@ impl Engine {
             }
         };
         let engine = Self { inner: Arc::new_cyclic(build_inner), caller: None, member: None };
-        // The leader serves the requests that followers forward with this handler.
         engine.install_forward_handler();
-        // A member without a quorum can check a password only against its own, possibly stale, copy of the users. The
-        // token that it then issues is *provisional*: a member accepts it for reads only after catching up with a
-        // quorum. This task does that catching up.
         engine.start_provisional_token_task();
         engine.start_salting_restored_passwords();
         engine.publish_alarms();
@@ -325,7 +297,6 @@ impl Engine {
 
     /// Enables JWT authentication. Only the first call has an effect.
     pub(crate) fn set_jwt_verifier(&self, mut verifier: JwtVerifier) {
-        // The verifier reloads its key file. With the node's `FileIoGate`, that file I/O ends when the node stops.
         verifier.file_io_gate = self.inner.consensus.file_io_gate().clone();
         let _ = self.inner.jwt_verifier.set(verifier);
     }
@@ -362,7 +333,7 @@ impl Engine {
         self.inner.consensus.leader()
     }
 
-    /// The header of a response at `revision`. Its *epoch* counts the cluster's restores from a backup.
+    /// The header of a response at `revision`.
     pub(crate) fn header(&self, revision: Revision) -> Option<v1::ResponseHeader> {
         self.header_with_epoch(self.inner.kv.with_store(|store| store.state().epoch), revision)
     }

@@ -1,7 +1,7 @@
 //! Every operation of the protocol: its messages, its unary method, and how the engine executes it.
 //!
-//! Unary requests, pipelines (streams of concurrent operations), requests that another member forwards, and embedding
-//! applications all come through here. So an operation has the same checks and the same response on every path:
+//! Unary requests, pipelines, requests that another member forwards, and embedding applications all come through here.
+//! So an operation has the same checks and the same response on every path:
 //!
 //! ```text
 //!           ┌─ Command ── propose ─────► the log ─────┐
@@ -47,8 +47,7 @@ pub(super) enum Query {
     Txn(Box<v1::TxnRequest>),
 }
 
-/// Generates the engine's methods and the dispatch functions from the table below. Each method returns through
-/// `return_after_yield`, which yields if the caller's task has run for too long.
+/// Generates the engine's methods and the dispatch functions from the table below.
 macro_rules! operations {
     (
         commands { $(
@@ -388,7 +387,6 @@ impl Engine {
     pub(super) async fn read_unaudited(&self, query: Query, deadline: Deadline) -> Result<Reply, EngineError> {
         query.check()?;
         let options = query.options();
-        // Pass the read barrier. The first result (`.0`) tells whether to read the current store or the history.
         match self.wait_for_read_point(self.effective_consistency(options.consistency())?, options, deadline).await?.0 {
             ReadPoint::Current(store) => {
                 self.authorize_key_access(&store, query.keys())?;

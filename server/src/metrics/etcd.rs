@@ -113,7 +113,6 @@ impl Metrics {
     pub(crate) fn for_config(config: &RaftNodeConfig) -> Self {
         let mut metrics = Self::new();
         if config.monitoring.etcd_metrics {
-            // A `max_bytes` of 0 means that there is no storage quota.
             metrics.add_etcd_names(config.store.max_bytes != 0);
         }
         metrics

@@ -76,7 +76,6 @@ pub(super) async fn assign_node_ids(
         _ if is_new && !former_member_mark.exists() => return,
         // A node without data that joins an existing cluster, or is marked, asks the listed members for its ID.
         _ => {
-            // The address book caches the members' last known IP addresses, for use while DNS fails.
             let discovery = DiscoveryClient::new(AddressBook::load(&cluster.db_root_dir).await, tls);
             let addresses: Vec<_> = others.into_iter().map(|other| other.address).collect();
             // `remedy` tells the operator how to form a new cluster instead of waiting for the existing one. A marked
@@ -113,7 +112,6 @@ fn id_by_name(recorded: &Membership, name: &str) -> Option<u32> {
 }
 
 /// Marks the data directory if the node has stopped because its cluster knows it with another data directory.
-/// `file_io_gate` admits the node's file I/O until the node closes it at shutdown.
 pub(super) async fn mark_if_former_member(failure: &NodeError, data_directory: PathBuf, file_io_gate: &FileIoGate) {
     let NodeError::Consensus(StartError::Refused(MembershipRefused::LostDirectory { cluster_id, .. })) = failure else {
         return;
@@ -147,7 +145,6 @@ async fn wait_for_own_member(
         match (own, members) {
             (Some(own), Ok(members)) => return Some((own, members)),
             (_, Err(_)) if remedy.is_none() => return None,
-            // Logs only once in `ROUNDS_PER_REPORT` rounds.
             _ if round != 0 => {}
             (_, Ok(_)) => tracing::warn!(
                 "this node has no data, and the cluster has no member at its peer address, {own_address}: add it with \

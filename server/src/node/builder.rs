@@ -77,7 +77,6 @@ impl<T: StateMachine> From<Arc<T>> for StateMachineHandle {
 /// ```
 pub struct NodeBuilder {
     config: RaftNodeConfig,
-    /// The storage engine and state machine that replace the built-in ones, if any, and the shutdown guard.
     components: Components,
     /// Completes when the application asks the node to stop. Only [`init`](Self::init) sets it.
     stop_requested: Option<futures_util::future::BoxFuture<'static, ()>>,
@@ -97,7 +96,6 @@ impl NodeBuilder {
     #[must_use]
     pub fn init<T: Send + Sync + 'static>(config: RaftNodeConfig, mut shutdown: watch::Receiver<T>) -> Self {
         let stop_requested = async move {
-            // A dropped sender also means "stop".
             let _ = shutdown.changed().await;
         };
         Self { stop_requested: Some(Box::pin(stop_requested)), ..Self::new(config) }
@@ -118,7 +116,6 @@ impl NodeBuilder {
         self
     }
 
-    /// The guard that the node holds while it has a file or port open. A later start can wait for its release.
     pub(crate) fn shutdown_guard(&self) -> ShutdownGuard {
         self.components.shutdown_guard.clone()
     }
@@ -132,16 +129,13 @@ impl NodeBuilder {
         self.start_with_optional_port(opens_grpc_port).await
     }
 
-    /// As [`start`](Self::start). The node binds a gRPC port only if `opens_grpc_port` is set.
     pub(crate) async fn start_with_optional_port(self, opens_grpc_port: bool) -> Result<Node, NodeError> {
-        // With the built-in storage engine and state machine, all data is in the data directory. Only then can
-        // `cluster.self_replacement` move corrupt data aside (quarantine it), and start the node empty.
+        // Only with the built-in components is all data in the data directory, where it can be quarantined.
         let mut node = match self.components.are_built_in() {
             true => {
                 self_replacement::start_or_quarantine(self.config, self.components.shutdown_guard, opens_grpc_port)
                     .await?
             }
-            // `assemble` is the plain start: it opens the node's data and starts its tasks.
             false => Node::assemble(self.config, self.components, opens_grpc_port).await?,
         };
         if let Some(stop_requested) = self.stop_requested {

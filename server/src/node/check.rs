@@ -1,13 +1,8 @@
 //! Preflight checks of a node's configured files, directories and addresses. They find what would stop the node from
 //! starting, without starting it and without creating or changing a file.
 //!
-//! `member` is the subdirectory in which etcd keeps its data. A node that runs in place of etcd keeps its own data in
-//! `member/d-engine`; other nodes keep theirs *beside* `member`, directly in the data directory. The *marker* is a text
-//! file that d-engine writes in place of etcd's database, `member/snap/db`, so that etcd cannot start on the directory.
-//! `root` is the configured data directory. `effective_data_directory(root)` is `root/member/d-engine` if that exists,
-//! otherwise `root`. `has_node_data(path)` says whether a node's log or state is directly in `path`.
-//!
-//! `NodeError::Access` is the error for a configured path that cannot be used.
+//! `root` is the configured data directory. [`etcd_mode`](super::etcd_mode) describes its subdirectory `member` and the
+//! marker.
 
 use std::io;
 use std::net::{SocketAddr, TcpListener};
@@ -51,14 +46,12 @@ pub fn check(config: &RaftNodeConfig) -> Result<Vec<String>, NodeError> {
     let root = &config.cluster.db_root_dir;
     // A directory with etcd's data is not checked if the node, running in place of etcd, will convert it at its start.
     warnings.extend(if etcd_mode::will_convert_etcd_data(config)? { None } else { data_directory_is_usable(root)? });
-    // Warns of this node's host names and addresses that its own certificates do not cover.
     warnings.extend(crate::tls::OwnCertificates::describe_missing_hosts_in_files(config));
     let remedy = "name a directory that this user can write";
     match check_dir_writable(root) {
         Err(error) if error.kind() == io::ErrorKind::NotADirectory => {
             return Err(unwritable("cluster.db_root_dir", root, &error, remedy));
         }
-        // `origin` is the key with the place where it was set. `refusal::explain` adds a remedy to the OS error.
         Err(error) => warnings.push(format!(
             "{}: this user cannot write {}: {}",
             config.origin("cluster.db_root_dir"),
@@ -127,8 +120,6 @@ pub(super) fn unwritable_audit_file(path: &Path, error: &io::Error) -> NodeError
 
 /// Checks that a node may start on this data directory, and returns a warning if there is one.
 pub(super) fn data_directory_is_usable(root: &Path) -> Result<Option<String>, NodeError> {
-    // `StopRecord` handles the files in a data directory that say why its member must not run again. One of them says
-    // that a consistency check found this state to differ from the other members'.
     StopRecord::check_not_diverged(root)?;
     reject_unfinished_restore(root)?;
     // A replacement swaps new data into the directory in several steps. Only a node in etcd mode resumes one.
@@ -140,9 +131,9 @@ pub(super) fn data_directory_is_usable(root: &Path) -> Result<Option<String>, No
             remedy: "start `d-engine etcd` on it again",
         });
     }
-    // If the marker says that the node's data is in `member/d-engine` (`is_marked_as_nested`), that data must exist.
+    // If the marker says that the node's data is in `member/d-engine`, that data must exist.
     reject_lost_or_misplaced_data(root, etcd_marker::is_marked_as_nested)?;
-    // The rest concerns real etcd data. A marker whose text is lost (`is_corrupt`) is not etcd's data.
+    // A marker whose text is lost is not etcd's data.
     let has_etcd_data = etcd_marker::find_etcd_member_directory(root).is_some() && !etcd_marker::is_corrupt(root);
     if !has_etcd_data {
         return Ok(None);
@@ -165,8 +156,8 @@ pub(super) fn data_directory_is_usable(root: &Path) -> Result<Option<String>, No
 }
 
 /// Checks that the node's data is in one place: either in `member/d-engine` or beside `member`. Also detects lost data:
-/// `marker_implies_data` says whether the marker in `root` proves that a node has had data there, which must then
-/// still exist, unless the node has quarantined it (moved it aside as corrupt).
+/// `marker_implies_data` says whether the marker in `root` proves that a node has had data there, which must then still
+/// exist, unless the node has quarantined it.
 pub(super) fn reject_lost_or_misplaced_data(
     root: &Path,
     marker_implies_data: fn(&Path) -> bool,
@@ -178,7 +169,6 @@ pub(super) fn reject_lost_or_misplaced_data(
         // Data in an unreadable `member` only looks lost.
         !has_node_data(&node_dir) && !was_moved_aside && member_directory_is_readable(root).is_ok()
     };
-    // `is_marker_directory(root)`: `root` itself looks like a `member` directory that contains the marker.
     let (problem, remedy) = if etcd_marker::is_marker_directory(root) && !has_node_data(root) {
         ("is a copy of the directory `member`", "move it into an empty data directory, under the name `member`")
     } else if is_inside_member && has_node_data(root) {

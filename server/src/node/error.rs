@@ -58,8 +58,7 @@ impl NodeError {
         let message = self.to_string();
         let key = match self {
             Self::Serve(ServeError::AddressInUse { address } | ServeError::Bind { address, .. }) => {
-                // The error has only the address, so this finds the setting that contains it. The extra lists are the
-                // settings that take several listen addresses.
+                // The error has only the address, so this finds the setting that contains it.
                 let is_monitoring = config.monitoring.listen_address.as_ref() == Some(address);
                 let extra_list =
                     config.extra_listen_address_lists().into_iter().find(|(_, addresses)| addresses.contains(address));

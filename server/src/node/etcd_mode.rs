@@ -4,7 +4,6 @@
 //! etcd's `member/snap/db`, so that etcd does not start on the directory. etcd's procedures copy, replace or delete
 //! only `member`, so the node keeps its own data (log and state) *inside* `member`, in `member/d-engine`, if it can.
 //! Otherwise that data is *beside* `member`, directly in `root`, the configured data directory.
-//! `effective_data_directory(root)` returns the place in use: `root/member/d-engine` if that exists, otherwise `root`.
 //!
 //! | found | action |
 //! | --- | --- |
@@ -15,9 +14,6 @@
 //!
 //! etcd obeys `--force-new-cluster` at every start. If the flag is left in a systemd unit file, it splits a cluster
 //! that has grown since.
-//!
-//! `replacement::replace_data` builds new data in a staging directory, swaps it in crash-safely, and keeps the old data
-//! in `REPLACED_DATA_DIRECTORY`. `NodeError::Access` is the error for a configured path that cannot be used.
 
 use std::fs;
 use std::path::Path;
@@ -69,7 +65,6 @@ pub(super) fn load_tls(config: &RaftNodeConfig, metrics: &Arc<Metrics>) -> Resul
 pub(super) fn prepare_data_directory(config: &RaftNodeConfig, tls: Option<Arc<Tls>>) -> Result<(), NodeError> {
     let root = &config.cluster.db_root_dir;
     let log_engine = config.raft.persistence.engine.unwrap_or(LogEngine::Segments);
-    // Finishes a replacement of the directory's data that a crash has interrupted.
     replacement::resume(root)?;
     reject_unfinished_restore(root)?;
     if let Some(restored) = find_etcdutl_restore(config)? {
@@ -80,8 +75,7 @@ pub(super) fn prepare_data_directory(config: &RaftNodeConfig, tls: Option<Arc<Tl
     if has_force_flag(config) && !is_repeated {
         force_new_cluster(config, log_engine, tls)?;
     }
-    // Runs the checks that every node runs at its start (no etcd data in place of its own, no diverged state, no lost
-    // data), so that nothing is moved in a directory on which the node will not start.
+    // Nothing is moved in a directory on which the node will not start.
     check::data_directory_is_usable(root)?;
     try_move_data_into_member(root)?;
     if is_repeated {
@@ -306,8 +300,7 @@ fn convert(root: &Path, restored: EtcdutlRestore, log_engine: LogEngine) -> Resu
 fn force_new_cluster(config: &RaftNodeConfig, log_engine: LogEngine, tls: Option<Arc<Tls>>) -> Result<(), NodeError> {
     let (cluster, root) = (&config.cluster, &config.cluster.db_root_dir);
     let write_record = |directory: &Path| write_durably(directory, FORCED_NEW_CLUSTER_FILE, &force_record(config));
-    // `StopRecord` handles the files in a data directory that say why its member must not run again. One of them says
-    // that a consistency check found this state to differ from the other members'. Such data must not become a cluster.
+    // Data that a consistency check found to differ from the other members' must not become a cluster.
     StopRecord::check_not_diverged(root)?;
     let own = cluster.initial_cluster.iter().find(|member| member.id == cluster.node_id);
     let (Some(node_id), Some(own)) = (id_if_member(root)?, own) else {
@@ -346,7 +339,6 @@ fn id_if_member(root: &Path) -> Result<Option<NodeId>, StorageError> {
     if !has_log(root) {
         return Ok(None);
     }
-    // Without a configured engine, the log is opened with the engine that created it.
     let configured_engine = None;
     let log = open_log(configured_engine, &effective_data_directory(root).join(LOG_DIRECTORY))?.state()?;
     // A restore leaves the log purged up to `RESTORED_POSITION`, so only a later position proves that it had entries.

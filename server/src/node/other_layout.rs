@@ -3,8 +3,6 @@
 //! default startup always use the subdirectories `log` and `state`. For example, an operator restores into `db/log` and
 //! `db/state`, and the application then opens `db/storage` and `db/state_machine`. Without this check, the node would
 //! serve a new, empty cluster.
-//!
-//! `NodeError::Access` is the error for a configured path that cannot be used.
 
 use std::path::{Path, PathBuf};
 
@@ -21,12 +19,9 @@ use crate::storage::{StorageEngine, StorageError, StorageState, is_log_directory
 /// Fails if the data directory `root` has data that the given log and state machine would ignore. Also fails if a
 /// custom state machine has run in `root` but there is no log. Blocks.
 ///
-/// `log` is `None` only if both hold: the application supplied no log, and the built-in log does not exist yet.
-/// Otherwise the log is already open. `machine` is the state machine that the application supplied:
-///
-/// - `None`: it supplied none. The node opens the built-in key-value store in `state` after this check.
-/// - `Custom`: the application's own implementation.
-/// - `Kv`: the built-in key-value store, which the application has already opened in a directory of its choice.
+/// `log` is the open log; `None` if the application supplied none and the built-in one does not exist yet. `machine` is
+/// the state machine that the application supplied, which is already open. Without one, the node opens `state` after
+/// this check.
 ///
 /// An open log or key-value store holds the lock on its directory, and the search passes over locked directories. So
 /// the log and the store that this start has opened are never reported as overlooked, wherever they are.
@@ -35,7 +30,6 @@ pub(super) fn reject_overlooked_data(
     log: Option<&dyn StorageEngine>,
     machine: Option<&StateMachineKind>,
 ) -> Result<(), NodeError> {
-    // The owner file in the snapshot directory names the node and the state machine that have run here.
     let owner = SnapshotOwner::read(&root.join(SNAPSHOT_DIRECTORY));
     // A log without a cluster ID counts as empty.
     let log_is_empty = !log.map(StorageEngine::state).transpose()?.as_ref().is_some_and(has_cluster_id);
@@ -86,10 +80,9 @@ pub(super) fn find_unopened_data(root: &Path, skipped: impl Fn(&Path) -> bool) -
 /// is unreadable for any other reason, it counts as having data.
 fn has_unopened_data(path: &Path) -> bool {
     let has_data = if is_log_directory(path) {
-        // `None`: no log engine is preferred, so the log is opened with the one that created it.
         open_log(None, path).and_then(|log| log.state()).map(|state| has_cluster_id(&state))
     } else if is_history_directory(path) {
-        // A `VersionStore` is the on-disk key history of the key-value store. It has data if it has applied an entry.
+        // A store has data if it has applied an entry.
         VersionStore::open(path).map(|store| store.recovered().position.is_some())
     } else {
         Ok(false)

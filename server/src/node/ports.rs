@@ -1,8 +1,4 @@
 //! The ports of a node: binds all of its addresses, and serves the right services on each.
-//!
-//! The parent module provides two helpers. `RequestEngine` executes requests, for the key-value store (`Kv`) or for an
-//! application's state machine (`Custom`). `stop_signal` returns a future that resolves once `stop_flag` is `true`,
-//! which asks the ports to close.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -35,8 +31,6 @@ pub(super) struct Ports {
     pub(super) address: Option<SocketAddr>,
     /// The address that `monitoring.listen_address` was bound to.
     pub(super) monitoring_address: Option<SocketAddr>,
-    /// Held for as long as a listener is open. A restart of the node in this process waits for its release, so that the
-    /// ports are free.
     shutdown_guard: ShutdownGuard,
 }
 
@@ -74,8 +68,7 @@ impl Ports {
         serve_all(self.monitoring.drain(..).map(serve).collect(), self.shutdown_guard.clone())
     }
 
-    /// Serves the gRPC ports; `None` if the node has none. Every node serves `peer_service` (Raft messages from other
-    /// members) and the admin API. Only a node with the key-value store also serves the client API.
+    /// Serves the gRPC ports; `None` if the node has none.
     pub(super) fn serve(
         self,
         request_engine: &RequestEngine,
@@ -85,13 +78,11 @@ impl Ports {
         metrics: &Arc<Metrics>,
         stop_flag: &watch::Receiver<bool>,
     ) -> Option<ServeFuture> {
-        // Returns `None` if no gRPC port was bound.
         self.address?;
         let mut for_clients = with_tls(self.client, tls.clients.as_ref(), config);
         for_clients.extend(with_tls(self.plain, None, config));
         let mut serving = Vec::new();
         let peers_have_own_ports = config.peer.is_separate();
-        // `shared_peers` is the peer service, if it shares the client ports.
         let shared_peers = match peers_have_own_ports {
             true => {
                 let (ports, stop_requested) =

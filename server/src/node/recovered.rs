@@ -2,8 +2,6 @@
 //! The recovered node must not take the survivor's peer address while the old cluster has a quorum. An old member stops
 //! for good once it finds the recovered node at that address, but it may only notice at its next restart. Until then,
 //! the old cluster would keep acknowledging writes that the new cluster lacks.
-//!
-//! Recovery records the old cluster in the data directory as a `FormerCluster`: its ID and its members' peer addresses.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -28,8 +26,6 @@ pub(super) enum RecoveryAction {
 impl RecoveryAction {
     fn remedy(self) -> &'static str {
         match self {
-            // A "drill" is a test of disaster recovery while the real cluster keeps running. To "force a copy" is to
-            // start a node with `--force-new-cluster` on a copy of the data directory.
             Self::ForceNewCluster => {
                 "the data is unchanged: to run as that member, remove --force-new-cluster; for a drill, force a copy \
                  that neither advertises nor listens at a member's peer URL; to replace that cluster, stop all of its \
@@ -98,8 +94,6 @@ async fn reject_address_in_use(
     action: RecoveryAction,
 ) -> Result<(), NodeError> {
     let cluster = &config.cluster;
-    // `DiscoveryClient` sends hellos as a non-member. The `AddressBook` has the members' last known IP addresses,
-    // and is stored with the node's log and state, in `effective_data_directory`.
     let discovery = DiscoveryClient::new(AddressBook::load(&effective_data_directory(&cluster.db_root_dir)).await, tls);
     let Some(running) = discovery.running_quorum_addresses(former.id, address, &former.peer_addresses).await else {
         return Ok(());
@@ -111,7 +105,6 @@ async fn reject_address_in_use(
         former.id,
         running.join(", ")
     );
-    // `Access` is the error for a configured path that cannot be used, here the data directory.
     Err(NodeError::Access {
         key: "cluster.db_root_dir",
         path: cluster.db_root_dir.clone(),

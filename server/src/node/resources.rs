@@ -1,7 +1,4 @@
 //! The resources that a node keeps open. They are closed when the node has stopped, or when its runtime ends first.
-//!
-//! The `RequestEngine` of a running node owns the node's background tasks and its consensus layer, which use these
-//! resources. `run_blocking` runs a closure on a thread that may block, and turns a panic into an error.
 
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
@@ -28,15 +25,12 @@ pub(crate) type ShutdownGuard = watch::Sender<()>;
 
 /// The open storage engine, state machine and directory lock of a node.
 pub(super) struct Resources {
-    /// This and `state_machine` are proxies. Revoking one rejects further calls and drops the component behind it.
     pub(super) storage: Arc<RevocableProxy<dyn StorageEngine>>,
     pub(super) state_machine: Arc<RevocableProxy<dyn StateMachine>>,
     /// The key-value store, which must be closed explicitly, because readers hold references that bypass the proxy.
     /// `None` in two cases: the application continues to use the store, or the node has a custom state machine.
     pub(super) owned_kv_store: Option<Arc<KvStateMachine>>,
-    /// Admits the file I/O of background work. Closing it waits for the I/O in progress, and rejects later I/O.
     pub(super) file_io_gate: FileIoGate,
-    /// Keeps a second node from using the data directory.
     pub(super) _lock: DirectoryLock,
     /// Dropped last.
     pub(super) _shutdown_guard: ShutdownGuard,
@@ -148,7 +142,6 @@ pub(super) struct CloseHandle {
 impl CloseHandle {
     /// Closes the resources. Returns an error if the last sync of the log or the flush of the state machine fails.
     pub(super) async fn close(self) -> Result<(), NodeError> {
-        // The close task waits for nothing but this message.
         let _ = self.close_request.send(());
         // A task that was cancelled or has panicked has no result, and is reported as a stopped node.
         self.task.await.unwrap_or(Err(StartError::Stopped.into()))

@@ -1,8 +1,6 @@
 //! Disaster recovery for a node with a custom state machine, which the CLI cannot do without the application's code.
 //!
-//! This file locks the new node's data directory and checks that the node is empty. `RestoreTarget` then writes the
-//! data, with `restore` from a backup or with `recover` from a survivor. `mismatch_error` builds the error that names
-//! the source and says why it cannot be restored.
+//! This file locks the new node's data directory and checks that the node is empty. `RestoreTarget` writes the data.
 
 use std::path::{Path, PathBuf};
 
@@ -68,7 +66,6 @@ impl Restore {
     /// directory: empty the directory and the state machine, and restore again.
     pub fn run(self, config: RaftNodeConfig, state_machine: impl Into<StateMachineHandle>) -> Result<(), NodeError> {
         match state_machine.into().0 {
-            // `ContractChecked` turns a violation of the `StateMachine` contract into an error.
             StateMachineKind::Custom(machine) => {
                 self.lock_and_restore(new_node(config)?, &ContractChecked::new(machine))
             }
@@ -110,8 +107,7 @@ impl Restore {
         let snapshots = root.join(SNAPSHOT_DIRECTORY);
         let mut entries = snapshots.read_dir().map_err(|error| io_error("list", &snapshots, &error))?.flatten();
         let found = entries.find(|entry| entry.file_name() != "lost+found").map(|entry| entry.path());
-        // Also looks for a log or a store that has data and that the application has not opened. `|_| false` tells the
-        // search to skip no path.
+        // Also looks for a log or a store that has data and that the application has not opened.
         if let Some(found) = found.or_else(|| other_layout::find_unopened_data(root, |_| false)) {
             let found = found.strip_prefix(root).unwrap_or(&found).display().to_string();
             return Err(BackupError::NotEmpty { path: root.to_owned(), found }.into());
@@ -135,7 +131,6 @@ fn new_node(config: RaftNodeConfig) -> Result<NewNode, NodeError> {
     let client_address = cluster.advertise_address.unwrap_or_default();
     let this_member = cluster.initial_cluster.into_iter().find(|member| member.id == cluster.node_id);
     Ok(NewNode {
-        // The subdirectory `member/d-engine` (from `d-engine etcd`) if it exists, or else `db_root_dir` itself.
         data_directory: effective_data_directory(&cluster.db_root_dir),
         node_id: NodeId(cluster.node_id),
         peer_address: this_member.map_or_else(|| client_address.clone(), |member| member.address),

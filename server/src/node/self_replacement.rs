@@ -5,13 +5,6 @@
 //!
 //! A node that finds corruption while it runs marks its data directory and stops; its next start moves the data. If the
 //! cluster needs that node, the next start ignores the mark and uses the data as far as it can.
-//!
-//! Helpers from other files:
-//! - `Node::assemble` is the ordinary start of a node. `Components` holds its inputs besides the configuration.
-//! - `effective_data_directory` returns the directory with the log and the state, here called `root`: the subdirectory
-//!   `member/d-engine` (from `d-engine etcd`) if it exists, or else the configured directory itself.
-//! - `run_blocking` runs a closure on a thread that may block, and turns a panic into an error.
-//! - A clone of the `ShutdownGuard` is held while the node has a file or port open, so that a restart can wait for it.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -44,7 +37,7 @@ pub fn recovers_by_restart(config: &RaftNodeConfig) -> bool {
         && quarantine::read_corruption_marker(&effective_data_directory(&config.cluster.db_root_dir)).is_some()
 }
 
-/// Whether the configuration allows the node to move corrupt data aside (quarantine). Both must hold:
+/// Whether the configuration allows the node to move corrupt data aside. Both must hold:
 /// - `cluster.self_replacement` is enabled.
 /// - `initial_cluster` lists another member that does not have the status `joining` (to be added later). A node that
 ///   lists no other member may have the only copy of the data, and a node that lists only joining members could form a
@@ -117,9 +110,7 @@ pub(super) async fn mark_if_corrupt(failure: &NodeError, root: PathBuf, io_gate:
         return;
     }
     let reason = failure.to_string();
-    // The write is skipped if the stopping node has closed `io_gate`, which forbids further file I/O.
     let write_marker = io_gate.unless_closed(move || quarantine::write_corruption_marker(&root, &reason));
-    // From the outside in: the work did not panic, the gate was open, and the write failed.
     if let Ok(Ok(Err(error))) = run_blocking(TASK_NAME, write_marker).await {
         tracing::error!(%error, "self-replacement: cannot mark the data directory as corrupt");
     }
@@ -186,7 +177,6 @@ async fn wait_until_expendable(
         (tls.transpose(), read_log_state(&owned_config.cluster.db_root_dir).and_then(|log| log.identity))
     })
     .await?;
-    // `DiscoveryClient` sends hellos as a non-member. The `AddressBook` has the members' last known IP addresses.
     let discovery = DiscoveryClient::new(
         AddressBook::load(&effective_data_directory(&cluster.db_root_dir)).await,
         tls?.and_then(|tls| tls.peers),
@@ -235,7 +225,6 @@ fn check_expendable(
             (hello.node_id, hello.cluster_id, hello.leader_id) == (voter.id, leader.cluster_id, leader.node_id)
         })
     };
-    // Only a voter that names this leader counts as responding.
     let (responding, voter_count) = (voters().filter(follows_leader).count(), voters().count());
     if !Quorum::of(voter_count).is_reached_by(responding) {
         return Err(format!(

@@ -152,8 +152,7 @@ impl AdminAccess {
 }
 
 fn grpc() -> Grpc<EncodedCodec> {
-    // `EncodedCodec` passes messages as protobuf bytes, which `decode` and `encode` convert. The small size limit is
-    // enough, because no request contains more than an address.
+    // The small size limit is enough, because no request contains more than an address.
     Grpc::new(EncodedCodec).max_decoding_message_size(UNAUTHENTICATED_BYTES_MAX)
 }
 

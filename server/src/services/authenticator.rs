@@ -20,7 +20,8 @@ pub(super) struct Authenticator {
     /// The permissions of the names in client certificates. `None`: there is no `tls.access_file`.
     access_file: Option<Arc<AccessFile>>,
     clients: Arc<ClientRegistry>,
-    /// Paces the streams that notify clients of a leader or membership change, so that not all clients react at once.
+    /// Paces the announcements of a leader or membership change across all streams of a port. Otherwise all clients
+    /// would learn of a failover, and reconnect, at the same moment.
     cluster_change_limiter: ReconnectLimiter,
     /// Whether all requests come from the application that embeds the node. Never true for a network port.
     is_in_process: bool,
@@ -98,8 +99,7 @@ impl Authenticator {
         authenticated.inspect_err(|_| self.count_request(connection, &caller))
     }
 
-    /// Builds the engine's view of a request's sender from its client certificate and its token. If the token is a JWT,
-    /// it is verified with the public keys of its issuer, which the engine holds.
+    /// Identifies a request's sender by its client certificate and its token.
     fn caller(&self, token_header: Option<&HeaderValue>, connection: Option<&ConnectionInfo>) -> Arc<Caller> {
         // The access file does not apply to connections without TLS, which `tls.allow_plain` admits while the cluster
         // migrates to TLS.
@@ -111,7 +111,6 @@ impl Authenticator {
         Caller::new(permissions, connection, token, self.engine.jwt_verifier())
     }
 
-    /// Counts a request in the per-client statistics of `d-engine top`.
     fn count_request(&self, connection: Option<&ConnectionInfo>, caller: &Arc<Caller>) {
         if let Some(connection) = connection {
             self.clients.record_request(connection, Some(caller));

@@ -39,11 +39,10 @@ pub(super) fn take_gzip_header(headers: &mut HeaderMap) -> bool {
     encoding(headers) == Some(b"gzip") && headers.remove(ENCODING_HEADER_NAME).is_some()
 }
 
-/// Decompresses one message. Input and output include the gRPC envelope: five bytes with the compression flag and the
-/// length. Fails with `OutOfRange` as soon as the output exceeds `bytes_max`.
+/// Decompresses one message. Input and output include the gRPC envelope. Fails with `OutOfRange` as soon as the output
+/// exceeds `bytes_max`.
 pub(super) async fn decompress(message: Bytes, bytes_max: usize) -> Result<Bytes, Status> {
     let gzip = Some(CompressionEncoding::Gzip);
-    // tonic does the decompression. `EncodedCodec` makes it yield the protobuf bytes without decoding them.
     match Streaming::new_request(EncodedCodec, Body::from(message), gzip, Some(bytes_max)).message().await {
         Ok(Some(payload)) => fill_grpc_envelope([&[0; GRPC_ENVELOPE_BYTES][..], &payload[..]].concat()),
         Ok(None) => Err(Status::internal("the message is truncated")),

@@ -41,8 +41,6 @@ pub(super) fn serve(
     let (mut leader, mut members) = (engine.consensus().leader_changes(), engine.consensus().membership_changes());
     leader.mark_unchanged();
     members.mark_unchanged();
-    // Renews each lease, and batches the results that are ready. Leases that hold a lock are renewed like any other. A
-    // lease that the caller may not renew yields a result marked as denied, and does not end the stream.
     let results =
         engine.clone().serve_lease_keep_alives(renewals).ready_chunks(KEEP_ALIVES_TOGETHER_MAX).fuse().boxed();
     let (draining, limiter) = (dispatcher.draining.clone(), dispatcher.authenticator.cluster_change_limiter().clone());
@@ -63,8 +61,6 @@ struct ControlStream {
     members: watch::Receiver<Membership>,
     /// Becomes true when the server starts to shut down.
     draining: watch::Receiver<bool>,
-    /// Paces the announcements of leader and membership changes across all streams of a port. Otherwise all clients
-    /// would learn of a failover, and reconnect, at the same moment.
     limiter: ReconnectLimiter,
 }
 
@@ -102,7 +98,6 @@ impl ControlStream {
 /// enabled, any user may receive it.
 fn announcement(engine: &Engine) -> Result<v1::ControlResponse, EngineError> {
     engine.audit_if_denied(METHOD, engine.authorize_any_user())?;
-    // Fails if this node has not joined the cluster yet.
     engine.check_is_member()?;
     let members = engine.members();
     Ok(v1::ControlResponse { header: members.header, results: Vec::new(), members: Some(members) })

@@ -37,12 +37,10 @@ impl DeadlinePolicy {
                 detailed_status(ErrorCode::InvalidArgument, Outcome::NotApplied, message)
             })?,
         };
-        // `Deadline` is an alias of Tokio's `Instant`, so `Deadline::now()` is the current time.
         Ok(Deadline::now() + minus_margin(timeout))
     }
 
-    /// The time allowed for one operation on a pipeline, which is a stream that carries many operations, each with its
-    /// own timeout. 0 selects the server's default.
+    /// The time allowed for one operation on a pipeline. 0 selects the server's default.
     pub(super) fn operation_timeout(self, timeout_us: u64) -> Duration {
         minus_margin(if timeout_us == 0 { self.default_timeout } else { Duration::from_micros(timeout_us) })
     }

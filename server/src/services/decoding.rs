@@ -11,8 +11,8 @@
 //! Messages are measured as they stream in, without a copy, and a service never receives the end of a message that
 //! breaks a rule. The protobuf descriptors tell which fields are lists, so a new method needs no change here.
 //!
-//! Two kinds of request apply the rules themselves: the pipeline, a stream that multiplexes many operations, applies
-//! them to each operation, and etcd's HTTP gateway applies them to JSON.
+//! Two kinds of request apply the rules themselves: the pipeline applies them to each operation, and etcd's HTTP
+//! gateway applies them to JSON.
 //!
 //! HTTP/2 interleaves concurrent requests, so all of them may be almost fully buffered before the engine can reject the
 //! first. Therefore the large unary requests of a connection also share a byte budget while they are being received.
@@ -259,7 +259,6 @@ impl BodyReader {
         if reserved_by_others < self.limiter.inbound_bytes_max {
             return Ok(());
         }
-        // Dropping the reservation subtracts this request's bytes again.
         self.reservation = None;
         // Drains the body first: h2 closes a connection that keeps sending data on streams that were reset.
         while self.receive().await?.is_some() {}
@@ -278,7 +277,7 @@ impl BodyReader {
     }
 }
 
-/// The length of the message that follows an envelope, which is gRPC's prefix of a compression flag and a length.
+/// The length of the message that follows an envelope.
 fn message_length(&[_, length @ ..]: &[u8; GRPC_ENVELOPE_BYTES]) -> usize {
     u32::from_be_bytes(length) as usize
 }

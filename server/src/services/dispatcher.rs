@@ -56,7 +56,6 @@ impl Dispatcher {
     }
 
     pub(super) async fn dispatch(&self, method: &'static str, request: axum::extract::Request) -> http::Response<Body> {
-        // `EncodedCodec` passes messages as protobuf bytes, so the handlers decode and encode them themselves.
         let mut grpc = Grpc::new(SmallBuffers(EncodedCodec)).max_decoding_message_size(CLIENT_MESSAGE_BYTES_MAX);
         match method {
             "Clients/Top" => {
@@ -64,7 +63,6 @@ impl Dispatcher {
             }
             "Maintenance/Check" => grpc.unary(service_fn(|request| self.check(request)), request).await,
             "Control/Exchange" => {
-                // The stream on which a client renews its leases, and learns of leader and membership changes.
                 grpc.streaming(service_fn(|request| ready(Ok::<_, Status>(control::serve(self, request)))), request)
                     .await
             }
@@ -73,8 +71,6 @@ impl Dispatcher {
                 grpc.server_streaming(service_fn(|request| self.snapshot(request)), request).await
             }
             "Pipeline/Exchange" => {
-                // The pipeline multiplexes many operations on one stream. Each large message of its response counts
-                // against the node's memory budget for responses (`response_pools`).
                 let mut response = pipeline::serve(self, request);
                 response.extensions_mut().insert(MemoryCharge::EachMessage(
                     self.authenticator.engine_without_permission_checks().response_pools().clone(),
@@ -100,8 +96,6 @@ impl Dispatcher {
         // The outer `Option` is whether the method is a unary operation, and the inner `Result` whether it decodes.
         let operation = decode_unary_request(method, request.into_inner()).ok_or_else(|| Status::unimplemented(""))?;
         let operation = operation.map_err(|error| Status::internal(error.to_string()))?;
-        // Large responses count against the node's memory budget for responses. `cost_of` is `None` for a response that
-        // is too small to count.
         let cost_of = |message: &Vec<u8>| ResponseMemory::if_large(message.len());
         let (message, permit) = if reads_keys(&operation) {
             // If the budget is exhausted, a read drops its response, waits for memory and runs again. So each run gets
@@ -115,12 +109,10 @@ impl Dispatcher {
             (message, permit)
         };
         let mut response = Response::new(message);
-        // The response holds the permit, so that its memory stays charged while it is being sent.
         MemoryCharge::attach_permit(permit, response.extensions_mut());
         Ok(response)
     }
 
-    /// Runs a consistency check, which compares the members' states.
     async fn check(&self, request: Request<Bytes>) -> RpcResult<Vec<u8>> {
         let (engine, deadline) =
             (self.authenticator.engine_for_caller(&request), self.deadlines.for_request(&request)?);
@@ -140,7 +132,6 @@ impl Dispatcher {
         let engine = self.authenticator.engine_for_caller(&request);
         let forwards = allows_forwarding(&request);
         let requests = request.into_inner().scan((), move |(), request| ready(decode(request)));
-        // Renews a lease for each request, and yields one response for each.
         let responses = if forwards {
             engine.keep_alive(KeepAliveApi::Native, requests.map(|request| request.lease)).boxed()
         } else {

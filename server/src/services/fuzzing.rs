@@ -7,12 +7,10 @@ use super::authority::hpack::HpackRewriter;
 use super::authority::{AuthorityRewriter, PREFACE};
 use super::pipeline::{fast_decode_get, fast_decode_put};
 
-/// The bytes that h2 reads from a connection on which `frames` arrive in chunks of `chunk_bytes`. On the way, the
-/// server repairs an invalid `:authority` header, which some gRPC clients send and h2 would reject.
+/// The bytes that h2 reads from a connection on which `frames` arrive in chunks of `chunk_bytes`.
 pub fn repaired_frames(frames: &[u8], chunk_bytes: usize) -> Vec<u8> {
     let mut rewriter = AuthorityRewriter::default();
     [PREFACE, frames].concat().chunks(chunk_bytes).for_each(|chunk| rewriter.receive(chunk));
-    // Releases the bytes that the rewriter still buffers.
     rewriter.pass_through();
     rewriter.output.to_vec()
 }

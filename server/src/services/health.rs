@@ -47,7 +47,6 @@ impl HealthPublisher {
         for service in ALWAYS_SERVING {
             reporter.set_service_status(service, ServingStatus::Serving).await;
         }
-        // `problem` is the reason why the node is not ready, if there is one.
         let health = Self { is_ready: engine.problem().is_none(), engine, reporter };
         health.report().await;
         health

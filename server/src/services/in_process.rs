@@ -52,7 +52,6 @@ impl InProcessServices {
         let authenticator = Authenticator::in_process(engine);
         let dispatcher = Dispatcher { authenticator, deadlines: self.deadlines, metrics: metrics.clone(), draining };
         let handler = move |request: axum::extract::Request| async move { dispatcher.dispatch(method, request).await };
-        // `observe` is the same middleware for metrics and tracing as on the port.
         let router: Router = Router::new().fallback(handler).layer(from_fn_with_state(metrics, observe));
         Box::pin(async move {
             let Ok(response) = router.oneshot(request).await;

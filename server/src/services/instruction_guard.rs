@@ -23,9 +23,7 @@ pub fn pipeline(
     engine: Engine,
     requests: impl Stream<Item = Bytes> + Send + 'static,
 ) -> impl Stream<Item = Bytes> + Send {
-    // `draining` is the server's shutdown signal, which is never set here.
     let (draining_sender, draining) = watch::channel(false);
-    // No permissions file (`tls.access_file`) is configured.
     let no_access_file = None;
     let (authenticator, deadlines) =
         (Authenticator::new(engine, no_access_file), DeadlinePolicy::new(CALL_TIMEOUT_MAX));

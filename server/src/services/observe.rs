@@ -1,8 +1,8 @@
 //! The middleware that observes every request: it adds a span, records metrics and logs slow requests. It also adds
-//! d-engine's error details (an error code, and whether the request was applied) to errors that tonic itself returned.
+//! d-engine's error details to errors that tonic itself returned.
 //!
 //! A request counts as complete when its response begins, so a stream is timed only until it is open. The work on a
-//! stream is counted elsewhere: a `Pipeline` stream, which carries many operations, counts each one as a request.
+//! stream is counted elsewhere: a pipeline counts each operation as a request.
 
 mod etcd_call;
 

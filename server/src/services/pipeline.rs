@@ -53,7 +53,6 @@ pub(super) fn serve(dispatcher: &Dispatcher, request: Request) -> Response {
     let connection = request.extensions().get::<ConnectionInfo>().cloned();
     let engine = dispatcher.authenticator.engine_for_caller_from_parts(request.headers(), request.extensions());
     let no_compression = None;
-    // `EncodedCodec` decodes nothing: it yields each gRPC message as its raw protobuf bytes.
     let requests =
         Streaming::new_request(EncodedCodec, request.into_body(), no_compression, Some(CLIENT_MESSAGE_BYTES_MAX));
     grpc_response(PipelineStream::new(dispatcher, engine, connection, requests))
@@ -124,8 +123,7 @@ impl PipelineStream {
         }
     }
 
-    /// Reads and starts operations while the pipeline has room. It has room if both hold: the operations in flight are
-    /// below their limits (on count and bytes), and the unsent responses do not yet fill a message.
+    /// Reads and starts operations while the pipeline has room.
     fn start_operations(&mut self, context: &mut Context<'_>) -> Result<(), Status> {
         let mut messages_read = 0;
         while self.pipeline.has_room() {
@@ -152,8 +150,7 @@ impl PipelineStream {
                         let engine = self.engine.clone();
                         maybe_done(async move { engine.authenticate().await }.boxed())
                     });
-                    // A linearizable read needs a read barrier (a confirmation that this node is up to date) from after
-                    // its arrival. So the reads of this message must not reuse an earlier barrier.
+                    // The reads of this message must not reuse an earlier read barrier.
                     self.pipeline.record_message_arrival();
                 }
                 Poll::Ready(Some(Err(rejection))) => return Err(receive_error(&rejection)),
@@ -169,7 +166,6 @@ impl PipelineStream {
     fn start_next_operation(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Status>> {
         let mut fields = Fields::of(&self.message);
         let Some(field) = fields.next() else { return Poll::Ready(Ok(())) };
-        // The encoded length of this field: `rest` is the number of bytes that follow it.
         let length = self.message.len() - fields.rest();
         let (OPERATIONS_FIELD, Field::Bytes(operation)) = field.map_err(malformed)? else {
             // Skips an unknown field from a newer version.
@@ -188,12 +184,7 @@ impl PipelineStream {
                 denial = Pin::new(authentication).output_mut().and_then(|result| result.clone().err());
             }
         }
-        // `begin` starts any kind of operation, and `get` is its fast path for a get. Neither returns the result: the
-        // pipeline queues the response, at once or in a later `poll`. Their size argument counts toward the limit on
-        // bytes in flight. `reject` queues an error response for this operation only.
-        //
-        // `started` is an error only after a protocol violation, such as an operation without an ID, which ends the
-        // stream.
+        // `started` is an error only after a protocol violation, which ends the stream.
         let started = if let Some(denial) = denial {
             self.pipeline.reject(without_payload(operation)?, denial)
         } else if let Some((id, timeout_us, get)) = fast_decode_get(&self.message, operation) {
@@ -218,7 +209,6 @@ impl PipelineStream {
     /// Takes the next message of responses, if any are ready, and records their metrics.
     fn next_response_batch(&mut self) -> Option<Vec<u8>> {
         let ResponseBatch { bytes, counts } = self.pipeline.take_response_batch()?;
-        // `Deadline` is an alias of Tokio's `Instant`, so this is simply the current time.
         let now = Deadline::now();
         for ResponseCount { method, code, began, count } in counts {
             let elapsed = now.duration_since(began);
@@ -233,8 +223,8 @@ impl PipelineStream {
         Some(bytes)
     }
 
-    /// The next message, which begins with space for gRPC's envelope (the compression flag and the length). An `Err` is
-    /// the status that ends the stream: `Status::ok` if it ends normally.
+    /// The next message, which begins with space for gRPC's envelope. An `Err` is the status that ends the stream:
+    /// `Status::ok` if it ends normally.
     fn poll_message(&mut self, context: &mut Context<'_>) -> Poll<Result<Vec<u8>, Status>> {
         if let Some(draining) = &mut self.draining
             && draining.poll_unpin(context).is_ready()
@@ -243,15 +233,13 @@ impl PipelineStream {
             let message = v1::AnswerBatch { answers: Vec::new(), draining: true };
             return Poll::Ready(Ok([vec![0; GRPC_ENVELOPE_BYTES], message.encode_to_vec()].concat()));
         }
-        // `is_full` is about the output only, not the operations in flight: the unsent responses fill a message. That
-        // message is then sent before any further work is done.
+        // A full message of responses is sent before any further work is done.
         if !self.pipeline.is_full() {
             if self.fatal_error.is_none()
                 && let Err(status) = self.start_operations(context)
             {
                 self.fatal_error = Some(status);
             }
-            // Advances the operations in flight, and queues the responses of those that have completed.
             self.pipeline.poll(context);
         }
         match (self.next_response_batch(), self.fatal_error.take()) {
@@ -343,8 +331,6 @@ pub(super) fn fast_decode_put(message: &Bytes, operation: &[u8]) -> Option<v1::O
             (1, Field::Number(number)) => put.id = number,
             (2, Field::Number(number)) => put.timeout_us = number,
             (5, Field::Bytes(request)) if put.request.is_none() => {
-                // `puts::request` is the hand-written decoder of a `PutRequest`. It returns `None` if the request is
-                // malformed or has an option, such as a lease. The caller then falls back to the generated decoder.
                 put.request = Some(v1::operation::Request::Put(puts::request(message, request)?));
             }
             _ => return None,

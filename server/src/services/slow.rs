@@ -58,7 +58,6 @@ impl SlowRequests {
         if LONG_RUNNING_METHODS.contains(&method) || EXPECTED_SLOW.contains(&method) {
             return;
         }
-        // The log field `left_out` is the number of suppressed requests.
         let Some(left_out) = check_rate_limit(&mut RATE_LIMITS.lock(), method, count, Instant::now()) else { return };
         let from = caller.and_then(|caller| caller.address).map(display);
         let identity = caller.and_then(|caller| caller.identity.as_deref());

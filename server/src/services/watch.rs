@@ -104,7 +104,6 @@ impl Encoder for WatchCodec {
     type Error = Status;
 
     fn encode(&mut self, response: EncodedResponse, buffer: &mut EncodeBuf<'_>) -> Result<(), Status> {
-        // An `EncodeBuf` grows as needed.
         buffer.reserve(response.encoded_ids.len() + response.body.len());
         buffer.put_slice(&response.encoded_ids);
         buffer.put_slice(&response.body);
@@ -149,7 +148,6 @@ struct WatchStream {
 impl WatchStream {
     fn new(engine: Engine, requests: Streaming<v1::WatchRequest>) -> Result<Self, Status> {
         let Some(registry) = engine.watches() else { return Err(to_status(WatchError::Disabled.into())) };
-        // `stale` resolves when this node is partitioned from the leader or lags too far behind it.
         let (stopped, stale, node) = (registry.stopped(), engine.until_too_stale_for_watches(), engine.clone());
         let terminated = Box::pin(async move {
             tokio::select! {
@@ -211,10 +209,7 @@ impl WatchStream {
             return Err(WatchError::TooMany { max: WATCHES_PER_STREAM_MAX, limit }.into());
         }
         check_key_limit(create)?;
-        // Starts a watch that shares the limit on history reads with the other watches of this stream.
         let watch = self.engine.watch_in(create, &self.history_read_limit)?;
-        // `applied` is the revision that the node had applied when the watch began, and `from` is the first revision
-        // that the watch delivers.
         let header = self.engine.header(watch.applied());
         let is_stale = !self.engine.consensus().is_replica_fresh();
         let created = v1::WatchCreated { header, from_revision: watch.from().get(), is_stale };
@@ -378,7 +373,6 @@ impl WatchGroup {
     fn remove(&mut self, id: u64) {
         self.ids.retain(|other| *other != id);
         self.encoded_ids = None;
-        // Ends one of the merged watches that `watch` serves.
         self.watch.part();
         if self.ids.is_empty() {
             self.abort.abort();
@@ -417,7 +411,6 @@ impl Stream for GroupResponseStream {
         let group = &mut *group;
         let response = loop {
             if let Some((delivery, position)) = &mut group.delivery {
-                // A frame is the encoded body of one response. A large batch of events has several frames.
                 if let Some(body) = delivery.next_frame(position) {
                     break Ok(body);
                 }
@@ -425,7 +418,6 @@ impl Stream for GroupResponseStream {
             }
             match std::task::ready!(group.watch.poll_next(context)) {
                 Some(Ok(Update::Events(delivery))) => group.delivery = Some((delivery, 0)),
-                // A bookmark says that the watch has delivered all its events up to this revision.
                 Some(Ok(Update::Bookmark(revision))) => {
                     break Ok(encode_body(Kind::Bookmark(v1::WatchBookmark { revision: revision.get() })));
                 }

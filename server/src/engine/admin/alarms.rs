@@ -43,7 +43,6 @@ const CONDITIONS: &[Condition<Engine>] = &[
     alarm("session_limit", session_limit),
     alarm("watch_limit", watch_limit),
     alarm("connection_limit", |engine| connection_limit(&engine.inner.metrics)),
-    // The last consistency check found that the members' states differ.
     alarm("divergence", |engine| {
         Some(engine.inner.consistency_checker.divergence_alarm()).filter(|text| !text.is_empty())
     }),
@@ -146,7 +145,6 @@ pub(super) fn active_alarms<T>(conditions: &[Condition<T>], node: &T) -> Vec<v1:
 pub(super) fn update_metric_and_log<T>(conditions: &[Condition<T>], node: &T, metrics: &Metrics) {
     for condition in conditions {
         let (alarm, message) = (condition.name, (condition.message)(node));
-        // `set_alarm` returns whether the alarm was raised before.
         match (metrics.set_alarm(alarm, message.is_some()), message) {
             (false, Some(message)) => tracing::warn!(alarm, "alarm raised: {message}"),
             (true, None) => tracing::info!(alarm, "alarm cleared"),
@@ -160,7 +158,6 @@ pub(in crate::engine) async fn publish_periodically(weak_inner: Weak<Inner>) {
     loop {
         tokio::time::sleep(PERIOD).await;
         if let Some(inner) = weak_inner.upgrade() {
-            // `caller: None`: the node itself acts here, with all permissions.
             Engine { inner, caller: None, member: None }.publish_alarms();
         }
     }

@@ -142,7 +142,6 @@ impl Backups {
         copy: impl FnOnce(&Path, Origin) -> Result<Backup, crate::backup::BackupError> + Send + 'static,
         format: WriteBackupFn,
     ) -> Result<BackupChunkStream, EngineError> {
-        // Set once the node has failed or has been told to stop.
         let failed = consensus.failure().borrow().as_ref().map(ToString::to_string);
         if let Some(failure) = failed {
             return Err(unavailable(consensus, failure));
@@ -163,7 +162,6 @@ impl Backups {
             crate::work::spawn_producer_thread("d-engine-backup", BACKUP_PIECES_WAITING_MAX + 1, move |chunks| {
                 // The slot is released only after the backup is dropped: the next backup uses the same directory.
                 let _slot = slot;
-                // The node's shutdown waits for this guard. Acquiring it fails once the node has closed its files.
                 let Ok(_io_guard) = io_gate.try_acquire() else { return };
                 // A killed process may have left files. This backup holds the slot, so no other one uses the directory.
                 let backup = match remove_leftover_backup_copy(&directory).and_then(|()| copy(&directory, origin)) {

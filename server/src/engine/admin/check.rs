@@ -79,7 +79,6 @@ impl Engine {
         let propose = async {
             let command = Command::StateCheck(v1::StateCheck {});
             let (header, _) = self.propose(command, OnFollower::Redirect, deadline).await?;
-            // `Store::checked` is the index of the last check entry that this node has applied.
             Ok((header, self.inner.kv.with_store(Store::checked).unwrap_or(LogIndex(0))))
         };
         self.inner.consistency_checker.run(Box::pin(propose), deadline).await
@@ -106,7 +105,6 @@ impl ConsistencyChecker {
         let is_quorum = |holders: &[NodeId]| consensus.is_quorum(holders);
         let result = CheckResult::of(&hashes, consensus.node_id(), &consensus.snapshot_recipients(), is_quorum);
         let different = result.members_with(CheckFinding::Different);
-        // Records the check in the metrics.
         self.metrics.state_checked(result.outcome(), different.len());
         let response = v1::CheckResponse { header, index: index.get(), members: result.to_member_checks(&hashes) };
         if different.is_empty() {
@@ -236,7 +234,6 @@ pub(in crate::engine) async fn check_periodically(engine: Weak<Inner>, interval:
     loop {
         tokio::time::sleep(interval).await;
         let Some(inner) = engine.upgrade() else { return };
-        // Without a `caller`, the node acts on its own behalf, with all permissions.
         let engine = Engine { inner, caller: None, member: None };
         if engine.is_leader()
             && let Err(error) = engine.check(Deadline::now() + CHECK_TIMEOUT).await
@@ -252,7 +249,6 @@ pub(in crate::engine) async fn hash_states(kv: Arc<KvStateMachine>, consensus: C
         let (index, store) = kv.next_check().await;
         let hash = crate::work::spawn_blocking(move || store.hash()).await;
         match hash {
-            // `kind` is the version of the hash function.
             Ok(hash) => consensus.publish_state_hash(StateHash { index, kind: STATE_HASH_KIND, hash }),
             Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
             // The runtime is shutting down.
@@ -263,7 +259,6 @@ pub(in crate::engine) async fn hash_states(kv: Arc<KvStateMachine>, consensus: C
 
 /// Stops this node once the leader reports that its state has diverged.
 pub(in crate::engine) async fn stop_if_diverged(consensus: Consensus, directory: Option<PathBuf>) {
-    // `None` until the leader reports a divergence; then the hash of the reference state.
     let mut divergence = consensus.state_mismatch();
     let Ok(reference) = divergence.wait_for(Option::is_some).await.map(|reference| *reference) else { return };
     let (Some(reference), Some(local)) = (reference, consensus.state_hash()) else { return };
@@ -274,7 +269,6 @@ pub(in crate::engine) async fn stop_if_diverged(consensus: Consensus, directory:
             .save(StopReason::Diverged(failure.to_string()))
             .await;
     }
-    // Stops the node with this fatal error.
     consensus.fatal_error().fail(failure);
 }
 

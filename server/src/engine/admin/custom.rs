@@ -33,7 +33,7 @@ pub(crate) struct CustomAdmin {
     state_machine: Arc<dyn StateMachine>,
     config: EngineConfig,
     backups: Backups,
-    /// The consistency checks; `None` if the state machine offers no digest (a hash of its state) to compare.
+    /// The consistency checks; `None` if the state machine offers no digest to compare.
     pub(super) consistency_checker: Option<ConsistencyChecker>,
     pub(super) certificates: OwnCertificates,
     pub(super) metrics: Arc<Metrics>,
@@ -65,7 +65,6 @@ impl CustomAdmin {
         let (fatal_error, mut tasks) = (consensus.fatal_error(), JoinSet::new());
         tasks.spawn(fatal_error.guard("alarm monitoring", publish_alarms(Arc::downgrade(&admin))));
         if has_digest {
-            // Creates the counters for consistency checks.
             metrics.compares_states();
             tasks.spawn(fatal_error.guard("state hashing", consensus.clone().publish_state_digests()));
             tasks.spawn(fatal_error.guard("divergence detection", stop_if_diverged(consensus.clone(), directory)));
@@ -84,8 +83,7 @@ impl CustomAdmin {
         self.tasks.lock().abort_all();
     }
 
-    /// A node that is not a member rejects the request, so that the client asks another one. It is a member only if
-    /// its ID is listed with its own incarnation, which identifies this node's data directory.
+    /// A node that is not a member, with its own incarnation, rejects the request, so that the client asks another one.
     pub(crate) fn members(&self) -> Result<v1::MembersResponse, EngineError> {
         let consensus = &self.consensus;
         let listed_incarnation =
@@ -104,8 +102,6 @@ impl CustomAdmin {
         let report = move || {
             let Self { consensus, config, metrics, started, .. } = &*admin;
             let alarms = alarms::active_alarms(CUSTOM_CONDITIONS, &*admin);
-            // `Metrics::load` reports the node's load: its resource usage, and the count and total latency of the
-            // requests to the named key-value RPC methods. This node has no such methods.
             let (read_method_names, write_method_names) = (&[], &[]);
             let measured_load = metrics.load(&consensus.scrape_gauges(), read_method_names, write_method_names);
             // A custom state machine's commands may have to wait while a backup is saved.
@@ -139,7 +135,6 @@ impl CustomAdmin {
         // The CLI prefers to take a backup from a follower, so first try to catch up with the leader's latest writes. A
         // failure is ignored, because a backup must also work without a quorum.
         let _ = tokio::time::timeout(CATCH_UP_TIMEOUT, self.consensus.confirm_read()).await;
-        // A new member has no usable state until it has applied everything that was committed when it joined.
         if !self.consensus.has_joined() {
             return Err(unavailable(&self.consensus, "it has no data to back up yet"));
         }
@@ -164,8 +159,7 @@ impl CustomAdmin {
         consistency_checker.run(propose, deadline).await
     }
 
-    /// The response header. Its epoch (which grows with each restore of the cluster) and its revision are 0, because
-    /// only the key-value store has them.
+    /// The response header. Its epoch and its revision are 0, because only the key-value store has them.
     fn header(&self) -> Option<v1::ResponseHeader> {
         header(&self.consensus, Epoch(0), Revision(0))
     }

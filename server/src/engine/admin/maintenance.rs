@@ -32,7 +32,6 @@ impl Engine {
             let compacted_revision = self.compacted().get();
             return command.map(|_| v1::CompactResponse { header: self.header(revision), compacted_revision });
         };
-        // A follower does not forward this command: it returns an error that names the leader.
         match self.propose(command, OnFollower::Redirect, deadline).await? {
             (header, Reply::Compact(response)) => Ok(v1::CompactResponse { header, ..response }),
             _ => Err(EngineError::unexpected_reply()),

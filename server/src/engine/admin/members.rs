@@ -72,7 +72,6 @@ pub(super) async fn change_membership(
     // The ID 0 means that the field is not set.
     let change = match request.change {
         Some(Change::Add(v1::AddMember { peer_address, stays_learner })) if !peer_address.is_empty() => {
-            // The member joins as a learner. If `promotable`, the leader makes it a voter once it has caught up.
             MemberChange::Add { peer_address, promotable: !stays_learner }
         }
         Some(Change::Promote(v1::PromoteMember { id })) if id != 0 => MemberChange::Promote(NodeId(id)),
@@ -101,7 +100,6 @@ pub(super) async fn transfer_leadership(
         Err(_) => return Err(timeout_with_unknown_outcome("the new leader to take over")),
     };
     if let Some(to) = to.filter(|to| to.get() != new_leader.leader_id) {
-        // Another node than the requested one was elected. Clients see `MembersForbid` as `FailedPrecondition`.
         // The error must not be `Unavailable`: clients retry that, and each attempt would cause another election.
         let reason = format!(
             "node {to} did not take over, and node {} is now the leader: check that node {to} and the other voters \
@@ -113,7 +111,6 @@ pub(super) async fn transfer_leadership(
     Ok(leader_hint_for(consensus, new_leader))
 }
 
-/// Converts the error of a membership change. `MembersForbid` means that the state of the cluster forbids it.
 fn change_error(consensus: &Consensus, error: ChangeError) -> EngineError {
     match error {
         ChangeError::NotLeader => not_confirmed_leader_error(consensus),

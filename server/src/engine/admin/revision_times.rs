@@ -1,8 +1,5 @@
 //! The age of revisions: samples of store time and revision, and the time-based compaction that uses them.
 //!
-//! Store time is the cluster's own clock: the leader stamps it on log entries, and only the leader knows its current
-//! value.
-//!
 //! Every node takes its own samples, from the entries that it applies, so that a leader change loses none. They are
 //! kept in memory only: a node does not know the age of revisions from before its start.
 
@@ -55,7 +52,6 @@ impl RevisionTimes {
         let mut revision_changes = kv.revisions();
         revision_times.take_sample(&kv);
         let sampler = revision_times.clone();
-        // The guard turns a panic of the task into a fatal error of the node.
         tasks.spawn(fatal_error.guard("revision time sampling", async move {
             while revision_changes.changed().await.is_ok() {
                 sampler.take_sample(&kv);
@@ -173,7 +169,6 @@ impl Compactor {
             let Some(oldest) = oldest.filter(|oldest| *oldest > self.kv.with_store(Store::compacted)) else { continue };
             let target = Some(Target::Revision(oldest.get()));
             let command = v1::Command::from(Command::Compact(v1::CompactRequest { target }));
-            // `Principal::TRUSTED` marks a sender with all permissions, here the node itself.
             let command = v1::Command { author: Principal::TRUSTED.0, ..command };
             match self.consensus.propose(Bytes::from(command.encode_to_vec())).await {
                 Ok(_) => tracing::debug!(oldest = oldest.get(), "compacted the history by age"),

@@ -43,12 +43,9 @@ impl Engine {
         let Inner { consensus, kv, config, metrics, started, .. } = &*self.inner;
         let store = kv.current();
         let (read_method_names, write_method_names) = read_and_write_methods();
-        // `Metrics::load` reports the node's load: its memory and disk usage, and the count and total latency of the
-        // completed reads and writes. It sums those over the named RPC methods and their etcd counterparts.
         let load = v1::NodeLoad {
             history_retention_ms: config.history_retention.map_or(0, milliseconds),
             alarms: self.alarms(),
-            // A feature level is a set of commands. `feature_level` is the cluster's; this node may support more.
             feature_level: self.feature_level().number(),
             supported_feature_level: FeatureLevel::advertised().number(),
             ..metrics.load(&self.scrape_gauges(), &read_method_names, &write_method_names)
@@ -116,7 +113,6 @@ impl Engine {
             store_bytes_max: self.store_bytes_max(),
             leases: store.lease_count(),
             sessions: store.session_count(),
-            // The number of leases and sessions that have expired since this node started.
             expired: self.inner.kv.expired(),
             is_learner: self.inner.consensus.role() == Role::Learner,
             history: HistorySizes {
@@ -142,7 +138,6 @@ pub(super) fn members_response(consensus: &Consensus, header: Option<v1::Respons
             peer_address: member.peer_address.clone(),
             client_address: member.client_address.clone(),
             application_address: member.application_address.clone(),
-            // In the API, `promotable` marks a learner that will become a voter without a further request.
             promotable: *awaits_promotion,
         })
         .collect();
@@ -176,8 +171,8 @@ pub(super) fn common_status(
         last_log_index: progress.last_log.get(),
         committed_index: progress.committed.get(),
         applied_index: progress.applied.get(),
-        // The node's shutdown waits for `_file_io_guard`. `sizes` is lazy, so the disk is read while that is held. Once
-        // the node has closed its files for the shutdown, `try_acquire` fails and the size is reported as 0.
+        // `sizes` is lazy, so the disk is read while the guard delays the node's shutdown. Once the node has closed its
+        // files, the size is reported as 0.
         disk_bytes: consensus.file_io_gate().try_acquire().map_or(0, |_file_io_guard| sizes.sum()),
         version: VERSION.to_owned(),
         ready: problem.is_none(),

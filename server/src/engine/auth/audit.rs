@@ -53,7 +53,6 @@ pub(crate) struct AuditEvent {
 }
 
 impl AuditEvent {
-    /// Adds what the command did.
     pub(in crate::engine) fn add_effects(&mut self, reply: &Reply) {
         if let Some(command) = self.command.take() {
             effects::describe(&command, reply, &mut self.line);
@@ -110,7 +109,6 @@ impl Engine {
     pub(crate) fn open_audit_log(&self, path: &Path, scope: AuditScope, max_bytes: u64) -> io::Result<()> {
         let metrics = Arc::clone(&self.inner.metrics);
         let audit = AuditLog::open(path, scope, max_bytes, self.inner.consensus.node_id(), metrics)?;
-        // Only the first call has an effect.
         let _ = self.inner.audit_log.set(audit);
         Ok(())
     }
@@ -165,8 +163,7 @@ impl Engine {
     pub(super) fn audit_login(&self, user: &str, outcome: Result<(), &EngineError>) {
         let Some(mut event) = self.audit_event(LOGIN, None) else { return };
         event.line.insert("user".to_owned(), user.into());
-        // `UsersOff` only says that authentication is disabled, so it is not a failed login. Every other error gets the
-        // scope `Changes`, which is always logged.
+        // Disabled authentication is not a failed login.
         if outcome.is_err_and(|error| !matches!(error, EngineError::UsersOff)) {
             event.scope = AuditScope::Changes;
         }
@@ -251,8 +248,8 @@ impl Engine {
     ) {
         let (Some(audit), Some(event)) = (self.inner.audit_log.get(), event) else { return };
         let is_denied = outcome.is_err_and(is_denial);
-        // `Denied::Nobody` is the denial for lack of credentials. It is not logged for a client that has announced that
-        // it will authenticate and retry: that client is only probing whether authentication is enabled.
+        // A client that will authenticate and retry is only probing whether authentication is enabled, so its denial
+        // for lack of credentials is not logged.
         let is_auth_probe = matches!(outcome, Err(EngineError::Refused(KvError::Denied(Denied::Nobody))))
             && self.caller.as_ref().is_some_and(|caller| caller.authenticates_on_denial());
         // The member that forwards a request writes the line, so that there is only one.
@@ -327,7 +324,6 @@ fn describe_change(change: &v1::AccessChange) -> String {
     match &change.change {
         Some(Change::SetMode(mode)) => match AccessMode::try_from(*mode) {
             Ok(AccessMode::On) => "switch users on".to_owned(),
-            // A dry run: requests that would be denied are logged, but allowed.
             Ok(AccessMode::Rehearsal) => "rehearse users".to_owned(),
             _ => "switch users off".to_owned(),
         },

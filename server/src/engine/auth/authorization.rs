@@ -10,22 +10,11 @@
 //! latest permissions: see [`staleness`](super::staleness).
 //!
 //! There are two sources of permissions: `tls.access_file` (the *access file*), which grants them to names in client
-//! certificates, and the roles of a user. A request is allowed if either source allows all of it. Terms used below:
+//! certificates, and the roles of a user. A request is allowed if either source allows all of it. While authentication
+//! is disabled, only the access file applies, and a caller on another host is denied unless it has a certificate or the
+//! node is insecure. In a dry run, a request that the roles would deny is counted and logged, but allowed.
 //!
-//! - `AccessMode::Off`: authentication is disabled, and only the access file applies. A caller on another host is
-//!   denied unless it has a certificate or the node is insecure.
-//! - `AccessMode::Rehearsal`: a dry run. A request that the roles would deny is counted and logged, but allowed.
-//! - `store.auth_store()`: the replicated table of users and roles, with the authentication mode (`AccessMode`).
-//! - `Principal`: a request's *author*, which the `authorize_*` methods return and a command carries in the log. It is
-//!   the ID of the authenticated user, or of the password with which that user logged in. `Principal::TRUSTED` marks a
-//!   request that needs no check against roles: it comes from a node or the embedding application, or the access file
-//!   has allowed it. `Principal::ANONYMOUS` marks a request that is not attributed to any user, for example because it
-//!   has no credentials or authentication is disabled.
-//! - `self.caller`: the client on whose behalf an `Engine` handle acts. `None` is the node itself or the embedding
-//!   application, which have all permissions.
-//! - A *provisional token* is a token that a member issued without a quorum, after checking a password that may be
-//!   stale. `check_provisional_token` rejects it with a retryable error until this member has caught up.
-//! - To *catch up* is to wait until this member has applied everything that is committed now.
+//! The `authorize_*` methods return the request's *author*, the [`Principal`] that a command carries in the log.
 
 use std::future::ready;
 use std::sync::Arc;
@@ -113,8 +102,7 @@ impl Engine {
         self.authorize_even_if_joining(store, by_file, by_user)
     }
 
-    /// As [`authorize`](Self::authorize), even on a member that has not joined yet: one that started empty, and has not
-    /// received the cluster's data, including its users.
+    /// As [`authorize`](Self::authorize), even on a member that has not received the cluster's users yet.
     fn authorize_even_if_joining(
         &self,
         store: &Store,
@@ -211,7 +199,6 @@ impl Engine {
 
     /// Checks only that this member can authenticate the caller, or does not need to. Permissions are checked later.
     pub(crate) fn check_credentials(&self) -> Result<(), EngineError> {
-        // `checks_permissions` is true while authentication is enabled or in a dry run.
         if !self.inner.kv.checks_permissions() && !self.is_restricted_without_auth() {
             return Ok(());
         }
@@ -269,9 +256,8 @@ impl Engine {
         })
     }
 
-    /// Authorizes a command and the use of its session (which deduplicates the client's retries), and records the
-    /// author in the command. A provisional token is enough, since the author is checked again when the command is
-    /// applied.
+    /// Authorizes a command and the use of its session, and records the author in the command. A provisional token is
+    /// enough, since the author is checked again when the command is applied.
     pub(in crate::engine) fn authorize_command(&self, proposal: &mut v1::Command) -> Result<(), EngineError> {
         if self.inner.kv.checks_permissions() || self.is_restricted_without_auth() {
             self.inner.kv.with_store(|store| {

@@ -1,9 +1,4 @@
 //! The sender of a request: a user with a token, the holder of a certificate, or an anonymous client.
-//!
-//! `AuthStore`, which `store.auth_store()` returns, is the replicated table of users and roles. In it, each user has a
-//! *user ID* and each stored password a *password ID*. Both come from one counter, and are never reused; `user_by_id`
-//! finds the user by either ID. A `Principal` is such an ID. A command carries one in the log to name its sender, who
-//! is called its *author*.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -164,12 +159,10 @@ impl Caller {
         self.file_permissions.as_ref().map(AccessFilePermissions::changes)
     }
 
-    /// The token that the caller got by logging in with a password.
     pub(super) fn token(&self) -> Option<&Token> {
         if let Credentials::Token(token) = &self.credentials { token.as_ref() } else { None }
     }
 
-    /// Whether the caller's token is from a member without a quorum, which may have checked a stale password.
     pub(super) fn has_provisional_token(&self) -> bool {
         matches!(&self.credentials, Credentials::Token(Some(token)) if token.is_provisional())
     }
@@ -183,8 +176,7 @@ impl Caller {
         !matches!(self.credentials, Credentials::Anonymous | Credentials::WillLogIn)
     }
 
-    /// Authenticates the caller, and returns its user ID or password ID. `Denied::Nobody` means that there are no
-    /// credentials, and `Denied::Token` that the token is invalid.
+    /// Authenticates the caller, and returns its user ID or password ID.
     pub(super) fn authenticate(&self, auth_store: &AuthStore) -> Result<Principal, Denied> {
         match &self.credentials {
             Credentials::Anonymous | Credentials::WillLogIn => Err(Denied::Nobody),
@@ -216,10 +208,8 @@ impl Engine {
         self.caller.as_deref().or(self.member.as_deref())
     }
 
-    /// The fair-queueing flow of the caller's writes. The leader shares the log fairly among flows, and each client
-    /// connection is one flow.
+    /// The flow of the caller's writes: its connection, if it has one.
     pub(in crate::engine) fn fair_queue_flow(&self) -> ProposalFlow {
-        // `caller` is `None` for the node itself, the embedding application or another member.
         self.caller.as_ref().and_then(|caller| caller.address).map_or(ProposalFlow::Local, ProposalFlow::Connection)
     }
 

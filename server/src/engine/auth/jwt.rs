@@ -41,8 +41,7 @@ pub(crate) struct JwtVerifier {
     issuer: Option<String>,
     /// The audience (`aud`) that a token must have. `None`: it must have none.
     audience: Option<String>,
-    /// Makes the node's shutdown wait while the key file is being read. `load` sets a placeholder, which the node
-    /// replaces with its own `FileIoGate` when it begins to use this verifier.
+    /// Makes the node's shutdown wait while the key file is being read.
     pub(in crate::engine) file_io_gate: FileIoGate,
 }
 
@@ -86,7 +85,7 @@ impl JwtVerifier {
         let keys = self.keys.trusted();
         let mut verified = token.verify(&keys);
         if matches!(verified, Err(JwtRejection::Signature)) {
-            // The key may have been added to the file a moment ago. `try_acquire` fails if the node is shutting down.
+            // The key may have been added to the file a moment ago.
             if let Ok(_io_permit) = self.file_io_gate.try_acquire() {
                 self.keys.add_new_keys();
             }
@@ -125,8 +124,7 @@ impl JwtVerifier {
 }
 
 impl VerifiedJwt {
-    /// Checks that the token is valid now, and returns the `Principal`: the ID by which a command records its sender in
-    /// the log. That is a user ID (`user.id`) or a password ID (`password.number`); neither is ever reused.
+    /// Checks that the token is valid now, and returns its author.
     pub(in crate::engine) fn author(&self, auth_store: &AuthStore) -> Result<Principal, JwtRejection> {
         self.check_at(unix_time().as_secs())?;
         let user = auth_store.user(&self.user).ok_or_else(|| JwtRejection::UnknownUser { user: self.user.clone() })?;

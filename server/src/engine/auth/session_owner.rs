@@ -5,11 +5,6 @@
 //! do so even if it lags: a session never changes its owner, and no ID is reused. The check cannot be part of applying
 //! a command, because a stored session may lack its owner on some members, which would then diverge.
 //!
-//! `self.caller` holds the credentials of the request. It is `None` for the node itself and the embedding application,
-//! which have all permissions. `store.auth_store()` is the replicated table of users and roles. In it, each user has a
-//! *user ID* and each stored password a *password ID*. Both come from one counter, and are never reused. The
-//! reserved ID 1, `Principal::TRUSTED`, stands for a sender that needs no check against roles.
-//!
 //! An owner is one `u64`: a user ID, a hash of a client certificate, `Principal::TRUSTED` if `self.caller` is `None`,
 //! or 0 for no owner.
 
@@ -36,14 +31,11 @@ impl Engine {
         user.or_else(|| certificate_owner_id(caller)).unwrap_or(0)
     }
 
-    /// Rejects a command in a session that is not the caller's. `command.author` must already identify the sender: it
-    /// is 0 without credentials, `Principal::TRUSTED` if no role needs to be checked, and otherwise a user ID, or the
-    /// password ID of the password with which the user logged in.
+    /// Rejects a command in a session that is not the caller's. `command.author` must already identify the sender.
     pub(super) fn authorize_session_use(&self, store: &Store, command: &mut v1::Command) -> Result<(), EngineError> {
         let Some(caller) = &self.caller else { return Ok(()) };
         let is_from_user = ![0, Principal::TRUSTED.0].contains(&command.author);
-        // Ownership matters only if authentication is enabled, or `tls.access_file` limits the permissions of client
-        // certificates.
+        // Ownership matters only if authentication is enabled, or an access file applies.
         //
         // A command from a user is checked even if authentication is not enabled on this member. This member may lag
         // behind a leader that has already enabled it, and the leader does not check owners itself.
@@ -77,8 +69,7 @@ impl Engine {
     }
 }
 
-/// The caller's user ID. `authenticate` may return a password ID instead. `user_by_id` finds the user by either ID,
-/// so that a session survives a password change.
+/// The caller's user ID, never a password ID, so that a session survives a password change.
 fn user_id(caller: &Caller, auth_store: &AuthStore) -> Option<u64> {
     Some(auth_store.user_by_id(caller.authenticate(auth_store).ok()?.0)?.id)
 }

@@ -1,16 +1,12 @@
 //! Authorization on a member that may lag behind the leader.
 //!
-//! If such a member permits a request, the leader checks it again, under the *author* that the forwarded request names:
-//! the caller's user ID, or the ID of the password with which the caller logged in. If the member would deny a request,
-//! or the leader has denied it, the member *catches up* (passes a linearizable read barrier) and checks it again
-//! itself. So the caller gets the leader's decision, with the same message and the same audit line on every member, or
-//! is told that the member is unavailable.
+//! If such a member permits a request, the leader checks it again, under the author that the forwarded request names.
+//! If the member would deny a request, or the leader has denied it, the member *catches up* (passes a linearizable read
+//! barrier) and checks it again itself. So the caller gets the leader's decision, with the same message and the same
+//! audit line on every member, or is told that the member is unavailable.
 //!
 //! A leader without a valid leader lease may be behind too: it was just elected, or has been deposed. `is_leader()` is
 //! true only while that lease is valid.
-//!
-//! `self.caller` is the client for which the engine acts. `None` means the node itself or the embedding application,
-//! which have all permissions.
 //!
 //! Requests that a member serves from its own state, without a quorum, do not come here: they are authorized against
 //! that possibly stale state, as `SECURITY.md` describes.
@@ -64,15 +60,13 @@ impl Engine {
     }
 
     /// On the leader, denies a forwarded request that the forwarding member permitted by a user's roles, if
-    /// authentication has been disabled since. Roles no longer apply then, but the forwarding member's
-    /// `tls.access_file` (permissions by client certificate) does. The denial, an invalid-token error, makes that
-    /// member catch up and decide again.
+    /// authentication has been disabled since. Roles no longer apply then, but the forwarding member's access file
+    /// does. The denial, an invalid-token error, makes that member catch up and decide again.
     pub(in crate::engine) async fn deny_if_auth_was_disabled(
         &self,
         author: Principal,
         deadline: Deadline,
     ) -> Result<(), EngineError> {
-        // `checks_permissions` is false while authentication is disabled.
         let is_user_while_auth_disabled = || author.is_user() && !self.inner.kv.checks_permissions();
         if is_user_while_auth_disabled() {
             // Authentication may only seem disabled here: a follower may apply `auth enable` before its leader does.

@@ -4,10 +4,8 @@
 //! measurement is turned into a limit on the running count of accepted bytes, and writes stop at the lowest limit until
 //! a new measurement raises it.
 //!
-//! *Headroom* is the disk space that writes may still take. *Accepted bytes* are the bytes of all commands that this
-//! node has applied or has in flight. A member's limit is the applied bytes at its measurement, plus the bytes of
-//! commands that fit into its headroom. A follower's report also carries its *capacity*: the store size at which it
-//! runs out of memory.
+//! *Accepted bytes* are the bytes of all commands that this node has applied or has in flight. A member's limit is the
+//! applied bytes at its measurement, plus the bytes of commands that fit into its headroom.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -51,8 +49,7 @@ impl MemberBudget {
     }
 
     /// The count of accepted bytes at which this member takes no more commands. A command that adds no data, such as a
-    /// delete, may use `spare_bytes`: the headroom plus part of the *reserve*, the space kept for deletes and
-    /// compactions.
+    /// delete, may also use part of the reserve.
     fn limit(&self, adds_data: bool) -> u64 {
         let bytes = if adds_data { self.report.headroom_bytes } else { self.report.spare_bytes };
         if bytes == 0 { 0 } else { self.applied_bytes.saturating_add(bytes.div_ceil(COST_PER_BYTE)) }

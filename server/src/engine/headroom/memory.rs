@@ -41,13 +41,10 @@ impl Engine {
     /// store.
     pub(crate) fn enforce_memory_limit(&self, limit: MemoryLimit) {
         let _ = self.inner.headroom.memory_limit.set(limit);
-        // `measure` returns one usage for each memory limit of this process. With no limit, there is nothing to
-        // monitor.
         if limit.measure().is_empty() {
             self.inner.metrics.set_memory_headroom(u64::MAX);
         } else {
             let measuring = Arc::clone(&self.inner.headroom).keep_measuring_memory(limit);
-            // `guard` turns a panic of the task into a fatal error of the node.
             self.inner.tasks.lock().spawn(self.inner.consensus.fatal_error().guard("memory monitoring", measuring));
         }
     }
@@ -60,8 +57,8 @@ impl Headroom {
                 self.kv.upgrade().map(|kv| kv.with_store(|store| (store.bytes(), store.memory_to_delete_all_keys())));
             let (bytes, deletion_bytes) = sizes.unwrap_or_default();
             let freed_bytes = self.peak_store_bytes.fetch_max(bytes, Ordering::Relaxed).saturating_sub(bytes);
-            // `freed_bytes` is how far the store is below its peak size: the allocator may still hold that memory.
-            // `deletion_bytes` is the extra memory needed to delete all keys at once, which must stay available.
+            // The allocator may still hold the memory that the store has freed since its peak. The memory that is
+            // needed to delete all keys at once must stay available.
             let store = StoreUsage { bytes, freed_bytes, deletion_bytes };
             // For hysteresis: a store that was full needs more free memory before it may grow again.
             let was_full = self.local_store_capacity().is_some_and(|capacity| bytes >= capacity);
@@ -76,7 +73,6 @@ impl Headroom {
                 kv.free_deleted_keys();
             }
             let is_low = headroom_bytes < REPORT_BELOW_BYTES;
-            // `u64::MAX` stands for plenty of headroom.
             self.store_capacity.store(if is_low { capacity } else { u64::MAX }, Ordering::Relaxed);
             self.metrics.set_memory_headroom(headroom_bytes);
             // A node that is low on disk space already sends the leader regular reports, which include the capacity.
@@ -96,7 +92,6 @@ impl Headroom {
     /// Whether [`check_memory_headroom`](Self::check_memory_headroom) may reject a put. Takes no lock while memory is
     /// plentiful.
     pub(super) fn is_memory_tight(&self) -> bool {
-        // `budget` holds the capacities that the other members have reported.
         let capacity = self.store_capacity.load(Ordering::Relaxed).min(self.budget.lowest_capacity());
         capacity != u64::MAX && self.store_bytes() + self.pending_cost() >= capacity
     }

@@ -16,9 +16,6 @@
 //! ordinary command, so all members apply the same log whatever their disks and versions. Followers report to the
 //! leader only while their headroom is small; the leader's alarm about a full member ends when the reports show
 //! headroom again, or stop.
-//!
-//! `report` exchanges those reports. `budget` turns each report into a limit on the bytes of commands that may be
-//! accepted before the next one. `memory` limits the store's size to what the memory of every voter can hold.
 
 mod budget;
 mod memory;
@@ -71,14 +68,12 @@ const SMALL_COMMAND_BYTES_MAX: usize = 8 << 10;
 pub(super) struct Headroom {
     consensus: Consensus,
     kv: Weak<KvStateMachine>,
-    /// Samples of which revision was current at which store time.
     revision_times: Arc<RevisionTimes>,
     metrics: Arc<Metrics>,
     /// The data directory and that of the log, which may be on another disk.
     directories: Vec<PathBuf>,
     /// Whether the configuration lets the node compact the history by itself.
     may_compact: bool,
-    /// The members' latest reports, as limits on the bytes of commands that this node may still accept.
     budget: WriteBudget,
     /// The store size at which this node runs out of memory, or `u64::MAX` while it has plenty of headroom.
     store_capacity: AtomicU64,
@@ -209,8 +204,7 @@ impl Headroom {
             self.budget.set_local_report(report, applied_bytes);
             self.record_compaction_request(report);
             self.metrics.set_disk_headroom(measurement.space.headroom_bytes);
-            // A leader normally transfers leadership to a voter that is configured with a higher *leader priority*.
-            // While this node's disk is full, a healthy leader does not choose this node for such a transfer.
+            // A healthy leader does not transfer leadership to a voter of higher priority whose disk is full.
             self.consensus.set_disk_full(measurement.space.is_full());
             log_if_newly_low(before, measurement.space);
             self.last_measurement.send_replace(Some(measurement));
@@ -310,8 +304,7 @@ impl Headroom {
             };
             let compacted = kv.with_store(Store::compacted);
             drop(kv);
-            // The log comes first, because that is quick, and a merge needs space. `reclaim_bytes_min` is the smallest
-            // gain that justifies the work.
+            // The log comes first, because that is quick, and a merge needs space.
             let mut result = self.reclaim_log(space.reclaim_bytes_min).await;
             let attempt = Some((compacted, space.is_full()));
             // A merge rewrites the whole history, so it is repeated only after a failure, or if the compacted revision
@@ -369,8 +362,7 @@ impl Headroom {
         while requests.changed().await.is_ok() {
             let (Some(request), Some(kv)) = (*requests.borrow(), self.kv.upgrade()) else { continue };
             let (compacted, revision) = kv.with_store(|store| (store.compacted().get(), store.revision().get()));
-            // Only the compaction command `Forget` can raise the revision, and it may be proposed only once all members
-            // support it. They do if the store's feature level (the newest command set in use) is at least `Etcd`.
+            // Only `Forget` can raise the revision, and it may be proposed only once all members support it.
             let may_raise = raised_to != Some(revision) && kv.with_store(Store::feature_level) >= FeatureLevel::Etcd;
             drop(kv);
             // Ignore a request from a member that has not yet freed the space of the latest compaction.
@@ -395,7 +387,6 @@ impl Headroom {
                 }
                 None => continue,
             };
-            // `Principal::TRUSTED` is a caller with every permission: here, this member.
             let command = v1::Command { author: Principal::TRUSTED.0, ..v1::Command::from(compact) };
             if self.consensus.propose(Bytes::from(command.encode_to_vec())).await.is_ok() {
                 raised_to = (oldest > revision).then_some(oldest);
@@ -439,7 +430,7 @@ impl Engine {
             // There is no space for a flush, and a failed flush would stop the node.
             return Err(EngineError::out_of_space(headroom.disk_alarm().unwrap_or_default()));
         }
-        // A minimum of 0 bytes: reclaim the space however little it is.
+        // Reclaims the space however little it is.
         headroom.reclaim_history(0).await?;
         headroom.reclaim_log(0).await
     }

@@ -1,5 +1,4 @@
-//! The reports in which a follower tells the leader how much disk space and memory it has left for writes (its
-//! headroom).
+//! The reports in which a follower tells the leader its headroom on disk and in memory.
 
 use std::time::Duration;
 
@@ -36,11 +35,8 @@ impl Headroom {
         // If the disk has not been measured, report unlimited disk space, so that only the memory counts.
         let memory_only_report = DiskReport {
             node: self.consensus.node_id().get(),
-            // The disk space for writes that add data.
             headroom_bytes: u64::MAX,
-            // The disk space for any write, including deletes.
             spare_bytes: u64::MAX,
-            // The store size at which this node's memory is full.
             store_capacity_bytes: self.local_store_capacity(),
             ..DiskReport::default()
         };
@@ -59,10 +55,7 @@ impl Headroom {
     pub(in crate::engine) fn record_follower_report(&self, report: DiskReport) -> v1::FullDisks {
         let member = NodeId(report.node);
         if member != self.consensus.node_id() && self.consensus.replicates_to_voter(member) {
-            // `budget` tracks how many more bytes the members' disks can take. It deducts later writes from the
-            // reported space, so it needs the count of bytes applied so far.
             self.budget.set_follower_report(report, self.consensus.applied_bytes(), Moment::now());
-            // The report may ask for an early compaction of the history, to free disk space.
             self.record_compaction_request(report);
         }
         v1::FullDisks { nodes: self.members_without_headroom() }

@@ -99,7 +99,6 @@ impl Expirer {
             kv,
             lessor,
         };
-        // `guard` turns a panic of the task into a fatal error of the node.
         let fatal_error = task.consensus.fatal_error().clone();
         tasks.spawn(fatal_error.guard("lease expiry", task.run()));
         Self { wakeup }
@@ -116,10 +115,8 @@ struct ExpiryTask {
     kv: Arc<KvStateMachine>,
     lessor: Arc<Lessor>,
     is_leading: watch::Receiver<bool>,
-    /// The earliest deadline of any lease or session in the store.
     earliest_deadline: watch::Receiver<Option<StoreTime>>,
     wakeup: Arc<Notify>,
-    /// The node's fatal error, if any, which ends the task.
     failure: watch::Receiver<Option<StartError>>,
 }
 

@@ -58,8 +58,7 @@ struct Holder {
 }
 
 impl LockHolders {
-    /// Decides whether `holder` still holds its lock. `Unspecified` means not confirmed: the client reads the key
-    /// itself.
+    /// Decides whether `holder` still holds its lock.
     fn check(&mut self, store: &Store, lease: LeaseId, holder: &v1::LockHolder, now: Moment) -> HolderState {
         let &v1::LockHolder { create_revision, nonce, age_ms, .. } = holder;
         let stored = store.current_version(&holder.key);
@@ -105,12 +104,11 @@ impl Engine {
         mut renewals: Vec<v1::Renewal>,
         deadline: Deadline,
     ) -> Result<Vec<v1::RenewalResult>, EngineError> {
-        // The TTL of each lease in milliseconds, in the order of `renewals`.
         let ttls_ms = self.renew_as_leader(&leases_of(&renewals), deadline).await?;
         self.drop_unauthorized_holder_checks(&mut renewals);
         // A follower may apply a committed deletion before the leader does, and clients may already have read the
         // result there. So wait briefly until this node has applied every entry that it has announced to followers as
-        // committed (`confirm_read_by_lease`).
+        // committed.
         let wait_result = tokio::time::timeout(APPLY_TIMEOUT, self.inner.consensus.confirm_read_by_lease()).await;
         // If the wait failed or the leader lease has expired (`None`), search the unapplied commands for deletions
         // instead. The store is read only afterwards, so that a deletion is found either in the log or in the store.

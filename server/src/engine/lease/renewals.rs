@@ -1,8 +1,7 @@
-//! Renewals of client leases. As in etcd, the leader tracks lease deadlines in memory, in its `lessor`, and confirms
-//! most renewals without a log entry. A renewal goes through the log in these cases:
+//! Renewals of client leases. The [`Lessor`](super::keeper) confirms most renewals without a log entry. A renewal goes
+//! through the log in these cases:
 //!
-//! - It is the lease's first renewal. Applying it marks the lease as *kept* by the leader: from then on, leaders may
-//!   renew the lease in memory.
+//! - It is the lease's first renewal.
 //! - The lease is implicit (a put with a TTL created it). Such a lease is never kept.
 //! - The lease is unknown or past its deadline, or a revocation of it is in the log but not applied yet.
 //! - This node's leader lease is not valid.
@@ -56,7 +55,6 @@ impl RenewalQueue {
         tasks: &mut JoinSet<()>,
     ) -> Self {
         let (queue, waiting) = mpsc::channel(RENEWALS_WAITING_MAX);
-        // `guard` turns a panic of the task into a fatal error of the node.
         tasks.spawn(fatal_error.guard(TASK_NAME, batch_renewals(engine, waiting)));
         Self { queue, metrics }
     }
@@ -73,7 +71,7 @@ impl Engine {
         #[cfg(simulation)]
         crate::work::SIMULATION_HOOKS.get().inspect(|hooks| (hooks.on_renewal)(leases));
         self.inner.renewal_queue.metrics.leases_renewed(leases.len());
-        // Here 0 means that the lease could not be renewed in memory, and has to go through the log.
+        // Here 0 means that the lease has to go through the log.
         let mut ttls_ms = self.inner.lessor.renew(leases);
         let needing_log = leases.iter().zip(&mut ttls_ms).filter(|(_, ttl_ms)| **ttl_ms == 0);
         let (late, on_time): (Vec<_>, Vec<_>) =
@@ -112,10 +110,8 @@ impl Engine {
     /// leases. `slot` is one of the `RENEWALS_IN_FLIGHT_MAX` permits for a command in flight.
     async fn renew_batch(&self, renewals: Vec<Renewal>, leases: Vec<u64>, slot: OwnedSemaphorePermit) {
         let lessor = &self.inner.lessor;
-        // Note which leases are not kept yet, before the command changes that. This only reads; `None` if this node
-        // does not lead.
+        // This must precede the command, which marks the leases as kept.
         let first_renewals = lessor.find_first_renewals(&leases);
-        // `kept: true` makes the state machine mark the leases as kept, which allows later renewals in memory.
         let command = Command::LeaseRenewals(v1::LeaseRenewals { leases, kept: true });
         // Each caller's leases and its response channel, which becomes `None` if the caller gets an early response.
         let mut callers: Vec<_> = renewals.into_iter().map(|renewal| (renewal.leases, Some(renewal.sender))).collect();
@@ -128,8 +124,6 @@ impl Engine {
                 audit: &OnceLock::new(),
                 buffer: &mut BytesMut::new(),
             };
-            // `admit` validates and encodes the command. `committed` resolves at the commit, and `answer` once the
-            // command is applied.
             let PendingProposal { committed, mut answer } = self.propose_renewals(self.admit(command.into(), source)?);
             let is_committed = committed.await.is_ok();
             if let Some(first_renewals) = first_renewals.filter(|_| is_committed) {
@@ -145,7 +139,6 @@ impl Engine {
                     // The state machine is busy. Respond now to each caller whose leases can all be renewed in memory.
                     for (leases, caller) in &mut callers {
                         let ttls_ms = lessor.renew(leases);
-                        // A TTL of 0 means that the lease could not be renewed in memory.
                         let all_renewed = !ttls_ms.contains(&0);
                         if let Some(caller) = caller.take_if(|_| all_renewed) {
                             // The caller may have stopped waiting, here and below.
@@ -215,7 +208,7 @@ async fn batch_renewals(engine: Weak<Inner>, mut waiting: mpsc::Receiver<Renewal
         // The slots bound how many of these tasks wait for a commit, and the timeout how long they wait afterwards.
         let fatal_error = inner.consensus.fatal_error().clone();
         tokio::spawn(fatal_error.guard(TASK_NAME, async move {
-            // `caller: None` acts with all permissions. Each renewal was authorized before it was queued.
+            // Each renewal was authorized before it was queued.
             Engine { inner, caller: None, member: None }.renew_batch(renewals, leases, slot).await;
         }));
     }

@@ -1,8 +1,4 @@
 //! Serves the requests that renew and read client leases.
-//!
-//! Only the leader renews leases, mostly without a log entry: its `lessor` tracks their deadlines in memory. A follower
-//! forwards a renewal or redirects it, as `OnFollower` says. A renewal may name a *holder*: the key of a lock that the
-//! client believes it holds under that lease.
 
 use std::sync::Arc;
 
@@ -32,9 +28,9 @@ impl Engine {
         self.renew_response_or_not_found(request.lease, &results)
     }
 
-    /// Renews leases; all APIs renew through this method. If a renewal names a lock [holder](super::holders), the
-    /// leader also checks that the lock's key still belongs to that client. The results are in the order of the
-    /// renewals, of which there are at most [`RENEWALS_PER_COMMAND_MAX`](crate::limits::RENEWALS_PER_COMMAND_MAX).
+    /// Renews leases, and checks their lock [holders](super::holders); all APIs renew through this method. The results
+    /// are in the order of the renewals, of which there are at most
+    /// [`RENEWALS_PER_COMMAND_MAX`](crate::limits::RENEWALS_PER_COMMAND_MAX).
     pub(in crate::engine) async fn renew(
         &self,
         mut renewals: Vec<v1::Renewal>,
@@ -51,7 +47,6 @@ impl Engine {
                 _ => Err(EngineError::unexpected_reply()),
             };
         }
-        // `kept` marks the leases as kept by the leader: from now on it renews them in memory, without log entries.
         let call = Call::Renewals(v1::LeaseRenewals { leases: leases_of(&renewals), kept: true });
         let Answer::Renewed(renewed) = send_to_leader(call).await? else { return Err(EngineError::unexpected_reply()) };
         let results = renewals.iter().zip(renewed.ttl_ms);
@@ -84,7 +79,6 @@ impl Engine {
         request: v1::LeaseTimeToLiveRequest,
         deadline: Deadline,
     ) -> Result<v1::LeaseTimeToLiveResponse, EngineError> {
-        // The yield keeps a caller that loops over reads from starving other tasks.
         return_after_yield(self.time_to_live(request, limits::ANSWER_BYTES_MAX, deadline).await).await
     }
 
@@ -105,7 +99,6 @@ impl Engine {
         if wants_keys {
             let mut bytes = 0;
             for key in lease.keys() {
-                // `bytes_len` is the key's size as an encoded protobuf field.
                 bytes += bytes_len(key.len());
                 if bytes as u64 > bytes_max {
                     return Err(KvError::AnswerTooLarge.into());
@@ -122,7 +115,6 @@ impl Engine {
             key_count: summary.key_count,
             keys,
         };
-        // The caller needs permission for the keys that the response lists.
         self.authorize_lease_keys(&response).map(|()| response)
     }
 

@@ -1,8 +1,4 @@
 //! The streams on which clients renew leases. All APIs share one loop, [`Engine::renew_stream`].
-//!
-//! A `v1::Renewal` names a lease, and has an ID that its result repeats. It may also name a lock *holder*, in which
-//! case the renewal checks that the client still holds that lock. `renewal_without_holder` builds a plain renewal, and
-//! uses the lease ID as its ID.
 
 use std::time::Duration;
 
@@ -112,8 +108,6 @@ impl Engine {
             if api == KeepAliveApi::NativeOnLeader { OnFollower::Redirect } else { OnFollower::ForwardAndRetry };
         let renew = move |engine: Self, batch: Vec<v1::Renewal>, deadline| async move {
             if api == KeepAliveApi::Control {
-                // A follower waits for its next forwarding interval, so that the renewals of all its clients share a
-                // packet.
                 engine.wait_for_next_batch(&batch).await;
             }
             engine.renew(batch, on_follower, deadline).await
@@ -151,7 +145,6 @@ impl Engine {
         } else {
             results.buffer_unordered(KEEP_ALIVES_PER_STREAM_MAX).boxed()
         };
-        // `audit_result` reports the result to the audit log, and returns it unchanged.
         results.map(move |(id, result)| (id, self.audit_result("Lease/KeepAlive", result)))
     }
 }

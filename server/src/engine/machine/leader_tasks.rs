@@ -1,8 +1,6 @@
-//! The leader's background tasks for an application's state machine (a [`Machine`]):
-//! - It raises the *agreed version* once all members support a higher one. That is the version of the state machine,
-//!   recorded in the log, whose rules all members apply.
-//! - It proposes each timer's command when the timer is due. `Machine::next_timer` returns the earliest timer: a store
-//!   time, and the command to propose then.
+//! The leader's background tasks for an application's state machine (a [`Machine`]). They raise the [agreed
+//! version](super::version) once all members support a higher one, and propose each timer's command when the timer is
+//! due.
 //!
 //! A new leader continues the store time from the last log entry. So while a timer is set, an idle leader records the
 //! time in the log, or each change of leader would postpone the timer by the whole idle time.
@@ -29,9 +27,7 @@ const TIMER_RESOLUTION: Duration = Duration::from_millis(10);
 /// The background tasks that a node runs for a [`Machine`] while it is the leader.
 pub(crate) struct LeaderTasks<M> {
     pub(crate) consensus: Consensus,
-    /// Owns the state machine: gives read access to it, and signals each applied entry.
     pub(crate) adapter: Arc<MachineAdapter<M>>,
-    /// Proposes commands with retries and deduplication.
     pub(crate) submitter: Arc<Submitter>,
     /// The timeout of each request.
     pub(crate) timeout: Duration,

@@ -1,11 +1,5 @@
 //! The services that a node provides to an application's state machine (a [`Machine`](crate::state_machine::Machine)),
 //! besides applying its commands.
-//!
-//! ```text
-//! version        rolling upgrades: agrees on the highest version of the state machine that all members support
-//! submitter      accepts a command (a `Submission`) or a read on any member, and forwards, retries and deduplicates
-//! leader_tasks   on the leader: raises the agreed version, and proposes the state machine's scheduled commands
-//! ```
 
 mod leader_tasks;
 mod submitter;
@@ -30,8 +24,6 @@ async fn propose_locally(
     term: Option<u64>,
     deadline: Deadline,
 ) -> Result<Bytes, EngineError> {
-    // The leader shares the log fairly between sources of proposals, called *flows*. Proposals without a client
-    // connection belong to `ProposalFlow::Local`.
     let proposed =
         consensus.propose_in_flow(ProposalFlow::Local, request, EntryRequirements { term, ..EntryRequirements::NONE });
     let reply = timeout_at(deadline, proposed).await.map_err(|_| write::commit_timeout_error())?;

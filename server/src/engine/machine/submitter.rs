@@ -4,8 +4,7 @@
 //! The process has one session. A command is retried under the same sequence number until its deadline, on whichever
 //! member leads, and the state machine applies it exactly once.
 //!
-//! For rolling upgrades, each command needs some version of the state machine. It may enter the log only after the
-//! *agreed version*, which a log entry raises once all members support it, has reached that version.
+//! A command may enter the log only after the [agreed version](super::version) has reached the version that it needs.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -249,10 +248,7 @@ impl Submitter {
     /// Whether this node's state may be read with this consistency, without waiting.
     pub(crate) fn is_readable(&self, consistency: Consistency) -> bool {
         match self.read_policy.choose(consistency) {
-            // A new member is readable once it has applied everything that was committed when it joined.
             Ok(Consistency::Eventual) => self.consensus.has_joined(),
-            // `read_by_lease` returns `Some` if the leader lease is valid, and this node has applied up to the commit
-            // index that it has sent to its followers.
             Ok(Consistency::Lease) => self.consensus.read_by_lease().is_some(),
             _ => false,
         }

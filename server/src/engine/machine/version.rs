@@ -2,9 +2,8 @@
 //! the highest version that it supports, and commits the lowest of these versions in a log entry, as the *agreed
 //! version*. So the new version takes effect at the same log index on every member.
 //!
-//! The version does for an application's state machine what
-//! the [feature level](crate::feature_level) does for the key-value store: it keeps entries from members that cannot
-//! apply them.
+//! The version does for an application's state machine what the [feature level](crate::feature_level) does for the
+//! key-value store.
 //!
 //! Every member has to respond, learners too. If a member is down, its earlier response is not reused, because the
 //! operator may be downgrading that member.

@@ -1,7 +1,5 @@
-//! The output buffer of a pipeline (one client's stream of concurrent operations). Each response is encoded as soon as
-//! it is known, into the message that will carry it. Frequent responses are written as protobuf by hand: `put_message`
-//! appends a nested message field, and `put_number` an integer field. An operation's `Telemetry` has its method name,
-//! start time and trace span.
+//! The output buffer of a pipeline. Each response is encoded as soon as it is known, into the message that will carry
+//! it. Frequent responses are written as protobuf by hand.
 
 use std::collections::VecDeque;
 use std::ptr;
@@ -27,7 +25,7 @@ const RANGE: u32 = 8;
 /// The field of every response that holds its header.
 const HEADER: u32 = 1;
 
-/// The result of a read from memory. A `KeyVersion` is a stored key with its value, revisions and lease.
+/// The result of a read from memory.
 pub(super) enum ReadResult {
     /// The version of a key, if it exists. This is the common get, which needs no further allocation.
     Key(Option<v1::ResponseHeader>, Option<KeyVersion>),
@@ -57,7 +55,7 @@ impl ReadResult {
 pub(crate) struct ResponseCount {
     /// The name of the equivalent unary gRPC method, such as `Kv/Get`.
     pub(crate) method: &'static str,
-    /// When the operations began. `Deadline` is only an alias of `Instant`.
+    /// When the operations began.
     pub(crate) began: Deadline,
     /// `Ok`, or the name of the error.
     pub(crate) code: &'static str,

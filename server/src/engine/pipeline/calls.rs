@@ -1,6 +1,5 @@
-//! The slow path of a pipeline (one client's stream of concurrent operations). A *call* is an operation that runs as
-//! its own future instead of being batched. Calls are the infrequent operations, and the operations that are forwarded
-//! for a client that cannot reach the leader.
+//! The slow path of a pipeline. A *call* is an operation that runs as its own future instead of being batched. Calls
+//! are the infrequent operations, and the operations that are forwarded for a client that cannot reach the leader.
 
 use d_engine_proto::v1::{answer::Reply, command::Command, operation::Request};
 

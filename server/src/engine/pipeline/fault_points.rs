@@ -1,6 +1,5 @@
 //! Fault injection for tests: pauses an operation of a pipeline at an armed [fault point](crate::faults), and then
-//! resumes it on the same path. A pipeline is one client's stream of concurrent operations, and a fault point is a
-//! named place at which a test can delay or reject one.
+//! resumes it on the same path.
 
 use std::task::{Context, Poll};
 
@@ -21,8 +20,7 @@ pub(super) type Paused = FuturesUnordered<Abortable<BoxFuture<'static, (Operatio
 
 impl Pipeline {
     /// Runs `resume` at once, unless a test has set a fault at `point` for this operation's gRPC method. Then the
-    /// operation waits in the pipeline's table of operations in flight, until the fault is over. `id` identifies the
-    /// operation, and `telemetry` holds its data for metrics, traces and the audit log.
+    /// operation waits in the pipeline's table of operations in flight, until the fault is over.
     pub(super) fn pass_fault_point(
         &mut self,
         point: &str,

@@ -14,17 +14,7 @@
 //! entries refer to an operation by its *tag*: the ID and a serial number. Once an operation has completed,
 //! been cancelled or timed out, its tag is stale, and any result that arrives for it is dropped.
 //!
-//! The *proposer* is the task that batches commands into log entries. Nothing here blocks or spawns: the pipeline's
-//! owner, which reads the client's messages, polls it.
-//!
-//! - `table`: the operations in flight. Each has a `Stage`, which says what it waits for, and a `Telemetry`, with its
-//!   method name, span and audit event.
-//! - `reads`: the rounds. A read is served at once, waits, or needs the history because it is at a past revision.
-//! - `writes`: proposes writes as a batch, and responds to each once its log entry is applied.
-//! - `calls`: the slow path, for reads at past revisions, forwarded operations and infrequent operations.
-//! - `answers`: encodes the responses into outgoing messages, each a `ResponseBatch`.
-//! - `timer`: one timer for all deadlines.
-//! - `fault_points`: lets a test pause or reject an operation.
+//! Nothing here blocks or spawns: the pipeline's owner, which reads the client's messages, polls it.
 
 /// Passes a fault point, at which a test may delay or reject the operation, and continues with a closure that gets the
 /// pipeline and the operation's telemetry. Without the feature `fault-points`, only the closure's body remains.
@@ -96,7 +86,7 @@ pub(crate) struct Pipeline {
     engine: Engine,
     table: OperationTable,
     reads: Reads,
-    /// When the client's current message (a batch of operations) arrived. `Deadline` is an alias of `Instant`.
+    /// When the client's current message arrived.
     now: Deadline,
     /// Writes to be proposed, in the order of the serial numbers of their tags.
     writes: Vec<(OperationTag, AdmittedWrite)>,
@@ -113,9 +103,7 @@ pub(crate) struct Pipeline {
     /// The running calls, at most `calls_max`.
     calls: FuturesUnordered<Abortable<CallFuture>>,
     calls_max: usize,
-    /// One timer for the deadlines of all operations.
     timer: Timer,
-    /// The output buffer of encoded responses.
     responses: ResponseBuffer,
     #[cfg(fault_points)]
     paused: fault_points::Paused,
@@ -211,7 +199,7 @@ impl Pipeline {
         };
         let deadline = self.now + timeout;
         let telemetry = Telemetry::new(method_of(&request), self.now, trace.as_ref());
-        // A client sets `forward` if it cannot reach the leader, and wants this node to forward instead of redirecting.
+        // A client sets `forward` if it cannot reach the leader.
         if forward && self.engine.must_forward(&request) {
             self.queue_call(id, telemetry, SlowPathCall::Forwarded(request), bytes, deadline);
             return Ok(());
@@ -260,7 +248,6 @@ impl Pipeline {
     /// As [`begin`](Self::begin).
     pub(crate) fn reject(&mut self, operation: v1::Operation, error: EngineError) -> Result<(), ProtocolViolation> {
         let (id, method) = (operation.id, operation.request.as_ref().map_or("", method_of));
-        // `method` is empty if the request is missing or is a cancellation.
         if method.is_empty() || id == 0 || self.table.contains(id) {
             // `begin` handles a cancellation, a missing request and a protocol violation
             // before it uses the size or the timeout.

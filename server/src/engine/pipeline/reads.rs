@@ -1,14 +1,5 @@
-//! The reads of a pipeline (one client's stream of concurrent operations). Reads are batched: a *round* is one read
-//! barrier (such as a `ReadIndex` request) that all waiting reads share, or one shared wait for leases and sessions to
-//! expire. The queues here hold only tags (operation IDs); the reads themselves are in the pipeline's
-//! `OperationTable`. A read that times out or is cancelled is removed from that table, and its tag becomes *stale*.
-//!
-//! A read's consistency is linearizable (confirmed by a quorum), lease (served by the leader while its leader lease is
-//! valid) or eventual (served from the local store, without a barrier).
-//!
-//! After its barrier a read has a `ReadTime`, which is an `Option<StoreTime>`: the read must show nothing that had
-//! expired by then. It is `None` only for an eventual read, which does not promise that. A large response also needs a
-//! *permit* from the node's memory pool, which bounds the memory of unsent responses.
+//! The reads of a pipeline. A round is one read barrier that all waiting reads share, or one shared wait for leases and
+//! sessions to expire. The queues here hold only tags; the reads themselves are in the `OperationTable`.
 
 use std::collections::VecDeque;
 use std::mem;
@@ -66,8 +57,7 @@ enum LeaseCheck {
     NotLeader(EngineError),
 }
 
-/// The waiting reads, by their tags, and the state that the reads of one client message (a batch of operations)
-/// share.
+/// The waiting reads, by their tags, and the state that the reads of one client message share.
 pub(super) struct Reads {
     /// The cached response header, and the store revision for which it was built.
     header: Option<(Revision, Option<v1::ResponseHeader>)>,
@@ -107,7 +97,6 @@ struct Round {
 }
 
 impl Reads {
-    /// `revisions` follows the store's revision.
     pub(super) fn new(revisions: watch::Receiver<Revision>) -> Self {
         Self {
             header: None,
@@ -135,7 +124,6 @@ impl Reads {
 
     /// Serves a read at once if it needs no barrier, unless the output buffer is full.
     pub(super) fn begin(&mut self, engine: &Engine, query: &Query, is_output_full: bool) -> ReadAttempt {
-        // `check` validates the request, and `effective_consistency` applies the node's configured read policy.
         let read_time = match query.check().and_then(|()| engine.effective_consistency(query.options().consistency())) {
             Ok(Consistency::Eventual) => None,
             Ok(Consistency::Lease) => match self.lease_check.get_or_insert_with(|| check_leader_lease(engine)) {
@@ -163,8 +151,6 @@ impl Reads {
         }
     }
 
-    /// `next_read_action` checks `store` against the revision that the read asks for, and for leases and sessions that
-    /// are overdue at `read_time`.
     fn read_from(&mut self, store: &Store, engine: &Engine, query: &Query, read_time: ReadTime) -> ReadAttempt {
         match next_read_action(store, query.options(), read_time) {
             ReadAction::Serve => {
@@ -173,8 +159,8 @@ impl Reads {
                 }
                 let header = self.cached_header(store, engine);
                 let found = read_in_memory(query, store, header).map_err(EngineError::from);
-                // `cost` is the memory that a large response must reserve. Without a permit for that memory, the result
-                // is discarded, and the read runs again once it has a permit.
+                // Without a permit for a large response's memory, the result is discarded, and the read runs again once
+                // it has one.
                 if let Some(cost) = found.as_ref().ok().and_then(ReadResult::cost)
                     && self.permit.take().or_else(|| engine.response_pools().try_acquire(cost)).is_none()
                 {
@@ -184,7 +170,7 @@ impl Reads {
             }
             ReadAction::Wait(blocker) => ReadAttempt::Blocked(Wait::Store(blocker, read_time)),
             ReadAction::ReadHistory => ReadAttempt::NeedsHistory,
-            // This node has applied nothing yet. Fail at once, so that the client asks another member.
+            // Fail at once, so that the client asks another member.
             ReadAction::NotJoined => ReadAttempt::Done(Err(engine.not_joined_error())),
         }
     }

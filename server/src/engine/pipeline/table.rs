@@ -1,7 +1,4 @@
-//! The table of in-flight operations of a pipeline (one client's stream of concurrent operations), by ID. A *tag* is
-//! an operation's ID plus a serial number, which distinguishes it from earlier operations with the same ID.
-//!
-//! An operation is a read, a write, or a *call*: an infrequent or forwarded operation that runs as its own future.
+//! The operations that a pipeline has in flight, by ID.
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
@@ -26,7 +23,7 @@ const RETAINED_CAPACITY: usize = 256;
 pub(crate) struct Telemetry {
     /// The name of the equivalent unary gRPC method, such as `Kv/Get`.
     pub(crate) method: &'static str,
-    /// When the operation began. `Deadline` is only an alias of `Instant`.
+    /// When the operation began.
     pub(crate) began: Deadline,
     /// Set only if the operation is traced or audited, which is rare.
     trace_and_audit: Option<Box<TraceAndAudit>>,
@@ -102,7 +99,6 @@ pub(super) struct PendingOperation {
 
 impl PendingOperation {
     pub(super) fn new(deadline: Deadline, telemetry: Telemetry, bytes: usize, stage: Stage) -> Self {
-        // `serial` is a placeholder until the operation is inserted into the table.
         Self { serial: 0, deadline, telemetry, bytes, returns_values: false, counter_key: None, stage }
     }
 }

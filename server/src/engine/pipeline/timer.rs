@@ -1,4 +1,4 @@
-//! One timer for the deadlines of all operations in a pipeline (one client's stream of concurrent operations).
+//! One timer for the deadlines of all operations in a pipeline.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -9,7 +9,6 @@ use crate::engine::Deadline;
 use crate::limits::PIPELINE_DEADLINES_PAUSE;
 
 /// Wakes the pipeline to *check* its deadlines, which is a scan of all operations for those that have timed out.
-/// `Deadline` is an alias of `Instant`.
 pub(super) struct Timer {
     /// A lower bound on the deadlines of the operations; `None` if there is nothing to check. The pipeline updates this
     /// and `last_checked` after each check.

@@ -1,10 +1,5 @@
-//! The writes of a pipeline (one client's stream of concurrent operations). All *admitted* writes (validated,
-//! authorized and encoded) are proposed as one batch, and each gets its response once its log entry is applied.
-//!
-//! `id` is the client's ID of an operation, and `telemetry` carries its metrics, trace and audit event. The pipeline's
-//! `table` has the operations in flight: `insert` adds one and returns its tag, `complete_operation` responds to one
-//! by its tag, and `queue_response` queues the response to an operation that is not in the table.
-//! `pass_fault_point!` simply runs its closure, unless a test injects a fault there.
+//! The writes of a pipeline. All admitted writes are proposed as one batch, and each gets its response once its log
+//! entry is applied.
 
 use std::mem;
 use std::sync::OnceLock;
@@ -62,9 +57,7 @@ impl Pipeline {
             });
         // The response to an increment reports its key's remaining TTL, so remember the key until then.
         let counter_key = incremented_key(&command);
-        // `admit` puts the write's audit event into `audit`, to be logged when the write completes.
         let ((mut telemetry, trace), audit) = (telemetry.begin_proposal(), OnceLock::new());
-        // `forwards: false`: a follower redirects the client to the leader, instead of forwarding the write.
         let source = WriteSource::Caller { forwards: false, trace, audit: &audit, buffer: &mut self.buffer };
         let admitted = self.engine.admit(command.into(), source);
         if let Some(event) = audit.into_inner() {
@@ -106,7 +99,6 @@ impl Pipeline {
         }
         let is_expiry_overdue = self.engine.store_time_if_expiry_due().is_some();
         if !is_expiry_overdue {
-            // The results arrive in `completion_queue`, from which `poll_writes` takes them.
             self.engine.propose_all(self.writes.drain(..), &self.completion_queue);
             return;
         }
@@ -133,7 +125,6 @@ impl Pipeline {
                 }
             }
         }
-        // `applied` is an empty buffer that is reused for the results.
         let mut applied = mem::take(&mut self.applied);
         // The last proposal error is cached with the client error that it converts to: the conversion may cost more
         // than the response, and all commands of a log entry fail with the same error.
@@ -174,7 +165,6 @@ impl Pipeline {
         reply: Bytes,
         counter_key: Option<&[u8]>,
     ) {
-        // `puts::reply` returns the revision of such a reply, and `None` for any other reply.
         let Some(revision) = puts::reply(&reply) else {
             let result = self.engine.decode_command_reply(reply).and_then(|(header, reply)| {
                 if let Some(mut event) = telemetry.take_audit_event() {

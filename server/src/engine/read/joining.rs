@@ -47,7 +47,6 @@ impl Engine {
     /// Such a node knows no members, or only those of the cluster's past.
     pub(crate) fn check_is_member(&self) -> Result<(), EngineError> {
         let consensus = self.consensus();
-        // The members as of the last complete membership change that this node knows.
         let members = consensus.reported_members();
         let listed_incarnation = members.get(&consensus.node_id()).map(|listed| listed.member.incarnation);
         // Either this very data directory is listed, or the node has joined earlier: a member that has just been

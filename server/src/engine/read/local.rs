@@ -2,9 +2,6 @@
 //!
 //! A read that does not have to wait is served in the caller's own task: a lease read costs one clock read and one
 //! lookup in memory, and an eventual read only the lookup.
-//!
-//! A *lease read* relies on the leader lease. It must show nothing that had expired by the store time of the read,
-//! which the code calls `read_time`. An eventual read does not promise that, so its `read_time` is `None`.
 
 use bytes::Bytes;
 use d_engine_proto::{Revision, v1};
@@ -70,10 +67,9 @@ impl Engine {
         loop {
             match self.read_now(read_time, &read) {
                 Ok(found) => return Ok(found),
-                // A lease or client session is past its deadline, so the read waits until the expiry is applied.
                 Err(ReadAction::Wait(blocker)) => self.wait_for(blocker, deadline).await?,
-                // `NotJoined`: this node has not received the cluster's data. That is an error, unless the cluster
-                // itself is new and empty.
+                // This node has not received the cluster's data. That is an error, unless the cluster itself is new and
+                // empty.
                 Err(_) => return self.inner.kv.with_store(|store| self.check_has_joined(store).map(|()| read(store))),
             }
         }

@@ -1,13 +1,5 @@
 //! The read path. A read first passes the read barrier of its consistency (`ReadIndex`, the leader lease, or none). It
 //! is then served from memory if it is at the current revision, and from the history on disk if it is at a past one.
-//!
-//! A `ReadPoint` says which of the two applies. `check_has_joined` rejects a read on a new member that has not received
-//! the cluster's data yet. Large responses are *charged* to a memory pool until they are sent, and the pool may
-//! abort those whose clients read too slowly.
-//!
-//! The submodules are `history` (pages of changes), `joining` (the check on a new member), `local` (reads by callers
-//! in this process), `responses` (the memory pools), `rule` (whether a read can be served now, must wait, or needs the
-//! history) and `watches` (opens and authorizes watches).
 
 mod history;
 pub(super) mod joining;
@@ -130,9 +122,9 @@ impl Engine {
         self.read_blocking(&self.inner.past_range_slots, deadline, read).await
     }
 
-    /// Reads from the disk for a pipeline (one client's stream of concurrent operations). A pipeline is not polled
-    /// while its client reads nothing, and a read that is not polled would hold up the queues for threads and memory.
-    /// So the read gets its own task, which stores a large response where the memory pool can drop it.
+    /// Reads from the disk for a pipeline. A pipeline is not polled while its client reads nothing, and a read that is
+    /// not polled would hold up the queues for threads and memory. So the read gets its own task, which stores a large
+    /// response where the memory pool can drop it.
     pub(super) async fn read_for_pipeline<F: Future<Output = Result<Reply, EngineError>> + Send>(
         &self,
         read: impl Fn(Self) -> F + Send + Sync + 'static,
@@ -163,7 +155,6 @@ impl Engine {
     /// Reads a value that a range read at `revision` has left on disk (*deferred*) to save memory. Blocks on the disk.
     pub(crate) fn read_deferred(&self, revision: Revision, version: &KeyVersion) -> Result<KeyVersion, EngineError> {
         let ReadPoint::Past(past) = self.inner.kv.at(revision)? else { return Err(self.unavailable(ABORTED)) };
-        // `None`: the read is not aborted when the caller stops waiting.
         let caller_alive = None;
         past.into_memory_only_store()
             .allow_disk_reads(CALL_TIMEOUT_DEFAULT, caller_alive)
@@ -281,8 +272,7 @@ impl<Request, Response, T> Clone for RangeRead<Request, Response, T> {
     }
 }
 
-/// The read barrier: waits until a read with this consistency may access the store, and returns the store time of the
-/// read, which must show nothing that had expired by then. An eventual read does not promise that, and gets `None`.
+/// The read barrier: waits until a read with this consistency may access the store, and returns the read's store time.
 pub(super) async fn read_barrier(
     consensus: &Consensus,
     consistency: v1::Consistency,
@@ -292,7 +282,6 @@ pub(super) async fn read_barrier(
         if consistency == v1::Consistency::Eventual {
             return Ok(None);
         }
-        // Without a valid leader lease, `confirm_read_by_lease` returns `None`, and the read falls back to `ReadIndex`.
         if consistency == v1::Consistency::Lease
             && let Some(now) = consensus.confirm_read_by_lease().await?
         {

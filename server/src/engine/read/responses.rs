@@ -234,8 +234,8 @@ impl ResponsePools {
         is_free.then(|| pool.grant(&mut state, cost, replaced, stalls_at))
     }
 
-    /// Waits for a permit on behalf of a pipeline (one client's stream of concurrent operations). A pipeline whose
-    /// client reads nothing is not polled, so the permit counts as stalled unless it is used soon.
+    /// Waits for a permit on behalf of a pipeline. A pipeline whose client reads nothing is not polled, so the permit
+    /// counts as stalled unless it is used soon.
     pub(in crate::engine) fn acquire_for_pipeline(&self, cost: ResponseMemory) -> oneshot::Receiver<MemoryPermit> {
         self.enqueue(cost, Some(STALL_CHECK_INTERVAL))
     }

@@ -1,8 +1,8 @@
 //! The visibility rule for reads, which is the same for every API: a read must not show keys whose lease has expired, a
 //! revision older than the client's `min_revision`, or the empty store of a node that has applied nothing.
 //!
-//! The rule applies once a read has passed its barrier, the step that makes it as consistent as requested (`ReadIndex`,
-//! the leader lease, or none). This file only decides the next action, and each API does its own waiting.
+//! The rule applies once a read has passed its barrier. This file only decides the next action, and each API does its
+//! own waiting.
 
 use d_engine_proto::{Revision, v1};
 
@@ -49,7 +49,6 @@ pub(in crate::engine) fn next_read_action(store: &Store, options: v1::ReadOption
         return ReadAction::ReadHistory;
     }
     match read_time {
-        // `store.due()` is the earliest deadline of any lease or session.
         Some(now) if is_due(store.due(), now) => ReadAction::Wait(ReadBlocker::Expiry(now)),
         None if has_applied_nothing(store) => ReadAction::NotJoined,
         _ => ReadAction::Serve,

@@ -64,7 +64,6 @@ impl Engine {
     /// `tls.access_file` was reloaded, or the key that signed the caller's JWT was removed.
     pub(crate) fn permissions_changed(&self) -> impl Future<Output = ()> + Send + use<> {
         let mut changes = self.inner.kv.subscribe_to_permission_changes();
-        // `None`: the node itself or the embedding application, which have all permissions and no credentials.
         let caller = self.caller.clone();
         let mut access_file_changes = caller.as_ref().and_then(|caller| caller.access_file_changes());
         async move {
@@ -88,9 +87,8 @@ impl Engine {
     /// ```
     pub(crate) fn until_too_stale_for_watches(&self) -> impl Future<Output = ()> + Send + use<> {
         let consensus = self.consensus().clone();
-        // A replica is *fresh* if it has caught up with the leader since it started, and has not fallen far behind
-        // since. A stream that is opened on a stale replica gets a grace period during an outage (no leader) or startup
-        // (not caught up), because every other node may be just as stale.
+        // A stream that is opened on a stale replica gets a grace period during an outage (no leader) or startup (not
+        // caught up), because every other node may be just as stale.
         let has_grace_period =
             !consensus.is_replica_fresh() && (consensus.leader().is_none() || !consensus.has_caught_up());
         async move {

@@ -1,9 +1,6 @@
 //! Decides whether a write may enter the log. Every write of every API passes [`Engine::admit`], and a forwarded one
 //! passes it again on the leader. Nothing else creates an [`AdmittedWrite`], which is what
 //! [`proposal`](super::proposal) takes.
-//!
-//! Each command has a *feature level*, which identifies the first release that can apply it. Before the first command
-//! of a level enters the log, every member must confirm that it supports that level.
 
 use std::sync::OnceLock;
 
@@ -48,9 +45,9 @@ pub(in crate::engine) struct AdmittedWrite {
 }
 
 impl Engine {
-    /// Audits, validates and authorizes a write, checks the quota and the headroom (the members' free disk space and
-    /// memory), and encodes the write with its trace. A write that [must wait](Self::admission_may_wait) comes here
-    /// through [`wait_and_admit`](Self::wait_and_admit).
+    /// Audits, validates and authorizes a write, checks the quota and the headroom, and encodes the write with its
+    /// trace. A write that [must wait](Self::admission_may_wait) comes here through
+    /// [`wait_and_admit`](Self::wait_and_admit).
     #[inline]
     pub(in crate::engine) fn admit(
         &self,

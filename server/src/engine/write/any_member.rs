@@ -1,7 +1,5 @@
 //! Lets any member take an operation of the protocol, whether it came as a unary request or in a pipeline.
 //!
-//! `OperationKind` classifies requests: a `Command` goes through the log, a `Query` reads keys, `Other` is the rest.
-//!
 //! A forwarded operation goes to the leader once, with its session and its deadline. The follower does not wait for an
 //! election, because it may be the one that is partitioned, and the client can try another member. If the outcome is
 //! unknown, the client retries with the same session and sequence number, by which the state machine detects a
@@ -30,8 +28,7 @@ impl Engine {
         if self.consensus().role() == Role::Leader {
             return false;
         }
-        // Of all reads, only lease reads, which rely on the leader lease, need the leader. A follower serves
-        // linearizable reads itself. `effective_consistency` applies the node's configured read policy.
+        // Of all reads, only lease reads need the leader. A follower serves linearizable reads itself.
         let uses_leader_lease = |options: v1::ReadOptions| {
             matches!(self.effective_consistency(options.consistency()), Ok(Consistency::Lease))
         };
@@ -59,10 +56,7 @@ impl Engine {
         match OperationKind::of(request.clone()) {
             OperationKind::Command(command) => self.write(command, OnFollower::Forward, deadline).await,
             OperationKind::Other(Request::LeaseRenew(v1::LeaseRenewRequest { lease })) => {
-                // A renewal can also check that the client still holds a lock. `LeaseRenewRequest` names only the
-                // lease, so there is no lock holder to check.
                 let results = self.renew(vec![renewal_without_holder(lease)], OnFollower::Forward, deadline).await;
-                // `audit_result` writes the audit log and returns its argument unchanged.
                 let results = self.audit_result("Lease/Renew", results)?;
                 self.renew_response_or_not_found(lease, &results).map(Reply::LeaseRenew)
             }

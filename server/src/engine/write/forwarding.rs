@@ -2,24 +2,14 @@
 //!
 //! A forwarded request is never forwarded again: a node that does not lead rejects it.
 //!
-//! The member that receives a request authenticates the caller, applies its access file (`tls.access_file`, permissions
-//! by client certificate) and writes the audit line. The forwarded request names its *author*: the ID of the caller's
-//! user, or of the password with which that user logged in. The leader checks the author's permissions again, because
-//! the member's copy of them may be stale.
-//!
-//! An engine's `caller` is the client for which it acts. `None` means the node itself or the embedding application,
-//! which have all permissions, and whose requests are forwarded with the author `Principal::TRUSTED`.
+//! The member that receives a request authenticates the caller, applies its access file and writes the audit line. The
+//! leader checks the permissions of the request's author again, because the member's copy of them may be stale.
 //!
 //! For clients of etcd's API, which expect every member to serve them, a request is retried here. A command is retried
 //! only if it was certainly not applied; if no response came, its outcome stays unknown. Renewals and reads of leases
 //! are always retried, because they are idempotent. d-engine's own clients retry by themselves, and ask for forwarding
 //! only if they cannot reach the leader. The client of an embedded engine always needs forwarding, because it can reach
 //! only its own node. The unary requests of generated stubs are forwarded once.
-//!
-//! A `Call` is a forwarded request. `OnFollower` says what a follower does with a leader-only request: `Redirect`
-//! returns an error that names the leader, `Forward` forwards it once, and `ForwardAndRetry` also retries it. A *flow*
-//! is the unit among which the leader shares the log fairly: one client connection, all lease renewals, or everything
-//! without a connection (`ProposalFlow::Local`). To *catch up* is to pass a linearizable read barrier.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -185,8 +175,7 @@ impl Engine {
         deadline: Deadline,
     ) -> Result<HeaderAndReply, EngineError> {
         let (flow, may_retry) = (self.fair_queue_flow(), on_follower == OnFollower::ForwardAndRetry);
-        // Pacing delays a connection's writes while they make this follower fall behind the leader. It adapts to the
-        // lag between the leader's response and the local apply, which is reported below.
+        // Pacing adapts to the lag between the leader's response and the local apply, which is reported below.
         let is_paced = may_retry && flow != ProposalFlow::Local && self.consensus().role() != Role::Leader;
         let permit = if is_paced { Some(self.pace(flow, &write.encoded, deadline).await?) } else { None };
         let attempt = || async {
@@ -532,7 +521,6 @@ impl Engine {
             Call::Command(_) | Call::CounterCommand(_) => {
                 return Err(EngineError::internal("a write was not admitted"));
             }
-            // A follower reports its free disk space and memory, and learns which members are out of space.
             Call::DiskReport(report) => Answer::FullDisks(self.inner.headroom.record_follower_report(report)),
             Call::Placement(placement) => {
                 // A node that no longer leads may have stale permissions, so it redirects instead of denying.
@@ -545,7 +533,6 @@ impl Engine {
             Call::Renewals(renewals) => {
                 Answer::Renewed(v1::LeaseRenewed { ttl_ms: self.renew_as_leader(&renewals.leases, deadline).await? })
             }
-            // Renewals that also check that each client still holds its lock.
             Call::HolderRenewals(request) => {
                 let results = self.renew_and_check_lock_holders(request.renewals, deadline).await?;
                 Answer::HoldersRenewed(v1::ControlResponse { results, ..Default::default() })

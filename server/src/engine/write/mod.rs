@@ -6,14 +6,6 @@
 //! a pipeline ──────────────► Pipeline::begin_write ─┼──► admission ─┤
 //! a follower ───────────► Engine::commit_forwarded ─┘               └──► forwarding ──► the leader
 //! ```
-//!
-//! A *pipeline* is one client's stream of concurrent operations. The *proposer* is the task that batches commands into
-//! log entries.
-//!
-//! Besides the modules in the diagram, `any_member` decides which operations a follower forwards, `quota` enforces the
-//! storage quota, `pacing` slows down a connection whose forwarded writes make this follower fall behind, and
-//! `sessions` encodes a command with the client session that deduplicates its retries. `stamps` adds the time and the
-//! author that history rules need.
 
 pub(super) mod admission;
 mod any_member;
@@ -64,7 +56,6 @@ impl Engine {
         on_follower: OnFollower,
         deadline: Deadline,
     ) -> Result<answer::Reply, EngineError> {
-        // The response to an increment also reports the remaining TTL of its key.
         let counter_key = incremented_key(&command);
         let (header, reply) = self.propose(command, on_follower, deadline).await?;
         command_reply_to_response(header, self.with_remaining_ttl(reply, header, counter_key.as_deref()))
@@ -117,7 +108,6 @@ impl Engine {
             // Boxed, to keep the futures of other writes small.
             Box::pin(self.commit_on_leader(&write, on_follower, deadline)).instrument(span).await
         } else {
-            // The leader shares the log fairly between connections. `fair_queue_flow` identifies the caller's.
             self.decode_command_reply(self.commit(self.fair_queue_flow(), &write, deadline).instrument(span).await?)
         };
         match replied {

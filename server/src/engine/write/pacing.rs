@@ -9,8 +9,8 @@
 //! by a quarter for each window that is used and on time. A connection that has nothing pending starts again with the
 //! initial limit.
 //!
-//! A flow is a client connection. Windows are measured in *cost*: the bytes of a command, plus an estimate of
-//! the extra time to apply it, expressed in bytes.
+//! Windows are measured in *cost*: the bytes of a command, plus an estimate of the extra time to apply it, expressed in
+//! bytes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

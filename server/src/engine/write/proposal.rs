@@ -1,7 +1,4 @@
-//! Passes admitted (validated and authorized) writes to the proposer, which batches them into Raft log entries.
-//!
-//! The leader shares the log fairly between *flows*, which are usually client connections. A write's `level` is its
-//! feature level, which identifies the first release that can apply it.
+//! Passes admitted writes to the proposer, which batches them into Raft log entries.
 
 use std::collections::VecDeque;
 
@@ -18,9 +15,8 @@ use crate::consensus::{
 use crate::engine::{Deadline, Engine, EngineError, WAITING_IN_QUEUE, deadline_exceeded};
 
 impl Engine {
-    /// Proposes a write, and waits for the encoded reply. The plans (etcd transactions) of one log entry share a
-    /// resource budget. If other plans have used it up, a plan is proposed once more, as the first plan of an entry,
-    /// which has the whole budget.
+    /// Proposes a write, and waits for the encoded reply. The plans of one log entry share a resource budget. If other
+    /// plans have used it up, a plan is proposed once more, as the first plan of an entry, which has the whole budget.
     pub(in crate::engine) async fn commit(
         &self,
         flow: ProposalFlow,
@@ -65,8 +61,8 @@ impl Engine {
         }
     }
 
-    /// Proposes the writes of a pipeline (one client's stream of concurrent operations), in the order of the serial
-    /// numbers of their tags. The replies arrive in `completion_queue`.
+    /// Proposes the writes of a pipeline, in the order of the serial numbers of their tags. The replies arrive in
+    /// `completion_queue`.
     pub(in crate::engine) fn propose_all(
         &self,
         writes: impl Iterator<Item = (OperationTag, AdmittedWrite)>,

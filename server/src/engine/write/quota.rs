@@ -3,9 +3,6 @@
 //!
 //! Commands are rejected before they are proposed, not when they are applied: members need not agree on the quota, and
 //! every command in the log is applied, even one that was in flight when the store reached the quota.
-//!
-//! The same check rejects commands for which a voter has no disk space or memory left. That remaining space is called
-//! *headroom*.
 
 use std::sync::atomic::Ordering;
 
@@ -75,7 +72,6 @@ impl Engine {
 /// client needs one to delete keys, and sessions have their own limit.
 pub(in crate::engine) fn may_grow_store(store: &Store, command: &Command) -> bool {
     let grows = |access: KeyAccess<'_>| match access {
-        // A `ttl_ms` of 0 means no TTL.
         KeyAccess::Put { key, value, lease, ttl_ms } => {
             put_grows_store(store, key, value, lease) || (ttl_ms != 0 && !store.key_has_ttl(key))
         }
@@ -87,7 +83,6 @@ pub(in crate::engine) fn may_grow_store(store: &Store, command: &Command) -> boo
 }
 
 fn put_grows_store(store: &Store, key: &[u8], value: &[u8], lease: u64) -> bool {
-    // Lease ID 0 means no lease.
     let grows = |old: &KeyVersion| value.len() > old.value().len() || (lease != 0 && old.lease == LeaseId(0));
     store.current_version(key).is_none_or(grows)
 }

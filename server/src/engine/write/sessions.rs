@@ -27,8 +27,8 @@ pub(in crate::engine) fn set_default_ttl(command: &mut Command) {
 pub(in crate::engine) fn encode(mut command: v1::Command, buffer: &mut BytesMut) -> Bytes {
     let session = command.session.take();
     buffer.reserve(command.encoded_len() + if session.is_some() { SESSION_BYTES_MAX } else { 0 });
-    // The trace context, the stamp and the author (the ID of the caller's user or password) are not hashed: a retry is
-    // the same command in another span, later, and perhaps after another login. An `author` of 0 identifies no caller.
+    // The trace context, the stamp and the author are not hashed: a retry is the same command in another span, later,
+    // and perhaps after another login.
     let (trace, author) = (command.trace.take(), std::mem::take(&mut command.author));
     let stamp = command.stamp.take();
     command.encode_raw(buffer);

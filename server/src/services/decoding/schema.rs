@@ -18,8 +18,8 @@ pub(super) struct Schema {
     methods: HashMap<String, Method>,
     /// Returned for a path that names no known method.
     unknown: Method,
-    /// The type of the protobuf message `Operation`. The `Pipeline` method streams many operations of one client, and
-    /// the list entries of each operation are counted separately.
+    /// The type of the protobuf message `Operation`. The list entries of each operation of a pipeline are counted
+    /// separately.
     pub(super) operation: Option<MessageType>,
     /// For each [`MessageType`], its full name and the fields that are or contain lists.
     message_types: Vec<(String, Vec<Field>)>,

@@ -1,10 +1,5 @@
 //! `etcdserverpb.Auth`: user and role management, and authentication. The state machine validates each change of a user
 //! or role, and supplies most of the error texts.
-//!
-//! The engine calls users, roles and permissions *access*. `Access/Change` and `Access/Show` are the method names under
-//! which the audit log records these requests. `request_context` returns an engine that acts with the caller's
-//! permissions. Its `audit_result` writes a result to the audit log and returns it unchanged; `audit_if_denied` does
-//! the same, but writes only a denial.
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use bytes::Bytes;
@@ -209,7 +204,6 @@ impl Auth for EtcdService {
     ) -> Result<Response<etcd::AuthUserChangePasswordResponse>, Status> {
         let etcd::AuthUserChangePasswordRequest { name: user, password: text, hashed_password } =
             request.get_ref().clone();
-        // Without `keep_old`, the previous password becomes invalid at once.
         let update = v1::UserPassword { user, password: Some(to_password(text, &hashed_password)?), keep_old: false };
         let header = self.change_auth(&request, Change::SetPassword(update)).await?;
         Ok(Response::new(etcd::AuthUserChangePasswordResponse { header }))

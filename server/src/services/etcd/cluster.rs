@@ -1,13 +1,9 @@
 //! Membership changes and leadership transfer for etcd's clients: `etcdserverpb.Cluster` and `Maintenance/MoveLeader`.
-//! An engine method whose name ends in `_via_leader` works on any member, because a follower forwards it to the leader.
 //!
 //! In etcd, a member is added first and started afterwards, and counts towards the quorum at once. In d-engine, the new
 //! member is a learner until it has started and caught up, so a mistyped URL cannot cost the quorum. Such a learner is
 //! *promotable*: the leader makes it a voter without a further request. The member list nevertheless shows the role
 //! that the client requested. Apart from that, the members and their roles are those of d-engine's own API.
-//!
-//! A member with the setting `cluster.name` has an `EtcdMemberInfo`: its name and client URLs, which the membership
-//! stores in the free-form field `application_address`.
 //!
 //! Members announce their own addresses, and the leader records them in the membership. After `MemberUpdate`, a member
 //! still announces its old peer address until it restarts with the new one. So the leader saves the old address in the
@@ -56,8 +52,6 @@ impl Cluster for EtcdService {
         self.check_startup_delay(&old_members)?;
         self.check_quorum_after_add(&old_members).await?;
         let (id, promotable) = (fastrand::u32(RANDOM_ID_RANGE), !request.get_ref().is_learner);
-        // A placement records a peer address in the membership. With `is_new`, it adds a member that has not started
-        // yet.
         let placement = v1::MemberPlacement { id, peer_address: peer_address.clone(), is_new: true, promotable };
         if let Err(error) =
             engine.audit_result(AUDIT_METHOD, engine.add_or_update_member_via_leader(placement, deadline).await)
@@ -107,7 +101,6 @@ impl Cluster for EtcdService {
     ) -> Result<Response<etcd::MemberUpdateResponse>, Status> {
         let (RequestContext { engine, deadline }, mut membership) = self.authorize_member_change(&request).await?;
         let MemberUrl { is_tls, address: peer_address } = peer_url(&request.get_ref().peer_ur_ls)?;
-        // `peer_port_has_tls` is `None` if peers share the client port.
         if self.settings.peer_port_has_tls.is_some_and(|has_tls| has_tls != is_tls) {
             // In etcd, this update is the first step of a migration to TLS. Here the membership records no scheme.
             tracing::warn!(
@@ -126,7 +119,6 @@ impl Cluster for EtcdService {
                      in cluster.initial_cluster",
                 ));
             }
-            // Without `is_new`, a placement changes the address of an existing member.
             let placement = v1::MemberPlacement { id, peer_address: peer_address.clone(), ..Default::default() };
             engine
                 .audit_result(AUDIT_METHOD, engine.add_or_update_member_via_leader(placement, deadline).await)
@@ -204,8 +196,7 @@ impl EtcdService {
         let transferred = engine.transfer_leadership(v1::TransferLeadershipRequest { to }, deadline).await;
         match engine.audit_result(TRANSFER_AUDIT_METHOD, transferred) {
             Ok(response) => Ok(etcd::MoveLeaderResponse { header: to_etcd_header(response.header) }),
-            // `MembersForbid` is the engine's general error for a request that the cluster's state does not allow. If
-            // the term has risen, an election has taken place during the transfer.
+            // If the term has risen, an election has taken place during the transfer.
             Err(EngineError::MembersForbid { .. }) if engine.consensus().term() > term => {
                 Err(etcd_status((Code::Unavailable, "leader changed")))
             }
@@ -278,7 +269,6 @@ impl EtcdService {
             "" => Vec::new(),
             _ => vec![MemberUrl { is_tls, address: address.to_owned() }.to_string()],
         };
-        // The command `d-engine etcd` starts a node with etcd's flags, and only that command sets `mode`.
         let is_started_by_etcd_command = self.settings.config.mode.is_some();
         let to_etcd = |(id, ReportedMember { member, is_voter, .. }): (&NodeId, &ReportedMember)| {
             let member_info = EtcdMemberInfo::parse(&member.application_address);

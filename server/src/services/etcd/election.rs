@@ -1,6 +1,6 @@
 //! `v3electionpb.Election`: leader election among etcd's clients. Each candidate writes a key under the election's
 //! name, attached to its lease. These keys form a queue, and the candidate with the lowest create revision is the
-//! leader. "Leader" means that client here, unless a comment says "Raft leader". `Engine::plan` executes a transaction.
+//! leader. "Leader" means that client here, unless a comment says "Raft leader".
 
 use std::pin::Pin;
 
@@ -42,7 +42,6 @@ impl Election for EtcdService {
             lease: entry.lease.get().cast_signed(),
         };
         let header = context.wait_until_oldest_in_queue(&name, &entry).await?;
-        // If the request had failed or been cancelled, dropping `entry` would have deleted the candidate's key.
         entry.cancel_delete_on_drop();
         Ok(Response::new(CampaignResponse { header: to_etcd_header(header), leader: Some(leader) }))
     }
@@ -64,8 +63,6 @@ impl Election for EtcdService {
 
     async fn observe(&self, request: Request<LeaderRequest>) -> Result<Response<Self::ObserveStream>, Status> {
         let RequestContext { engine, .. } = self.request_context(&request).await?;
-        // If the client has set `hasleader`, the stream ends when this member is partitioned from the Raft leader or
-        // lags too far behind it.
         let raft_leader_lost = self.error_if_required_leader_lost(
             &request,
             self.authenticator.engine_without_permission_checks().until_too_stale_for_watches(),
@@ -129,7 +126,6 @@ async fn observe(engine: &Engine, name: &[u8], responses: &ResponseSender) -> Re
             Some(leader) => single_key_range(&leader.key),
             None => Some(queue_key_range(name)),
         };
-        // This watch shares its limit with no other.
         let history_read_limit = HistoryReadLimit::default();
         let watch =
             engine.watch_in(&v1::WatchCreate { range, from_revision, ..Default::default() }, &history_read_limit)?;

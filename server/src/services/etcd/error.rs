@@ -16,7 +16,6 @@ pub(crate) fn to_status(error: EngineError) -> Status {
         EngineError::Refused(KvError::Denied(denied)) => return denied_status(denied),
         _ if error.is_out_of_space() => return etcd_status(NO_SPACE),
         EngineError::LoginFailed => return etcd_status(LOGIN_FAILED),
-        // A client tried to authenticate while authentication is disabled.
         EngineError::UsersOff => return etcd_status(AUTH_NOT_ENABLED),
         // etcd has no such denial, and its "permission denied" would hide the remedy.
         EngineError::Forbidden { reason } if reason.ends_with(SECURE_OR_INSECURE) => {
@@ -28,7 +27,6 @@ pub(crate) fn to_status(error: EngineError) -> Status {
     let (code, text) = match (ErrorCode::from_number(detail.code), detail.outcome()) {
         (_, Outcome::Unknown | Outcome::Applied) => TIMED_OUT,
         (Some(ErrorCode::NotLeader | ErrorCode::Unavailable | ErrorCode::LeadershipLost), _) => NO_LEADER,
-        // `Behind`: this node did not reach the requested revision before the deadline.
         (Some(ErrorCode::DeadlineExceeded | ErrorCode::Behind), _) => TIMED_OUT,
         (Some(ErrorCode::Compacted), _) => COMPACTED,
         (Some(ErrorCode::FutureRevision), _) => FUTURE_REVISION,
@@ -54,8 +52,6 @@ pub(crate) fn too_many_entries_error(method: &str) -> Status {
     etcd_status(if method == "etcdserverpb.KV/Txn" { TOO_MANY_OPERATIONS } else { TOO_LARGE })
 }
 
-/// The status for a denied request: it has no credentials (`Nobody`), an invalid token (`Token`), or a certificate that
-/// names no user (`UnknownUser`), or its user lacks a permission (`Right`).
 fn denied_status(denied: &Denied) -> Status {
     etcd_status(match denied {
         Denied::Nobody => (Code::InvalidArgument, "user name is empty"),

@@ -1,10 +1,4 @@
 //! `etcdserverpb.KV`: puts, deletes, transactions and compaction. Range reads are in `range`.
-//!
-//! A transaction runs as a `Plan`, whose `Step`s are its operations. `Engine::forget` compacts the history. An engine
-//! method whose name ends in `_anywhere` works on any member, because a follower forwards it to the leader.
-//!
-//! Large responses are charged to the node's memory budget for responses (`response_pools`): each holds a
-//! `MemoryPermit` until it is sent.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -107,8 +101,7 @@ impl Kv for EtcdService {
             let (header, reply) = engine.plan(plan, deadline).await.map_err(to_status)?;
             return Ok(write_response(&engine, translate::txn_response(to_etcd_header(header), reply), copies));
         }
-        // A read-only transaction needs no log entry. `allowance` is the most memory that the read may use. If that is
-        // too little, `read_any_size` runs the read again with more.
+        // A read-only transaction needs no log entry.
         let plan = Arc::new(plan);
         let read = |allowance| engine.read_plan(Arc::clone(&plan), linearizable, deadline, allowance);
         let cost = |(_, reply): &(_, v1::PlanReply)| memory_cost(reply, copies);
@@ -161,8 +154,8 @@ fn memory_cost(message: &impl Message, copies: usize) -> Option<ResponseMemory> 
         .map(|cost| ResponseMemory { own_bytes: copies * cost.own_bytes, ..cost })
 }
 
-/// The memory that a response takes, in multiples of its encoded size. The gateway, which serves these methods as JSON
-/// over HTTP, also holds the response decoded and as JSON.
+/// The memory that a response takes, in multiples of its encoded size. The gateway also holds the response decoded and
+/// as JSON.
 fn response_copies<T>(request: &Request<T>) -> usize {
     if request.extensions().get::<GatewayRequest>().is_some() { 4 } else { 1 }
 }

@@ -1,6 +1,5 @@
 //! `etcdserverpb.Lease`: grants, renews, revokes and lists leases for etcd's clients. etcd's TTLs are in seconds, and
-//! its IDs and TTLs are signed. An engine method whose name ends in `_anywhere` works on any member, because a follower
-//! forwards it to the leader.
+//! its IDs and TTLs are signed.
 
 use std::future::ready;
 use std::pin::Pin;
@@ -66,8 +65,6 @@ impl Lease for EtcdService {
         &self,
         request: Request<Streaming<etcd::LeaseKeepAliveRequest>>,
     ) -> Result<Response<Self::LeaseKeepAliveStream>, Status> {
-        // A client can ask, with etcd's `hasleader` metadata, that its stream fail when this node has no leader. For
-        // any other client, this future never resolves.
         let leader_lost = self.error_if_required_leader_lost(
             &request,
             until_leaderless(self.authenticator.engine_without_permission_checks().clone()),
@@ -99,8 +96,8 @@ impl Lease for EtcdService {
         let RequestContext { engine, deadline } = self.request_context(&request).await?;
         let etcd::LeaseTimeToLiveRequest { id, keys } = request.into_inner();
         let lookup = v1::LeaseTimeToLiveRequest { lease: id.cast_unsigned(), keys, read: None };
-        // `audit_result` writes the result to the audit log, and passes it on. As in etcd, an unknown lease is not an
-        // error, but has the TTL -1. Lease 0, which the engine rejects as invalid, counts as unknown.
+        // As in etcd, an unknown lease is not an error, but has the TTL -1. Lease 0, which the engine rejects as
+        // invalid, counts as unknown.
         let response =
             match engine.audit_result("Lease/TimeToLive", engine.time_to_live_anywhere(lookup, deadline).await) {
                 Ok(found) => etcd::LeaseTimeToLiveResponse {
@@ -139,7 +136,6 @@ fn keep_alive_response(
     engine: &Engine,
     renewed: Result<v1::LeaseRenewResponse, EngineError>,
 ) -> Result<etcd::LeaseKeepAliveResponse, Status> {
-    // A request on an open stream counts as a use of the caller's auth token, which delays the token's expiry.
     engine.record_token_use();
     let renewed =
         renewed.map_err(|error| if has_node_stopped(engine) { etcd_status(STOPPED) } else { to_status(error) })?;

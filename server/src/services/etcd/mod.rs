@@ -1,8 +1,7 @@
 //! Serves etcd's v3 API from the same key-value store as d-engine's own API. Any member accepts any request: a follower
 //! forwards writes to the leader.
 //!
-//! Only this module knows etcd's messages. It translates them into the engine's types: a transaction becomes a `Plan`,
-//! and a range read a `Selection`.
+//! Only this module knows etcd's messages. It translates them into the engine's types.
 //!
 //! ```text
 //! kv ── rules (etcd's validation) ── translate ──► Engine::plan, select
@@ -145,7 +144,6 @@ impl EtcdService {
     /// revision is at least 1, because etcd never reports revision 0.
     async fn request_context<T>(&self, request: &Request<T>) -> Result<RequestContext, Status> {
         let (engine, deadline) = (self.authenticator.engine_for_caller(request), self.deadlines.for_request(request)?);
-        // At revision 0, this commits an empty transaction, which raises the revision to 1 although it changes no key.
         engine.have_revision(deadline).await.map_err(to_status)?;
         Ok(RequestContext { engine, deadline })
     }

@@ -2,9 +2,6 @@
 //! `name/LEASE_ID`, attached to its lease. The client whose key has the lowest create revision holds the lock. etcd's
 //! client libraries use the same keys, so a lock taken through such a library and a lock taken through this service
 //! are mutually exclusive.
-//!
-//! In the engine's types, a `Plan` is a transaction, a `Step` one of its operations, and a `Selection` a range read. An
-//! engine method whose name ends in `_anywhere` works on any member, because a follower forwards it to the leader.
 
 use bytes::Bytes;
 use d_engine_proto::v1::compare::Relation;
@@ -231,7 +228,6 @@ impl RequestContext {
             no_puts: true,
             ..v1::WatchCreate::default()
         };
-        // This watch shares its limit with no other.
         let history_read_limit = HistoryReadLimit::default();
         let mut watch = match self.engine.watch_in(&create, &history_read_limit) {
             Ok(watch) => watch,
@@ -241,7 +237,7 @@ impl RequestContext {
         };
         loop {
             match watch.next().await {
-                // A bookmark only reports the watch's progress. Puts are filtered out, so any event is the deletion.
+                // Puts are filtered out, so any event is the deletion.
                 Some(Ok(Update::Bookmark(_))) => {}
                 Some(Err(error)) if error.code() != ErrorCode::Compacted => return Err(to_status(error.into())),
                 _ => return Ok(()),

@@ -25,8 +25,8 @@ use crate::services::pipeline::grpc_response;
 use crate::services::server::MemoryCharge;
 use result::RangeResult;
 
-/// The request extension that marks a request from the gateway, which serves etcd's API as JSON over HTTP. A large
-/// range is returned in this slot instead of being encoded as protobuf, so that the gateway can stream it as JSON.
+/// The request extension that marks a request from the gateway. A large range is returned in this slot instead of being
+/// encoded as protobuf, so that the gateway can stream it as JSON.
 #[derive(Clone, Default)]
 pub(super) struct GatewayRequest(pub(super) Arc<Mutex<Option<RangeResult>>>);
 
@@ -83,8 +83,7 @@ impl EtcdService {
             true => RangeResult::keys_only,
             false => RangeResult::with_values,
         };
-        // The read returns references into the store, and copies no keys. `allowance` is the most memory that the read
-        // may use. If that is too little, the read runs again with more.
+        // The read returns references into the store, and copies no keys.
         let read = |allowance| {
             engine.read_range_by_reference(
                 translate::range_to_selection(&request),

@@ -25,7 +25,6 @@ pub(super) fn route(authenticator: Authenticator, metrics: Arc<Metrics>, setting
         }
         let engine = authenticator.engine_for_caller_from_parts(request.headers(), request.extensions());
         // Otherwise the caller must be an administrator, because the metrics cover the keys and requests of all users.
-        // `audit_result` writes the result of the permission check to the audit log, and passes it on.
         match engine.audit_result("Metrics", engine.authorize_diagnostics(RequiredPermission::Admin)) {
             Ok(()) => metrics_response(&engine, &metrics),
             Err(forbidden) => (StatusCode::FORBIDDEN, forbidden.to_string()).into_response(),
@@ -35,7 +34,6 @@ pub(super) fn route(authenticator: Authenticator, metrics: Arc<Metrics>, setting
 }
 
 fn metrics_response(engine: &Engine, metrics: &Metrics) -> Response {
-    // `problem` is the reason why the node is not ready, if there is one.
     let gauges = ScrapeGauges { ready: engine.problem().is_none(), ..engine.scrape_gauges() };
     match metrics.encode(&gauges) {
         Ok(text) => ([(header::CONTENT_TYPE, CONTENT_TYPE)], text).into_response(),

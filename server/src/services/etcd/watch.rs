@@ -68,8 +68,6 @@ impl EtcdService {
         let make_retryable =
             |rejected: Status| if rejected.code() == Code::Unavailable { etcd_status(TIMED_OUT) } else { rejected };
         let RequestContext { engine, .. } = self.request_context(&request).await.map_err(make_retryable)?;
-        // If the client requires a leader (etcd's `hasleader` metadata), the stream ends when this member is
-        // partitioned from the leader or lags too far behind it.
         let leader_lost = self.error_if_required_leader_lost(
             &request,
             self.authenticator.engine_without_permission_checks().until_too_stale_for_watches(),
@@ -187,7 +185,6 @@ impl WatchStream {
     }
 
     fn create(&mut self, create: &etcd::WatchCreateRequest) -> Result<(), Status> {
-        // A request on an open stream counts as a use of the caller's auth token, which delays the token's expiry.
         self.engine.record_token_use();
         let revision = self.engine.revision();
         let rejection = |stream: &Self, reason: String| etcd::WatchResponse {
@@ -241,13 +238,11 @@ impl WatchStream {
         } else if no_puts && no_deletes {
             Ok(None)
         } else {
-            // Starts a watch that shares the limit on history reads with the other watches of this stream.
             self.engine.watch_in(&watch_request, &self.history_read_limit).map(Some)
         };
         let created = |revision| etcd::WatchResponse { created: true, ..self.response_for(id, revision) };
         match started {
             Ok(watch) => {
-                // `Watch::applied` is the revision that the node had applied when the watch began.
                 self.ready.push_back(created(watch.as_ref().map_or(revision, Watch::applied)));
                 let source = watch.map(|watch| {
                     let (watch, (abort, registration)) = (Arc::new(Mutex::new(watch)), AbortHandle::new_pair());
@@ -284,7 +279,6 @@ impl WatchStream {
     fn end_watch(&mut self, id: i64) -> bool {
         let Some(entry) = self.watches.remove(&id) else { return false };
         if let Some((watch, abort)) = entry.source {
-            // `part` unsubscribes the watch from further events.
             watch.lock().part();
             abort.abort();
         }
@@ -349,7 +343,6 @@ impl WatchStream {
                     accepts_fragments: entry.accepts_fragments,
                 }));
             }
-            // A bookmark says that the watch has delivered all its events up to this revision.
             Ok(Update::Bookmark(revision)) => {
                 if entry.progress_notify {
                     self.ready.push_back(self.response_for(id, revision));
@@ -484,7 +477,6 @@ impl Stream for WatchStream {
 fn watched_range(create: &etcd::WatchCreateRequest) -> Option<v1::KeyRange> {
     let key = if create.key.is_empty() { Bytes::from_static(b"\0") } else { create.key.clone() };
     let range = translate::key_range(&key, &create.range_end);
-    // An empty end means that the range is unbounded.
     (range.end.is_empty() || range.end > range.start).then_some(range)
 }
 

@@ -87,7 +87,6 @@ impl AsRef<[u8]> for Chunk {
 
 impl Drop for Chunk {
     fn drop(&mut self) {
-        // Reports that the client is reading, which postpones the time at which the pool considers it stalled.
         self.permit.sent(self.bytes.len());
     }
 }
@@ -96,7 +95,6 @@ impl MeteredBody {
     /// Lets the memory pool abort this response, by dropping the part that is not sent yet.
     fn abort_on_eviction(&self, permit: &MemoryPermit) {
         let unsent = Arc::downgrade(&self.unsent);
-        // The pool calls this closure if the response stalls while its memory is needed.
         permit.begin_sending(move || drop(unsent.upgrade().and_then(|unsent| unsent.lock().take())));
     }
 }

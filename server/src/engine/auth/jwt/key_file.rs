@@ -128,8 +128,7 @@ impl KeyFile {
         }
     }
 
-    /// Runs `work` on a blocking thread, for which `io_gate` makes the node's shutdown wait. Returns `None` if the node
-    /// or the runtime is shutting down.
+    /// Runs `work` on a blocking thread. Returns `None` if the node or the runtime is shutting down.
     async fn run_blocking<T: Send + 'static>(
         self: &Arc<Self>,
         io_gate: &FileIoGate,

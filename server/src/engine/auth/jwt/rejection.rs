@@ -48,8 +48,7 @@ pub(in crate::engine) enum JwtRejection {
     NoUser { claim: String },
     #[error("the token's user {user:?} does not exist")]
     UnknownUser { user: String },
-    /// The token has a revision claim, which is the auth revision (a counter of changes to users and roles) at which it
-    /// was issued, and the token is older than the user's password.
+    /// The token is older than the user's password.
     #[error(
         "the token's revision is {revision}, but its user was added or got a new password at auth revision {needed}"
     )]

@@ -22,8 +22,7 @@ use crate::engine::Engine;
 /// time, so eviction can only make a token expire earlier.
 const TOKENS_PER_GENERATION: usize = 32_768;
 
-/// Identifies a token by its password ID (the unique ID of the stored password for which the token was
-/// issued) and its issue time.
+/// A token's password ID and issue time.
 type TokenId = (u64, u64);
 
 /// The TTL and the idle timeout of tokens; 0: none. All times are in milliseconds.
@@ -89,7 +88,6 @@ impl Engine {
 
     /// Counts a request on an open stream as a use of the caller's token. A token that has expired stays expired.
     pub(crate) fn record_token_use(&self) {
-        // `caller` is `None` for the node itself, another member or the embedding application, which need no token.
         if let Some(token) = self.caller.as_ref().and_then(|caller| caller.token())
             && let Some(issue_time) = token.issued_ms
         {
@@ -100,7 +98,6 @@ impl Engine {
     /// Returns whether the token is still unexpired, and if so counts this as a use of the token.
     fn check_expiry_and_record_use(&self, token: &Token, issue_time: u64) -> bool {
         let (expiry, now) = (&self.inner.password_auth.expiry, milliseconds(unix_time()));
-        // `store.auth_store()` is the replicated table of users, with their password hashes, and roles.
         let matches_password = || self.inner.kv.with_store(|store| token.matches_stored_password(store.auth_store()));
         expiry.check_and_record_use((token.password_id, issue_time), now, matches_password)
     }

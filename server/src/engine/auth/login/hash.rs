@@ -37,7 +37,7 @@ const UNSALTED: u8 = 3;
 
 const _: () = assert!(limits::PASSWORD_BYTES_MAX <= 72, "bcrypt ignores what follows");
 
-/// The token secret: the value that a token carries, and whose SHA-256 is stored.
+/// The value that a token carries, and whose SHA-256 is stored.
 pub(super) type TokenSecret = [u8; 32];
 type Salt = [u8; 16];
 
@@ -129,7 +129,7 @@ fn standard_bcrypt(password: &str, cost: u32, salt: Salt) -> Option<HashParts> {
 fn to_stored_version_2(hash: &HashParts, token_salt: Salt) -> StoredPassword {
     let salt = [&[VERSION_2][..], &hash.get_salt_raw(), &token_salt].concat();
     let verifier = sha256(&version_2_secret(hash, token_salt));
-    // `number` is the password ID. The state machine assigns it when it stores the password, so 0 is a placeholder.
+    // The state machine assigns `number`, the password ID, when it stores the password.
     StoredPassword { number: 0, salt: salt.into(), cost: hash.get_cost(), verifier: verifier.to_vec().into() }
 }
 

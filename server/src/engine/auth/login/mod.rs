@@ -6,19 +6,6 @@
 //! read barrier ──► throttle ──► verifier (cache, then hash) ──► token
 //!      └─ without a quorum, the token is provisional
 //! ```
-//!
-//! - `throttle` limits the password guesses of each client address.
-//! - `hash` derives a *token secret* from a password with bcrypt. The store keeps only the SHA-256 of the token secret.
-//! - `verifier` checks a password against the stored hashes, and caches matches because bcrypt is slow.
-//! - `token` builds the token, which carries the token secret. So any member can validate a token against the stored
-//!   SHA-256, and no member stores tokens.
-//! - `expiry` enforces the TTL and the idle timeout of tokens.
-//! - `provisional` handles logins without a quorum. The password is then checked only against this member's state,
-//!   which may be stale, so the token is marked as *provisional*. Before a member serves reads and watches for such
-//!   a token, it must pass a linearizable read barrier, after which it knows whether the password had been revoked. The
-//!   member needs a new barrier whenever it issues a provisional token, and whenever its leader changes or is lost.
-//! - `restored` gives the passwords from an etcd snapshot the random salt that their tokens need.
-//! - `users` changes and lists users and roles.
 
 mod expiry;
 mod hash;
@@ -48,10 +35,7 @@ use verifier::{MatchedPassword, PasswordVerifier};
 pub(in crate::engine) struct PasswordAuth {
     throttle: LoginThrottle,
     verifier: PasswordVerifier,
-    /// Tracks whether this member has passed the read barrier that it needs before it serves reads for provisional
-    /// tokens, and whether its recent barriers were slow.
     freshness: Arc<AuthFreshness>,
-    /// The lifetime of tokens.
     expiry: TokenExpiry,
 }
 
@@ -102,12 +86,10 @@ impl Engine {
         let freshness = &self.inner.password_auth.freshness;
         // The barrier may have failed only because a short deadline cut its timeout, or because the quorum is slow.
         // Neither means that the quorum is lost, so in these cases wait for the barrier until the request's deadline.
-        // The quorum counts as slow after a recorded barrier has succeeded, for a few times as long as it took.
         let needs_longer_wait = timeout < LOGIN_QUORUM_TIMEOUT || freshness.quorum_is_slow();
         if !has_caught_up && needs_longer_wait && self.inner.consensus.leader().is_some() {
             let began = Deadline::now();
             self.wait_for_read_barrier(deadline).await?;
-            // Records how long the barrier took, which `quorum_is_slow` uses for later logins.
             freshness.record_passed_barrier(began);
         } else if !has_caught_up {
             // No quorum has responded, so check the password against this member's own state.
@@ -126,8 +108,8 @@ impl Engine {
                          know a recent password change",
                     ));
                 }
-                // This member sees a wrong password, or that authentication is disabled (`UsersOff`). Either may be
-                // stale, so catch up, and check again below.
+                // This member sees a wrong password, or that authentication is disabled. Either may be stale, so catch
+                // up, and check again below.
                 Ok(None) | Err(EngineError::UsersOff) => self.wait_for_read_barrier(deadline).await?,
                 Err(error) => return Err(error),
             }
@@ -164,11 +146,10 @@ impl Engine {
         let candidates = candidates.unwrap_or_default();
 
         let PasswordAuth { throttle, verifier, .. } = &self.inner.password_auth;
-        // `caller` is the requesting client, or `None` for the node itself and the embedding application.
         let address = self.caller.as_ref().and_then(|caller| caller.address());
         let (address_throttle, attempt) = (throttle.source(address), verifier.fingerprint(user, password, &candidates));
-        // `attempt` is a fast hash that identifies the credentials. There is no permit if the same attempt has already
-        // failed from this address: the password is then known to be wrong, and is not checked again.
+        // There is no permit if the same attempt has already failed from this address: the password is then known to be
+        // wrong, and is not checked again.
         let Some(permit) = address_throttle.admit(attempt, deadline).await? else { return Ok(None) };
         let (engine, user, password) = (self.clone(), self.user_name_for_log(user).to_owned(), password.clone());
         // The throttle counts an attempt as failed until it is known to have succeeded. So the check runs in its own

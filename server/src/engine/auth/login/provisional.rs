@@ -36,8 +36,7 @@ use crate::state_machine::kv::{AuthStore, KvStateMachine, Principal};
 /// After a successful barrier that took the time `d`, the quorum counts as slow, not lost, for this factor times `d`.
 const SLOW_QUORUM_FACTOR: u32 = 4;
 
-/// Tracks whether this member is caught up: whether a barrier has succeeded since its copy of the users last became
-/// possibly stale. Only then may it accept provisional tokens for reads and watches.
+/// Tracks whether this member is caught up.
 #[derive(Default)]
 pub(super) struct AuthFreshness {
     /// Counts the events that require a new barrier: the leader changed or was lost, or this member issued a
@@ -81,7 +80,6 @@ impl AuthFreshness {
     async fn keep_caught_up(self: Arc<Self>, consensus: Consensus, kv: Arc<KvStateMachine>) {
         let (mut leader, mut auth_changes) = (consensus.leader_changes(), kv.subscribe_to_permission_changes());
         loop {
-            // `AccessMode::On` means that authentication is enabled.
             let needs_barrier = !self.is_caught_up()
                 && consensus.leader().is_some()
                 && kv.with_store(|store| store.auth_store().mode() == AccessMode::On);
@@ -115,7 +113,6 @@ impl Engine {
     pub(in crate::engine) fn start_provisional_token_task(&self) {
         let freshness = Arc::clone(&self.inner.password_auth.freshness);
         let task = freshness.keep_caught_up(self.inner.consensus.clone(), Arc::clone(&self.inner.kv));
-        // `guard` turns a panic of the task into a fatal error of the node.
         self.inner
             .tasks
             .lock()
@@ -123,17 +120,13 @@ impl Engine {
     }
 
     /// Fails with a retryable error if the request relies on a provisional token and this member is not caught up.
-    /// Otherwise returns `author` unchanged: the identity under which the request has been authorized.
-    ///
-    /// A request whose `author` is `Principal::TRUSTED` relies on no token: it comes from a member or the embedding
-    /// application, or `tls.access_file` has allowed it by its client certificate.
+    /// Otherwise returns `author` unchanged. A trusted author relies on no token.
     pub(in crate::engine) fn check_provisional_token(
         &self,
         author: Principal,
         auth_store: &AuthStore,
     ) -> Result<Principal, EngineError> {
         let freshness = &self.inner.password_auth.freshness;
-        // `self.caller` is `None` if the node itself or the embedding application makes the request.
         let is_provisional = self.caller.as_ref().is_some_and(|caller| caller.has_provisional_token());
         if !is_provisional
             || author == Principal::TRUSTED

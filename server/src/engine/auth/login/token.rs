@@ -1,18 +1,10 @@
-//! The bearer tokens that password authentication returns. No member stores tokens. Instead, there are two hashes:
+//! The bearer tokens that password authentication returns. No member stores tokens. A token carries the [token
+//! secret](super::hash) and the ID of the password for which it was issued. So any member can check a token: it finds
+//! that password's verifier, and compares it with the hash of the token secret.
 //!
-//! ```text
-//! token secret = a SHA-256 hash derived from the password's bcrypt hash    in the token, and never stored
-//! verifier     = SHA-256(token secret)                                     in the replicated store
-//! ```
-//! A token also carries a *password ID* (`StoredPassword::number`): the unique ID of the stored password for which it
-//! was issued. So any member can check a token: it finds that password's verifier, and compares it with the hash of the
-//! token secret.
-//!
-//! A member without a quorum can check a password only against its own, possibly stale, copy. It therefore issues a
-//! *provisional* token, which a member accepts for reading keys only after it has caught up with the leader. The client
-//! must not be able to turn that token into an ordinary one, or it could read from a partitioned member with a revoked
-//! password. So the token secret is *masked*: XORed with an HMAC whose key is the verifier. Every member knows the
-//! verifier and can remove the mask; the client cannot.
+//! The client must not be able to turn a [provisional](super::provisional) token into an ordinary one, or it could read
+//! from a partitioned member with a revoked password. So the token secret is *masked*: XORed with an HMAC whose key is
+//! the verifier. Every member knows the verifier and can remove the mask; the client cannot.
 //!
 //! Every token carries its issue time, by which it [expires](super::expiry), so an ordinary token is masked too. That
 //! HMAC covers the issue time, so the client can neither change nor remove that time.
@@ -65,7 +57,6 @@ impl Token {
 
     /// Whether the token was issued for a password that is still valid.
     pub(in crate::engine) fn matches_stored_password(&self, auth_store: &AuthStore) -> bool {
-        // `user_by_id` accepts a password ID as well as a user ID.
         auth_store
             .user_by_id(self.password_id)
             .is_some_and(|user| user.passwords.iter().any(|password| self.matches(password)))

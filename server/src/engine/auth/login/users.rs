@@ -17,7 +17,6 @@ impl Engine {
     ) -> Result<v1::ChangeAccessResponse, EngineError> {
         let change = self.prepare_change(request.change.unwrap_or_default(), deadline).await;
         // Only a failure to prepare the change is audited here. Once the command is proposed, the write path audits it.
-        // `None`: the request accesses no keys.
         let change = change.inspect_err(|error| self.audit_permission_check("Access/Change", None, Err(error)))?;
         let (header, _) = self.propose(Command::Access(change), OnFollower::ForwardAndRetry, deadline).await?;
         Ok(v1::ChangeAccessResponse { header })
@@ -57,7 +56,6 @@ impl Engine {
 
     /// The hash to store, which is never a legacy one.
     async fn hash_to_store(&self, form: Option<Form>, deadline: Deadline) -> Result<v1::StoredPassword, EngineError> {
-        // `verifier` runs the slow hashing on a bounded number of blocking threads.
         let verifier = &self.inner.password_auth.verifier;
         let text = match form {
             Some(Form::Text(text)) => text,
@@ -77,7 +75,6 @@ impl Engine {
         deadline: Deadline,
     ) -> Result<v1::ShowAccessResponse, EngineError> {
         self.authorize_requirement(RequiredPermission::Authenticated)?;
-        // Waits until this member has applied all committed changes. That wait needs none of the caller's permissions.
         self.with_all_permissions().wait_for_read_barrier(deadline).await?;
         let sees_all = match self.authorize_admin() {
             // This member cannot check the caller's permissions yet. The caller may be an administrator, who must not
@@ -88,9 +85,7 @@ impl Engine {
         let header = self.header(self.revision());
         self.inner.kv.with_store(|store| {
             let auth_store = store.auth_store();
-            // `self.caller` is `None` for the node itself, a member or the embedding application, which see all users.
             let caller = self.caller.as_ref().filter(|_| !sees_all);
-            // `principal.0` is the ID of the caller's user, or of the password with which the caller authenticated.
             let principal = caller.map(|caller| caller.authenticate(auth_store)).transpose()?;
             let only_user = principal.and_then(|principal| auth_store.user_by_id(principal.0)).map(|user| &**user);
             Ok(v1::ShowAccessResponse { header, ..auth_store.list_users_and_roles(only_user, request.range.as_ref()) })

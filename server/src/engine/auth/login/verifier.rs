@@ -1,15 +1,11 @@
 //! Verifies passwords with bcrypt, on the member that receives a login.
 //!
-//! A login is checked against `candidates`: the user's currently valid stored passwords, of which there are two during
-//! a rotation. Each stored password has a *password ID* (`StoredPassword::number`), which is never reused.
+//! A login is checked against `candidates`: the user's valid stored passwords, of which there are two during a
+//! rotation.
 //!
 //! bcrypt is slow on purpose, so it runs on blocking threads, on at most half of the cores. Thousands of clients may
-//! reconnect at once, so successful logins are cached. The cache holds no password, only a `LoginFingerprint`: an HMAC
-//! of the user name, the password and the user's password IDs, under a random key that stays in memory.
-//!
-//! A successful check yields the *token secret* (`TokenSecret`): a SHA-256 derived from the password's bcrypt hash,
-//! which the client's token carries. The store holds neither the bcrypt hash nor the token secret, but only the salts
-//! and the SHA-256 of the token secret, so its contents cannot be used to authenticate.
+//! reconnect at once, so successful logins are cached. The cache holds no password, only a `LoginFingerprint`, under a
+//! random key that stays in memory.
 
 use std::collections::HashMap;
 use std::sync::Arc;

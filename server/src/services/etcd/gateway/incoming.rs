@@ -1,5 +1,5 @@
-//! The body of a request to the gateway, which serves etcd's API as JSON over HTTP. The body is read incrementally, so
-//! that little is buffered before the sender is authenticated.
+//! The body of a request to the gateway. It is read incrementally, so that little is buffered before the sender is
+//! authenticated.
 
 use axum::body::{Body, BodyDataStream};
 use futures_util::stream::Fuse;

@@ -1,4 +1,4 @@
-//! Turns the JSON body of a request to the gateway (etcd's API as JSON over HTTP) into encoded gRPC messages.
+//! Turns the JSON body of a request to the gateway into encoded gRPC messages.
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;

@@ -40,7 +40,7 @@ type PartStream<T> = BoxStream<'static, Result<T, Status>>;
 pub(in super::super) struct RangeResult {
     /// The response without its keys.
     summary: etcd::RangeResponse,
-    /// The keys that are not encoded yet. A `KeyVersion` is one key with its value, revisions and lease.
+    /// The keys that are not encoded yet.
     versions: std::vec::IntoIter<KeyVersion>,
     /// The index of the next version in the whole result.
     next_index: usize,
@@ -78,7 +78,6 @@ impl RangeResult {
         let mut remaining_deferred = deferred.iter().peekable();
         for (index, version) in versions.iter().enumerate() {
             let deferred_bytes = remaining_deferred.next_if(|(at, _)| *at == index).map_or(0, |(_, bytes)| *bytes);
-            // `bytes_len` is the size of a length-delimited protobuf field with that much content, or 0 if it is empty.
             // A version whose value is deferred holds no value, so the size of the value's field is added to it.
             kvs_bytes += bytes_len(protobuf_len(version, with_values) + bytes_len(deferred_bytes));
             held_bytes += version.memory_bytes();
@@ -160,8 +159,7 @@ impl RangeResult {
         self.kvs_bytes <= SMALL_RESPONSE_BYTES_MAX
     }
 
-    /// The chunks of the gRPC message, including its envelope (the compression flag and the length). A small response
-    /// is one chunk.
+    /// The chunks of the gRPC message, including its envelope. A small response is one chunk.
     ///
     /// # Errors
     /// If the message is larger than gRPC allows.
@@ -171,7 +169,6 @@ impl RangeResult {
         let message_length = u32::try_from(length).map_err(too_large)?;
         let capacity = (GRPC_ENVELOPE_BYTES + length).min(2 * CHUNK_BYTES);
         let mut chunk = Vec::with_capacity(capacity);
-        // The gRPC message prefix: the compression flag (0: uncompressed), then the length.
         chunk.put_u8(0);
         chunk.put_u32(message_length);
         // The fields are written in the order of their numbers, as etcd does.

@@ -107,8 +107,7 @@ impl PartlyEncoded {
         let events = delivery.iter().flat_map(move |delivery| delivery.events().skip(first_event)).map(to_etcd_event);
         // Begins a new message if the previous one is complete, and otherwise continues the current message.
         if first_event == self.message_end {
-            // Measuring many events takes long, so `block_in_place_if_many` then lets Tokio move this thread's other
-            // tasks to another thread.
+            // Measuring many events takes long.
             let start = block_in_place_if_many(event_count - first_event, || {
                 MessageStart::of(base.clone(), events, *accepts_fragments)
             });
