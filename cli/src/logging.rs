@@ -1,7 +1,6 @@
 //! The binary's own log: on standard error, for a server also in files, filtered by environment variables.
 
 use std::error::Error;
-use std::fmt::Display;
 use std::io::{self, ErrorKind, IsTerminal, Write};
 use std::path::{Path, PathBuf};
 
@@ -91,7 +90,7 @@ fn filter(name: &str, value: &str, default: &str, lines: &mut impl Write) -> Env
 
 /// Log files, written by a thread of its own, so that a slow disk never holds up the server.
 fn files(directory: &Path) -> Result<(NonBlocking, LastLines), Failure> {
-    let failed = |refusal: &dyn Display| {
+    let failed = |refusal: &(dyn Error + 'static)| {
         let refusal = refusal::explain(directory, refusal, "set cluster.log_dir to another directory, or unset it");
         Failure::Server(format!("cannot write log files to {}: {refusal}", directory.display()))
     };

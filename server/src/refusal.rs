@@ -1,20 +1,24 @@
 //! Explains file system errors, such as a denied permission: who owns the file, which user this process runs as, and
 //! how to fix the error. The cause is rarely a faulty disk, so general advice to check the disk would mislead.
 
-use std::fmt::Display;
-use std::fs;
+use std::error::Error;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use d_engine_common::text;
 use rustix::fs::Access;
+use rustix::io::Errno;
 
-/// Error messages of the operating system, which RocksDB repeats, and their remedies.
-const REMEDIES: [(&str, &str); 4] = [
-    ("Read-only file system", "mount it read-write, or choose another path"),
-    ("Too many open files", "raise the open file limit (ulimit -n), then try again"),
-    ("Not a directory", "choose another path: a component of this path is a file"),
-    ("File name too long", "choose a shorter path"),
+/// RocksDB reports the errors of the operating system only as text.
+const ROCKSDB_CAUSES: [(&str, Errno); 7] = [
+    ("Permission denied", Errno::ACCESS),
+    ("Operation not permitted", Errno::PERM),
+    ("No space left", Errno::NOSPC),
+    ("Read-only file system", Errno::ROFS),
+    ("Too many open files", Errno::MFILE),
+    ("Not a directory", Errno::NOTDIR),
+    ("File name too long", Errno::NAMETOOLONG),
 ];
 
 /// A volume with fewer free inodes than this counts as having none. The threshold is not zero, because the failed
@@ -26,29 +30,20 @@ const FREE_INODES_MIN: u64 = 32;
 ///
 /// Reads from the disk only if permission was denied, or space is lacking.
 #[must_use]
-pub fn explain(path: &Path, os_error: &dyn Display, otherwise: &str) -> String {
-    let os_error = os_error.to_string();
-    if os_error.contains("Permission denied") || os_error.contains("Operation not permitted") {
-        let inaccessible_path = inaccessible_path(path);
-        let is_owned_by_us = inaccessible_path
-            .as_ref()
-            .and_then(|path| fs::metadata(path).ok())
-            .is_some_and(|found| is_process_user(found.uid()));
-        let ownership = inaccessible_path.and_then(|path| describe_ownership(&path)).unwrap_or_default();
-        let remedy = if is_owned_by_us {
-            "give its owner read and write permission (chmod u+rwX)"
-        } else {
-            "change its owner to the user of this process (chown), or run the process as its owner"
-        };
-        return format!("{os_error}{ownership}; {remedy}");
-    }
-    if os_error.contains("No space left")
-        && let Some(shortage) = inode_shortage(path)
-    {
-        return format!("{os_error}; {shortage}");
-    }
-    let known = REMEDIES.iter().find(|(reason, _)| os_error.contains(reason));
-    format!("{os_error}; {}", known.map_or(otherwise, |(_, remedy)| remedy))
+pub fn explain(path: &Path, error: &(dyn Error + 'static), otherwise: &str) -> String {
+    let message = error.to_string();
+    let named = ROCKSDB_CAUSES.iter().find(|(text, _)| message.contains(text)).map(|(_, errno)| (*errno).into());
+    let cause = error.downcast_ref::<io::Error>().or(named.as_ref());
+    let remedy = match (cause.map(io::Error::kind), cause.and_then(Errno::from_io_error)) {
+        (Some(io::ErrorKind::PermissionDenied), _) => return message + &explain_denial(path),
+        (Some(io::ErrorKind::ReadOnlyFilesystem), _) => "mount it read-write, or choose another path",
+        (Some(io::ErrorKind::NotADirectory), _) => "choose another path: a component of this path is a file",
+        (_, Some(Errno::NAMETOOLONG)) => "choose a shorter path",
+        (_, Some(Errno::MFILE | Errno::NFILE)) => "raise the open file limit (ulimit -n), then try again",
+        (_, Some(Errno::NOSPC)) => &inode_shortage(path).unwrap_or_else(|| otherwise.to_owned()),
+        _ => otherwise,
+    };
+    format!("{message}; {remedy}")
 }
 
 /// Returns a message if the volume of `path` has free space but almost no free inodes. `ENOSPC` covers both shortages.
@@ -62,6 +57,19 @@ pub(crate) fn inode_shortage(path: &Path) -> Option<String> {
              or use a volume with more inodes"
         )
     })
+}
+
+/// The rest of the message for a denied permission: the owner of the inaccessible path, and the remedy.
+fn explain_denial(path: &Path) -> String {
+    const CHOWN: &str = "change its owner to the user of this process (chown), or run the process as its owner";
+    let found = inaccessible_path(path).and_then(|path| Some((fs::metadata(&path).ok()?, path)));
+    let Some((file, path)) = found else { return format!("; {CHOWN}") };
+    let (owner, permissions, user) = (file.uid(), file.mode() & 0o7777, rustix::process::geteuid().as_raw());
+    let remedy = if owner == user { "give its owner read and write permission (chmod u+rwX)" } else { CHOWN };
+    format!(
+        ": {} belongs to user {owner} with permissions {permissions:03o}, and this process runs as user {user}; {remedy}",
+        text::path(&path)
+    )
 }
 
 /// Finds the path that this process cannot access: `path` or its nearest existing ancestor, or else an entry in that
@@ -80,45 +88,20 @@ fn is_inaccessible(path: &Path) -> bool {
     rustix::fs::access(path, if path.is_dir() { wanted | Access::EXEC_OK } else { wanted }).is_err()
 }
 
-fn is_process_user(owner: u32) -> bool {
-    owner == rustix::process::geteuid().as_raw()
-}
-
-fn describe_ownership(path: &Path) -> Option<String> {
-    let found = fs::metadata(path).ok()?;
-    let (owner, permissions) = (describe_user(found.uid()), found.mode() & 0o7777);
-    let process_user = describe_user(rustix::process::geteuid().as_raw());
-    let path = text::path(path);
-    Some(format!(
-        ": {path} belongs to {owner} with permissions {permissions:03o}, and this process runs as {process_user}"
-    ))
-}
-
-/// Formats a user as name and UID, or only the UID if this machine has no name for it.
-fn describe_user(id: u32) -> String {
-    let users = fs::read_to_string("/etc/passwd").unwrap_or_default();
-    let name = users.lines().find_map(|line| {
-        let mut fields = line.split(':');
-        let name = fields.next()?;
-        (fields.nth(1)?.parse() == Ok(id)).then_some(name)
-    });
-    name.map_or_else(|| format!("user {id}"), |name| format!("{name} ({id})"))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn advice_depends_on_os_error() {
-        let explained = |os_error: &str| explain(Path::new("/"), &os_error, "check the disk");
-        assert_eq!(explained("Input/output error (os error 5)"), "Input/output error (os error 5); check the disk");
-        assert!(explained("Read-only file system (os error 30)").contains("; mount it read-write"));
+        let explained = |errno: Errno| explain(Path::new("/"), &io::Error::from(errno), "check the disk");
+        assert!(explained(Errno::IO).ends_with("(os error 5); check the disk"));
+        assert!(explained(Errno::ROFS).contains("; mount it read-write"));
     }
 
     #[test]
-    fn user_description_includes_name_if_uid_is_known() {
-        assert_eq!(describe_user(0), "root (0)");
-        assert_eq!(describe_user(4_000_000_001), "user 4000000001");
+    fn cause_is_found_in_the_text_of_a_rocksdb_error() {
+        let error = Box::<dyn Error>::from("IO error: While open a file for appending: 7.log: Too many open files");
+        assert!(explain(Path::new("/"), &*error, "check the disk").contains("; raise the open file limit"));
     }
 }

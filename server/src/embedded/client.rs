@@ -40,7 +40,6 @@ const SNAPSHOT_WATCH_ATTEMPTS_MAX: u32 = 5;
 pub struct EmbeddedClient {
     /// `None` once the engine has stopped.
     request_engine: ArcSwapOption<RequestEngine>,
-    /// The error that requests return once the engine is gone.
     close_reason: OnceLock<LocalClientError>,
     /// Holds the node's fatal error, if it has one, without keeping the node alive.
     fatal_error: FatalError,
@@ -127,7 +126,6 @@ impl EmbeddedClient {
         Deadline::now() + self.call_timeout
     }
 
-    /// Runs a request on the key-value store.
     async fn run_on_kv_store<T>(
         &self,
         operation: &'static str,
@@ -154,7 +152,6 @@ impl EmbeddedClient {
         }
     }
 
-    /// Runs a request on a custom state machine.
     async fn run_on_custom_state_machine<T>(
         &self,
         operation: &'static str,
@@ -237,7 +234,6 @@ impl EmbeddedClient {
     }
 
     async fn get_with(&self, key: &[u8], consistency: Consistency) -> Result<Option<Bytes>, LocalClientError> {
-        // The fast path reads from memory without waiting.
         let result = 'read: {
             if !self.fatal_error.has_failed()
                 && let Some(request_engine @ RequestEngine::Kv(engine)) = self.request_engine.load().as_deref()

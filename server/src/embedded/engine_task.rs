@@ -11,7 +11,6 @@ use crate::consensus::StartError;
 use crate::limits::ABANDON_TIMEOUT;
 use crate::node::{Node, NodeError};
 
-/// The node's exit result: `Ok` after a clean shutdown.
 pub(super) type NodeExitResult = Result<(), EmbeddedError>;
 
 /// Runs a node. When the node exits, this task makes further client requests fail, and publishes the exit result.

@@ -173,7 +173,7 @@ impl LocalClientError {
             Self::NotLeader { .. } => ErrorCode::NotLeader,
             Self::NotReady { .. } | Self::Stopped | Self::Failed { .. } => ErrorCode::Unavailable,
             Self::Unsupported { .. } => ErrorCode::Unsupported,
-            Self::Engine(error) => ErrorCode::from_number(error.detail().code).unwrap_or(ErrorCode::Internal),
+            Self::Engine(error) => error.code(),
         }
     }
 

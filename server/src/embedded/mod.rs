@@ -26,6 +26,7 @@ mod open_engines;
 mod replica;
 mod replica_leader;
 mod runtime;
+mod start;
 mod watch;
 
 pub use client::{EmbeddedClient, LocalKvClient};

@@ -228,7 +228,6 @@ impl<M: Machine> Replica<M> {
         return_after_yield(result.await).await
     }
 
-    /// Returns once this node's state may be read with this consistency.
     async fn confirm_read(&self, consistency: Consistency) -> Result<(), LocalClientError> {
         if self.engine.client().running_engine().is_ok() && self.submitter.is_readable(consistency) {
             return Ok(());

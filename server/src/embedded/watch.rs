@@ -79,7 +79,6 @@ pub(super) fn prefix_range_end(prefix: &[u8]) -> Bytes {
 pub struct EventReceiver {
     /// `None` once the watch has ended, so that the receiver keeps nothing of the engine alive.
     watch: Option<Watch>,
-    /// The current batch of events, and how many of its events have been returned.
     delivery: Option<(Arc<Delivery>, usize)>,
     end_reason: Option<LocalClientError>,
     has_yielded: bool,

@@ -69,7 +69,6 @@ pub(super) async fn until_joined(consensus: &Consensus, deadline: Deadline) -> R
     }
 }
 
-/// Converts a failed proposal into the error that the client gets.
 pub(super) fn propose_error(consensus: &Consensus, error: ProposeError) -> EngineError {
     match error {
         ProposeError::NotLeader => not_confirmed_leader_error(consensus),
@@ -82,7 +81,6 @@ pub(super) fn propose_error(consensus: &Consensus, error: ProposeError) -> Engin
     }
 }
 
-/// Converts a failed `ReadIndex` request into the error that the client gets.
 pub(super) fn read_error(consensus: &Consensus, error: ReadIndexError) -> EngineError {
     match error {
         ReadIndexError::NoLeader => unavailable(consensus, error.to_string()),

@@ -25,7 +25,6 @@ pub(crate) struct CustomEngine {
 }
 
 impl CustomEngine {
-    /// Connects a consensus node with its state machine.
     #[must_use]
     pub(crate) fn new(consensus: Consensus, state_machine: Arc<dyn StateMachine>, read_policy: ReadPolicy) -> Self {
         Self { consensus, state_machine, read_policy, admin: None }

@@ -160,7 +160,6 @@ impl From<WatchError> for EngineError {
 }
 
 impl EngineError {
-    /// An error without a variant of its own.
     pub(crate) fn of(code: ErrorCode, outcome: v1::Outcome, message: String) -> Self {
         Self::Rejected { code, message, outcome, revision: None }
     }
@@ -172,7 +171,7 @@ impl EngineError {
     /// A bug in d-engine. A write may have been applied.
     pub(crate) fn internal(cause: &str) -> Self {
         let message = format!("{cause}; this is a bug in d-engine, please report it");
-        Self::from_detail(v1::ErrorDetail::of(ErrorCode::Internal, v1::Outcome::Unknown), message)
+        Self::of(ErrorCode::Internal, v1::Outcome::Unknown, message)
     }
 
     /// The state machine or the leader has sent a response that does not match the request.
@@ -201,7 +200,7 @@ impl EngineError {
     /// A command was rejected because the disk or the memory of a member is nearly full. `message` begins with
     /// [`DISK_FULL`] or [`MEMORY_FULL`].
     pub(super) fn out_of_space(message: String) -> Self {
-        Self::from_detail(v1::ErrorDetail::of(ErrorCode::ResourceExhausted, v1::Outcome::NotApplied), message)
+        Self::of(ErrorCode::ResourceExhausted, v1::Outcome::NotApplied, message)
     }
 
     /// Whether this node, or the leader that it asked, rejected a command for lack of disk space or memory.
@@ -260,7 +259,6 @@ impl EngineError {
     }
 }
 
-/// A read consistency as clients spell it.
 fn name_of(consistency: v1::Consistency) -> &'static str {
     match consistency {
         v1::Consistency::Unspecified | v1::Consistency::Linearizable => "linearizable",

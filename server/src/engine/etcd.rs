@@ -8,6 +8,7 @@ use d_engine_proto::v1::plan_result::Result as Outcome;
 use d_engine_proto::v1::{self, command::Command, command_reply::Reply, plan_step::Step};
 use d_engine_proto::{ErrorCode, LeaseId, Revision};
 use tokio::sync::SemaphorePermit;
+use tokio::time::Instant;
 
 use super::auth::audit::is_denial;
 use super::read::responses::{MemoryAllowance, WHOLE_POOL_COST};
@@ -28,22 +29,15 @@ impl Engine {
     /// Ensures that the store's revision is at least 1, as it is in a new etcd cluster. If it is 0, an empty plan uses
     /// up the first revision, unless the caller may not even send an empty plan: that caller's request will be denied,
     /// and must change nothing.
-    ///
-    /// # Errors
-    /// As [`plan`](Self::plan).
-    pub(crate) async fn have_revision(&self, deadline: Deadline) -> Result<(), EngineError> {
+    pub(crate) async fn ensure_first_revision(&self, deadline: Deadline) -> Result<(), EngineError> {
         cooperative_yield().await;
         if self.revision() > Revision(0) {
             return Ok(());
         }
         // Boxed, because every request of etcd's API starts here, and its future would otherwise include this one.
         Box::pin(async {
-            match self
-                .retry_denial_after_catch_up(deadline, || {
-                    ready(self.authorize_requirement(RequiredPermission::Authenticated))
-                })
-                .await
-            {
+            let authorize = || ready(self.authorize_requirement(RequiredPermission::Authenticated));
+            match self.retry_denial_after_catch_up(deadline, authorize).await {
                 Ok(_) if self.revision() == Revision(0) => {
                     self.with_all_permissions().plan(v1::Plan::default(), deadline).await.map(drop)
                 }
@@ -56,9 +50,6 @@ impl Engine {
 
     /// A linearizable read barrier: returns once this node has applied every entry that was committed when this was
     /// called.
-    ///
-    /// # Errors
-    /// As [`get`](Self::get).
     pub(crate) async fn wait_for_read_barrier(&self, deadline: Deadline) -> Result<(), EngineError> {
         cooperative_yield().await;
         self.check_running()?;
@@ -77,9 +68,6 @@ impl Engine {
 
     /// Reads a range of any size, linearizably or from this node's own state. `build_response` runs on a thread
     /// where it blocks no other task. The header has the current revision even if a past revision is read.
-    ///
-    /// # Errors
-    /// As [`get`](Self::get).
     pub(crate) async fn select<T: Send + 'static>(
         &self,
         selection: v1::Selection,
@@ -142,8 +130,7 @@ impl Engine {
                     bytes_max >> 20
                 );
                 // The code is not `ResourceExhausted`, which etcd's clients see as "too many requests".
-                let detail = v1::ErrorDetail::of(ErrorCode::InvalidArgument, v1::Outcome::NotApplied);
-                Err(EngineError::from_detail(detail, message))
+                Err(EngineError::of(ErrorCode::InvalidArgument, v1::Outcome::NotApplied, message))
             }
             result_or_error => result_or_error,
         }
@@ -151,9 +138,6 @@ impl Engine {
 
     /// The hash of all keys and values in this node's state, at a past revision or now (0). The header has the current
     /// revision.
-    ///
-    /// # Errors
-    /// As [`get`](Self::get).
     pub(crate) async fn hash_keys(
         &self,
         revision: Revision,
@@ -198,8 +182,7 @@ impl Engine {
             let (selected, _) =
                 Box::pin(self.response_pools().read_any_size(deadline, read, |_| None)).await.map_err(|error| {
                     // The plan's writes have been applied, and only its response is lost.
-                    let detail = v1::ErrorDetail::of(ErrorCode::Unavailable, v1::Outcome::Applied);
-                    EngineError::from_detail(detail, error.to_string())
+                    EngineError::of(ErrorCode::Unavailable, v1::Outcome::Applied, error.to_string())
                 })?;
             result_slots.into_iter().zip(selected).for_each(|(slot, selected)| *slot = selected);
         }
@@ -215,9 +198,6 @@ impl Engine {
 
     /// Evaluates a read-only plan against a single state: linearizably, or from this node's own state. The plan is
     /// shared, so that a caller can read again without copying it.
-    ///
-    /// # Errors
-    /// As [`get`](Self::get).
     pub(crate) async fn read_plan(
         &self,
         plan: Arc<v1::Plan>,
@@ -264,9 +244,6 @@ impl Engine {
     }
 
     /// The IDs of all existing leases, in order, except the implicit leases of keys with a TTL.
-    ///
-    /// # Errors
-    /// As [`get`](Self::get).
     pub(crate) async fn all_leases(
         &self,
         deadline: Deadline,
@@ -299,7 +276,7 @@ impl Engine {
             // This compaction removes nothing. `raise` makes a compaction unconditional, so it is never rejected. It
             // needs the same feature level as a plan, so committing it raises the cluster's level.
             let no_op = Command::Forget(v1::Forget { before: 0, raise: true });
-            if self.propose(no_op, OnFollower::ForwardAndRetry, Deadline::now() + CALL_TIMEOUT_MAX).await.is_ok() {
+            if self.propose(no_op, OnFollower::ForwardAndRetry, Instant::now() + CALL_TIMEOUT_MAX).await.is_ok() {
                 if self.consensus().membership().members.len() > 1 {
                     tracing::info!("requests from etcd clients now need only a quorum of the members");
                 }
@@ -309,7 +286,6 @@ impl Engine {
         }
     }
 
-    /// Checks a request against `etcd.request_bytes_max`.
     pub(super) fn check_request_size(&self, bytes: usize) -> Result<(), EngineError> {
         let max = self.inner.config.request_bytes_max;
         if bytes > max { Err(EngineError::TooLarge { bytes, max: max as u64 }) } else { Ok(()) }

@@ -101,9 +101,7 @@ impl ReadPolicy {
 /// The settings of an engine: its background tasks, and the features that it offers to callers.
 #[derive(Clone, Debug)]
 pub(crate) struct EngineConfig {
-    /// How reads are served.
     pub(crate) read_policy: ReadPolicy,
-    /// Whether this node serves watches.
     pub(crate) watches_enabled: bool,
     /// Whether leases, and keys with a TTL, may be created through this node.
     pub(crate) leases_enabled: bool,
@@ -226,7 +224,6 @@ impl Engine {
                 tasks.spawn(fatal_error.guard("the periodic consistency check", checking));
             }
             tasks.spawn(fatal_error.guard("alarm monitoring", admin::alarms::publish_periodically(engine.clone())));
-            metrics.compares_states();
             let consistency_checker = ConsistencyChecker::new(consensus.clone(), metrics.clone());
             let backups = Backups::new(metrics.clone(), config.data_directories.first());
             tasks.spawn(fatal_error.guard("freeing recent changes", free_idle_changes(Arc::downgrade(&kv))));
@@ -263,12 +260,17 @@ impl Engine {
                 tasks: Mutex::new(tasks),
             }
         };
-        let engine = Self { inner: Arc::new_cyclic(build_inner), caller: None, member: None };
+        let engine = Self::from_inner(Arc::new_cyclic(build_inner));
         engine.install_forward_handler();
         engine.start_provisional_token_task();
         engine.start_salting_restored_passwords();
         engine.publish_alarms();
         engine
+    }
+
+    /// A handle with all permissions.
+    fn from_inner(inner: Arc<Inner>) -> Self {
+        Self { inner, caller: None, member: None }
     }
 
     /// Aborts the background tasks and a running backup, ends all watches, and rejects every read from now on.
@@ -296,8 +298,7 @@ impl Engine {
     }
 
     /// Enables JWT authentication. Only the first call has an effect.
-    pub(crate) fn set_jwt_verifier(&self, mut verifier: JwtVerifier) {
-        verifier.file_io_gate = self.inner.consensus.file_io_gate().clone();
+    pub(crate) fn set_jwt_verifier(&self, verifier: JwtVerifier) {
         let _ = self.inner.jwt_verifier.set(verifier);
     }
 
@@ -338,7 +339,6 @@ impl Engine {
         self.header_with_epoch(self.inner.kv.with_store(|store| store.state().epoch), revision)
     }
 
-    /// The header of a response that is read from `store`.
     fn header_of(&self, store: &Store) -> Option<v1::ResponseHeader> {
         self.header_with_epoch(store.state().epoch, store.revision())
     }

@@ -101,9 +101,8 @@ macro_rules! operations {
                 Ok(match request {
                     $(Request::$other(request) => Reply::$other(self.$other_call(request, deadline).await?),)+
                     _ => {
-                        let detail = v1::ErrorDetail::of(ErrorCode::Unsupported, Outcome::NotApplied);
-                        let message = "this node does not support the operation: upgrade the node".to_owned();
-                        return Err(EngineError::from_detail(detail, message));
+let message = "this node does not support the operation: upgrade the node".to_owned();
+                        return Err(EngineError::of(ErrorCode::Unsupported, Outcome::NotApplied, message));
                     }
                 })
             }
@@ -139,7 +138,6 @@ macro_rules! operations {
                 match self { $(Self::$query(_) => $query_method,)+ }
             }
 
-            /// The keys that the read accesses.
             pub(super) fn keys(&self) -> &dyn AccessesKeys {
                 match self { $(Self::$query(request) => request,)+ }
             }
@@ -210,7 +208,6 @@ macro_rules! operations {
             }
         }
 
-        /// The unary methods of reads.
         const QUERIES: &[&str] = &[$($query_method),+];
 
         operations! {
@@ -221,7 +218,6 @@ macro_rules! operations {
         }
     };
     (@all $($operation:ident($request:ident), $method:literal;)+) => {
-        /// The unary methods that are operations.
         pub(crate) const UNARY_METHODS: &[&str] = &[$($method),+];
 
         /// The unary method that is equivalent to a request.
@@ -429,7 +425,6 @@ fn check_get_many(request: &v1::GetManyRequest) -> Result<(), EngineError> {
     Ok(kv::validate_get_many(request)?)
 }
 
-/// Validates a read-only transaction.
 fn check_txn(request: &v1::TxnRequest) -> Result<(), EngineError> {
     check_size(request.encoded_len())?;
     Ok(kv::validate_txn(request)?)

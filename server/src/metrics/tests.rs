@@ -1,5 +1,10 @@
 use std::collections::BTreeSet;
+use std::time::Duration;
 
+use d_engine_proto::{NodeId, Revision};
+
+use super::events::MEMBERSHIP_CHANGES;
+use super::scrape::{open_files, resident_memory_bytes};
 use super::*;
 
 fn scrape(metrics: &Metrics) -> String {
@@ -51,8 +56,8 @@ fn recorded_metrics_are_exported() {
 #[test]
 fn every_counter_is_at_zero_before_its_first_event() {
     let metrics = Metrics::new();
-    metrics.serves(&["Kv/Put"]);
-    metrics.compares_states();
+    metrics.create_request_series(&["Kv/Put"]);
+    metrics.create_check_series();
     let before = scrape(&metrics);
     for code in ["Ok", "Internal", "unknown"] {
         metrics.request("Kv/Put", code, Duration::from_millis(3));
@@ -101,8 +106,8 @@ fn the_process_is_measured() {
 #[test]
 fn the_document_lists_exactly_the_metrics_there_are() {
     let metrics = Metrics::new();
-    metrics.serves(&["Kv/Put"]);
-    metrics.compares_states();
+    metrics.create_request_series(&["Kv/Put"]);
+    metrics.create_check_series();
     metrics.tls_reload_failing("certificates", false);
     metrics.set_alarm("storage_quota", false);
     let gauges = ScrapeGauges { cluster_id: Some(1), lags: vec![(NodeId(2), 0)], ..ScrapeGauges::default() };

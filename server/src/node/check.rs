@@ -20,7 +20,7 @@ use crate::refusal;
 use crate::storage::layout::{
     QUARANTINE_DIRECTORY, effective_data_directory, etcd_marker, has_node_data, nesting, replacement,
 };
-use crate::storage::quarantine;
+use crate::storage::{FileIoGate, quarantine};
 
 /// Checks the files and directories that a [validated](RaftNodeConfig::validate) configuration names, and returns
 /// warnings in addition to [those of the configuration](RaftNodeConfig::warnings). Blocks.
@@ -41,7 +41,7 @@ pub fn check(config: &RaftNodeConfig) -> Result<Vec<String>, NodeError> {
         check_dir_writable(directory).map_err(|error| unwritable("cluster.log_dir", directory, &error, remedy))?;
     }
     exposure::check_configuration(config, None)?;
-    load_jwt_verifier(config)?;
+    load_jwt_verifier(config, FileIoGate::default())?;
     audit_file_is_writable(config)?;
     let root = &config.cluster.db_root_dir;
     // A directory with etcd's data is not checked if the node, running in place of etcd, will convert it at its start.
@@ -77,10 +77,9 @@ pub fn check(config: &RaftNodeConfig) -> Result<Vec<String>, NodeError> {
     Ok(warnings)
 }
 
-/// Reads the JWT keys, if JWT authentication is configured.
-pub(super) fn load_jwt_verifier(config: &RaftNodeConfig) -> Result<Option<JwtVerifier>, NodeError> {
+pub(super) fn load_jwt_verifier(config: &RaftNodeConfig, gate: FileIoGate) -> Result<Option<JwtVerifier>, NodeError> {
     let Some(path) = &config.access.jwt_key_file else { return Ok(None) };
-    let verifier = JwtVerifier::load(path, &config.access);
+    let verifier = JwtVerifier::load(path, &config.access, gate);
     verifier.map(Some).map_err(|problem| NodeError::Access {
         key: "access.jwt_key_file",
         path: path.clone(),
@@ -124,12 +123,8 @@ pub(super) fn data_directory_is_usable(root: &Path) -> Result<Option<String>, No
     reject_unfinished_restore(root)?;
     // A replacement swaps new data into the directory in several steps. Only a node in etcd mode resumes one.
     if replacement::is_unfinished(root) {
-        return Err(NodeError::Access {
-            key: "cluster.db_root_dir",
-            path: root.to_owned(),
-            problem: "has a restore or an upgrade that `d-engine etcd` did not finish".to_owned(),
-            remedy: "start `d-engine etcd` on it again",
-        });
+        let problem = "has a restore or an upgrade that `d-engine etcd` did not finish";
+        return Err(NodeError::data_directory(root, problem, "start `d-engine etcd` on it again"));
     }
     // If the marker says that the node's data is in `member/d-engine`, that data must exist.
     reject_lost_or_misplaced_data(root, etcd_marker::is_marked_as_nested)?;
@@ -147,12 +142,8 @@ pub(super) fn data_directory_is_usable(root: &Path) -> Result<Option<String>, No
             if has_node_data(root) { "" } else { " (member/snap and member/wal, but not member/d-engine)" }
         )));
     }
-    Err(NodeError::Access {
-        key: "cluster.db_root_dir",
-        path: root.to_owned(),
-        problem: "is an etcd data directory, which d-engine cannot open".to_owned(),
-        remedy: "name an empty directory, and migrate the data as docs/guides/etcd.md shows",
-    })
+    let remedy = "name an empty directory, and migrate the data as docs/guides/etcd.md shows";
+    Err(NodeError::data_directory(root, "is an etcd data directory, which d-engine cannot open", remedy))
 }
 
 /// Checks that the node's data is in one place: either in `member/d-engine` or beside `member`. Also detects lost data:
@@ -195,7 +186,7 @@ pub(super) fn reject_lost_or_misplaced_data(
     } else {
         return Ok(());
     };
-    Err(NodeError::Access { key: "cluster.db_root_dir", path: root.to_owned(), problem: problem.to_owned(), remedy })
+    Err(NodeError::data_directory(root, problem, remedy))
 }
 
 /// Checks that etcd's subdirectory `member` is readable. If another user has copied it into the data directory, the
@@ -208,12 +199,8 @@ pub(super) fn member_directory_is_readable(root: &Path) -> Result<(), NodeError>
     if !is_member_denied || is_denied(root) || has_node_data(root) {
         return Ok(());
     }
-    Err(NodeError::Access {
-        key: "cluster.db_root_dir",
-        path: root.to_owned(),
-        problem: "has a directory `member` that this user cannot read".to_owned(),
-        remedy: "give it to the node's user with `chown -R`",
-    })
+    let problem = "has a directory `member` that this user cannot read";
+    Err(NodeError::data_directory(root, problem, "give it to the node's user with `chown -R`"))
 }
 
 fn unwritable(key: &'static str, path: &Path, error: &io::Error, remedy: &'static str) -> NodeError {

@@ -1,6 +1,6 @@
 //! The errors of a node that does not start or has failed, and the origin of the offending setting.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use crate::backup::BackupError;
 use crate::config::{ConfigError, RaftNodeConfig};
@@ -51,6 +51,11 @@ pub enum NodeError {
 }
 
 impl NodeError {
+    /// The error for a data directory that cannot be used.
+    pub(super) fn data_directory(path: &Path, problem: impl Into<String>, remedy: &'static str) -> Self {
+        Self::Access { key: "cluster.db_root_dir", path: path.to_owned(), problem: problem.into(), remedy }
+    }
+
     /// The error message for a node that did not start with `config`. It names the offending setting and its origin:
     /// file and line, variable, flag or default.
     #[must_use]

@@ -22,11 +22,10 @@ use std::sync::Arc;
 use d_engine_common::text;
 use d_engine_proto::{NodeId, Term};
 
-use super::{NodeError, check, recovered};
+use super::{NodeError, check, own_member, recovered, run_blocking};
 use crate::backup::{NewNode, RevisionJump, recover, reject_unfinished_restore};
 use crate::config::{LogEngine, RaftNodeConfig};
 use crate::consensus::{RESTORED_POSITION, StopRecord, restore_term_from_clock};
-use crate::metrics::Metrics;
 use crate::migration::{EtcdutlRestore, MigrationError};
 use crate::storage::layout::replacement::{self, REPLACED_DATA_DIRECTORY};
 use crate::storage::layout::{
@@ -38,7 +37,7 @@ use crate::storage::{
     Durability, StorageEngine, StorageError, StorageOperation, StorageState, Vote, create_dir_durably, durable_file,
     has_log, io_error,
 };
-use crate::tls::{NodeTls, Tls};
+use crate::tls::Tls;
 
 /// The *force record*, the file [`FORCED_NEW_CLUSTER_FILE`], says that the previous start had `--force-new-cluster`.
 /// It holds this text and then the node's peer address, so that the flag takes effect again on a copy of the data at
@@ -52,17 +51,25 @@ pub(super) fn will_convert_etcd_data(config: &RaftNodeConfig) -> Result<bool, No
     Ok(is_unfinished || find_etcdutl_restore(config)?.is_some())
 }
 
-/// Reads the certificates of any node. Blocks. Auto-TLS writes certificates into the data directory, and replaces those
-/// of etcd, so a directory on which the node cannot start is rejected first: etcd may have to run on it again.
-pub(super) fn load_tls(config: &RaftNodeConfig, metrics: &Arc<Metrics>) -> Result<NodeTls, NodeError> {
-    if (config.tls.self_signed || config.peer.self_signed) && !will_convert_etcd_data(config)? {
-        check::data_directory_is_usable(&config.cluster.db_root_dir)?;
+/// The data directory of a node in etcd mode, once it is prepared.
+pub(super) struct EtcdDirectory(RaftNodeConfig);
+
+impl EtcdDirectory {
+    /// Takes as long as a restore.
+    pub(super) async fn prepare(config: &RaftNodeConfig, tls: Option<Arc<Tls>>) -> Result<Self, NodeError> {
+        let config = config.clone();
+        let prepare = move || prepare_data_directory(&config, tls).map(|()| Self(config));
+        run_blocking("preparing the data directory", prepare).await?
     }
-    Ok(NodeTls::load(config, metrics)?)
+
+    /// Records a start. Call it only once the node holds the lock on its data. Otherwise a second process, started
+    /// without `--force-new-cluster`, could delete the force record of the running node.
+    pub(super) async fn record_start(self, log: Arc<dyn StorageEngine>) -> Result<(), NodeError> {
+        Ok(run_blocking("marking the data directory", move || record_start(&self.0, &*log)).await??)
+    }
 }
 
-/// Prepares the data directory of a node in etcd mode. Blocks, for as long as a restore takes.
-pub(super) fn prepare_data_directory(config: &RaftNodeConfig, tls: Option<Arc<Tls>>) -> Result<(), NodeError> {
+fn prepare_data_directory(config: &RaftNodeConfig, tls: Option<Arc<Tls>>) -> Result<(), NodeError> {
     let root = &config.cluster.db_root_dir;
     let log_engine = config.raft.persistence.engine.unwrap_or(LogEngine::Segments);
     replacement::resume(root)?;
@@ -70,7 +77,6 @@ pub(super) fn prepare_data_directory(config: &RaftNodeConfig, tls: Option<Arc<Tl
     if let Some(restored) = find_etcdutl_restore(config)? {
         convert(root, restored, log_engine)?;
     }
-    // The flag is obeyed only at the first of several consecutive starts that have it.
     let is_repeated = has_force_flag(config) && previous_start_was_forced(config);
     if has_force_flag(config) && !is_repeated {
         force_new_cluster(config, log_engine, tls)?;
@@ -109,10 +115,8 @@ fn previous_start_was_forced(config: &RaftNodeConfig) -> bool {
     was_forced_in_this_directory || was_forced_at_this_address || has_legacy_record
 }
 
-/// The text of the force record for this node's configured peer address.
 fn force_record(config: &RaftNodeConfig) -> String {
-    let own = config.cluster.initial_cluster.iter().find(|member| member.id == config.cluster.node_id);
-    format!("{FORCE_RECORD_PREFIX}{}\n", own.map_or("", |own| &own.address))
+    format!("{FORCE_RECORD_PREFIX}{}\n", own_member(config).map_or("", |own| &own.address))
 }
 
 /// Writes the force record if this start has `--force-new-cluster`, and deletes it otherwise. A second record is kept
@@ -152,15 +156,14 @@ fn try_move_data_into_member(root: &Path) -> Result<(), StorageError> {
     }
 }
 
-/// Records a start in the data directory. Call it only once the node holds the lock on its data. Otherwise a second
-/// process, started without `--force-new-cluster`, could delete the force record of the running node.
-pub(super) fn record_start(config: &RaftNodeConfig, root: &Path, log: &dyn StorageEngine) -> Result<(), StorageError> {
+fn record_start(config: &RaftNodeConfig, log: &dyn StorageEngine) -> Result<(), StorageError> {
+    let root = &config.cluster.db_root_dir;
     record_force_flag(config, root)?;
     let node_dir = effective_data_directory(root);
     raise_term_at_first_start_after_restore(&node_dir, log)?;
     // The file `ETCD_MODE_FILE` records that d-engine has run here in place of etcd, with its data beside `member`.
     // From then on, a replaced or deleted marker means that the operator wants to replace or delete that data too.
-    let is_data_beside_member = node_dir == root;
+    let is_data_beside_member = node_dir == *root;
     let needs_mode_file =
         is_data_beside_member && etcd_marker::has_intact_marker(root) && !root.join(ETCD_MODE_FILE).exists();
     if needs_mode_file
@@ -210,12 +213,10 @@ fn reject_if_partly_deleted(root: &Path) -> Result<(), NodeError> {
     if !is_partly_deleted {
         return Ok(());
     }
-    Err(NodeError::Access {
-        key: "cluster.db_root_dir",
-        path: root.to_owned(),
-        problem: "still has the member's data, although member/snap/db was deleted".to_owned(),
-        remedy: "to start without that data, move the whole directory aside; to keep it, delete the file ETCD_MODE there",
-    })
+    let problem = "still has the member's data, although member/snap/db was deleted";
+    let remedy =
+        "to start without that data, move the whole directory aside; to keep it, delete the file ETCD_MODE there";
+    Err(NodeError::data_directory(root, problem, remedy))
 }
 
 /// Returns the data that `etcdutl snapshot restore` has left in `member`; `None` if there is nothing to convert. Fails
@@ -247,13 +248,9 @@ fn find_etcdutl_restore(config: &RaftNodeConfig) -> Result<Option<EtcdutlRestore
         Err(MigrationError::Backup(error)) => return Err(error.into()),
         Err(_) => "whose WAL is missing, incomplete or corrupt",
     };
-    Err(NodeError::Access {
-        key: "cluster.db_root_dir",
-        path: root.clone(),
-        problem: format!("is an etcd data directory {cause}"),
-        remedy: "move it aside, and restore one snapshot on every member with `etcdutl snapshot restore` or `d-engine \
-                 snapshot restore`",
-    })
+    let remedy = "move it aside, and restore one snapshot on every member with `etcdutl snapshot restore` or `d-engine \
+                  snapshot restore`";
+    Err(NodeError::data_directory(root, format!("is an etcd data directory {cause}"), remedy))
 }
 
 /// Replaces the data in `root` with a node's data that is built from etcd's. The replacement survives a crash.
@@ -269,12 +266,10 @@ fn convert(root: &Path, restored: EtcdutlRestore, log_engine: LogEngine) -> Resu
     });
     let migrated = migrated.map_err(|error| match error {
         MigrationError::Backup(error) => error.into(),
-        error => NodeError::Access {
-            key: "cluster.db_root_dir",
-            path: root.to_owned(),
-            problem: format!("cannot be converted: {error}"),
-            remedy: "the directory is unchanged, and `d-engine snapshot restore` has further options",
-        },
+        error => {
+            let remedy = "the directory is unchanged, and `d-engine snapshot restore` has further options";
+            NodeError::data_directory(root, format!("cannot be converted: {error}"), remedy)
+        }
     })?;
     for warning in &migrated.warnings {
         tracing::warn!("{warning}");
@@ -298,12 +293,11 @@ fn convert(root: &Path, restored: EtcdutlRestore, log_engine: LogEngine) -> Resu
 /// member at this node's peer address. The old members stop permanently once they find the new cluster at that address,
 /// but they may notice late, and until then would acknowledge writes that the new cluster lacks.
 fn force_new_cluster(config: &RaftNodeConfig, log_engine: LogEngine, tls: Option<Arc<Tls>>) -> Result<(), NodeError> {
-    let (cluster, root) = (&config.cluster, &config.cluster.db_root_dir);
+    let root = &config.cluster.db_root_dir;
     let write_record = |directory: &Path| write_durably(directory, FORCED_NEW_CLUSTER_FILE, &force_record(config));
     // Data that a consistency check found to differ from the other members' must not become a cluster.
     StopRecord::check_not_diverged(root)?;
-    let own = cluster.initial_cluster.iter().find(|member| member.id == cluster.node_id);
-    let (Some(node_id), Some(own)) = (id_if_member(root)?, own) else {
+    let (Some(node_id), Some(own)) = (id_if_member(root)?, own_member(config)) else {
         tracing::warn!(
             "ignoring --force-new-cluster, because this member is new or was just restored alone: remove the flag"
         );
@@ -316,7 +310,6 @@ fn force_new_cluster(config: &RaftNodeConfig, log_engine: LogEngine, tls: Option
         let revision_jump = RevisionJump::AtLeast(0);
         let data_directory = staging.to_owned();
         let node = NewNode { data_directory, node_id, peer_address, client_address, log_engine, revision_jump };
-        // Reads the old data in `root`, and writes the data of the single-member cluster to `staging`.
         let restored = recover(root, &node)?;
         let quorum_check =
             recovered::reject_if_former_cluster_runs(config, staging, tls, recovered::RecoveryAction::ForceNewCluster);

@@ -109,7 +109,7 @@ fn check_members<'a>(
     mut members: impl Iterator<Item = (u32, &'a str)>,
     known: Option<&AddressBook>,
 ) -> Result<(), NodeError> {
-    let own = config.cluster.initial_cluster.iter().find(|member| member.id == config.cluster.node_id);
+    let own = super::own_member(config);
     let is_on_this_host = |address: &str| {
         own.is_some_and(|own| host_of(&own.address) == host_of(address))
             || known.and_then(|known| known.get(address)).is_some_and(is_own_address)

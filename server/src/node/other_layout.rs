@@ -56,13 +56,9 @@ pub(super) fn reject_overlooked_data(
         }
         (None, _) => return Ok(()),
     };
-    Err(NodeError::Access {
-        key: "cluster.db_root_dir",
-        path: root.to_owned(),
-        problem,
-        remedy: "open the log and the state machine where the data is (`d-engine snapshot restore` writes `log` and \
-                 `state`, which `start_with` opens); to start empty, use an empty directory",
-    })
+    let remedy = "open the log and the state machine where the data is (`d-engine snapshot restore` writes `log` and \
+                  `state`, which `start_with` opens); to start empty, use an empty directory";
+    Err(NodeError::data_directory(root, problem, remedy))
 }
 
 /// Finds a log or a key-value store that has data and is not open. Searches `root` and its direct children, except the

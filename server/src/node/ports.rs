@@ -108,7 +108,6 @@ impl Ports {
     }
 }
 
-/// Binds a port, adds it to `listeners`, and returns the address that it got.
 async fn bind(listeners: &mut Vec<TcpListener>, address: &str) -> Result<SocketAddr, ServeError> {
     let listener = services::bind(address).await?;
     let bound = listener.local_addr().map_err(|source| ServeError::Bind { address: address.to_owned(), source })?;

@@ -52,9 +52,7 @@ pub(super) async fn reject_if_former_cluster_runs(
     tls: Option<Arc<Tls>>,
     action: RecoveryAction,
 ) -> Result<(), NodeError> {
-    let cluster = &config.cluster;
-    let this_member = cluster.initial_cluster.iter().find(|member| member.id == cluster.node_id);
-    let Some(this_member) = this_member.filter(|_| guard!("former-quorum")) else { return Ok(()) };
+    let Some(this_member) = super::own_member(config).filter(|_| guard!("former-quorum")) else { return Ok(()) };
     for former in FormerCluster::read_all(directory) {
         let has_survivor_address = this_member.address == former.survivor_address;
         // With `--force-new-cluster`, the configured address is checked even if it is not `survivor_address`. That
@@ -105,10 +103,5 @@ async fn reject_address_in_use(
         former.id,
         running.join(", ")
     );
-    Err(NodeError::Access {
-        key: "cluster.db_root_dir",
-        path: cluster.db_root_dir.clone(),
-        problem,
-        remedy: action.remedy(),
-    })
+    Err(NodeError::data_directory(&cluster.db_root_dir, problem, action.remedy()))
 }

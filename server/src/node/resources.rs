@@ -1,17 +1,28 @@
 //! The resources that a node keeps open. They are closed when the node has stopped, or when its runtime ends first.
 
+use std::path::Path;
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 
-use super::revocable::RevocableProxy;
-use super::{NodeError, RequestEngine, run_blocking};
+use super::revocable::{RevocableProxy, RootCause};
+use super::{Components, NodeError, RequestEngine, StateMachineKind, other_layout, run_blocking};
+use crate::backup::remove_leftover_backup_copy;
+use crate::config::RaftNodeConfig;
 use crate::consensus::StartError;
-use crate::state_machine::StateMachine;
 use crate::state_machine::kv::KvStateMachine;
-use crate::storage::{DirectoryLock, FileIoGate, StorageEngine};
+use crate::state_machine::{ContractChecked, StateMachine};
+use crate::storage::layout::{
+    BACKUP_STAGING_DIRECTORY, LOG_DIRECTORY, SNAPSHOT_DIRECTORY, STATE_DIRECTORY, etcd_marker, has_node_data,
+};
+use crate::storage::log_engine::open_log;
+use crate::storage::memory_limit::MemoryLimit;
+use crate::storage::versions::VersionStore;
+use crate::storage::{
+    DirectoryLock, FileIoGate, StorageEngine, StorageError, create_dir_durably, io_error, lock_directory,
+};
 
 /// How long a drop blocks for a hung disk or state machine. After that, closing continues in the background.
 ///
@@ -29,11 +40,11 @@ pub(super) struct Resources {
     pub(super) state_machine: Arc<RevocableProxy<dyn StateMachine>>,
     /// The key-value store, which must be closed explicitly, because readers hold references that bypass the proxy.
     /// `None` in two cases: the application continues to use the store, or the node has a custom state machine.
-    pub(super) owned_kv_store: Option<Arc<KvStateMachine>>,
-    pub(super) file_io_gate: FileIoGate,
-    pub(super) _lock: DirectoryLock,
+    owned_kv_store: Option<Arc<KvStateMachine>>,
+    file_io_gate: FileIoGate,
+    _lock: DirectoryLock,
     /// Dropped last.
-    pub(super) _shutdown_guard: ShutdownGuard,
+    _shutdown_guard: ShutdownGuard,
 }
 
 /// Why the resources are closed. Only an orderly stop flushes the state machine; a drop does not.
@@ -44,6 +55,66 @@ enum CloseReason {
 }
 
 impl Resources {
+    /// Opens the storage engine and the state machine, and locks the data directory. Also returns the key-value store,
+    /// if that is the state machine. Blocks.
+    pub(super) fn open(
+        config: &RaftNodeConfig,
+        components: Components,
+        file_io_gate: FileIoGate,
+        cause: &RootCause,
+    ) -> Result<(Self, Option<Arc<KvStateMachine>>), NodeError> {
+        let root = &config.cluster.db_root_dir;
+        let log_directory = root.join(LOG_DIRECTORY);
+        let open_built_in = || open_log(config.raft.persistence.engine, &log_directory);
+        // A missing log is created only after the check below, so that a rejected start leaves no log behind.
+        let existing = match components.storage {
+            Some(storage) => Some(storage.0),
+            None => log_directory.exists().then(open_built_in).transpose()?,
+        };
+        let existing = existing.map(|log| RevocableProxy::new(log, cause));
+        // The node must not start empty while its data is in subdirectories that this start does not open.
+        if !components.was_quarantined {
+            let log = existing.as_deref().map(|log| log as &dyn StorageEngine);
+            other_layout::reject_overlooked_data(
+                root,
+                log,
+                components.state_machine.as_ref().map(|machine| &machine.0),
+            )?;
+        }
+        let storage = existing.map_or_else(|| open_built_in().map(|log| RevocableProxy::new(log, cause)), Ok)?;
+        let machine = match components.state_machine {
+            Some(state_machine) => state_machine.0,
+            None => {
+                let memory = MemoryLimit(config.store.memory_limit_bytes);
+                let versions = VersionStore::open_newest(&root.join(STATE_DIRECTORY))?;
+                StateMachineKind::Kv(Arc::new(KvStateMachine::load_with_memory_limit(versions, memory)?))
+            }
+        };
+        let lock = lock_data_directory(root)?;
+        // With the lock held, no other process can be making a backup.
+        if let Err(error) = remove_leftover_backup_copy(&root.join(BACKUP_STAGING_DIRECTORY)) {
+            tracing::warn!(%error, "cannot delete the temporary files of an interrupted backup");
+        }
+        // The marker keeps etcd from starting on a directory that has the data of a node.
+        if has_node_data(root)
+            && let Err(error) = etcd_marker::ensure_exists(root)
+        {
+            // Not fatal, because a node must be able to start on a full disk.
+            tracing::warn!(%error, "nothing keeps etcd from starting on this data directory; the next start tries again");
+        }
+        let (state_machine, owned_kv_store, kv): (Arc<dyn StateMachine>, _, _) = match machine {
+            StateMachineKind::Kv(kv) => {
+                // An application that supplied the store and kept an `Arc` may still use it after the node has stopped.
+                let owned_kv_store = (Arc::strong_count(&kv) == 1).then(|| kv.clone());
+                (kv.clone(), owned_kv_store, Some(kv))
+            }
+            StateMachineKind::Custom(custom) => (Arc::new(ContractChecked::new(custom)), None, None),
+        };
+        let state_machine = RevocableProxy::new(state_machine, cause);
+        let _shutdown_guard = components.shutdown_guard;
+        Ok((Self { storage, state_machine, owned_kv_store, file_io_gate, _lock: lock, _shutdown_guard }, kv))
+    }
+
     /// Waits for all file operations and for every call into the components, and closes the components that the
     /// application does not use itself. Blocks.
     fn close(self, request_engine: Option<RequestEngine>, reason: CloseReason) -> Result<(), NodeError> {
@@ -146,4 +217,16 @@ impl CloseHandle {
         // A task that was cancelled or has panicked has no result, and is reported as a stopped node.
         self.task.await.unwrap_or(Err(StartError::Stopped.into()))
     }
+}
+
+/// Keeps a second node from using this data directory. The lock is taken on the snapshot subdirectory, not on `root`:
+/// an application may have opened its own storage engine or state machine in `root`, and that component may lock `root`
+/// itself.
+pub(super) fn lock_data_directory(root: &Path) -> Result<DirectoryLock, StorageError> {
+    let snapshots = root.join(SNAPSHOT_DIRECTORY);
+    create_dir_durably(&snapshots).map_err(|error| io_error("create", &snapshots, &error))?;
+    lock_directory(&snapshots).map_err(|error| match error {
+        StorageError::Locked { .. } => StorageError::Locked { path: root.to_owned() },
+        error => error,
+    })
 }

@@ -6,7 +6,8 @@ use std::path::{Path, PathBuf};
 
 use d_engine_proto::NodeId;
 
-use super::{NodeError, StateMachineHandle, StateMachineKind, StorageHandle, check, lock_data_directory, other_layout};
+use super::resources::lock_data_directory;
+use super::{NodeError, StateMachineHandle, StateMachineKind, StorageHandle, check, other_layout};
 use crate::backup::custom::{RestoreTarget, kv_store_needs_cli_error, mismatch_error};
 use crate::backup::{BackupError, NewNode, RevisionJump};
 use crate::config::{LogEngine, RaftNodeConfig};
@@ -123,7 +124,6 @@ impl Restore {
     }
 }
 
-/// Validates `config`, and extracts the new node's directory, ID, addresses and log engine.
 fn new_node(config: RaftNodeConfig) -> Result<NewNode, NodeError> {
     let mut config = config.validate().map_err(Box::new)?;
     config.make_paths_absolute();

@@ -26,7 +26,6 @@ use crate::tls::NodeTls;
 
 /// Pause between two rounds of asking the members.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
-/// Names the blocking work in the error for a panic.
 const TASK_NAME: &str = "moving corrupt data aside";
 
 /// Whether a node that has failed with this configuration found its data corrupt, and will replace itself if it is

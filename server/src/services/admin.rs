@@ -20,17 +20,16 @@ use tonic::server::Grpc;
 use tonic::{Request, Response, Status};
 use tower::service_fn;
 
-use super::PATH_PREFIX;
 use super::deadline::DeadlinePolicy;
 use super::error::{detailed_status, to_status};
 use super::methods::METHODS;
 use super::server::BoundPort;
+use super::{PATH_PREFIX, RpcResult};
 use crate::engine::{CustomAdmin, EngineError};
 use crate::limits::UNAUTHENTICATED_BYTES_MAX;
 use crate::state_machine::kv::RequiredPermission;
 use crate::tls::{AccessFile, AccessFilePermissions, ConnectionInfo, PermissionDenied};
 
-/// Serves the administrative methods.
 #[derive(Clone)]
 pub(super) struct AdminService {
     pub(super) admin: Arc<CustomAdmin>,
@@ -90,7 +89,7 @@ impl AdminService {
         }
     }
 
-    async fn run(&self, method: Method, request: Request<Bytes>) -> Result<Response<Vec<u8>>, Status> {
+    async fn run(&self, method: Method, request: Request<Bytes>) -> RpcResult<Vec<u8>> {
         let (admin, deadline) = (&self.admin, self.deadlines.for_request(&request)?);
         let response = match method {
             Method::Status => encode(admin.status(deadline).await),
@@ -122,7 +121,6 @@ pub(super) enum AdminAccess {
 }
 
 impl AdminAccess {
-    /// Chooses the rule for a port from its TLS settings, and from whether it also serves the other members.
     pub(super) fn for_port(sockets: &[BoundPort], serves_peers: bool) -> Self {
         // The outer `Option` is whether the port has TLS, and the inner one whether `tls.access_file` is set.
         match sockets.iter().find_map(|socket| socket.tls.as_ref()).map(|tls| tls.access_file.clone()) {

@@ -63,7 +63,6 @@ impl Authenticator {
         &self.cluster_change_limiter
     }
 
-    /// The client connections that have sent requests to this port.
     pub(super) fn clients(&self) -> &ClientRegistry {
         &self.clients
     }
@@ -73,12 +72,10 @@ impl Authenticator {
         &self.engine
     }
 
-    /// The engine with the permissions of the request's caller.
     pub(super) fn engine_for_caller<T>(&self, request: &Request<T>) -> Engine {
         self.engine_for_caller_from_parts(request.metadata().as_ref(), request.extensions())
     }
 
-    /// As [`engine_for_caller`](Self::engine_for_caller), from the request's headers and extensions.
     pub(super) fn engine_for_caller_from_parts(&self, headers: &HeaderMap, extensions: &Extensions) -> Engine {
         if self.is_in_process {
             return self.engine.with_all_permissions();

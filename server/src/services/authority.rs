@@ -79,7 +79,6 @@ enum Stage {
 }
 
 impl AuthorityRewriter {
-    /// Takes the next bytes of the connection.
     pub(super) fn receive(&mut self, bytes: &[u8]) {
         self.input.extend_from_slice(bytes);
         if self.stage == Stage::PassThrough || self.process_frames().is_none() {
@@ -156,7 +155,6 @@ fn stream_id(frame: &[u8]) -> &[u8] {
     &frame[5..FRAME_HEADER_BYTES]
 }
 
-/// The header block fragment in a frame.
 fn fragment(frame: &[u8]) -> Option<&[u8]> {
     let (flags, mut payload) = (if frame[3] == HEADERS { frame[4] } else { 0 }, &frame[FRAME_HEADER_BYTES..]);
     if flags & PADDED != 0 {

@@ -19,6 +19,7 @@ use tokio::sync::Semaphore;
 use tokio::time::Instant;
 use tonic::{Request, Response, Status};
 
+use super::RpcResult;
 use super::authenticator::Authenticator;
 use super::error::{detailed_status, to_status};
 use crate::engine::{Caller, Engine};
@@ -147,11 +148,7 @@ fn busiest(mut clients: Vec<v1::ClientTraffic>) -> Vec<v1::ClientTraffic> {
     clients
 }
 
-/// Serves `Clients/Top`.
-pub(super) async fn serve_top(
-    authenticator: &Authenticator,
-    request: Request<Bytes>,
-) -> Result<Response<Vec<u8>>, Status> {
+pub(super) async fn serve_top(authenticator: &Authenticator, request: Request<Bytes>) -> RpcResult<Vec<u8>> {
     let engine: Engine = authenticator.engine_for_caller(&request);
     engine.audit_result("Clients/Top", engine.authorize_admin()).map_err(to_status)?;
     let invalid = |message| detailed_status(ErrorCode::InvalidArgument, Outcome::NotApplied, message);

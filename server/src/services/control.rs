@@ -19,10 +19,8 @@ use crate::consensus::{LeaderInfo, Membership};
 use crate::engine::{Engine, EngineError};
 use crate::limits::KEEP_ALIVES_TOGETHER_MAX;
 
-/// The method's name in the audit log.
 const METHOD: &str = "Control/Exchange";
 
-/// Serves a control stream.
 pub(super) fn serve(
     dispatcher: &Dispatcher,
     request: Request<Streaming<Bytes>>,
@@ -53,7 +51,6 @@ pub(super) fn serve(
 
 struct ControlStream {
     engine: Engine,
-    /// Batches of lease renewal results.
     results: BoxStream<'static, Vec<Result<v1::RenewalResult, EngineError>>>,
     /// Notified when the client sends a ping.
     pinged: Arc<Notify>,

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use d_engine_proto::ErrorCode;
 use d_engine_proto::v1::Outcome;
+use tokio::time::Instant;
 use tonic::{Request, Status};
 
 use super::error::detailed_status;
@@ -14,7 +15,6 @@ use crate::limits::CALL_TIMEOUT_MAX;
 /// out, and before tonic's own timer fails the request without error details.
 const MARGIN_MAX: Duration = Duration::from_millis(5);
 
-/// Computes the deadlines of requests.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct DeadlinePolicy {
     default_timeout: Duration,
@@ -37,7 +37,7 @@ impl DeadlinePolicy {
                 detailed_status(ErrorCode::InvalidArgument, Outcome::NotApplied, message)
             })?,
         };
-        Ok(Deadline::now() + minus_margin(timeout))
+        Ok(Instant::now() + minus_margin(timeout))
     }
 
     /// The time allowed for one operation on a pipeline. 0 selects the server's default.

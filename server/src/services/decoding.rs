@@ -37,6 +37,7 @@ use super::authenticator::{Authenticator, Credentials};
 use super::compression::{decompress, take_gzip_header};
 use super::error::to_status;
 use super::{PEER_PATH_PREFIX, etcd};
+use crate::config::RaftNodeConfig;
 use crate::engine::{EngineError, GRPC_ENVELOPE_BYTES};
 use crate::limits::{LIST_ENTRIES_MAX, LIST_ENTRY_BYTES, UNAUTHENTICATED_BYTES_MAX};
 use crate::tls::{ConnectionInfo, ConnectionTraffic};
@@ -45,7 +46,6 @@ use schema::{MessageType, Method, SCHEMA};
 
 const PIPELINE: &str = "/d_engine.v1.Pipeline/Exchange";
 
-/// The size of an encoded message, or of several.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct MessageSize {
     pub(super) bytes: usize,
@@ -54,7 +54,6 @@ pub(super) struct MessageSize {
 }
 
 impl MessageSize {
-    /// The size of an encoded `Operation` of a pipeline.
     pub(super) fn of_operation(operation: &[u8]) -> Result<Self, Malformed> {
         let mut counter = EntryCounter::new(SCHEMA.operation, operation.len());
         counter.read(operation)?;
@@ -84,7 +83,6 @@ pub(super) fn too_many_entries_error() -> EngineError {
     EngineError::Rejected { code: ErrorCode::InvalidArgument, message, outcome: Outcome::NotApplied, revision: None }
 }
 
-/// The name of the gRPC method at this path, for the audit log.
 pub(super) fn method_name(path: &str) -> &'static str {
     &SCHEMA.method(path).name
 }
@@ -111,6 +109,10 @@ impl DecodeLimiter {
         std::sync::LazyLock::force(&SCHEMA);
         let inbound_bytes_max = pending_bytes_max.max(etcd.message_bytes_max()).saturating_mul(2);
         Arc::new(Self { authenticator, etcd, inbound_bytes_max })
+    }
+
+    pub(super) fn without_authentication(config: &RaftNodeConfig) -> Arc<Self> {
+        Self::new(None, etcd::Settings::from_config(config), config.raft.backpressure.max_pending_bytes)
     }
 
     /// Wraps the request's body, so that it yields decompressed messages and fails at the first message that breaks a
@@ -162,7 +164,6 @@ impl Drop for ByteReservation {
     }
 }
 
-/// Reads the body of one request.
 struct BodyReader {
     limiter: Arc<DecodeLimiter>,
     method: &'static Method,
@@ -178,7 +179,6 @@ struct BodyReader {
 }
 
 impl BodyReader {
-    /// The next bytes for the service.
     async fn next(&mut self) -> Result<Option<Bytes>, Status> {
         let data = match self.compressed.take() {
             None => self.receive().await?,

@@ -20,20 +20,18 @@ use tonic::server::Grpc;
 use tonic::{Request, Response, Status, Streaming};
 use tower::service_fn;
 
-use super::PATH_PREFIX;
 use super::authenticator::Authenticator;
 use super::deadline::DeadlinePolicy;
 use super::error::to_status;
 use super::methods::METHODS;
 use super::server::MemoryCharge;
 use super::small_buffers::SmallBuffers;
-use super::{clients, control, pipeline, watch};
+use super::{PATH_PREFIX, RpcResult, clients, control, pipeline, watch};
 use crate::engine::{KeepAliveApi, ResponseMemory, decode_unary_request, encode_unary_response};
 use crate::limits::CLIENT_MESSAGE_BYTES_MAX;
 use crate::metrics::Metrics;
 use crate::state_machine::kv::is_read_only;
 
-/// Routes each request to the handler of its method.
 #[derive(Clone)]
 pub(super) struct Dispatcher {
     pub(super) authenticator: Authenticator,
@@ -43,10 +41,7 @@ pub(super) struct Dispatcher {
     pub(super) draining: Receiver<bool>,
 }
 
-type RpcResult<T> = Result<Response<T>, Status>;
-
 impl Dispatcher {
-    /// Adds a route for each method.
     pub(super) fn add_routes_to(&self, routes: Router) -> Router {
         METHODS.iter().copied().fold(routes, |routes, method| {
             let dispatcher = self.clone();
@@ -149,7 +144,6 @@ impl Dispatcher {
     }
 }
 
-/// Whether a follower may forward the request, instead of returning an error that names the leader.
 fn allows_forwarding<T>(request: &Request<T>) -> bool {
     request.metadata().get(FORWARD_HEADER).is_none_or(|value| value != "false")
 }

@@ -33,7 +33,6 @@ const SERVING_WHEN_READY: [&str; 10] = [
 const ALWAYS_SERVING: [&str; 3] =
     [clients_server::SERVICE_NAME, cluster_server::SERVICE_NAME, peer_server::SERVICE_NAME];
 
-/// Publishes the node's readiness to the health service.
 pub(super) struct HealthPublisher {
     engine: Engine,
     reporter: HealthReporter,

@@ -25,9 +25,7 @@ use super::methods::METHODS;
 use super::observe::observe;
 use crate::engine::Engine;
 
-/// A gRPC request of an in-process client.
 pub(crate) type InProcessRequest = http::Request<Body>;
-/// The future of the response to an `InProcessRequest`.
 pub(crate) type InProcessResponse = BoxFuture<'static, http::Response<Body>>;
 
 /// Serves the requests of in-process clients. It keeps no engine, so a client does not keep a stopped store in memory.
@@ -59,7 +57,6 @@ impl InProcessServices {
         })
     }
 
-    /// The response to a request that no engine can serve.
     pub(crate) fn reject(code: ErrorCode, message: String) -> InProcessResponse {
         ready(detailed_status(code, Outcome::NotApplied, message).into_http()).boxed()
     }

@@ -20,11 +20,9 @@ pub(super) const LONG_RUNNING_METHODS: [&str; 7] = [
     "Watch/Watch",
 ];
 
-/// All client methods of `d_engine.v1`, such as `Kv/Put`.
 pub(super) static METHODS: LazyLock<Vec<&'static str>> =
     LazyLock::new(|| [UNARY_METHODS, &LONG_RUNNING_METHODS].concat());
 
-/// The protobuf descriptors of etcd's messages and services.
 pub(super) static ETCD_DESCRIPTORS: LazyLock<DescriptorPool> = LazyLock::new(|| {
     // Decoding cannot fail: `make generate` writes the descriptor set, and a broken set would fail every test.
     DescriptorPool::decode(ETCD_DESCRIPTOR_SET).unwrap_or_default()

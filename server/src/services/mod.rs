@@ -24,8 +24,8 @@ mod in_process;
 pub mod instruction_guard;
 mod listener;
 mod methods;
+mod middleware;
 mod observe;
-mod other_hosts;
 mod pipeline;
 mod reflection;
 mod server;
@@ -45,8 +45,8 @@ pub(crate) use in_process::{InProcessRequest, InProcessResponse, InProcessServic
 pub(crate) use listener::{Listener, bind};
 pub(crate) use server::{BoundPort, serve_admin_api, serve_clients, serve_peers};
 
-/// The path prefix of d-engine's own methods.
 const PATH_PREFIX: &str = "/d_engine.v1.";
 
-/// The path prefix of peer requests.
 const PEER_PATH_PREFIX: &str = "/d_engine.v1.Peer/";
+
+type RpcResult<T> = Result<tonic::Response<T>, tonic::Status>;

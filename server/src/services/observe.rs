@@ -101,7 +101,6 @@ pub(super) async fn observe(State(metrics): State<Arc<Metrics>>, request: Reques
     response
 }
 
-/// Records a completed request: in its span, in the metrics, and in the log if it was slow.
 fn record_completion(
     metrics: &Metrics,
     span: &Span,
@@ -118,7 +117,6 @@ fn record_completion(
     }
 }
 
-/// The client's trace context, from the `traceparent` header.
 fn trace_parent(request: &Request) -> Option<TraceContext> {
     TraceContext::from_traceparent(request.headers().get(TRACEPARENT)?.to_str().ok()?)
 }

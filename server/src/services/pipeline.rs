@@ -28,6 +28,7 @@ use futures_util::future::{BoxFuture, MaybeDone, maybe_done};
 use futures_util::{FutureExt, StreamExt};
 use http_body::{Body, Frame};
 use prost::Message as _;
+use tokio::time::Instant;
 use tonic::{Code, Status, Streaming};
 
 use super::deadline::DeadlinePolicy;
@@ -35,7 +36,7 @@ use super::decoding::{MessageSize, too_many_entries_error};
 use super::dispatcher::Dispatcher;
 use super::error::detailed_status;
 use super::slow::SlowRequests;
-use crate::engine::{Deadline, Engine, EngineError, GRPC_ENVELOPE_BYTES, Pipeline, ResponseBatch, ResponseCount};
+use crate::engine::{Engine, EngineError, GRPC_ENVELOPE_BYTES, Pipeline, ResponseBatch, ResponseCount};
 use crate::limits::{
     CLIENT_MESSAGE_BYTES_MAX, IN_PROCESS_CALLS_MAX, LIST_ENTRIES_MAX, PIPELINE_BATCH_BYTES_MAX,
     PIPELINE_MESSAGES_PER_TURN, REQUEST_BYTES_MAX, SLOW_CALL,
@@ -45,10 +46,8 @@ use crate::tls::ConnectionInfo;
 
 type Response = http::Response<tonic::body::Body>;
 
-/// The field number of `OperationBatch.operations`.
 const OPERATIONS_FIELD: u32 = 1;
 
-/// Serves a pipeline.
 pub(super) fn serve(dispatcher: &Dispatcher, request: Request) -> Response {
     let connection = request.extensions().get::<ConnectionInfo>().cloned();
     let engine = dispatcher.authenticator.engine_for_caller_from_parts(request.headers(), request.extensions());
@@ -75,7 +74,6 @@ struct PipelineStream {
     metrics: Arc<Metrics>,
     connection: Option<ConnectionInfo>,
     requests: Streaming<Bytes>,
-    /// Whether the client may still send operations.
     is_input_open: bool,
     /// The undecoded rest of the current message.
     message: Bytes,
@@ -206,10 +204,9 @@ impl PipelineStream {
         Poll::Ready(started.map_err(|violation| protocol_error(violation.to_string())))
     }
 
-    /// Takes the next message of responses, if any are ready, and records their metrics.
     fn next_response_batch(&mut self) -> Option<Vec<u8>> {
         let ResponseBatch { bytes, counts } = self.pipeline.take_response_batch()?;
-        let now = Deadline::now();
+        let now = Instant::now();
         for ResponseCount { method, code, began, count } in counts {
             let elapsed = now.duration_since(began);
             self.metrics.requests(method, code, elapsed, count);
@@ -234,7 +231,7 @@ impl PipelineStream {
             return Poll::Ready(Ok([vec![0; GRPC_ENVELOPE_BYTES], message.encode_to_vec()].concat()));
         }
         // A full message of responses is sent before any further work is done.
-        if !self.pipeline.is_full() {
+        if !self.pipeline.is_output_full() {
             if self.fatal_error.is_none()
                 && let Err(status) = self.start_operations(context)
             {

@@ -19,7 +19,6 @@ static SERVICES: LazyLock<Result<Routes, Error>> = LazyLock::new(|| {
     Ok(Routes::new(builder().build_v1()?).add_service(builder().build_v1alpha()?))
 });
 
-/// The routes of the reflection services.
 pub(super) fn services() -> Result<Routes, ServeError> {
     SERVICES.as_ref().cloned().map_err(|error| ServeError::Ended { message: error.to_string() })
 }

@@ -46,7 +46,6 @@ pub(super) struct SlowRequests {
     pub(super) code: &'static str,
     /// The time until the response began.
     pub(super) elapsed: Duration,
-    /// The number of requests.
     pub(super) count: u64,
 }
 

@@ -34,7 +34,6 @@ const _: () = assert!(
     10 * WATCHES_PER_STREAM_MAX as u64 + 2 * protocol::REQUEST_BYTES_MAX + 4 * protocol::KEY_BYTES_MAX + 1024 < 4 << 20
 );
 
-/// Serves a stream of watches.
 pub(super) async fn serve(
     authenticator: &Authenticator,
     request: axum::extract::Request,
@@ -49,7 +48,6 @@ pub(super) async fn serve(
 
 /// An encoded `WatchResponse`, in two parts that are concatenated on the wire.
 struct EncodedResponse {
-    /// The IDs of the watches that the response is for.
     encoded_ids: Bytes,
     /// The field `kind`, which many responses may share.
     body: Bytes,
@@ -127,7 +125,6 @@ impl Decoder for WatchCodec {
 struct WatchStream {
     engine: Engine,
     requests: Streaming<v1::WatchRequest>,
-    /// Whether the client may still send requests.
     is_input_open: bool,
     /// The group of each open watch.
     group_by_id: HashMap<u64, Arc<Mutex<WatchGroup>>>,
@@ -138,7 +135,6 @@ struct WatchStream {
     queued_response: Option<EncodedResponse>,
     /// Limits how many watches of this stream read the history on disk at once.
     history_read_limit: HistoryReadLimit,
-    /// Resolves when this node can no longer serve any watch.
     terminated: Pin<Box<dyn Future<Output = EngineError> + Send>>,
     /// Resolves when the caller may have lost the permission for some of the watches.
     permissions_changed: Pin<Box<dyn Future<Output = ()> + Send>>,
@@ -176,7 +172,6 @@ impl WatchStream {
         })
     }
 
-    /// Handles a request from the client, and returns its response, if it has one.
     fn handle(&mut self, request: v1::WatchRequest) -> Option<EncodedResponse> {
         let id = request.watch_id;
         // Any request with the ID of an open watch ends that watch, even an invalid request.
@@ -257,7 +252,6 @@ impl WatchStream {
         }
     }
 
-    /// Merges two groups whose last responses were the same.
     fn merge(&mut self, one: GroupResponse, other: GroupResponse) -> GroupResponse {
         let is_one_larger = one.group.lock().ids.len() >= other.group.lock().ids.len();
         let (target, source) = if is_one_larger { (one, other) } else { (other, one) };
@@ -354,9 +348,7 @@ impl Stream for WatchStream {
 /// One watch, or several that were merged.
 struct WatchGroup {
     ids: Vec<u64>,
-    /// The cached encoding of `ids`.
     encoded_ids: Option<Bytes>,
-    /// The keys that are watched.
     range: Option<v1::KeyRange>,
     /// Whether the client allows one response to address several watches.
     shared: bool,
@@ -364,7 +356,6 @@ struct WatchGroup {
     watch: Watch,
     /// The batch of events that is being sent, and the position in it.
     delivery: Option<(Arc<Delivery>, usize)>,
-    /// Removes the group from its stream.
     abort: AbortHandle,
 }
 
@@ -380,7 +371,6 @@ impl WatchGroup {
     }
 }
 
-/// A response that a group has produced, before its watch IDs are added.
 struct GroupResponse {
     group: Arc<Mutex<WatchGroup>>,
     body: Bytes,

@@ -13,7 +13,7 @@
 //! lost data. A directory that does not belong to d-engine is left unchanged. A d-engine directory whose `FORMAT` is
 //! lost or unreadable is corrupt.
 
-use std::fmt::Display;
+use std::error::Error;
 use std::fs::{self, DirBuilder, File, Permissions, TryLockError};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
@@ -310,7 +310,7 @@ pub(crate) fn io_error(action: &'static str, path: &Path, error: &io::Error) -> 
 
 /// Converts an error of the operating system or of RocksDB, and adds advice: specific to the cause if
 /// `refusal::explain` recognizes it, and otherwise `CHECK_THE_DISK`.
-pub(super) fn os_or_rocksdb_error(action: &'static str, path: &Path, error: &dyn Display) -> StorageError {
+pub(super) fn os_or_rocksdb_error(action: &'static str, path: &Path, error: &(dyn Error + 'static)) -> StorageError {
     StorageError::Io { action, path: path.into(), message: refusal::explain(path, error, CHECK_THE_DISK) }
 }
 

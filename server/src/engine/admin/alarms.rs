@@ -18,7 +18,6 @@ use crate::tls::OwnCertificates;
 /// The name of the alarm that etcd's clients know as `NOSPACE`, and can disarm.
 pub(crate) const QUOTA_ALARM: &str = "storage_quota";
 
-/// How often the log and the metric are updated.
 pub(super) const PERIOD: Duration = Duration::from_secs(1);
 /// How long `connection_limit` stays raised after a connection was rejected. It has to outlast its cause, because the
 /// operator can connect and see the alarm only once the node is below the connection limit again.
@@ -124,7 +123,6 @@ impl Engine {
         let _ = self.inner.certificates.set(certificates);
     }
 
-    /// The alarms and warnings that this node knows of now.
     pub(super) fn alarms(&self) -> Vec<v1::Alarm> {
         active_alarms(CONDITIONS, self)
     }
@@ -158,7 +156,7 @@ pub(in crate::engine) async fn publish_periodically(weak_inner: Weak<Inner>) {
     loop {
         tokio::time::sleep(PERIOD).await;
         if let Some(inner) = weak_inner.upgrade() {
-            Engine { inner, caller: None, member: None }.publish_alarms();
+            Engine::from_inner(inner).publish_alarms();
         }
     }
 }

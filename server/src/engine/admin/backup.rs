@@ -28,7 +28,6 @@ use crate::work::return_after_yield;
 /// How long a backup waits for a quorum. It outlasts an election.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The state that all backups of a node share.
 pub(in crate::engine) struct Backups {
     /// Allows one backup at a time, because each backup keeps files on disk that the store no longer needs.
     slot: Arc<Semaphore>,

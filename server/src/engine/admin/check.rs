@@ -26,6 +26,7 @@ use d_engine_common::guard;
 use d_engine_proto::v1::{self, CheckFinding, command::Command};
 use d_engine_proto::{LogIndex, NodeId, Term};
 use parking_lot::Mutex;
+use tokio::time::Instant;
 
 use crate::consensus::{Consensus, StartError, StateHash, StopReason, StopRecord};
 use crate::engine::write::OnFollower;
@@ -35,7 +36,6 @@ use crate::metrics::{CheckOutcome, Metrics};
 use crate::state_machine::kv::{KvStateMachine, STATE_HASH_KIND, Store};
 use crate::work::cooperative_yield;
 
-/// The state that all consistency checks of a node share.
 pub(in crate::engine) struct ConsistencyChecker {
     /// Allows one check at a time, because each member keeps only one hash.
     running: tokio::sync::Mutex<()>,
@@ -45,7 +45,6 @@ pub(in crate::engine) struct ConsistencyChecker {
     metrics: Arc<Metrics>,
 }
 
-/// A divergence, and the check that found it.
 struct Alarm {
     term: Term,
     index: LogIndex,
@@ -54,6 +53,7 @@ struct Alarm {
 
 impl ConsistencyChecker {
     pub(in crate::engine) fn new(consensus: Consensus, metrics: Arc<Metrics>) -> Self {
+        metrics.create_check_series();
         Self { running: tokio::sync::Mutex::default(), alarm: Mutex::default(), consensus, metrics }
     }
 
@@ -100,7 +100,7 @@ impl ConsistencyChecker {
         let (term, members) = (consensus.term(), consensus.membership());
         let (header, index) = propose.await?;
         // Each member gets this long to apply the entry and hash its state.
-        let timeout = STATE_HASH_TIMEOUT.min(deadline.saturating_duration_since(Deadline::now()));
+        let timeout = STATE_HASH_TIMEOUT.min(deadline.saturating_duration_since(Instant::now()));
         let hashes = consensus.state_hashes(index, timeout).await;
         let is_quorum = |holders: &[NodeId]| consensus.is_quorum(holders);
         let result = CheckResult::of(&hashes, consensus.node_id(), &consensus.snapshot_recipients(), is_quorum);
@@ -137,7 +137,9 @@ impl ConsistencyChecker {
         // unchanged, and that the holders are still a quorum.
         let confirmed = tokio::time::timeout(STATE_HASH_TIMEOUT, consensus.confirm_read()).await;
         let is_current = matches!(confirmed, Ok(Ok(_))) && consensus.membership() == members;
-        if !is_current || !guard!("check-majority", consensus.is_quorum(&result.members_with(CheckFinding::Same))) {
+        let is_certain =
+            is_current && guard!("check-majority", consensus.is_quorum(&result.members_with(CheckFinding::Same)));
+        if !is_certain {
             let text = format!(
                 "{diverged}, but the quorum was lost or the members changed during the check, so no member was \
                  stopped: run `d-engine check` again"
@@ -160,7 +162,6 @@ impl ConsistencyChecker {
 /// The hash of each member's state; `None` if the member did not report one.
 type Hashes = BTreeMap<NodeId, Option<StateHash>>;
 
-/// The result of comparing the hashes: the reference state, and which members hold it.
 #[derive(Debug, PartialEq, Eq)]
 struct CheckResult {
     /// The reference state; `None` if no majority agrees on a state.
@@ -175,7 +176,6 @@ impl CheckResult {
     fn of(hashes: &Hashes, leader: NodeId, copies: &[NodeId], is_quorum: impl Fn(&[NodeId]) -> bool) -> Self {
         let states = || hashes.values().flatten().copied();
         let leader_hash = hashes.get(&leader).copied().flatten();
-        // The members that count in favour of `state`.
         let holders = |state: StateHash| -> Vec<NodeId> {
             // A copy counts only for a state that is known to differ from the leader's, so for no state if the leader's
             // hash is unknown.
@@ -233,10 +233,9 @@ impl CheckResult {
 pub(in crate::engine) async fn check_periodically(engine: Weak<Inner>, interval: Duration) {
     loop {
         tokio::time::sleep(interval).await;
-        let Some(inner) = engine.upgrade() else { return };
-        let engine = Engine { inner, caller: None, member: None };
+        let Some(engine) = engine.upgrade().map(Engine::from_inner) else { return };
         if engine.is_leader()
-            && let Err(error) = engine.check(Deadline::now() + CHECK_TIMEOUT).await
+            && let Err(error) = engine.check(Instant::now() + CHECK_TIMEOUT).await
         {
             tracing::debug!(%error, "the consistency check did not complete");
         }

@@ -65,7 +65,6 @@ impl CustomAdmin {
         let (fatal_error, mut tasks) = (consensus.fatal_error(), JoinSet::new());
         tasks.spawn(fatal_error.guard("alarm monitoring", publish_alarms(Arc::downgrade(&admin))));
         if has_digest {
-            metrics.compares_states();
             tasks.spawn(fatal_error.guard("state hashing", consensus.clone().publish_state_digests()));
             tasks.spawn(fatal_error.guard("divergence detection", stop_if_diverged(consensus.clone(), directory)));
             if let Some(interval) = admin.config.check_interval {
@@ -77,7 +76,6 @@ impl CustomAdmin {
         admin
     }
 
-    /// Aborts the running backup and the background tasks.
     pub(crate) fn stop(&self) {
         self.backups.abort();
         self.tasks.lock().abort_all();
@@ -147,8 +145,7 @@ impl CustomAdmin {
         let Some(consistency_checker) = &self.consistency_checker else {
             let message = "the members cannot be compared, because their custom state machine offers no hash of its \
                            state: implement `Machine::digest` or `StateMachine::state_digest`";
-            let detail = v1::ErrorDetail::of(ErrorCode::FailedPrecondition, v1::Outcome::NotApplied);
-            return Err(EngineError::from_detail(detail, message.to_owned()));
+            return Err(EngineError::of(ErrorCode::FailedPrecondition, v1::Outcome::NotApplied, message.to_owned()));
         };
         let propose = async {
             let applied = tokio::time::timeout_at(deadline, self.consensus.propose_consistency_check()).await;

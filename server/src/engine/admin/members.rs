@@ -63,7 +63,6 @@ impl Engine {
     }
 }
 
-/// Implements [`Engine::change_member`]. Nodes with an application's custom state machine use it too.
 pub(super) async fn change_membership(
     consensus: &Consensus,
     request: v1::ChangeMemberRequest,
@@ -86,7 +85,6 @@ pub(super) async fn change_membership(
     }
 }
 
-/// Implements [`Engine::transfer_leadership`]. Nodes with an application's custom state machine use it too.
 pub(super) async fn transfer_leadership(
     consensus: &Consensus,
     request: v1::TransferLeadershipRequest,

@@ -34,7 +34,6 @@ pub(in crate::engine) struct RevisionTimes {
 #[derive(Default)]
 struct Samples(VecDeque<Sample>);
 
-/// A store time, and the revision that was current then.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Sample {
     time: StoreTime,
@@ -71,7 +70,6 @@ impl RevisionTimes {
         samples.add(sample);
     }
 
-    /// All samples, for the status.
     pub(in crate::engine) fn all_samples(&self) -> Vec<v1::RevisionTime> {
         let samples = self.samples.lock();
         let messages = samples.0.iter().map(|sample| v1::RevisionTime {
@@ -146,7 +144,6 @@ pub(in crate::engine) struct Compactor {
 }
 
 impl Compactor {
-    /// Compacts periodically until the node stops.
     pub(in crate::engine) async fn run(self) {
         // A requested stop is published on this channel too, not only a fatal error.
         let mut failure = self.consensus.failure();

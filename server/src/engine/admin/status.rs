@@ -10,7 +10,6 @@ use crate::consensus::{Consensus, FeatureLevel, ReportedMember, Role};
 use crate::engine::operation::read_and_write_methods;
 use crate::engine::{Deadline, Engine, EngineConfig, EngineError, Inner, availability, deadline_exceeded};
 use crate::metrics::ScrapeGauges;
-use crate::metrics::history::HistorySizes;
 use crate::state_machine::StoreTime;
 use crate::state_machine::kv::Store;
 use crate::storage::disk_bytes;
@@ -115,11 +114,9 @@ impl Engine {
             sessions: store.session_count(),
             expired: self.inner.kv.expired(),
             is_learner: self.inner.consensus.role() == Role::Learner,
-            history: HistorySizes {
-                bytes: store.history_bytes(),
-                bytes_max: store.history_bytes_max(),
-                evicted_bytes: store.history_evicted_bytes(),
-            },
+            history_bytes: store.history_bytes(),
+            history_bytes_max: store.history_bytes_max(),
+            history_evicted_bytes: store.history_evicted_bytes(),
             puts,
             deletes,
             ..self.inner.consensus.scrape_gauges()
@@ -127,7 +124,6 @@ impl Engine {
     }
 }
 
-/// [`Engine::members`] for any state machine.
 pub(super) fn members_response(consensus: &Consensus, header: Option<v1::ResponseHeader>) -> v1::MembersResponse {
     let members = consensus.reported_members();
     let members = members
@@ -188,7 +184,6 @@ pub(super) fn common_status(
     }
 }
 
-/// Runs `status`, which reads the disk, on a blocking thread.
 pub(super) async fn status_on_blocking_thread(
     consensus: &Consensus,
     deadline: Deadline,

@@ -32,7 +32,6 @@ use writer::{LostLines, Writer};
 
 const LOGIN: &str = "Access/Login";
 
-/// The audit log of one node.
 pub(in crate::engine) struct AuditLog {
     scope: AuditScope,
     node: NodeId,
@@ -61,10 +60,6 @@ impl AuditEvent {
 }
 
 impl AuditLog {
-    /// Opens the file, and creates it if it does not exist.
-    ///
-    /// # Errors
-    /// Those of the operating system.
     pub(in crate::engine) fn open(
         path: &Path,
         scope: AuditScope,
@@ -240,7 +235,6 @@ impl Engine {
         AuditEvent { scope, line: line.map(|(name, value)| (name.to_owned(), value)).collect(), command: None }
     }
 
-    /// Writes the line of a completed request.
     pub(in crate::engine) fn write_audit_event(
         &self,
         event: Option<Box<AuditEvent>>,

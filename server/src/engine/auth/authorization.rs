@@ -24,6 +24,7 @@ use d_engine_common::guard;
 use d_engine_proto::LeaseId;
 use d_engine_proto::v1::command::Command;
 use d_engine_proto::v1::{self, AccessMode, operation::Request};
+use tokio::time::Instant;
 
 use super::caller::Caller;
 use crate::clock::unix_time;
@@ -182,7 +183,6 @@ impl Engine {
         self.check_provisional_token(author.map_err(unknown_user_as_denial)?, store.auth_store())
     }
 
-    /// Authorizes a request that needs a single permission.
     pub(in crate::engine) fn authorize_requirement(
         &self,
         required: RequiredPermission<'_>,
@@ -219,7 +219,7 @@ impl Engine {
     /// As [`check_credentials`](Self::check_credentials), but rejects credentials only once this member has caught up:
     /// the user may have been added a moment ago.
     pub(crate) async fn authenticate(&self) -> Result<(), EngineError> {
-        self.retry_denial_after_catch_up(Deadline::now() + CALL_TIMEOUT_DEFAULT, || ready(self.check_credentials()))
+        self.retry_denial_after_catch_up(Instant::now() + CALL_TIMEOUT_DEFAULT, || ready(self.check_credentials()))
             .await
     }
 
@@ -228,7 +228,6 @@ impl Engine {
         if self.caller.as_ref().is_some_and(|caller| caller.needs_user) { self.authenticate().await } else { Ok(()) }
     }
 
-    /// Authorizes a request that needs an administrator.
     pub(crate) fn authorize_admin(&self) -> Result<(), EngineError> {
         self.authorize_requirement(RequiredPermission::Admin).map(drop)
     }
@@ -273,7 +272,6 @@ impl Engine {
         Ok(())
     }
 
-    /// Authorizes a command, and returns its author.
     fn author_of(&self, store: &Store, command: &Command) -> Result<Principal, EngineError> {
         let by_file = |file: &AccessFilePermissions| match command {
             Command::LeaseRevoke(v1::LeaseRevokeRequest { lease, .. }) => {

@@ -26,7 +26,6 @@ pub(crate) struct Caller {
     address: Option<SocketAddr>,
 }
 
-/// The credentials that a request presents.
 enum Credentials {
     Anonymous,
     /// A client that has a password but no token yet. It authenticates once the server requires it.
@@ -94,7 +93,6 @@ impl Caller {
         })
     }
 
-    /// Whether another member has authenticated the caller.
     pub(super) fn is_forwarded(&self) -> bool {
         matches!(self.credentials, Credentials::Forwarded { .. })
     }
@@ -171,7 +169,6 @@ impl Caller {
         self.address.map(|address| address.ip())
     }
 
-    /// Whether the request has a token or a certificate, valid or not.
     pub(crate) fn has_credentials(&self) -> bool {
         !matches!(self.credentials, Credentials::Anonymous | Credentials::WillLogIn)
     }

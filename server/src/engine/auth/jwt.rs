@@ -42,7 +42,7 @@ pub(crate) struct JwtVerifier {
     /// The audience (`aud`) that a token must have. `None`: it must have none.
     audience: Option<String>,
     /// Makes the node's shutdown wait while the key file is being read.
-    pub(in crate::engine) file_io_gate: FileIoGate,
+    file_io_gate: FileIoGate,
 }
 
 /// A token with a valid signature, audience and issuer. Times are in seconds since 1970.
@@ -68,8 +68,8 @@ impl JwtVerifier {
     ///
     /// # Errors
     /// If the file cannot be read or has no usable key.
-    pub(crate) fn load(file: &Path, config: &AccessConfig) -> Result<Self, KeyFileError> {
-        let (keys, file_io_gate) = (Arc::new(KeyFile::load(file)?), FileIoGate::default());
+    pub(crate) fn load(file: &Path, config: &AccessConfig, file_io_gate: FileIoGate) -> Result<Self, KeyFileError> {
+        let keys = Arc::new(KeyFile::load(file)?);
         let (issuer, audience) = (config.jwt_issuer.clone(), config.jwt_audience.clone());
         Ok(Self { keys, user_claim: config.jwt_user_claim.clone(), issuer, audience, file_io_gate })
     }

@@ -19,7 +19,6 @@ use crate::state_machine::kv::{AuthStore, KvError, Principal, Store};
 /// This bit is set in an owner that stands for a certificate, and never in a user ID.
 const CERTIFICATE_BIT: u64 = 1 << 63;
 
-/// An ID that no session ever has.
 const NO_SESSION: u64 = u64::MAX;
 
 impl Engine {

@@ -103,11 +103,11 @@ impl Engine {
         deadline: Deadline,
         check: impl Fn() -> Result<(), EngineError>,
     ) -> Result<(), EngineError> {
-        // Always false outside the simulation. Renewals of client leases and membership changes check the leader lease
+        // Always true outside the simulation. Renewals of client leases and membership changes check the leader lease
         // again themselves. When the simulation disables one of those checks, it must find the resulting bug, which
         // `confirm_leadership` below would mask.
-        let skips_confirm = [!guard!("renewal-lease"), !guard!("change-lease")].contains(&true);
-        if self.caller.is_some() && !guard!("leader-permissions", self.is_leader()) && !skips_confirm {
+        let may_confirm = [guard!("renewal-lease"), guard!("change-lease")] == [true; 2];
+        if self.caller.is_some() && !guard!("leader-permissions", self.is_leader()) && may_confirm {
             // A caller who is denied must not cause load on the cluster.
             check()?;
             Box::pin(confirm_leadership(self.consensus(), deadline)).await?;

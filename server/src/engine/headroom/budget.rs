@@ -31,7 +31,6 @@ pub(super) struct WriteBudget {
     capacity: AtomicU64,
 }
 
-/// The latest disk report of one member, from which its write limit follows.
 struct MemberBudget {
     report: DiskReport,
     /// Bytes applied at the time of the measurement.
@@ -89,7 +88,6 @@ impl WriteBudget {
         })
     }
 
-    /// The reports of the members that have no headroom.
     pub(super) fn full_disk_reports(&self) -> Vec<DiskReport> {
         self.with_members(|members| members.values().map(|member| member.report).filter(is_full).collect())
     }

@@ -19,6 +19,7 @@
 
 mod budget;
 mod memory;
+mod reclaim;
 mod report;
 
 use std::os::unix::fs::MetadataExt;
@@ -27,25 +28,20 @@ use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
-use bytes::Bytes;
-use d_engine_proto::v1::DiskReport;
-use d_engine_proto::v1::{self, command::Command, compact_request::Target};
+use d_engine_proto::v1::{DiskReport, command::Command};
 use d_engine_proto::{NodeId, Revision};
-use prost::Message;
 use tokio::sync::{oneshot, watch};
 
 use super::admin::revision_times::RevisionTimes;
 use super::write::quota::may_grow_store;
 use super::{Engine, EngineError};
-use crate::clock::Moment;
 use crate::consensus::{Consensus, Role};
-use crate::feature_level::FeatureLevel;
 use crate::metrics::Metrics;
-use crate::state_machine::kv::{KeyAccess, KvStateMachine, Principal, Store, any_key_access};
+use crate::state_machine::kv::{KeyAccess, KvStateMachine, any_key_access};
 use crate::storage::layout::LOG_DIRECTORY;
 use crate::storage::memory_limit::MemoryLimit;
 use crate::storage::space::{HistoryUsage, SpaceBudget};
-use crate::storage::{DiskSpace, StorageError, disk_space};
+use crate::storage::{DiskSpace, disk_space};
 use budget::WriteBudget;
 pub(super) use memory::MEMORY_FULL;
 pub(super) use report::DISK_FULL;
@@ -56,10 +52,6 @@ const MEASURE_PAUSE_MIN: Duration = Duration::from_millis(100);
 const MEASURE_PAUSE_MAX: Duration = Duration::from_secs(5);
 /// A follower with less disk or memory headroom than this reports each measurement to the leader.
 const REPORT_BELOW_BYTES: u64 = 2 << 30;
-/// Pause after an attempt to reclaim space has failed.
-const RECLAIM_RETRY_PAUSE: Duration = Duration::from_secs(10);
-/// The history that an early compaction keeps unless a disk is full: paged lists and resumed watches need it.
-const RECENT_HISTORY: Duration = Duration::from_secs(5);
 /// A command up to this size is *small*. It is accepted however full the disk is, unless it puts a key or grants a
 /// lease. A small put that does not make the store larger may use the reserve.
 const SMALL_COMMAND_BYTES_MAX: usize = 8 << 10;
@@ -274,7 +266,6 @@ impl Headroom {
         }
     }
 
-    /// Whether this node's disk headroom is so small that it reports each measurement to the leader.
     fn should_report_disk(&self) -> bool {
         self.last_measurement.borrow().is_some_and(|measurement| measurement.space.headroom_bytes < REPORT_BELOW_BYTES)
     }
@@ -287,124 +278,6 @@ impl Headroom {
             }
         }
     }
-
-    /// While the disk is low, purges the log and frees the space of compacted revisions.
-    async fn keep_reclaiming(&self) {
-        let mut measurements = self.last_measurement.subscribe();
-        // The compacted revision and whether the disk was full at the last attempt, and when to retry it if it failed.
-        let (mut attempted, mut retry_at) = (None, None);
-        while measurements.changed().await.is_ok() {
-            // Every way to reclaim space begins with a flush of the history, which needs some space itself.
-            let low =
-                measurements.borrow().filter(|measurement| measurement.space.is_low && measurement.space.can_flush);
-            let (Some(Measurement { space, history, is_history_low }), Some(kv)) = (low, self.kv.upgrade()) else {
-                self.reclaimed_revision.send_replace(None);
-                attempted = None;
-                continue;
-            };
-            let compacted = kv.with_store(Store::compacted);
-            drop(kv);
-            // The log comes first, because that is quick, and a merge needs space.
-            let mut result = self.reclaim_log(space.reclaim_bytes_min).await;
-            let attempt = Some((compacted, space.is_full()));
-            // A merge rewrites the whole history, so it is repeated only after a failure, or if the compacted revision
-            // or whether the disk is full has changed.
-            let is_merge_due = attempted != attempt || retry_at.is_some_and(|at| Moment::now() >= at);
-            if result.is_ok() && is_history_low && is_merge_due {
-                (attempted, retry_at) = (attempt, None);
-                // The cost of a merge grows with the history, so a merge has its own threshold: besides
-                // `reclaim_bytes_min`, it must free an eighth of the tables' size, unless the disk is full.
-                let merge_gain_bytes_min = space.garbage_bytes_min(history);
-                if let Err(error) = self.reclaim_history(merge_gain_bytes_min).await {
-                    tracing::warn!(%error, "cannot free the disk space of compacted revisions");
-                    retry_at = Some(Moment::now() + RECLAIM_RETRY_PAUSE);
-                }
-                // The last snapshot still has hard links to the tables that were merged, so replace it to free their
-                // space.
-                result = self.reclaim_log(space.reclaim_bytes_min).await;
-            }
-            match result {
-                // Record the revision as reclaimed even if the merge failed for lack of space. That asks for another
-                // compaction, after which the merge needs less space.
-                Ok(()) => self.reclaimed_revision.send_modify(|slot| *slot = is_history_low.then_some(compacted)),
-                Err(error) => {
-                    tracing::warn!(%error, "cannot reclaim disk space");
-                    tokio::time::sleep(RECLAIM_RETRY_PAUSE).await;
-                }
-            }
-            measurements.mark_unchanged();
-        }
-    }
-
-    /// Merges the history's tables, if that frees at least `bytes_min` of compacted revisions. The old tables keep
-    /// their space for as long as the last snapshot has hard links to them.
-    async fn reclaim_history(&self, bytes_min: u64) -> Result<(), EngineError> {
-        let completion = self.kv.upgrade().ok_or(EngineError::Stopped)?.history().reclaim(bytes_min);
-        let result: Result<(), StorageError> = completion.await.map_err(|_| EngineError::Stopped)?;
-        result.map_err(|error| EngineError::Storage(Arc::new(error)))
-    }
-
-    /// Takes a new snapshot and purges the log, if that frees enough space (`bytes_min`).
-    async fn reclaim_log(&self, bytes_min: u64) -> Result<(), EngineError> {
-        let is_full = self.last_measurement.borrow().is_some_and(|measurement| measurement.space.is_full());
-        self.consensus.compact_log_to_free_space(bytes_min, is_full).await.map_err(|error| match error {
-            crate::consensus::SnapshotError::Storage(error) => EngineError::Storage(error),
-            _ => EngineError::Stopped,
-        })
-    }
-
-    /// Halves the history whenever a member has freed all that the last compaction allows, and is still low.
-    async fn keep_compacting(&self) {
-        let mut requests = self.compaction_request.subscribe();
-        // This task may *raise* the store's revision without changing a key, only to compact at the new revision.
-        // `raised_to` is the last revision created that way: there is no second raise until a client has written again.
-        let mut raised_to = None;
-        while requests.changed().await.is_ok() {
-            let (Some(request), Some(kv)) = (*requests.borrow(), self.kv.upgrade()) else { continue };
-            let (compacted, revision) = kv.with_store(|store| (store.compacted().get(), store.revision().get()));
-            // Only `Forget` can raise the revision, and it may be proposed only once all members support it.
-            let may_raise = raised_to != Some(revision) && kv.with_store(Store::feature_level) >= FeatureLevel::Etcd;
-            drop(kv);
-            // Ignore a request from a member that has not yet freed the space of the latest compaction.
-            if request.compact_beyond < Some(compacted) || self.consensus.role() != Role::Leader {
-                continue;
-            }
-            let recent =
-                self.consensus.store_time().and_then(|now| self.revision_times.revision_before(now, RECENT_HISTORY));
-            // `limit` is the revision up to which this compaction may go: any if the disk is full, and otherwise one
-            // that is `RECENT_HISTORY` old. If no revision is known to be that old, the limit of 0 compacts nothing.
-            let limit = if report::is_full(&request) { revision } else { recent.map_or(0, Revision::get) };
-            // `oldest` is the oldest revision that the compaction retains.
-            let (oldest, compact) = match halfway(compacted, revision, limit) {
-                Some(oldest) => {
-                    (oldest, Command::Compact(v1::CompactRequest { target: Some(Target::Revision(oldest)) }))
-                }
-                // The keys that the last revision deleted are freed only by compacting at a later revision, and a full
-                // cluster admits no put that would create one. With `raise`, the compaction creates that revision
-                // itself.
-                None if may_raise && report::is_full(&request) => {
-                    (revision + 1, Command::Forget(v1::Forget { before: revision + 1, raise: true }))
-                }
-                None => continue,
-            };
-            let command = v1::Command { author: Principal::TRUSTED.0, ..v1::Command::from(compact) };
-            if self.consensus.propose(Bytes::from(command.encode_to_vec())).await.is_ok() {
-                raised_to = (oldest > revision).then_some(oldest);
-                self.metrics.count_early_compaction();
-                tracing::warn!(
-                    node = request.node,
-                    oldest,
-                    "compacted the history early because a member is low on disk space"
-                );
-            }
-        }
-    }
-}
-
-/// The revision that halves the history from `compacted` to `revision`, but at most `limit`; `None` if that compacts
-/// nothing.
-fn halfway(compacted: u64, revision: u64, limit: u64) -> Option<u64> {
-    Some((compacted + (revision - compacted).div_ceil(2)).min(limit)).filter(|oldest| *oldest > compacted)
 }
 
 fn device_id(path: &Path) -> Option<u64> {
@@ -419,22 +292,6 @@ fn log_if_newly_low(before: Option<SpaceBudget>, now: SpaceBudget) {
 }
 
 impl Engine {
-    /// Returns the space of compacted revisions and of the log to this node's disk. Requests are served meanwhile.
-    /// Dropping the future may leave part of the work undone.
-    ///
-    /// # Errors
-    /// [`EngineError::Storage`] or [`EngineError::Rejected`] if the disk lacks the space to rewrite the history.
-    pub(crate) async fn defragment(&self) -> Result<(), EngineError> {
-        let headroom = &self.inner.headroom;
-        if headroom.last_measurement.borrow().is_some_and(|measurement| !measurement.space.can_flush) {
-            // There is no space for a flush, and a failed flush would stop the node.
-            return Err(EngineError::out_of_space(headroom.disk_alarm().unwrap_or_default()));
-        }
-        // Reclaims the space however little it is.
-        headroom.reclaim_history(0).await?;
-        headroom.reclaim_log(0).await
-    }
-
     /// The members whose disk or memory is nearly full. A follower asks the leader; without a response it knows only
     /// itself.
     pub(crate) async fn members_out_of_space(&self) -> Vec<NodeId> {
@@ -451,6 +308,7 @@ impl Engine {
 
 #[cfg(test)]
 mod tests {
+    use super::reclaim::halfway;
     use super::*;
 
     const GIB: u64 = 1 << 30;

@@ -9,7 +9,6 @@ use prost::Message;
 use super::Headroom;
 use crate::clock::Moment;
 
-/// How long a follower waits for the leader's response.
 const TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The prefix of the error message for a write that was rejected for lack of disk space. A member recognizes the
@@ -20,7 +19,6 @@ pub(super) fn is_full(report: &DiskReport) -> bool {
     report.headroom_bytes == 0
 }
 
-/// The message for clients and operators while a disk is full.
 pub(super) fn disk_full_message(DiskReport { node, free_bytes, .. }: &DiskReport) -> String {
     format!(
         "{DISK_FULL}: node {node} has only {free_bytes} bytes free, which it reserves for deletes and compaction; \
@@ -61,7 +59,6 @@ impl Headroom {
         v1::FullDisks { nodes: self.members_without_headroom() }
     }
 
-    /// The members that this node knows to have no headroom on disk or in memory.
     pub(super) fn members_without_headroom(&self) -> Vec<u32> {
         self.budget.full_disk_reports().iter().map(|report| report.node).chain(self.members_out_of_memory()).collect()
     }

@@ -17,7 +17,6 @@ use crate::engine::{Engine, EngineError};
 /// stream. A short wait suffices, because clients send all renewals that are due together.
 const OTHER_LEASES_TIMEOUT: Duration = Duration::from_millis(250);
 
-/// Decides on the errors of one keep-alive stream.
 #[derive(Clone)]
 pub(super) struct KeepAliveDenials {
     has_several_leases: watch::Receiver<bool>,

@@ -29,7 +29,6 @@ use crate::limits::{LEASE_REVIEW_LEAD, STORE_TIME_LOST_MAX, TICK_PAUSE_MAX, TICK
 use crate::state_machine::StoreTime;
 use crate::state_machine::kv::KvStateMachine;
 
-/// Whether a lease or session is due to expire at `now`. `earliest` is the earliest of their deadlines.
 pub(in crate::engine) fn is_due(earliest: Option<StoreTime>, now: StoreTime) -> bool {
     earliest.is_some_and(|earliest| earliest <= now)
 }
@@ -77,7 +76,6 @@ impl Engine {
     }
 }
 
-/// The handle of the task that proposes ticks.
 pub(in crate::engine) struct Expirer {
     wakeup: Arc<Notify>,
 }

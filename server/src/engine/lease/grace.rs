@@ -27,7 +27,6 @@ use crate::state_machine::StoreTime;
 /// total to reconnect.
 const EXTENSION_TTLS_MAX: u32 = 5;
 
-/// The grace periods of one term, for all TTLs.
 #[derive(Default)]
 pub(super) struct GracePeriod {
     /// When this term of leadership began.
@@ -53,7 +52,7 @@ impl GracePeriod {
 
     /// Records the return of a holder whose lease has this TTL. `now` never decreases.
     pub(super) fn record_first_renewal(&mut self, ttl: Duration, now: StoreTime) {
-        let is_late = now > self.began.after(ttl / 2) || !guard!("punctual-return");
+        let is_late = guard!("punctual-return", now > self.began.after(ttl / 2));
         let is_period_running = now < self.end(ttl);
         if is_late && is_period_running && guard!("late-return") {
             // This return is the latest, so it replaces the pairs with the same or a longer TTL.

@@ -48,12 +48,10 @@ pub(in crate::engine) struct LockHolders {
 }
 
 struct Holder {
-    /// The revision at which the lock's key was created.
     create_revision: u64,
     nonce: u64,
     /// The time from the holder's request for the lock until `checked_at`.
     lock_age: Duration,
-    /// When this node last confirmed the holder.
     checked_at: Moment,
 }
 

@@ -108,7 +108,6 @@ impl Lessor {
         ttls_ms
     }
 
-    /// Whether a lease is past its deadline, but still in the store.
     pub(super) fn is_expired(&self, lease: u64) -> bool {
         let Some((state, now)) = self.state_and_time() else { return false };
         self.kv.with_store(|store| store.lease(LeaseId(lease)).is_some_and(|lease| state.deadline(&lease) <= now))
@@ -192,7 +191,6 @@ impl Lessor {
     }
 }
 
-/// The leader's in-memory lease state for one term of leadership.
 #[derive(Default)]
 struct TermState {
     term: u64,

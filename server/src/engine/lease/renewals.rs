@@ -26,7 +26,6 @@ use crate::engine::{Deadline, Engine, EngineError, Inner, timeout_with_unknown_o
 use crate::limits::{CALL_TIMEOUT_MAX, RENEWALS_IN_FLIGHT_MAX, RENEWALS_PER_COMMAND_MAX, RENEWALS_WAITING_MAX};
 use crate::metrics::Metrics;
 
-/// The name under which a panic of the batching task is reported.
 const TASK_NAME: &str = "lease renewal";
 
 /// How long a committed renewal waits to be applied, before the leader responds from its memory instead.
@@ -35,7 +34,6 @@ const APPLY_TIMEOUT: Duration = Duration::from_millis(50);
 /// The TTLs of the renewed leases, in milliseconds.
 type RenewalOutcome = Result<Vec<u64>, EngineError>;
 
-/// The queue of renewals that have to go through the log.
 pub(in crate::engine) struct RenewalQueue {
     queue: mpsc::Sender<Renewal>,
     metrics: Arc<Metrics>,
@@ -209,7 +207,7 @@ async fn batch_renewals(engine: Weak<Inner>, mut waiting: mpsc::Receiver<Renewal
         let fatal_error = inner.consensus.fatal_error().clone();
         tokio::spawn(fatal_error.guard(TASK_NAME, async move {
             // Each renewal was authorized before it was queued.
-            Engine { inner, caller: None, member: None }.renew_batch(renewals, leases, slot).await;
+            Engine::from_inner(inner).renew_batch(renewals, leases, slot).await;
         }));
     }
 }

@@ -53,7 +53,6 @@ impl Engine {
         Ok(results.map(|(it, ttl_ms)| v1::RenewalResult { id: it.id, ttl_ms, ..Default::default() }).collect())
     }
 
-    /// The response to `Lease/Renew`.
     pub(in crate::engine) fn renew_response_or_not_found(
         &self,
         lease: u64,
@@ -130,7 +129,6 @@ impl Engine {
         cooperative_yield().await;
         let (store, now) = self.current_store(request.read, deadline).await?;
         let page_size = match request.limit {
-            // The client set no limit.
             0 => limits::LEASE_PAGE_MAX,
             limit => limit.min(limits::LEASE_PAGE_MAX),
         };

@@ -5,18 +5,18 @@ use std::time::Duration;
 use d_engine_proto::v1;
 use futures_util::future::{Either, ready};
 use futures_util::{FutureExt, Stream, StreamExt, stream};
+use tokio::time::Instant;
 
 use super::denials::{KeepAliveDenials, is_per_lease_denial};
 use super::holders::renewal_without_holder;
 use crate::engine::write::OnFollower;
-use crate::engine::{Deadline, Engine, EngineError};
+use crate::engine::{Engine, EngineError};
 use crate::limits::{CALL_TIMEOUT_DEFAULT, KEEP_ALIVES_PER_STREAM_MAX, KEEP_ALIVES_TOGETHER_MAX};
 
 /// How long a batch of renewals may take before its leases are renewed one by one. This is well below etcd's shortest
 /// TTL, 2 s.
 const BATCH_TIMEOUT: Duration = Duration::from_millis(250);
 
-/// The RPC that a stream serves.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum KeepAliveApi {
     /// `Lease/KeepAlive`: served by any member, and strictly in the order of the requests.
@@ -117,7 +117,7 @@ impl Engine {
             // Free the batch's unused capacity: most clients have one lease, and thousands of clients may wait for a
             // leader.
             batch.shrink_to_fit();
-            let (engine, deadline) = (engine.clone(), Deadline::now() + CALL_TIMEOUT_DEFAULT);
+            let (engine, deadline) = (engine.clone(), Instant::now() + CALL_TIMEOUT_DEFAULT);
             async move {
                 let start = |batch| renew(engine.clone(), batch, deadline).boxed();
                 let mut renewing = start(batch.clone());
@@ -149,7 +149,6 @@ impl Engine {
     }
 }
 
-/// The result of a batch of one renewal.
 async fn only_result(
     id: u64,
     batch: impl Future<Output = Result<Vec<v1::RenewalResult>, EngineError>>,

@@ -8,7 +8,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::submitter::{Submission, Submitter};
 use super::version::raise_agreed_version;
@@ -24,17 +24,14 @@ const PERIOD: Duration = Duration::from_secs(1);
 /// The shortest time between two checks of the next timer, unless a timer has just fired.
 const TIMER_RESOLUTION: Duration = Duration::from_millis(10);
 
-/// The background tasks that a node runs for a [`Machine`] while it is the leader.
 pub(crate) struct LeaderTasks<M> {
     pub(crate) consensus: Consensus,
     pub(crate) adapter: Arc<MachineAdapter<M>>,
     pub(crate) submitter: Arc<Submitter>,
-    /// The timeout of each request.
     pub(crate) timeout: Duration,
 }
 
 impl<M: Machine> LeaderTasks<M> {
-    /// Runs all tasks until the node stops.
     pub(crate) async fn run(self) {
         tokio::select! {
             biased;
@@ -102,7 +99,6 @@ impl<M: Machine> LeaderTasks<M> {
                         sleep(PERIOD).await;
                     }
                 }
-                // No timer is set, or it is not due yet.
                 timer => {
                     // Sleep until the timer is due or an entry is applied. A new leader's store time may differ, but
                     // its first entry ends this sleep too.
@@ -125,6 +121,6 @@ impl<M: Machine> LeaderTasks<M> {
     }
 
     fn deadline(&self) -> Deadline {
-        Deadline::now() + self.timeout
+        Instant::now() + self.timeout
     }
 }

@@ -13,7 +13,6 @@ pub(crate) use self::submitter::{Submission, Submitter};
 use super::{Deadline, EngineError, availability, write};
 use crate::consensus::{Consensus, EntryRequirements, ProposalFlow};
 
-/// The `term` argument for a request that may be appended in any term.
 const ANY_TERM: Option<u64> = None;
 
 /// Proposes an encoded request on this node, and returns the encoded reply. If `term` is set, the request is appended

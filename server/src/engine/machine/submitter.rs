@@ -18,7 +18,7 @@ use futures_util::FutureExt;
 use parking_lot::Mutex;
 use prost::Message;
 use tokio::sync::Semaphore;
-use tokio::time::timeout_at;
+use tokio::time::{Instant, timeout_at};
 
 use super::{ANY_TERM, propose_locally, version};
 use crate::consensus::{Consensus, FeatureLevel, ForwardHandler, Role};
@@ -34,7 +34,6 @@ use crate::state_machine::{Machine, MachineVersions, codec};
 const IN_FLIGHT_MAX: usize = 1024;
 const _: () = assert!(IN_FLIGHT_MAX as u64 <= d_engine_proto::limits::SESSION_WINDOW_CALLS);
 
-/// An encoded command, and the conditions for applying it.
 pub(crate) struct Submission {
     pub(crate) command: Bytes,
     /// The version of the state machine that the command needs: its [`Machine::required_version`].
@@ -53,7 +52,6 @@ impl Submission {
     }
 }
 
-/// Submits the commands of this node to the leader, and runs the read barriers of its reads.
 pub(crate) struct Submitter {
     consensus: Consensus,
     read_policy: ReadPolicy,
@@ -89,7 +87,7 @@ impl Submitter {
                     let message = format!("the leader, node {node}, cannot decode the command: {error}; upgrade it");
                     EngineError::of(ErrorCode::Unsupported, Outcome::NotApplied, message)
                 })?;
-                let deadline = Deadline::now() + timeout;
+                let deadline = Instant::now() + timeout;
                 match version_to_agree_on {
                     Some(needed_version) => version::raise_agreed_version(&consensus, needed_version, deadline).await,
                     None => propose_locally(&consensus, request, ANY_TERM, deadline).await,
@@ -193,7 +191,7 @@ impl Submitter {
 
     /// Sends a request to the leader, once.
     async fn send(&self, request: &Request, term: Option<u64>, deadline: Deadline) -> Result<Reply, EngineError> {
-        let (consensus, timeout) = (&self.consensus, deadline.saturating_duration_since(Deadline::now()));
+        let (consensus, timeout) = (&self.consensus, deadline.saturating_duration_since(Instant::now()));
         if timeout.is_zero() {
             return Err(deadline_exceeded(WAITING_IN_QUEUE));
         }
@@ -228,7 +226,6 @@ impl Submitter {
         }
     }
 
-    /// The error of a command whose last attempt has failed with `error`.
     fn final_error(&self, error: EngineError, is_in_doubt: bool) -> EngineError {
         let error = match error.code() {
             // Callers need not know who leads.
@@ -299,7 +296,6 @@ struct Session {
 
 #[derive(Default)]
 struct SessionState {
-    /// The last sequence number that was assigned.
     last: u64,
     /// The sequence numbers that may still be retried.
     pending: BTreeSet<u64>,

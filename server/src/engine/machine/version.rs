@@ -15,7 +15,7 @@ use d_engine_common::guard;
 use d_engine_proto::ErrorCode;
 use d_engine_proto::v1::Outcome;
 use futures_util::future::join_all;
-use tokio::time::timeout_at;
+use tokio::time::{Instant, timeout_at};
 
 use crate::consensus::{Consensus, Membership};
 use crate::engine::availability::{propose_error, unavailable};
@@ -55,7 +55,7 @@ async fn supported_by_all(
 ) -> Result<u32, EngineError> {
     let local_version = consensus.machine_versions().supported;
     // Wait at most half the remaining time, so that the error names the unreachable member before the deadline.
-    let timeout = REPORT_TIMEOUT.min(deadline.saturating_duration_since(Deadline::now()) / 2);
+    let timeout = REPORT_TIMEOUT.min(deadline.saturating_duration_since(Instant::now()) / 2);
     let reports = membership.members.iter().map(|(id, (member, _))| async move {
         if *id == consensus.node_id() || !guard!("machine-version") {
             return (id, Ok(local_version));

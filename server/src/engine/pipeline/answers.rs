@@ -9,9 +9,10 @@ use d_engine_proto::fields::{put_message, put_number};
 use d_engine_proto::v1::{self, answer::Reply};
 use prost::Message as _;
 use prost::encoding::message;
+use tokio::time::Instant;
 
 use super::table::Telemetry;
-use crate::engine::{Deadline, ResponseMemory};
+use crate::engine::ResponseMemory;
 use crate::limits::PIPELINE_BATCH_BYTES_MAX;
 use crate::state_machine::kv::{RangePage, borrowed_key_value};
 use crate::storage::versions::KeyVersion;
@@ -22,7 +23,6 @@ const ID: u32 = 1;
 const PUT: u32 = 5;
 const GET: u32 = 6;
 const RANGE: u32 = 8;
-/// The field of every response that holds its header.
 const HEADER: u32 = 1;
 
 /// The result of a read from memory.
@@ -31,7 +31,6 @@ pub(super) enum ReadResult {
     Key(Option<v1::ResponseHeader>, Option<KeyVersion>),
     /// The versions of a range of keys.
     Page(Option<v1::ResponseHeader>, RangePage),
-    /// Any other result, already as a protobuf message.
     Other(Box<Reply>),
 }
 
@@ -56,10 +55,9 @@ pub(crate) struct ResponseCount {
     /// The name of the equivalent unary gRPC method, such as `Kv/Get`.
     pub(crate) method: &'static str,
     /// When the operations began.
-    pub(crate) began: Deadline,
+    pub(crate) began: Instant,
     /// `Ok`, or the name of the error.
     pub(crate) code: &'static str,
-    /// The number of responses.
     pub(crate) count: u64,
 }
 
@@ -75,7 +73,6 @@ pub(crate) struct ResponseBatch {
     pub(crate) counts: Vec<ResponseCount>,
 }
 
-/// All responses that wait to be sent.
 #[derive(Default)]
 pub(super) struct ResponseBuffer {
     /// No message is empty, and only a message with a single response may exceed [`PIPELINE_BATCH_BYTES_MAX`].
@@ -92,12 +89,10 @@ impl ResponseBuffer {
         self.messages.is_empty()
     }
 
-    /// Whether the waiting responses add up to at least one full message.
     pub(super) fn is_full(&self) -> bool {
         self.bytes >= PIPELINE_BATCH_BYTES_MAX
     }
 
-    /// The next message to be sent.
     pub(super) fn take(&mut self) -> Option<ResponseBatch> {
         let message = self.messages.pop_front()?;
         self.bytes -= message.bytes.len() - GRPC_ENVELOPE_BYTES;
@@ -106,7 +101,6 @@ impl ResponseBuffer {
         Some(message)
     }
 
-    /// Responds to an operation with the result of its read.
     pub(super) fn push_read_result(&mut self, id: u64, telemetry: Telemetry, result: &ReadResult) {
         match result {
             ReadResult::Key(header, version) => {
@@ -132,12 +126,10 @@ impl ResponseBuffer {
         }
     }
 
-    /// Queues the response to a put, which has only a header.
     pub(super) fn push_put_response(&mut self, id: u64, telemetry: &Telemetry, header: Option<&v1::ResponseHeader>) {
         self.push(id, telemetry, "Ok", |answer, cache| put_message(answer, PUT, |put| cache.write(put, header)));
     }
 
-    /// Responds to an operation.
     pub(super) fn push_reply(&mut self, id: u64, telemetry: Telemetry, reply: &Reply) {
         let code = match reply {
             Reply::Error(error) => {
@@ -209,7 +201,6 @@ impl ResponseBatch {
 #[derive(Default)]
 struct HeaderCache {
     header: v1::ResponseHeader,
-    /// The header, encoded as a field of a response.
     bytes: Vec<u8>,
 }
 
@@ -243,7 +234,7 @@ mod tests {
     use crate::storage::versions::VersionNumbers;
 
     fn telemetry() -> Telemetry {
-        Telemetry::new("Kv/Get", Deadline::now(), None)
+        Telemetry::new("Kv/Get", Instant::now(), None)
     }
 
     #[test]

@@ -7,7 +7,6 @@ use crate::engine::operation::{Query, is_read};
 use crate::engine::write::OnFollower;
 use crate::engine::{Deadline, Engine, EngineError};
 
-/// An operation that runs as its own future.
 pub(super) enum SlowPathCall {
     /// A read at a past revision.
     HistoricalRead(Query),
@@ -30,7 +29,6 @@ impl SlowPathCall {
         }
     }
 
-    /// Runs the call, until the deadline at the latest.
     pub(super) async fn run(self, engine: Engine, deadline: Deadline) -> Result<Reply, EngineError> {
         match self {
             Self::HistoricalRead(query) => {

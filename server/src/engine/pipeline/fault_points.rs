@@ -12,7 +12,6 @@ use super::table::{PendingOperation, Stage, Telemetry};
 use crate::consensus::OperationTag;
 use crate::engine::EngineError;
 
-/// The rest of an operation's processing after the fault point.
 type Resume = Box<dyn FnOnce(&mut Pipeline, Telemetry) + Send>;
 
 /// The faults in progress. Each yields its operation's tag, and either the continuation or the injected error.

@@ -51,6 +51,7 @@ use d_engine_proto::{ErrorCode, Revision};
 use futures_util::future::{AbortHandle, Abortable, BoxFuture};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
+use tokio::time::Instant;
 use tracing::Instrument;
 
 use super::operation::{OperationKind, Query, header_of, method_of};
@@ -73,12 +74,8 @@ pub(crate) enum ProtocolViolation {
     /// An operation with the id 0.
     #[error("an operation has no id: give each operation a unique id greater than 0")]
     NoId,
-    /// An operation with the id of another one in flight.
     #[error("operation {id} is already in flight: reuse an id only after its response has arrived")]
-    InFlight {
-        /// The id.
-        id: u64,
-    },
+    InFlight { id: u64 },
 }
 
 /// The operations of one caller. Dropping it cancels those that can still be cancelled.
@@ -87,7 +84,7 @@ pub(crate) struct Pipeline {
     table: OperationTable,
     reads: Reads,
     /// When the client's current message arrived.
-    now: Deadline,
+    now: Instant,
     /// Writes to be proposed, in the order of the serial numbers of their tags.
     writes: Vec<(OperationTag, AdmittedWrite)>,
     /// Spare capacity for encoding commands. Each encoded command is split off, so the buffer's length stays 0.
@@ -96,7 +93,6 @@ pub(crate) struct Pipeline {
     held_writes: Option<HeldWrites>,
     /// Collects the replies to the proposed writes.
     completion_queue: CompletionQueue,
-    /// A reused buffer for the replies that are taken from `completion_queue`.
     applied: Vec<(OperationTag, ProposalResult)>,
     /// Operations that wait for a free slot in `calls`.
     queued_calls: VecDeque<OperationTag>,
@@ -113,7 +109,7 @@ type CallFuture = BoxFuture<'static, (OperationTag, Result<Reply, EngineError>)>
 
 impl Pipeline {
     pub(crate) fn new(engine: Engine) -> Self {
-        let now = Deadline::now();
+        let now = Instant::now();
         Self {
             reads: Reads::new(engine.inner.kv.revisions()),
             engine,
@@ -141,29 +137,26 @@ impl Pipeline {
 
     /// Whether another operation may begin.
     pub(crate) fn has_room(&self) -> bool {
-        self.table.has_room() && !self.is_full()
+        self.table.has_room() && !self.is_output_full()
     }
 
-    /// The bytes of all operations in flight.
     pub(crate) fn bytes_in_flight(&self) -> usize {
         self.table.bytes()
     }
 
-    /// Whether a full message of responses is waiting to be sent.
-    pub(crate) fn is_full(&self) -> bool {
+    pub(crate) fn is_output_full(&self) -> bool {
         self.responses.is_full()
     }
 
-    /// Whether nothing is in flight and nothing waits to be sent.
     pub(crate) fn is_idle(&self) -> bool {
         self.table.len() == 0 && self.responses.is_empty()
     }
 
     /// Records the arrival of a message of operations, and returns its time. Its reads must not rely on a check of
     /// the leader lease that was made before they arrived.
-    pub(crate) fn record_message_arrival(&mut self) -> Deadline {
+    pub(crate) fn record_message_arrival(&mut self) -> Instant {
         self.reads.clear_cached_lease_check_and_header();
-        self.now = Deadline::now();
+        self.now = Instant::now();
         self.now
     }
 
@@ -214,9 +207,6 @@ impl Pipeline {
     }
 
     /// As [`begin`](Self::begin), for a get without a trace. Gets are frequent enough to justify a fast path.
-    ///
-    /// # Errors
-    /// As [`begin`](Self::begin).
     pub(crate) fn get(
         &mut self,
         id: u64,
@@ -243,9 +233,6 @@ impl Pipeline {
     }
 
     /// Responds to an operation with an error. Only its id and the kind of its request are read.
-    ///
-    /// # Errors
-    /// As [`begin`](Self::begin).
     pub(crate) fn reject(&mut self, operation: v1::Operation, error: EngineError) -> Result<(), ProtocolViolation> {
         let (id, method) = (operation.id, operation.request.as_ref().map_or("", method_of));
         if method.is_empty() || id == 0 || self.table.contains(id) {
@@ -283,7 +270,6 @@ impl Pipeline {
         self.queued_calls.push_back(tag);
     }
 
-    /// Adds an operation to the table, and its deadline to the timer.
     fn insert(&mut self, id: u64, pending: PendingOperation) -> OperationTag {
         self.timer.add_deadline(pending.deadline);
         self.table.insert(id, pending)
@@ -338,14 +324,12 @@ impl Pipeline {
         self.reads.clear_cached_lease_check_and_header();
     }
 
-    /// Takes the next message of responses.
     pub(crate) fn take_response_batch(&mut self) -> Option<ResponseBatch> {
         self.responses.take()
     }
 
-    /// Serves the reads that are ready, while the output buffer has space.
     fn serve_ready_reads(&mut self) {
-        while !self.is_full()
+        while !self.is_output_full()
             && let Some((tag, read_time)) = self.reads.next_ready()
         {
             let Some(PendingOperation { stage: Stage::Read(query), deadline, .. }) = self.table.find(tag) else {
@@ -386,7 +370,7 @@ impl Pipeline {
             }
             // Stop collecting, because responses in the output buffer do not count against the node's limit on response
             // memory. The owner polls again once it has sent them.
-            if self.is_full() {
+            if self.is_output_full() {
                 return;
             }
         }
@@ -410,18 +394,17 @@ impl Pipeline {
         if self.timer.poll(context).is_pending() {
             return false;
         }
-        self.check_deadlines(Deadline::now());
+        self.check_deadlines(Instant::now());
         true
     }
 
-    /// How many reads wait until the store reaches their minimum revision.
     #[cfg(test)]
     pub(super) fn reads_awaiting_revision(&self) -> usize {
         self.reads.revision_waiters.len()
     }
 
     /// Fails each timed-out operation with an error for the stage that it was in, and updates the timer.
-    fn check_deadlines(&mut self, now: Deadline) {
+    fn check_deadlines(&mut self, now: Instant) {
         let (timed_out, earliest) = self.table.take_timed_out(now);
         self.reads.drop_stale_revision_waiters(&self.table);
         self.timer.earliest_deadline = earliest;

@@ -11,6 +11,7 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use tokio::sync::{oneshot, watch};
+use tokio::time::Instant;
 use tokio_stream::wrappers::WatchStream;
 
 use super::answers::ReadResult;
@@ -39,11 +40,9 @@ pub(super) enum Wait {
     Store(ReadBlocker, ReadTime),
 }
 
-/// The result of trying to serve a read at once.
 pub(super) enum ReadAttempt {
     Done(Result<ReadResult, EngineError>),
     Blocked(Wait),
-    /// The read is at a past revision, and needs the history.
     NeedsHistory,
 }
 
@@ -74,13 +73,10 @@ pub(super) struct Reads {
     expiry_time: StoreTime,
     /// The latest deadline of the reads for the next round. The pipeline enforces each operation's own deadline.
     latest_deadline: Option<Deadline>,
-    /// The rounds in flight.
     rounds: FuturesUnordered<BoxFuture<'static, Round>>,
-    /// The reads of failed rounds.
     failed: VecDeque<(Vec<OperationTag>, EngineError)>,
     /// Reads that wait until the store reaches their minimum revision.
     pub(super) revision_waiters: Vec<(Revision, OperationTag, ReadTime)>,
-    /// Yields the store's revision when it has changed.
     revisions: WatchStream<Revision>,
     /// Reads that wait for memory. Only the first has requested its permit, which `pending_permit` will receive.
     awaiting_memory: VecDeque<(OperationTag, ResponseMemory, ReadTime)>,
@@ -90,7 +86,6 @@ pub(super) struct Reads {
     permit: Option<MemoryPermit>,
 }
 
-/// The reads that shared one read barrier or one wait for expiry, and the result of that wait.
 struct Round {
     reads: Vec<OperationTag>,
     read_time: Result<ReadTime, EngineError>,
@@ -206,7 +201,6 @@ impl Reads {
         }
     }
 
-    /// The next read that can be tried.
     pub(super) fn next_ready(&mut self) -> Option<(OperationTag, ReadTime)> {
         if self.ready.is_empty() {
             // If a memory permit is left over, its read has timed out or was cancelled.
@@ -215,12 +209,10 @@ impl Reads {
         self.ready.pop_front()
     }
 
-    /// The reads of the next failed round, with its error.
     pub(super) fn next_failed(&mut self) -> Option<(Vec<OperationTag>, EngineError)> {
         self.failed.pop_front()
     }
 
-    /// Whether [`start_waits`](Self::start_waits) has something to do.
     pub(super) fn has_work_to_start(&self) -> bool {
         self.is_round_due() || self.should_request_permit()
     }
@@ -229,7 +221,6 @@ impl Reads {
         !self.awaiting_memory.is_empty() && self.pending_permit.is_none() && self.permit.is_none()
     }
 
-    /// Whether a read waits for a round that can begin.
     fn is_round_due(&self) -> bool {
         let has_waiting_reads = !self.awaiting_barrier.is_empty() || !self.awaiting_expiry.is_empty();
         has_waiting_reads && self.rounds.len() < PIPELINE_ROUNDS_MAX
@@ -249,7 +240,7 @@ impl Reads {
         if !self.is_round_due() {
             return;
         }
-        let deadline = self.latest_deadline.take().unwrap_or_else(Deadline::now);
+        let deadline = self.latest_deadline.take().unwrap_or_else(Instant::now);
         if !self.awaiting_barrier.is_empty() {
             let reads = mem::take(&mut self.awaiting_barrier);
             let needs_quorum = mem::take(&mut self.needs_quorum);
@@ -270,7 +261,6 @@ impl Reads {
         }
     }
 
-    /// Takes the results of finished rounds, and the permit that a large read waits for.
     pub(super) fn poll(&mut self, context: &mut Context<'_>) {
         if let Some(pending_permit) = &mut self.pending_permit
             && let Poll::Ready(permit) = pending_permit.poll_unpin(context)
@@ -288,7 +278,6 @@ impl Reads {
         }
     }
 
-    /// Makes those reads ready whose revision has been applied.
     pub(super) fn poll_revision_waiters(&mut self, context: &mut Context<'_>) {
         // Poll until `Pending`, because only that registers the waker for the next revision. No revision is missed: the
         // stream also reports a change that happened before this call.
@@ -365,7 +354,7 @@ mod tests {
         let mut reads = Reads::new(revisions.subscribe());
         for minimum in [3, 5, 4] {
             let tag = OperationTag { id: minimum, serial: minimum };
-            reads.park(tag, Deadline::now(), Wait::Store(ReadBlocker::Revision(Revision(minimum)), None));
+            reads.park(tag, Instant::now(), Wait::Store(ReadBlocker::Revision(Revision(minimum)), None));
         }
         for (current, expected) in [(2, vec![]), (4, vec![3, 4]), (9, vec![5])] {
             revisions.send_replace(Revision(current));

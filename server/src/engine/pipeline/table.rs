@@ -6,6 +6,7 @@ use std::hash::{BuildHasher, Hasher};
 
 use d_engine_proto::v1;
 use futures_util::future::AbortHandle;
+use tokio::time::Instant;
 use tracing::Span;
 
 use super::calls::SlowPathCall;
@@ -24,12 +25,11 @@ pub(crate) struct Telemetry {
     /// The name of the equivalent unary gRPC method, such as `Kv/Get`.
     pub(crate) method: &'static str,
     /// When the operation began.
-    pub(crate) began: Deadline,
+    pub(crate) began: Instant,
     /// Set only if the operation is traced or audited, which is rare.
     trace_and_audit: Option<Box<TraceAndAudit>>,
 }
 
-/// The spans and the audit event of an operation.
 struct TraceAndAudit {
     request_span: Span,
     proposal_span: Span,
@@ -43,14 +43,13 @@ impl Default for TraceAndAudit {
 }
 
 impl Telemetry {
-    pub(super) fn new(method: &'static str, began: Deadline, parent: Option<&v1::TraceContext>) -> Self {
+    pub(super) fn new(method: &'static str, began: Instant, parent: Option<&v1::TraceContext>) -> Self {
         let request_span = trace::call(method, parent);
         let trace_and_audit =
             (!request_span.is_disabled()).then(|| Box::new(TraceAndAudit { request_span, ..TraceAndAudit::default() }));
         Self { method, began, trace_and_audit }
     }
 
-    /// Stores the operation's audit event until the operation completes.
     pub(super) fn set_audit_event(&mut self, event: Box<AuditEvent>) {
         self.trace_and_audit.get_or_insert_default().event = Some(event);
     }
@@ -60,7 +59,6 @@ impl Telemetry {
         self.trace_and_audit.as_mut()?.event.take()
     }
 
-    /// The span of the whole operation.
     pub(super) fn span(&self) -> Span {
         self.trace_and_audit.as_ref().map_or_else(Span::none, |trace_and_audit| trace_and_audit.request_span.clone())
     }
@@ -74,7 +72,6 @@ impl Telemetry {
         (self, context)
     }
 
-    /// Records the operation's result code in its span.
     pub(super) fn record_result(&self, code: &'static str) {
         if let Some(trace_and_audit) = &self.trace_and_audit {
             trace::ended(&trace_and_audit.request_span, code);
@@ -116,7 +113,6 @@ pub(super) enum Stage {
     Queued(Box<SlowPathCall>),
     /// A running call, which enforces its own deadline.
     Running {
-        /// Aborts the call's future.
         handle: AbortHandle,
         /// Whether the call is read-only, so that it can be dropped at any time.
         cancellable: bool,
@@ -158,13 +154,11 @@ impl Hasher for IdHasher {
     }
 }
 
-/// The operations in flight.
 #[derive(Default)]
 pub(super) struct OperationTable {
     operations: HashMap<u64, PendingOperation, IdHasher>,
     /// The sum of the sizes of all operations.
     bytes: usize,
-    /// The number of operations with `returns_values` set, whose responses may be large.
     returning_values: usize,
     last_serial: u64,
 }
@@ -203,7 +197,6 @@ impl OperationTable {
         OperationTag { id, serial }
     }
 
-    /// Whether the operation is still in flight.
     pub(super) fn is_pending(&self, tag: OperationTag) -> bool {
         self.find(tag).is_some()
     }
@@ -222,7 +215,6 @@ impl OperationTable {
         Some(self.subtract_from_totals(pending))
     }
 
-    /// Removes an operation, if it is still in flight.
     pub(super) fn remove_by_tag(&mut self, tag: OperationTag) -> Option<PendingOperation> {
         let Entry::Occupied(entry) = self.operations.entry(tag.id) else { return None };
         if entry.get().serial != tag.serial {
@@ -240,7 +232,7 @@ impl OperationTable {
 
     /// Removes the operations whose deadline has passed, and returns them with the earliest remaining deadline. Running
     /// calls are skipped, because they enforce their own deadlines. Also shrinks a table that is mostly unused.
-    pub(super) fn take_timed_out(&mut self, now: Deadline) -> (Vec<(u64, PendingOperation)>, Option<Deadline>) {
+    pub(super) fn take_timed_out(&mut self, now: Instant) -> (Vec<(u64, PendingOperation)>, Option<Deadline>) {
         let mut next_deadline = None;
         let is_timed_out = |_: &u64, pending: &mut PendingOperation| {
             if matches!(pending.stage, Stage::Running { .. }) {
@@ -278,10 +270,10 @@ mod tests {
     #[test]
     fn stale_tag_does_not_match_a_reused_operation_id() {
         let mut table = OperationTable::default();
-        let first = table.insert(7, pending(Deadline::now()));
+        let first = table.insert(7, pending(Instant::now()));
         assert!(table.is_pending(first));
         assert!(table.remove(7).is_some());
-        let second = table.insert(7, pending(Deadline::now()));
+        let second = table.insert(7, pending(Instant::now()));
         assert!(!table.is_pending(first) && table.find_mut(first).is_none());
         assert!(table.remove_by_tag(first).is_none());
         assert!(table.remove_by_tag(second).is_some());
@@ -291,7 +283,7 @@ mod tests {
     #[test]
     fn take_timed_out_removes_expired_operations_and_returns_next_deadline() {
         let mut table = OperationTable::default();
-        let now = Deadline::now();
+        let now = Instant::now();
         let later = now + Duration::from_secs(1);
         for (id, deadline) in [(1, now), (2, later), (3, later + Duration::from_secs(1))] {
             table.insert(id, pending(deadline));

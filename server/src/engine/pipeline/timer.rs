@@ -3,7 +3,7 @@
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
-use tokio::time::Sleep;
+use tokio::time::{Instant, Sleep};
 
 use crate::engine::Deadline;
 use crate::limits::PIPELINE_DEADLINES_PAUSE;
@@ -13,14 +13,13 @@ pub(super) struct Timer {
     /// A lower bound on the deadlines of the operations; `None` if there is nothing to check. The pipeline updates this
     /// and `last_checked` after each check.
     pub(super) earliest_deadline: Option<Deadline>,
-    /// When the deadlines were last checked.
-    pub(super) last_checked: Deadline,
+    pub(super) last_checked: Instant,
     /// Created when it is first needed, and reset from then on.
     sleep: Option<Pin<Box<Sleep>>>,
 }
 
 impl Timer {
-    pub(super) fn new(now: Deadline) -> Self {
+    pub(super) fn new(now: Instant) -> Self {
         Self { earliest_deadline: None, last_checked: now, sleep: None }
     }
 
@@ -34,7 +33,6 @@ impl Timer {
         Some(self.earliest_deadline?.max(self.last_checked + PIPELINE_DEADLINES_PAUSE))
     }
 
-    /// Ready when it is time to check the deadlines.
     pub(super) fn poll(&mut self, context: &mut Context<'_>) -> Poll<()> {
         let Some(next_check) = self.next_check() else { return Poll::Pending };
         let sleep = self.sleep.get_or_insert_with(|| Box::pin(tokio::time::sleep_until(next_check)));

@@ -10,6 +10,7 @@ use d_engine_proto::v1::{self, command::Command};
 use d_engine_proto::{Revision, puts};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use tokio::time::Instant;
 
 use super::Pipeline;
 use super::calls::SlowPathCall;
@@ -31,7 +32,6 @@ pub(super) struct HeldWrites {
 }
 
 impl Pipeline {
-    /// Admits a write, and queues it for the pipeline's next proposal.
     pub(super) fn begin_write(
         &mut self,
         id: u64,
@@ -88,7 +88,7 @@ impl Pipeline {
         if !self.has_writes_to_propose() {
             return;
         }
-        let now = Deadline::now();
+        let now = Instant::now();
         // Writes that have already timed out are not proposed. That is rare: most operations have seconds left.
         if self.timer.earliest_deadline.is_some_and(|earliest| earliest <= now) {
             let in_time = |tag: OperationTag| self.table.find(tag).is_some_and(|pending| pending.deadline > now);

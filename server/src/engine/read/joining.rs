@@ -38,7 +38,6 @@ impl Engine {
         not_joined_error(self.consensus())
     }
 
-    /// Whether this member has yet to apply what was committed when it joined.
     pub(in crate::engine) fn is_joining(&self) -> bool {
         !self.inner.kv.with_store(|store| self.has_joined(store))
     }

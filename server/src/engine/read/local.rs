@@ -32,7 +32,6 @@ impl Engine {
         Ok(self.read_now(read_time, |store| store.value(key)).ok())
     }
 
-    /// The value of a key.
     pub(crate) async fn get_value(
         &self,
         key: &[u8],

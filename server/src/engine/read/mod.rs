@@ -17,6 +17,7 @@ use d_engine_proto::{Revision, v1};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
+use tokio::time::Instant;
 use tracing::Instrument;
 
 use crate::consensus::{Consensus, Role};
@@ -173,7 +174,7 @@ impl Engine {
         let Ok(Ok(slot)) = tokio::time::timeout_at(deadline, Arc::clone(slots).acquire_owned()).await else {
             return Err(deadline_exceeded(WAITING_IN_QUEUE));
         };
-        let timeout = deadline.saturating_duration_since(Deadline::now());
+        let timeout = deadline.saturating_duration_since(Instant::now());
         let caller_alive = Arc::new(());
         let caller = Arc::downgrade(&caller_alive);
         // The slot is released only when this task receives the result, so that results cannot pile up before they are
@@ -225,12 +226,10 @@ impl Engine {
         }
     }
 
-    /// Rejects every read on a node that has stopped.
     pub(super) fn check_running(&self) -> Result<(), EngineError> {
         if self.inner.stopped.load(Ordering::Acquire) { Err(self.unavailable("it has stopped")) } else { Ok(()) }
     }
 
-    /// The consistency with which a read is served.
     pub(super) fn effective_consistency(&self, requested: v1::Consistency) -> Result<v1::Consistency, EngineError> {
         self.check_running()?;
         self.inner.config.read_policy.choose(requested)
@@ -262,7 +261,6 @@ pub(super) struct RangeRead<Request, Response, T> {
     pub(super) build_response: fn(Option<v1::ResponseHeader>, Response) -> T,
     /// Whether the read is cheap enough to run without a blocking thread.
     pub(super) is_small: bool,
-    /// The memory that the response may take.
     pub(super) allowance: MemoryAllowance,
 }
 

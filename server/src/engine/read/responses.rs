@@ -23,6 +23,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
+use tokio::time::Instant;
 
 use crate::engine::{Deadline, Engine, EngineError, deadline_exceeded};
 use crate::metrics::Metrics;
@@ -83,7 +84,6 @@ pub(crate) struct ResponsePools {
 
 /// Returns the running count of the bytes that the store has overwritten or deleted.
 type ReplacedBytesFn = Arc<dyn Fn() -> u64 + Send + Sync>;
-/// Frees the memory of a response.
 type Abort = Box<dyn FnOnce() + Send>;
 
 struct Pool {
@@ -102,7 +102,6 @@ struct State {
     waiting: VecDeque<Waiter>,
 }
 
-/// The accounting entry of one permit.
 struct Holder {
     cost: ResponseMemory,
     /// Bytes of `cost` that were freed while it was sent.
@@ -110,7 +109,7 @@ struct Holder {
     /// The store's count of replaced bytes when the permit was granted.
     replaced_at_start: u64,
     /// When the response will count as stalled, unless its client reads more of it; `None` while it is being built.
-    stalls_at: Option<Deadline>,
+    stalls_at: Option<Instant>,
     abort: Option<Abort>,
 }
 
@@ -263,7 +262,7 @@ impl Pool {
     /// Grants permits to the readers that wait, and aborts as many stalled responses as that takes. Returns whether the
     /// pool is still exhausted.
     fn grant_and_abort_stalled(self: &Arc<Self>) -> bool {
-        let (now, replaced) = (Deadline::now(), (self.replaced)());
+        let (now, replaced) = (Instant::now(), (self.replaced)());
         let (mut aborts, mut grants) = (Vec::new(), Vec::new());
         let mut state = self.state.lock();
         state.waiting.retain(|waiter| !waiter.permit_tx.is_closed());
@@ -292,7 +291,6 @@ impl Pool {
         }
         aborts.into_iter().for_each(|abort| abort());
         for (permit_tx, permit) in grants {
-            // The reader may be gone.
             let _ = permit_tx.send(permit);
         }
         is_exhausted
@@ -303,7 +301,7 @@ impl Pool {
         state: &mut State,
         cost: ResponseMemory,
         replaced: u64,
-        stalls_at: Option<Deadline>,
+        stalls_at: Option<Instant>,
     ) -> MemoryPermit {
         let number = state.next_number;
         state.next_number += 1;
@@ -334,7 +332,7 @@ impl State {
     }
 
     /// Removes the oldest holder that is stalled.
-    fn take_stalled(&mut self, now: Deadline) -> Option<Holder> {
+    fn take_stalled(&mut self, now: Instant) -> Option<Holder> {
         let (&number, _) =
             self.holders.iter().find(|(_, holder)| holder.stalls_at.is_some_and(|stalls_at| stalls_at <= now))?;
         self.holders.remove(&number)
@@ -363,7 +361,7 @@ impl MemoryPermit {
     /// to free its memory.
     pub(crate) fn begin_sending(&self, abort: impl FnOnce() + Send + 'static) {
         if let Some(holder) = self.pool.state.lock().holders.get_mut(&self.number) {
-            holder.stalls_at = Some(Deadline::now() + STALL_MAX);
+            holder.stalls_at = Some(Instant::now() + STALL_MAX);
             holder.abort = Some(Box::new(abort));
         }
     }
@@ -380,7 +378,7 @@ impl MemoryPermit {
     /// Notes that the connection has taken `bytes` of the response. That postpones the time at which it counts as
     /// stalled, by as long as these bytes take at the minimum rate.
     pub(crate) fn sent(&self, bytes: usize) {
-        let (now, earned) = (Deadline::now(), Duration::from_micros(bytes as u64 * 1_000_000 / READ_RATE_MIN));
+        let (now, earned) = (Instant::now(), Duration::from_micros(bytes as u64 * 1_000_000 / READ_RATE_MIN));
         if let Some(Holder { stalls_at: Some(stalls_at), .. }) = self.pool.state.lock().holders.get_mut(&self.number) {
             *stalls_at = (*stalls_at + earned).clamp(now, now + STALL_MAX);
         }
@@ -398,7 +396,6 @@ impl Drop for MemoryPermit {
 }
 
 impl Engine {
-    /// The responses in flight on this node.
     pub(crate) fn response_pools(&self) -> &ResponsePools {
         &self.inner.responses
     }
@@ -421,7 +418,7 @@ mod tests {
     }
 
     async fn read(responses: &ResponsePools, bytes: usize, seconds: u64) -> Result<Option<MemoryPermit>, EngineError> {
-        let deadline = Deadline::now() + Duration::from_secs(seconds);
+        let deadline = Instant::now() + Duration::from_secs(seconds);
         Ok(responses.read(deadline, || ready(Ok(bytes)), |bytes| ResponseMemory::if_large(*bytes)).await?.1)
     }
 
@@ -450,7 +447,7 @@ mod tests {
                 Err(KvError::AnswerTooLarge.into())
             })
         };
-        let read = || responses.read_any_size(Deadline::now() + Duration::from_secs(60), large, |_| None);
+        let read = || responses.read_any_size(Instant::now() + Duration::from_secs(60), large, |_| None);
         let still_reading = read().await.unwrap();
         assert!(matches!(read().await, Err(EngineError::DeadlineExceeded { .. })));
         drop(still_reading);

@@ -14,7 +14,6 @@ use crate::state_machine::kv::Store;
 /// does not promise that.
 pub(in crate::engine) type ReadTime = Option<StoreTime>;
 
-/// The next action for a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::engine) enum ReadAction {
     /// Serve the read from the store that was checked.
@@ -55,7 +54,6 @@ pub(in crate::engine) fn next_read_action(store: &Store, options: v1::ReadOption
     }
 }
 
-/// Whether no entry of the log was ever applied to a store.
 pub(in crate::engine) fn has_applied_nothing(store: &Store) -> bool {
     store.state().position.is_none()
 }

@@ -11,7 +11,6 @@ use crate::engine::{Engine, EngineError};
 use crate::limits::WATCH_WITHOUT_LEADER_MAX;
 use crate::watch::{HistoryReadLimit, Watch, WatchError, check_key_limit};
 
-/// The name of a watch in the audit log.
 const METHOD: &str = "Watch/Watch";
 
 impl Engine {
@@ -28,9 +27,6 @@ impl Engine {
 
     /// As [`watch`](Self::watch), for a consumer of many watches. These share `history_read_limit`. The etcd API
     /// uses it too, so it accepts keys of any length.
-    ///
-    /// # Errors
-    /// As [`watch`](Self::watch).
     pub(crate) fn watch_in(
         &self,
         create: &v1::WatchCreate,

@@ -7,6 +7,7 @@ use std::sync::OnceLock;
 use bytes::{Bytes, BytesMut};
 use d_engine_proto::ErrorCode;
 use d_engine_proto::v1::{self, command::Command};
+use tokio::time::Instant;
 
 use super::sessions;
 use crate::consensus::{FeatureLevel, FeatureLevelError, Role};
@@ -15,9 +16,7 @@ use crate::engine::operation::take_session;
 use crate::engine::{Deadline, Engine, EngineError};
 use crate::state_machine::kv::{self, KeyAccess, Store, any_key_access, required_feature_level};
 
-/// Where a write comes from.
 pub(in crate::engine) enum WriteSource<'a> {
-    /// The caller of this engine.
     Caller {
         /// Whether a follower forwards the write, instead of redirecting to the leader.
         forwards: bool,
@@ -79,7 +78,7 @@ impl Engine {
         // The leader enforces the quota and the headroom, and only it knows the other members' headroom.
         if self.is_near_storage_limit() {
             if self.consensus().role() == Role::Leader {
-                self.check_quota_and_headroom(Some(command))?;
+                self.check_quota_and_headroom(command)?;
             } else if source.forwards() {
                 // This node may be elected while the write waits for a leader, and does not admit it again then.
                 self.check_quota(command)?;
@@ -152,7 +151,6 @@ impl Engine {
         level == FeatureLevel::Base || level <= self.feature_level()
     }
 
-    /// Checks that every member supports a level.
     async fn check_all_members_support(
         &self,
         level: FeatureLevel,
@@ -161,7 +159,7 @@ impl Engine {
         // Wait at most a quarter of the remaining time, so that a hung member leaves time for the leader's own check,
         // and for the write itself.
         self.consensus()
-            .check_members_support_level(level, deadline.saturating_duration_since(Deadline::now()) / 4)
+            .check_members_support_level(level, deadline.saturating_duration_since(Instant::now()) / 4)
             .await
     }
 
@@ -170,10 +168,7 @@ impl Engine {
         let message =
             format!("{} need version {} or later on every member, but {reason}", feature.name, feature.release);
         if matches!(reason, FeatureLevelError::OlderMember(_)) {
-            return EngineError::from_detail(
-                v1::ErrorDetail::of(ErrorCode::Unsupported, v1::Outcome::NotApplied),
-                message,
-            );
+            return EngineError::of(ErrorCode::Unsupported, v1::Outcome::NotApplied, message);
         }
         self.unavailable(message)
     }
@@ -185,7 +180,6 @@ impl WriteSource<'_> {
     }
 }
 
-/// Whether a command grants a lease, or writes a key with a TTL.
 fn creates_lease(command: &Command) -> bool {
     matches!(command, Command::LeaseGrant(_))
         || any_key_access(command, |access| match access {

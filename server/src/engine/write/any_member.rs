@@ -23,7 +23,6 @@ impl Engine {
         self.run(request, deadline).await
     }
 
-    /// Whether the operation needs the leader, and this node does not lead.
     pub(in crate::engine) fn must_forward(&self, request: &Request) -> bool {
         if self.consensus().role() == Role::Leader {
             return false;

@@ -1,7 +1,5 @@
 //! Forwards leader-only requests, so that any member can accept them.
 //!
-//! A forwarded request is never forwarded again: a node that does not lead rejects it.
-//!
 //! The member that receives a request authenticates the caller, applies its access file and writes the audit line. The
 //! leader checks the permissions of the request's author again, because the member's copy of them may be stale.
 //!
@@ -11,35 +9,27 @@
 //! only if they cannot reach the leader. The client of an embedded engine always needs forwarding, because it can reach
 //! only its own node. The unary requests of generated stubs are forwarded once.
 
-use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
 use d_engine_common::guard;
 use d_engine_proto::ErrorCode;
-use d_engine_proto::v1::{
-    self, answer, command::Command, command_reply::Reply, forwarded_answer::Answer, forwarded_call::Call, operation,
-};
+use d_engine_proto::v1::{self, answer, forwarded_answer::Answer, forwarded_call::Call, operation};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use prost::Message;
+use tokio::time::Instant;
 
-use super::admission::{AdmittedWrite, WriteSource};
+use super::admission::AdmittedWrite;
 use super::{HeaderAndReply, OnFollower};
-use crate::consensus::{Consensus, FeatureLevel, ForwardError, ForwardHandler, ProposalFlow, ProposalLoad, Role};
+use crate::consensus::{Consensus, ForwardError, ProposalFlow, ProposalLoad, Role};
 use crate::engine::auth::caller::Caller;
 use crate::engine::lease::holders::leases_of;
-use crate::engine::operation::method_of;
 use crate::engine::write::pacing::PacingPermit;
-use crate::engine::{Deadline, Engine, EngineError, Inner, WAITING_IN_QUEUE, availability, deadline_exceeded};
-use crate::limits::{FORWARD_RETRY_PAUSE, PLAN_ANSWER_BYTES_MAX};
+use crate::engine::{Deadline, Engine, EngineError, WAITING_IN_QUEUE, availability, deadline_exceeded};
+use crate::limits::FORWARD_RETRY_PAUSE;
 use crate::state_machine::StateMachine as _;
-use crate::state_machine::kv::{Denied, KvError, Principal, RequiredPermission, Store};
-use crate::work::{cooperative_yield, return_after_yield};
-
-/// Random lease IDs are below this. So these IDs, and the sequential IDs that follow the greatest of them, stay exact
-/// as JSON numbers.
-const RANDOM_LEASE_ID_END: u64 = 1 << 52;
+use crate::state_machine::kv::{Denied, Principal, RequiredPermission};
 
 /// The pause between retries doubles up to this, since thousands of requests may wait for an election. A new leader
 /// ends it at once.
@@ -49,7 +39,6 @@ fn is_renewal(call: &Call) -> bool {
     matches!(call, Call::Renewals(_) | Call::HolderRenewals(_))
 }
 
-/// Whether a retry may help, on another leader or a little later.
 pub(in crate::engine) fn is_transient_error(error: &EngineError) -> bool {
     matches!(error.code(), ErrorCode::NotLeader | ErrorCode::Unavailable | ErrorCode::LeadershipLost)
 }
@@ -62,13 +51,13 @@ pub(in crate::engine) async fn pause_before_retry(
     deadline: Deadline,
 ) -> bool {
     // A stopped node never finds a leader again: its clients have to ask other members.
-    if consensus.failure().borrow().is_some() || Deadline::now() + FORWARD_RETRY_PAUSE >= deadline {
+    if consensus.failure().borrow().is_some() || Instant::now() + FORWARD_RETRY_PAUSE >= deadline {
         return false;
     }
     let mut leader = consensus.leader_changes();
     leader.mark_unchanged();
     // Retries when the leader changes, or else after the pause.
-    let left = deadline.saturating_duration_since(Deadline::now());
+    let left = deadline.saturating_duration_since(Instant::now());
     let changed = tokio::time::timeout((left / 2).clamp(FORWARD_RETRY_PAUSE, *backoff), leader.changed()).await;
     *backoff = if changed.is_ok() { FORWARD_RETRY_PAUSE } else { RETRY_PAUSE_MAX.min(*backoff * 2) };
     true
@@ -86,86 +75,6 @@ pub(in crate::engine) fn forward_error(consensus: &Consensus, error: ForwardErro
 }
 
 impl Engine {
-    /// Serves the requests that other members forward to this node. Must be called once.
-    pub(in crate::engine) fn install_forward_handler(&self) {
-        let engine: Weak<Inner> = Arc::downgrade(&self.inner);
-        let handler: ForwardHandler = Arc::new(move |call, timeout| {
-            let engine = engine.upgrade().map(|inner| Self { inner, caller: None, member: None });
-            async move {
-                let answer = match (engine, v1::ForwardedCall::decode(call)) {
-                    // A disk report is the only request that needs no permission, and so no caller.
-                    (Some(engine), Ok(v1::ForwardedCall { call: Some(call), author, client, names_caller }))
-                        if names_caller || matches!(call, Call::DiskReport(_)) =>
-                    {
-                        let flow = client.parse().map_or(ProposalFlow::Local, ProposalFlow::Connection);
-                        engine.run_forwarded(flow, call, Principal(author), Deadline::now() + timeout).await
-                    }
-                    (None, _) => Err(EngineError::Stopped),
-                    _ => Err(EngineError::of(
-                        ErrorCode::Unsupported,
-                        v1::Outcome::NotApplied,
-                        "the leader does not support this forwarded request: run the same release on every member"
-                            .to_owned(),
-                    )),
-                };
-                let answer = answer.unwrap_or_else(|error| {
-                    Answer::Error(v1::ForwardedError { detail: Some(error.detail()), message: error.to_string() })
-                });
-                v1::ForwardedAnswer { answer: Some(answer) }.encode_to_vec().into()
-            }
-            .boxed()
-        });
-        let kv = Arc::downgrade(&self.inner.kv);
-        let current_level = move || kv.upgrade().map_or(FeatureLevel::Base, |kv| kv.with_store(Store::feature_level));
-        self.inner.consensus.set_forward_handler(handler, current_level);
-    }
-
-    /// Serves a request from another member, if its author has the permission. The arguments come from
-    /// [`v1::ForwardedCall`].
-    async fn run_forwarded(
-        self,
-        flow: ProposalFlow,
-        call: Call,
-        author: Principal,
-        deadline: Deadline,
-    ) -> Result<Answer, EngineError> {
-        if let Call::Command(encoded) | Call::CounterCommand(encoded) = call {
-            return self.commit_forwarded(flow, encoded, deadline).await.map(Answer::Reply);
-        }
-        // The sender may have permitted the request by a user's roles. If authentication has been disabled since, only
-        // the sender's access file applies. The leader lacks that file, so it denies, and the sender authorizes again.
-        self.deny_if_auth_was_disabled(author, deadline).await?;
-        let caller = (guard!("forwarded-author")).then(|| Caller::forwarded(author));
-        self.on_behalf_of(caller).serve_locally(call, deadline).await
-    }
-
-    /// Admits and proposes a command from another member, and returns the encoded reply.
-    async fn commit_forwarded(
-        &self,
-        flow: ProposalFlow,
-        encoded: Bytes,
-        deadline: Deadline,
-    ) -> Result<Bytes, EngineError> {
-        let write = v1::Command::decode(encoded.clone())
-            .map_err(|error| KvError::Undecodable { message: error.to_string() })?;
-        #[cfg(fault_points)]
-        let method = write.command.as_ref().map_or("", crate::engine::operation::method_of_command);
-        #[cfg(fault_points)]
-        crate::faults::inject_if_armed(crate::faults::RECEIVED, method).await?;
-        self.deny_if_auth_was_disabled(Principal::from(&write), deadline).await?;
-        let reply = match self.wait_and_admit(write, WriteSource::Forwarded { encoded }, deadline).await {
-            // Encoded as a reply of the state machine: only in that form does the sender recognize the reason.
-            Err(EngineError::Refused(reason)) => {
-                let reply = Some(Reply::Error(reason.into()));
-                v1::CommandReply { revision: self.revision().get(), reply }.encode_to_vec().into()
-            }
-            admitted => self.commit(flow, &admitted?, deadline).await?,
-        };
-        #[cfg(fault_points)]
-        crate::faults::inject_if_armed(crate::faults::BEFORE_REPLY, method).await?;
-        Ok(reply)
-    }
-
     /// Proposes a write on the leader, whichever member that is. Then waits until this node has applied the write too,
     /// so that a local read sees it. If that wait reaches the deadline, the write still succeeds.
     pub(super) async fn commit_on_leader(
@@ -185,7 +94,7 @@ impl Engine {
             }
         };
         let reply = if may_retry { self.retry_while_not_applied(deadline, attempt).await } else { attempt().await }?;
-        let ((header, reply), answered_at) = (self.decode_command_reply(reply)?, Deadline::now());
+        let ((header, reply), answered_at) = (self.decode_command_reply(reply)?, Instant::now());
         self.wait_until_applied_here(header, deadline).await;
         if let Some(permit) = permit {
             permit.finish_with_lag(answered_at.elapsed());
@@ -212,7 +121,7 @@ impl Engine {
 
     /// Waits until this node has applied the revision in the response: otherwise the next read here would be stale. The
     /// write has succeeded even if this node never gets that far, for instance because it stops.
-    async fn wait_until_applied_here(&self, header: Option<v1::ResponseHeader>, deadline: Deadline) {
+    pub(super) async fn wait_until_applied_here(&self, header: Option<v1::ResponseHeader>, deadline: Deadline) {
         let revision = header.map_or(0, |header| header.revision);
         let mut failure = self.inner.consensus.failure();
         tokio::select! {
@@ -222,90 +131,9 @@ impl Engine {
         }
     }
 
-    /// As [`put`](Self::put), on any member.
-    ///
-    /// # Errors
-    /// As [`put`](Self::put), but any member accepts the request.
-    pub(crate) async fn put_anywhere(
-        &self,
-        request: v1::PutRequest,
-        deadline: Deadline,
-    ) -> Result<v1::PutResponse, EngineError> {
-        match return_after_yield(self.write(Command::Put(request), OnFollower::ForwardAndRetry, deadline).await).await?
-        {
-            answer::Reply::Put(response) => Ok(response),
-            _ => Err(EngineError::unexpected_reply()),
-        }
-    }
-
-    /// As [`grant_lease`](Self::grant_lease), on any member. If the caller gives no ID, a random one is chosen instead
-    /// of the next one: etcd's clients do not notice that a cluster was rebuilt, and would keep another client's lease
-    /// alive.
-    ///
-    /// # Errors
-    /// As [`grant_lease`](Self::grant_lease), but any member accepts the request.
-    pub(crate) async fn grant_lease_anywhere(
-        &self,
-        request: v1::LeaseGrantRequest,
-        deadline: Deadline,
-    ) -> Result<v1::LeaseGrantResponse, EngineError> {
-        loop {
-            // Lease ID 0 means that the caller gave no ID.
-            let lease = if request.lease == 0 { fastrand::u64(1..RANDOM_LEASE_ID_END) } else { request.lease };
-            let grant = v1::LeaseGrantRequest { lease, ..request };
-            match return_after_yield(
-                self.write(Command::LeaseGrant(grant), OnFollower::ForwardAndRetry, deadline).await,
-            )
-            .await
-            {
-                // The random id is taken: draw another one.
-                Err(EngineError::Rejected { code: ErrorCode::LeaseExists, .. }) if request.lease == 0 => {}
-                Ok(answer::Reply::LeaseGrant(response)) => return Ok(response),
-                granted => return Err(granted.err().unwrap_or_else(EngineError::unexpected_reply)),
-            }
-        }
-    }
-
-    /// As [`revoke_lease`](Self::revoke_lease), on any member.
-    ///
-    /// # Errors
-    /// As [`revoke_lease`](Self::revoke_lease), but any member accepts the request.
-    pub(crate) async fn revoke_lease_anywhere(
-        &self,
-        request: v1::LeaseRevokeRequest,
-        deadline: Deadline,
-    ) -> Result<v1::LeaseRevokeResponse, EngineError> {
-        match return_after_yield(self.write(Command::LeaseRevoke(request), OnFollower::ForwardAndRetry, deadline).await)
-            .await?
-        {
-            answer::Reply::LeaseRevoke(response) => Ok(response),
-            _ => Err(EngineError::unexpected_reply()),
-        }
-    }
-
-    /// As [`lease_time_to_live`](Self::lease_time_to_live), but served by the leader, and with a higher limit on the
-    /// total size of the listed keys.
-    ///
-    /// # Errors
-    /// As [`lease_time_to_live`](Self::lease_time_to_live).
-    pub(crate) async fn time_to_live_anywhere(
-        &self,
-        request: v1::LeaseTimeToLiveRequest,
-        deadline: Deadline,
-    ) -> Result<v1::LeaseTimeToLiveResponse, EngineError> {
-        cooperative_yield().await;
-        match self.ask_leader(Call::TimeToLive(request), deadline).await? {
-            Answer::TimeToLive(response) => {
-                self.wait_until_applied_here(response.header, deadline).await;
-                self.authorize_lease_keys_from_leader(&response, deadline).await.map(|()| response)
-            }
-            _ => Err(EngineError::unexpected_reply()),
-        }
-    }
-
     /// Checks the keys of a lease that the leader has listed. The leader does not have this member's access file. A key
     /// may be newer than the permissions that this member knows, so it catches up first.
-    async fn authorize_lease_keys_from_leader(
+    pub(super) async fn authorize_lease_keys_from_leader(
         &self,
         lease: &v1::LeaseTimeToLiveResponse,
         deadline: Deadline,
@@ -314,34 +142,6 @@ impl Engine {
             self.wait_for_read_barrier(deadline).await?;
         }
         self.authorize_lease_keys(lease)
-    }
-
-    /// Adds a member that has not started yet, or records a member's new peer address. As
-    /// [`add_or_update_member`](Self::add_or_update_member), but on any member, if the caller may change the
-    /// membership.
-    pub(crate) async fn add_or_update_member_via_leader(
-        &self,
-        placement: v1::MemberPlacement,
-        deadline: Deadline,
-    ) -> Result<(), EngineError> {
-        self.ask_leader(Call::Placement(placement), deadline).await.map(drop)
-    }
-
-    /// Changes the membership, on any member. If the leader itself is to be removed or demoted, its successor makes the
-    /// change.
-    pub(crate) async fn change_member_via_leader(
-        &self,
-        change: v1::change_member_request::Change,
-        deadline: Deadline,
-    ) -> Result<v1::ChangeMemberResponse, EngineError> {
-        let change = Some(change);
-        let request = operation::Request::ChangeMember(v1::ChangeMemberRequest { change, force: false });
-        let method = method_of(&request);
-        let operation = v1::Operation { request: Some(request), ..v1::Operation::default() };
-        match self.audit_result(method, self.ask_leader(Call::Operation(operation), deadline).await)? {
-            Answer::Answered(v1::Answer { reply: Some(answer::Reply::ChangeMember(changed)), .. }) => Ok(changed),
-            _ => Err(EngineError::unexpected_reply()),
-        }
     }
 
     /// Forwards an operation other than a command to the leader, without a retry.
@@ -378,7 +178,7 @@ impl Engine {
     }
 
     /// Has the leader serve a request other than a command, on behalf of the caller. Retries transient errors.
-    async fn ask_leader(&self, call: Call, deadline: Deadline) -> Result<Answer, EngineError> {
+    pub(super) async fn ask_leader(&self, call: Call, deadline: Deadline) -> Result<Answer, EngineError> {
         let attempt = || async { self.authorize_forwarding(&call)?.retry_on_leader(call.clone(), deadline).await };
         self.retry_denial_after_catch_up(deadline, attempt).await
     }
@@ -414,7 +214,7 @@ impl Engine {
             (Some(ErrorCode::NotLeader), v1::Outcome::NotApplied) => self.not_leader(),
             (Some(ErrorCode::Unavailable), v1::Outcome::NotApplied) if !is_application => self.not_leader(),
             // The client's own timer fires at the same time, and both must report the same error.
-            (Some(ErrorCode::Unavailable), v1::Outcome::Unknown) if Deadline::now() >= deadline => {
+            (Some(ErrorCode::Unavailable), v1::Outcome::Unknown) if Instant::now() >= deadline => {
                 crate::engine::timeout_with_unknown_outcome("the leader to respond")
             }
             _ => error,
@@ -486,7 +286,7 @@ impl Engine {
     }
 
     async fn forward(&self, call: Call, deadline: Deadline) -> Result<Answer, EngineError> {
-        let timeout = deadline.saturating_duration_since(Deadline::now());
+        let timeout = deadline.saturating_duration_since(Instant::now());
         if timeout == Duration::ZERO {
             return Err(deadline_exceeded(WAITING_IN_QUEUE));
         }
@@ -513,41 +313,5 @@ impl Engine {
             Some(answer) => Ok(answer),
             None => Err(EngineError::unexpected_reply()),
         }
-    }
-
-    /// Serves a request other than a command on this node.
-    async fn serve_locally(&self, call: Call, deadline: Deadline) -> Result<Answer, EngineError> {
-        Ok(match call {
-            Call::Command(_) | Call::CounterCommand(_) => {
-                return Err(EngineError::internal("a write was not admitted"));
-            }
-            Call::DiskReport(report) => Answer::FullDisks(self.inner.headroom.record_follower_report(report)),
-            Call::Placement(placement) => {
-                // A node that no longer leads may have stale permissions, so it redirects instead of denying.
-                self.redirect_to_leader_if_denied(
-                    self.authorize_as_confirmed_leader(deadline, || self.authorize_admin()).await,
-                )?;
-                self.add_or_update_member(placement, deadline).await?;
-                Answer::Answered(v1::Answer::default())
-            }
-            Call::Renewals(renewals) => {
-                Answer::Renewed(v1::LeaseRenewed { ttl_ms: self.renew_as_leader(&renewals.leases, deadline).await? })
-            }
-            Call::HolderRenewals(request) => {
-                let results = self.renew_and_check_lock_holders(request.renewals, deadline).await?;
-                Answer::HoldersRenewed(v1::ControlResponse { results, ..Default::default() })
-            }
-            // Only clients of etcd's API send this, and they accept responses as large as those to their transactions.
-            Call::TimeToLive(request) => {
-                Answer::TimeToLive(self.time_to_live(request, PLAN_ANSWER_BYTES_MAX, deadline).await?)
-            }
-            Call::Operation(operation) => {
-                // A missing or unknown request becomes a `Cancel`, which `run` rejects as unsupported.
-                let request = operation.request.unwrap_or(operation::Request::Cancel(v1::CancelOperation {}));
-                // Boxed, to keep the futures of the far more frequent commands small.
-                let reply = Box::pin(self.run(request, deadline)).await?;
-                Answer::Answered(v1::Answer { reply: Some(reply), ..v1::Answer::default() })
-            }
-        })
     }
 }

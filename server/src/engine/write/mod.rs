@@ -9,6 +9,8 @@
 
 pub(super) mod admission;
 mod any_member;
+mod anywhere;
+mod forwarded;
 pub(super) mod forwarding;
 pub(super) mod pacing;
 mod proposal;
@@ -45,11 +47,9 @@ pub(super) enum OnFollower {
     ForwardAndRetry,
 }
 
-/// The reply of the state machine, and its header.
 type HeaderAndReply = (Option<v1::ResponseHeader>, Reply);
 
 impl Engine {
-    /// Proposes a command, and waits for the response to the operation that it came from.
     pub(super) async fn write(
         &self,
         command: Command,
@@ -132,7 +132,6 @@ impl Engine {
         self.commit_on_leader(&write, on_follower, deadline).await
     }
 
-    /// Decodes the state machine's reply, and builds its header.
     pub(super) fn decode_command_reply(&self, answer: Bytes) -> Result<HeaderAndReply, EngineError> {
         let reply = v1::CommandReply::decode(answer).map_err(|_| EngineError::unexpected_reply())?;
         let header = self.header(Revision(reply.revision));

@@ -71,7 +71,6 @@ struct FlowWindow {
 struct WaitQueue {
     /// Held by the first write that waits. The mutex is fair, so writes pass in their order.
     first: tokio::sync::Mutex<()>,
-    /// Wakes the write that holds `first`.
     capacity_freed: Notify,
 }
 

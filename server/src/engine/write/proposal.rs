@@ -6,6 +6,7 @@ use bytes::Bytes;
 use d_engine_proto::ErrorCode;
 use d_engine_proto::v1::{self, command_reply::Reply};
 use prost::Message;
+use tokio::time::Instant;
 
 use super::admission::AdmittedWrite;
 use super::commit_timeout_error;
@@ -51,7 +52,7 @@ impl Engine {
         proposed: impl Future<Output = Result<Bytes, ProposeError>>,
         deadline: Deadline,
     ) -> Result<Bytes, EngineError> {
-        if Deadline::now() >= deadline {
+        if Instant::now() >= deadline {
             return Err(deadline_exceeded(WAITING_IN_QUEUE));
         }
         self.wait_for_due_expiries(deadline).await?;

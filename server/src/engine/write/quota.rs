@@ -47,9 +47,7 @@ impl Engine {
     }
 
     /// Rejects a command that would grow a store at its quota, or for which a voter has no disk space or memory.
-    /// Accepts a write without a command (`None`).
-    pub(in crate::engine) fn check_quota_and_headroom(&self, command: Option<&Command>) -> Result<(), EngineError> {
-        let Some(command) = command else { return Ok(()) };
+    pub(in crate::engine) fn check_quota_and_headroom(&self, command: &Command) -> Result<(), EngineError> {
         self.check_quota(command)?;
         self.inner.headroom.admit(command)
     }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use d_engine_proto::v1::{self, command::Command};
 use prost::Message;
+use tokio::time::Instant;
 
 use super::admission::AdmittedWrite;
 use crate::clock::milliseconds;
@@ -35,13 +36,13 @@ impl Engine {
     /// The encoding of a stamped write with the current time, because the write may have waited out an outage since its
     /// admission. A new leader waits briefly to learn the voters' clocks. `None` if they stay unknown.
     pub(super) async fn restamp(&self, write: &AdmittedWrite, deadline: Deadline) -> Option<Bytes> {
-        let now = Deadline::now();
+        let now = Instant::now();
         let wait_end = now + STAMP_CLOCK_WAIT_MAX.min(deadline.saturating_duration_since(now) / 2);
         loop {
             if let Some(time_unix_ms) = self.consensus().cluster_time_ms() {
                 return Some(merge_stamp(&write.encoded, v1::Stamp { time_unix_ms, author: String::new() }));
             }
-            if self.consensus().role() != Role::Leader || Deadline::now() >= wait_end {
+            if self.consensus().role() != Role::Leader || Instant::now() >= wait_end {
                 return None;
             }
             tokio::time::sleep(STAMP_CLOCK_PAUSE).await;

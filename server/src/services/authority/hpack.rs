@@ -63,7 +63,6 @@ impl HpackRewriter {
     }
 }
 
-/// The unread rest of a header block.
 struct Reader<'a>(&'a [u8]);
 
 impl<'a> Reader<'a> {

@@ -53,12 +53,10 @@ impl EntryCounter {
         Self { entries: 0, current, outer: Vec::new(), skip_bytes, expected: Expected::Key, varint: (0, 0) }
     }
 
-    /// The entries that have begun so far.
     pub(super) fn entries(&self) -> usize {
         self.entries
     }
 
-    /// Scans the next chunk of the message.
     pub(super) fn read(&mut self, mut chunk: &[u8]) -> Result<(), Malformed> {
         loop {
             let skip_bytes = self.skip_bytes.min(chunk.len());

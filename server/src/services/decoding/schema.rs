@@ -10,7 +10,6 @@ use prost_reflect::{DescriptorPool, FieldDescriptor, Kind, MessageDescriptor};
 use crate::services::PATH_PREFIX;
 use crate::services::methods::ETCD_DESCRIPTORS;
 
-/// The schema of all services that a node may serve.
 pub(super) static SCHEMA: LazyLock<Schema> = LazyLock::new(Schema::new);
 
 pub(super) struct Schema {

@@ -15,10 +15,10 @@ use super::error::to_status;
 use super::{EtcdService, RequestContext, to_etcd_header, translate};
 use crate::engine::{Engine, EngineError};
 use crate::migration::grant_to_etcd_permission;
+use crate::services::RpcResult;
 use crate::state_machine::kv::{AccessError, ROOT};
 
 impl EtcdService {
-    /// Applies a change of users or roles, and returns the response header.
     async fn change_auth<T>(&self, request: &Request<T>, change: Change) -> Result<Option<ResponseHeader>, Status> {
         let RequestContext { engine, deadline } = self.request_context(request).await?;
         if let Err(denied) = engine.authorize_admin_linearizably(deadline).await {
@@ -39,13 +39,11 @@ impl EtcdService {
     ) -> Result<v1::ShowAccessResponse, Status> {
         let RequestContext { engine, deadline } = self.request_context(request).await?;
         if needs_admin {
-            engine
-                .audit_if_denied("Access/Show", engine.authorize_admin_linearizably(deadline).await)
-                .map_err(to_status)?;
+            let authorized = engine.authorize_admin_linearizably(deadline).await;
+            engine.audit_if_denied("Access/Show", authorized).map_err(to_status)?;
         }
-        engine
-            .audit_result("Access/Show", engine.show_users_and_roles(v1::ShowAccessRequest::default(), deadline).await)
-            .map_err(to_status)
+        let shown = engine.show_users_and_roles(v1::ShowAccessRequest::default(), deadline).await;
+        engine.audit_result("Access/Show", shown).map_err(to_status)
     }
 
     /// The error for a user or role that the caller cannot see. Only an administrator learns whether it exists.
@@ -63,8 +61,8 @@ impl EtcdService {
 fn to_auth_status(error: EngineError) -> Status {
     match &error {
         EngineError::Refused(_) | EngineError::Rejected { outcome: v1::Outcome::NotApplied, .. } => {
-            match ErrorCode::from_number(error.detail().code) {
-                Some(code @ (ErrorCode::FailedPrecondition | ErrorCode::InvalidArgument)) => {
+            match error.code() {
+                code @ (ErrorCode::FailedPrecondition | ErrorCode::InvalidArgument) => {
                     Status::new(code.grpc(), format!("etcdserver: {error}"))
                 }
                 _ => to_status(error),
@@ -106,28 +104,19 @@ fn to_role_grant(
 
 #[tonic::async_trait]
 impl Auth for EtcdService {
-    async fn auth_enable(
-        &self,
-        request: Request<etcd::AuthEnableRequest>,
-    ) -> Result<Response<etcd::AuthEnableResponse>, Status> {
+    async fn auth_enable(&self, request: Request<etcd::AuthEnableRequest>) -> RpcResult<etcd::AuthEnableResponse> {
         let header = self.change_auth(&request, Change::SetMode(AccessMode::On.into())).await?;
         Ok(Response::new(etcd::AuthEnableResponse { header }))
     }
 
-    async fn auth_disable(
-        &self,
-        request: Request<etcd::AuthDisableRequest>,
-    ) -> Result<Response<etcd::AuthDisableResponse>, Status> {
+    async fn auth_disable(&self, request: Request<etcd::AuthDisableRequest>) -> RpcResult<etcd::AuthDisableResponse> {
         let header = self.change_auth(&request, Change::SetMode(AccessMode::Off.into())).await?;
         Ok(Response::new(etcd::AuthDisableResponse { header }))
     }
 
     /// This request needs no credentials, except from another host. Clients do not need it to log in: etcd itself serves
     /// it only to an administrator.
-    async fn auth_status(
-        &self,
-        request: Request<etcd::AuthStatusRequest>,
-    ) -> Result<Response<etcd::AuthStatusResponse>, Status> {
+    async fn auth_status(&self, request: Request<etcd::AuthStatusRequest>) -> RpcResult<etcd::AuthStatusResponse> {
         let RequestContext { engine, deadline } = self.request_context(&request).await?;
         engine.authenticate_other_host().await.map_err(to_status)?;
         let auth_state =
@@ -142,10 +131,7 @@ impl Auth for EtcdService {
     }
 
     /// Fails while authentication is disabled. Clients then continue without a token.
-    async fn authenticate(
-        &self,
-        request: Request<etcd::AuthenticateRequest>,
-    ) -> Result<Response<etcd::AuthenticateResponse>, Status> {
+    async fn authenticate(&self, request: Request<etcd::AuthenticateRequest>) -> RpcResult<etcd::AuthenticateResponse> {
         let (engine, deadline) =
             (self.authenticator.engine_for_caller(&request), self.deadlines.for_request(&request)?);
         let etcd::AuthenticateRequest { name: user, password } = request.into_inner();
@@ -153,10 +139,7 @@ impl Auth for EtcdService {
         Ok(Response::new(etcd::AuthenticateResponse { header: to_etcd_header(login.header), token: login.token }))
     }
 
-    async fn user_add(
-        &self,
-        request: Request<etcd::AuthUserAddRequest>,
-    ) -> Result<Response<etcd::AuthUserAddResponse>, Status> {
+    async fn user_add(&self, request: Request<etcd::AuthUserAddRequest>) -> RpcResult<etcd::AuthUserAddResponse> {
         let etcd::AuthUserAddRequest { name: user, password: text, options, hashed_password } =
             request.get_ref().clone();
         // etcd accepts a new user with an empty password, and tools add users for client certificates that way.
@@ -168,10 +151,7 @@ impl Auth for EtcdService {
         Ok(Response::new(etcd::AuthUserAddResponse { header }))
     }
 
-    async fn user_get(
-        &self,
-        request: Request<etcd::AuthUserGetRequest>,
-    ) -> Result<Response<etcd::AuthUserGetResponse>, Status> {
+    async fn user_get(&self, request: Request<etcd::AuthUserGetRequest>) -> RpcResult<etcd::AuthUserGetResponse> {
         let needs_admin = false;
         let auth_state = self.read_users_and_roles(&request, needs_admin).await?;
         let name = &request.get_ref().name;
@@ -180,10 +160,7 @@ impl Auth for EtcdService {
         Ok(Response::new(etcd::AuthUserGetResponse { header: to_etcd_header(auth_state.header), roles: user.roles }))
     }
 
-    async fn user_list(
-        &self,
-        request: Request<etcd::AuthUserListRequest>,
-    ) -> Result<Response<etcd::AuthUserListResponse>, Status> {
+    async fn user_list(&self, request: Request<etcd::AuthUserListRequest>) -> RpcResult<etcd::AuthUserListResponse> {
         let needs_admin = true;
         let auth_state = self.read_users_and_roles(&request, needs_admin).await?;
         let users = auth_state.users.into_iter().map(|user| user.name).collect();
@@ -193,7 +170,7 @@ impl Auth for EtcdService {
     async fn user_delete(
         &self,
         request: Request<etcd::AuthUserDeleteRequest>,
-    ) -> Result<Response<etcd::AuthUserDeleteResponse>, Status> {
+    ) -> RpcResult<etcd::AuthUserDeleteResponse> {
         let header = self.change_auth(&request, Change::DeleteUser(request.get_ref().name.clone())).await?;
         Ok(Response::new(etcd::AuthUserDeleteResponse { header }))
     }
@@ -201,7 +178,7 @@ impl Auth for EtcdService {
     async fn user_change_password(
         &self,
         request: Request<etcd::AuthUserChangePasswordRequest>,
-    ) -> Result<Response<etcd::AuthUserChangePasswordResponse>, Status> {
+    ) -> RpcResult<etcd::AuthUserChangePasswordResponse> {
         let etcd::AuthUserChangePasswordRequest { name: user, password: text, hashed_password } =
             request.get_ref().clone();
         let update = v1::UserPassword { user, password: Some(to_password(text, &hashed_password)?), keep_old: false };
@@ -212,7 +189,7 @@ impl Auth for EtcdService {
     async fn user_grant_role(
         &self,
         request: Request<etcd::AuthUserGrantRoleRequest>,
-    ) -> Result<Response<etcd::AuthUserGrantRoleResponse>, Status> {
+    ) -> RpcResult<etcd::AuthUserGrantRoleResponse> {
         let etcd::AuthUserGrantRoleRequest { user, role } = request.get_ref().clone();
         let header = self.change_auth(&request, Change::GiveRole(v1::UserRole { user, role })).await?;
         Ok(Response::new(etcd::AuthUserGrantRoleResponse { header }))
@@ -221,24 +198,18 @@ impl Auth for EtcdService {
     async fn user_revoke_role(
         &self,
         request: Request<etcd::AuthUserRevokeRoleRequest>,
-    ) -> Result<Response<etcd::AuthUserRevokeRoleResponse>, Status> {
+    ) -> RpcResult<etcd::AuthUserRevokeRoleResponse> {
         let etcd::AuthUserRevokeRoleRequest { name: user, role } = request.get_ref().clone();
         let header = self.change_auth(&request, Change::TakeRole(v1::UserRole { user, role })).await?;
         Ok(Response::new(etcd::AuthUserRevokeRoleResponse { header }))
     }
 
-    async fn role_add(
-        &self,
-        request: Request<etcd::AuthRoleAddRequest>,
-    ) -> Result<Response<etcd::AuthRoleAddResponse>, Status> {
+    async fn role_add(&self, request: Request<etcd::AuthRoleAddRequest>) -> RpcResult<etcd::AuthRoleAddResponse> {
         let header = self.change_auth(&request, Change::AddRole(request.get_ref().name.clone())).await?;
         Ok(Response::new(etcd::AuthRoleAddResponse { header }))
     }
 
-    async fn role_get(
-        &self,
-        request: Request<etcd::AuthRoleGetRequest>,
-    ) -> Result<Response<etcd::AuthRoleGetResponse>, Status> {
+    async fn role_get(&self, request: Request<etcd::AuthRoleGetRequest>) -> RpcResult<etcd::AuthRoleGetResponse> {
         let needs_admin = false;
         let auth_state = self.read_users_and_roles(&request, needs_admin).await?;
         let name = &request.get_ref().role;
@@ -254,10 +225,7 @@ impl Auth for EtcdService {
         Ok(Response::new(etcd::AuthRoleGetResponse { header: to_etcd_header(auth_state.header), perm }))
     }
 
-    async fn role_list(
-        &self,
-        request: Request<etcd::AuthRoleListRequest>,
-    ) -> Result<Response<etcd::AuthRoleListResponse>, Status> {
+    async fn role_list(&self, request: Request<etcd::AuthRoleListRequest>) -> RpcResult<etcd::AuthRoleListResponse> {
         let needs_admin = true;
         let auth_state = self.read_users_and_roles(&request, needs_admin).await?;
         let roles = auth_state.roles.into_iter().map(|role| role.name).collect();
@@ -267,7 +235,7 @@ impl Auth for EtcdService {
     async fn role_delete(
         &self,
         request: Request<etcd::AuthRoleDeleteRequest>,
-    ) -> Result<Response<etcd::AuthRoleDeleteResponse>, Status> {
+    ) -> RpcResult<etcd::AuthRoleDeleteResponse> {
         let header = self.change_auth(&request, Change::DeleteRole(request.get_ref().role.clone())).await?;
         Ok(Response::new(etcd::AuthRoleDeleteResponse { header }))
     }
@@ -275,7 +243,7 @@ impl Auth for EtcdService {
     async fn role_grant_permission(
         &self,
         request: Request<etcd::AuthRoleGrantPermissionRequest>,
-    ) -> Result<Response<etcd::AuthRoleGrantPermissionResponse>, Status> {
+    ) -> RpcResult<etcd::AuthRoleGrantPermissionResponse> {
         let etcd::AuthRoleGrantPermissionRequest { name, perm } = request.get_ref().clone();
         let perm = perm.ok_or_else(|| to_auth_status(EngineError::Refused(AccessError::NothingGranted.into())))?;
         let grant = to_role_grant(name, &perm.key, &perm.range_end, Some(perm.perm_type()))?;
@@ -286,7 +254,7 @@ impl Auth for EtcdService {
     async fn role_revoke_permission(
         &self,
         request: Request<etcd::AuthRoleRevokePermissionRequest>,
-    ) -> Result<Response<etcd::AuthRoleRevokePermissionResponse>, Status> {
+    ) -> RpcResult<etcd::AuthRoleRevokePermissionResponse> {
         let etcd::AuthRoleRevokePermissionRequest { role, key, range_end } = request.get_ref().clone();
         let permission_type = None;
         let revoked = to_role_grant(role, &key, &range_end, permission_type)?;

@@ -20,9 +20,9 @@ use super::{EtcdService, RequestContext, to_etcd_header};
 use crate::config::{EtcdMemberInfo, MemberUrl};
 use crate::consensus::{ReportedMember, ReportedMembers, Role};
 use crate::engine::{Deadline, Engine, EngineError};
+use crate::services::RpcResult;
 use crate::tls::ConnectionInfo;
 
-/// The method name under which the audit log records all membership changes.
 const AUDIT_METHOD: &str = "Cluster/ChangeMember";
 
 /// The range of IDs for added members. IDs are random, so that the data directory of a removed member matches no later
@@ -42,10 +42,7 @@ const BAD_TRANSFEREE: EtcdError = (Code::FailedPrecondition, "bad leader transfe
 
 #[tonic::async_trait]
 impl Cluster for EtcdService {
-    async fn member_add(
-        &self,
-        request: Request<etcd::MemberAddRequest>,
-    ) -> Result<Response<etcd::MemberAddResponse>, Status> {
+    async fn member_add(&self, request: Request<etcd::MemberAddRequest>) -> RpcResult<etcd::MemberAddResponse> {
         let (RequestContext { engine, deadline }, old_members) = self.authorize_member_change(&request).await?;
         let peer_address = peer_url(&request.get_ref().peer_ur_ls)?.address;
         check_peer_address_unused(&old_members, &peer_address)?;
@@ -53,13 +50,10 @@ impl Cluster for EtcdService {
         self.check_quorum_after_add(&old_members).await?;
         let (id, promotable) = (fastrand::u32(RANDOM_ID_RANGE), !request.get_ref().is_learner);
         let placement = v1::MemberPlacement { id, peer_address: peer_address.clone(), is_new: true, promotable };
-        if let Err(error) =
-            engine.audit_result(AUDIT_METHOD, engine.add_or_update_member_via_leader(placement, deadline).await)
-        {
-            return Err(failed_change_status(&engine, error, deadline, |current| {
-                check_peer_address_unused(current, &peer_address)
-            })
-            .await);
+        let added = engine.add_or_update_member_via_leader(placement, deadline).await;
+        if let Err(error) = engine.audit_result(AUDIT_METHOD, added) {
+            let check = |current: &ReportedMembers| check_peer_address_unused(current, &peer_address);
+            return Err(failed_change_status(&engine, error, deadline, check).await);
         }
         let members = self.members_after_change(&request, deadline).await?;
         let member = members.iter().find(|member| member.id == u64::from(id)).cloned();
@@ -69,7 +63,7 @@ impl Cluster for EtcdService {
     async fn member_remove(
         &self,
         request: Request<etcd::MemberRemoveRequest>,
-    ) -> Result<Response<etcd::MemberRemoveResponse>, Status> {
+    ) -> RpcResult<etcd::MemberRemoveResponse> {
         let (RequestContext { engine, deadline }, old_members) = self.authorize_member_change(&request).await?;
         let (id, found) = find_member(&old_members, request.get_ref().id)?;
         if found.is_voter {
@@ -79,10 +73,8 @@ impl Cluster for EtcdService {
             self.check_startup_delay(&old_members)?;
         }
         if let Err(error) = engine.change_member_via_leader(Change::Remove(v1::RemoveMember { id }), deadline).await {
-            return Err(failed_change_status(&engine, error, deadline, |current| {
-                find_member(current, id.into()).map(drop)
-            })
-            .await);
+            let check = |current: &ReportedMembers| find_member(current, id.into()).map(drop);
+            return Err(failed_change_status(&engine, error, deadline, check).await);
         }
         // Builds the list from the earlier membership, because this node may be the removed member, which receives no
         // further log entries.
@@ -98,7 +90,7 @@ impl Cluster for EtcdService {
     async fn member_update(
         &self,
         request: Request<etcd::MemberUpdateRequest>,
-    ) -> Result<Response<etcd::MemberUpdateResponse>, Status> {
+    ) -> RpcResult<etcd::MemberUpdateResponse> {
         let (RequestContext { engine, deadline }, mut membership) = self.authorize_member_change(&request).await?;
         let MemberUrl { is_tls, address: peer_address } = peer_url(&request.get_ref().peer_ur_ls)?;
         if self.settings.peer_port_has_tls.is_some_and(|has_tls| has_tls != is_tls) {
@@ -134,10 +126,7 @@ impl Cluster for EtcdService {
         Ok(Response::new(etcd::MemberUpdateResponse { header: self.current_header(), members }))
     }
 
-    async fn member_list(
-        &self,
-        request: Request<etcd::MemberListRequest>,
-    ) -> Result<Response<etcd::MemberListResponse>, Status> {
+    async fn member_list(&self, request: Request<etcd::MemberListRequest>) -> RpcResult<etcd::MemberListResponse> {
         let engine = self.authenticator.engine_for_caller(&request);
         engine.audit_result("Cluster/Members", engine.authorize_any_user()).map_err(to_status)?;
         let membership = if request.get_ref().linearizable {
@@ -156,7 +145,7 @@ impl Cluster for EtcdService {
     async fn member_promote(
         &self,
         request: Request<etcd::MemberPromoteRequest>,
-    ) -> Result<Response<etcd::MemberPromoteResponse>, Status> {
+    ) -> RpcResult<etcd::MemberPromoteResponse> {
         let (RequestContext { engine, deadline }, old_members) = self.authorize_member_change(&request).await?;
         let (id, ReportedMember { member, is_voter, .. }) = find_member(&old_members, request.get_ref().id)?;
         if is_voter {
@@ -205,7 +194,6 @@ impl EtcdService {
         }
     }
 
-    /// Authorizes a membership change, and returns the current members.
     async fn authorize_member_change<T>(
         &self,
         request: &Request<T>,
@@ -235,21 +223,13 @@ impl EtcdService {
         let voters = count_voters(membership);
         let is_exempt = voters == 1 || self.settings.config.member_change_delay.is_zero();
         let quorum = Quorum::of(voters + 1);
-        if is_exempt
-            || quorum.is_reached_by(
-                self.authenticator
-                    .engine_without_permission_checks()
-                    .consensus()
-                    .count_responding_voters(membership)
-                    .await,
-            )
-        {
+        let consensus = self.authenticator.engine_without_permission_checks().consensus();
+        if is_exempt || quorum.is_reached_by(consensus.count_responding_voters(membership).await) {
             return Ok(());
         }
         Err(etcd_status(UNHEALTHY))
     }
 
-    /// The members, once this node has applied a change that the leader has committed.
     async fn members_after_change<T>(
         &self,
         request: &Request<T>,
@@ -261,7 +241,6 @@ impl EtcdService {
         Ok(self.etcd_members(request, &membership))
     }
 
-    /// Converts the membership into etcd's member list.
     fn etcd_members<T>(&self, request: &Request<T>, membership: &ReportedMembers) -> Vec<etcd::Member> {
         // The client URLs get the scheme with which the client has connected to this node.
         let uses_tls = request.extensions().get::<ConnectionInfo>().is_some_and(|caller| caller.uses_tls);
@@ -304,7 +283,6 @@ impl EtcdService {
     }
 }
 
-/// Looks up a member by the ID in a request.
 fn find_member(membership: &ReportedMembers, id: u64) -> Result<(u32, ReportedMember), Status> {
     let id = u32::try_from(id).map_err(|_| etcd_status(MEMBER_NOT_FOUND))?;
     Ok((id, membership.get(&NodeId(id)).ok_or_else(|| etcd_status(MEMBER_NOT_FOUND))?.clone()))

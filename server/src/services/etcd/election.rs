@@ -25,13 +25,14 @@ use super::queue::{
 use super::translate::to_etcd_key_value;
 use super::{EtcdService, RequestContext, to_etcd_header};
 use crate::engine::{Engine, EngineError};
+use crate::services::RpcResult;
 use crate::watch::{HistoryReadLimit, Update, Watch};
 
 #[tonic::async_trait]
 impl Election for EtcdService {
     type ObserveStream = Pin<Box<dyn Stream<Item = Result<LeaderResponse, Status>> + Send>>;
 
-    async fn campaign(&self, request: Request<CampaignRequest>) -> Result<Response<CampaignResponse>, Status> {
+    async fn campaign(&self, request: Request<CampaignRequest>) -> RpcResult<CampaignResponse> {
         let context = self.request_context(&request).await?;
         let CampaignRequest { name, lease, value } = request.into_inner();
         let entry = context.add_key_to_queue(&name, lease, value).await?;
@@ -46,14 +47,14 @@ impl Election for EtcdService {
         Ok(Response::new(CampaignResponse { header: to_etcd_header(header), leader: Some(leader) }))
     }
 
-    async fn proclaim(&self, request: Request<ProclaimRequest>) -> Result<Response<ProclaimResponse>, Status> {
+    async fn proclaim(&self, request: Request<ProclaimRequest>) -> RpcResult<ProclaimResponse> {
         let context = self.request_context(&request).await?;
         let ProclaimRequest { leader, value } = request.into_inner();
         let leader = leader.ok_or_else(missing_leader)?;
         Ok(Response::new(ProclaimResponse { header: context.proclaim_as(&leader, value).await? }))
     }
 
-    async fn leader(&self, request: Request<LeaderRequest>) -> Result<Response<LeaderResponse>, Status> {
+    async fn leader(&self, request: Request<LeaderRequest>) -> RpcResult<LeaderResponse> {
         let RequestContext { engine, deadline } = self.request_context(&request).await?;
         let oldest_key = select_oldest_key(&request.get_ref().name);
         let (header, mut found) = read_linearizable(&engine, oldest_key, deadline).await.map_err(to_status)?;
@@ -61,7 +62,7 @@ impl Election for EtcdService {
         Ok(Response::new(LeaderResponse { header: to_etcd_header(header), kv: Some(to_etcd_key_value(kv)) }))
     }
 
-    async fn observe(&self, request: Request<LeaderRequest>) -> Result<Response<Self::ObserveStream>, Status> {
+    async fn observe(&self, request: Request<LeaderRequest>) -> RpcResult<Self::ObserveStream> {
         let RequestContext { engine, .. } = self.request_context(&request).await?;
         let raft_leader_lost = self.error_if_required_leader_lost(
             &request,
@@ -85,7 +86,7 @@ impl Election for EtcdService {
         Ok(Response::new(ReceiverStream::new(receiver).boxed()))
     }
 
-    async fn resign(&self, request: Request<ResignRequest>) -> Result<Response<ResignResponse>, Status> {
+    async fn resign(&self, request: Request<ResignRequest>) -> RpcResult<ResignResponse> {
         let RequestContext { engine, deadline } = self.request_context(&request).await?;
         let leader = request.into_inner().leader.ok_or_else(missing_leader)?;
         // A key that was deleted and created again belongs to a later campaign, and must stay.
@@ -168,7 +169,6 @@ fn permission_lost(engine: &Engine, name: &[u8]) -> impl Future<Output = EngineE
     }
 }
 
-/// The client has closed the stream.
 struct Disconnected;
 
 async fn send_leader(engine: &Engine, responses: &ResponseSender, kv: v1::KeyValue) -> Result<(), Disconnected> {

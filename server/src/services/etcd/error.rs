@@ -47,7 +47,6 @@ pub(crate) fn to_status(error: EngineError) -> Status {
     etcd_status((code, text))
 }
 
-/// The error for a request to `method` whose lists have too many entries to be decoded.
 pub(crate) fn too_many_entries_error(method: &str) -> Status {
     etcd_status(if method == "etcdserverpb.KV/Txn" { TOO_MANY_OPERATIONS } else { TOO_LARGE })
 }
@@ -88,7 +87,6 @@ pub(super) const LOGIN_FAILED: EtcdError =
     (Code::InvalidArgument, "authentication failed, invalid user ID or password");
 pub(super) const AUTH_NOT_ENABLED: EtcdError = (Code::FailedPrecondition, "authentication is not enabled");
 
-/// Builds the gRPC status for one of etcd's errors.
 pub(super) fn etcd_status((code, text): EtcdError) -> Status {
     Status::new(code, format!("etcdserver: {text}"))
 }

@@ -17,6 +17,7 @@ use super::range::GatewayRequest;
 use super::{EtcdService, RequestContext, rules, to_etcd_header, translate};
 use crate::engine::{Deadline, Engine, EngineError, MemoryPermit, ResponseMemory};
 use crate::limits::{PLAN_ANSWER_BYTES_MAX, PLAN_KEYS_MAX, REQUEST_BYTES_MAX};
+use crate::services::RpcResult;
 use crate::services::server::MemoryCharge;
 use crate::state_machine::kv::KvError;
 
@@ -24,14 +25,11 @@ use crate::state_machine::kv::KvError;
 impl Kv for EtcdService {
     type RangeStreamStream = Pin<Box<dyn Stream<Item = Result<etcd::RangeStreamResponse, Status>> + Send>>;
 
-    async fn range(&self, _: Request<etcd::RangeRequest>) -> Result<Response<etcd::RangeResponse>, Status> {
+    async fn range(&self, _: Request<etcd::RangeRequest>) -> RpcResult<etcd::RangeResponse> {
         Err(Status::internal("the request was not routed to `range::route`, which serves this method"))
     }
 
-    async fn range_stream(
-        &self,
-        request: Request<etcd::RangeRequest>,
-    ) -> Result<Response<Self::RangeStreamStream>, Status> {
+    async fn range_stream(&self, request: Request<etcd::RangeRequest>) -> RpcResult<Self::RangeStreamStream> {
         let range = request.get_ref();
         rules::check_range(range).map_err(etcd_status)?;
         let is_in_key_order = range.sort_order() == SortOrder::None
@@ -49,7 +47,7 @@ impl Kv for EtcdService {
         Ok(with_permit(result.into_range_stream_messages(), permit))
     }
 
-    async fn put(&self, request: Request<etcd::PutRequest>) -> Result<Response<etcd::PutResponse>, Status> {
+    async fn put(&self, request: Request<etcd::PutRequest>) -> RpcResult<etcd::PutResponse> {
         rules::check_put(request.get_ref()).map_err(etcd_status)?;
         let RequestContext { engine, deadline } = self.request_context(&request).await?;
         let (copies, put) = (response_copies(&request), request.into_inner());
@@ -73,10 +71,7 @@ impl Kv for EtcdService {
         Ok(write_response(&engine, etcd::PutResponse { header: to_etcd_header(put.header), prev_kv }, copies))
     }
 
-    async fn delete_range(
-        &self,
-        request: Request<etcd::DeleteRangeRequest>,
-    ) -> Result<Response<etcd::DeleteRangeResponse>, Status> {
+    async fn delete_range(&self, request: Request<etcd::DeleteRangeRequest>) -> RpcResult<etcd::DeleteRangeResponse> {
         rules::check_delete(request.get_ref()).map_err(etcd_status)?;
         let RequestContext { engine, deadline } = self.request_context(&request).await?;
         let step = Step::Delete(translate::delete_to_step(request.get_ref()));
@@ -88,7 +83,7 @@ impl Kv for EtcdService {
         }
     }
 
-    async fn txn(&self, request: Request<etcd::TxnRequest>) -> Result<Response<etcd::TxnResponse>, Status> {
+    async fn txn(&self, request: Request<etcd::TxnRequest>) -> RpcResult<etcd::TxnResponse> {
         rules::check_txn(request.get_ref(), self.settings.config.txn_operations_max).map_err(etcd_status)?;
         let RequestContext { engine, deadline } = self.request_context(&request).await?;
         let (copies, txn) = (response_copies(&request), request.into_inner());
@@ -110,10 +105,7 @@ impl Kv for EtcdService {
         Ok(with_permit(translate::txn_response(to_etcd_header(header), reply), permit))
     }
 
-    async fn compact(
-        &self,
-        request: Request<etcd::CompactionRequest>,
-    ) -> Result<Response<etcd::CompactionResponse>, Status> {
+    async fn compact(&self, request: Request<etcd::CompactionRequest>) -> RpcResult<etcd::CompactionResponse> {
         let RequestContext { engine, deadline } = self.request_context(&request).await?;
         let compact_revision = u64::try_from(request.get_ref().revision).unwrap_or(0);
         let header = engine.forget(compact_revision.into(), deadline).await.map_err(to_status)?;

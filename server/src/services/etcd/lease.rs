@@ -4,9 +4,8 @@
 use std::future::ready;
 use std::pin::Pin;
 
-use d_engine_proto::etcd;
 use d_engine_proto::etcd::lease_server::Lease;
-use d_engine_proto::{ErrorCode, limits, v1};
+use d_engine_proto::{ErrorCode, etcd, limits, v1};
 use futures_util::{Stream, StreamExt, stream};
 use tonic::{Request, Response, Status, Streaming};
 
@@ -14,6 +13,7 @@ use super::error::{LEASE_NOT_FOUND, LEASE_TTL_TOO_LARGE, STOPPED, etcd_status, t
 use super::{EtcdService, RequestContext, has_node_stopped, to_etcd_header};
 use crate::engine::{Engine, EngineError, KeepAliveApi};
 use crate::limits::WATCH_WITHOUT_LEADER_MAX;
+use crate::services::RpcResult;
 
 /// The shortest TTL that etcd grants.
 const TTL_SECONDS_MIN: i64 = 2;
@@ -25,10 +25,7 @@ const TTL_SECONDS_MAX: i64 = 9_000_000_000;
 impl Lease for EtcdService {
     type LeaseKeepAliveStream = Pin<Box<dyn Stream<Item = Result<etcd::LeaseKeepAliveResponse, Status>> + Send>>;
 
-    async fn lease_grant(
-        &self,
-        request: Request<etcd::LeaseGrantRequest>,
-    ) -> Result<Response<etcd::LeaseGrantResponse>, Status> {
+    async fn lease_grant(&self, request: Request<etcd::LeaseGrantRequest>) -> RpcResult<etcd::LeaseGrantResponse> {
         let etcd::LeaseGrantRequest { ttl, id } = *request.get_ref();
         if ttl > TTL_SECONDS_MAX {
             return Err(etcd_status(LEASE_TTL_TOO_LARGE));
@@ -46,10 +43,7 @@ impl Lease for EtcdService {
         }))
     }
 
-    async fn lease_revoke(
-        &self,
-        request: Request<etcd::LeaseRevokeRequest>,
-    ) -> Result<Response<etcd::LeaseRevokeResponse>, Status> {
+    async fn lease_revoke(&self, request: Request<etcd::LeaseRevokeRequest>) -> RpcResult<etcd::LeaseRevokeResponse> {
         let RequestContext { engine, deadline } = self.request_context(&request).await?;
         let lease = request.get_ref().id.cast_unsigned();
         // ID 0 means "no lease".
@@ -64,7 +58,7 @@ impl Lease for EtcdService {
     async fn lease_keep_alive(
         &self,
         request: Request<Streaming<etcd::LeaseKeepAliveRequest>>,
-    ) -> Result<Response<Self::LeaseKeepAliveStream>, Status> {
+    ) -> RpcResult<Self::LeaseKeepAliveStream> {
         let leader_lost = self.error_if_required_leader_lost(
             &request,
             until_leaderless(self.authenticator.engine_without_permission_checks().clone()),
@@ -92,37 +86,34 @@ impl Lease for EtcdService {
     async fn lease_time_to_live(
         &self,
         request: Request<etcd::LeaseTimeToLiveRequest>,
-    ) -> Result<Response<etcd::LeaseTimeToLiveResponse>, Status> {
+    ) -> RpcResult<etcd::LeaseTimeToLiveResponse> {
         let RequestContext { engine, deadline } = self.request_context(&request).await?;
         let etcd::LeaseTimeToLiveRequest { id, keys } = request.into_inner();
         let lookup = v1::LeaseTimeToLiveRequest { lease: id.cast_unsigned(), keys, read: None };
         // As in etcd, an unknown lease is not an error, but has the TTL -1. Lease 0, which the engine rejects as
         // invalid, counts as unknown.
-        let response =
-            match engine.audit_result("Lease/TimeToLive", engine.time_to_live_anywhere(lookup, deadline).await) {
-                Ok(found) => etcd::LeaseTimeToLiveResponse {
-                    header: to_etcd_header(found.header),
-                    id,
-                    ttl: whole_seconds(found.remaining_ms),
-                    granted_ttl: whole_seconds(found.ttl_ms),
-                    keys: found.keys,
-                },
-                Err(error)
-                    if has_code(&error, ErrorCode::LeaseNotFound)
-                        || (id == 0 && has_code(&error, ErrorCode::InvalidArgument)) =>
-                {
-                    let header = to_etcd_header(engine.header(engine.revision()));
-                    etcd::LeaseTimeToLiveResponse { header, id, ttl: -1, ..Default::default() }
-                }
-                Err(error) => return Err(to_status(error)),
-            };
+        let found = engine.time_to_live_anywhere(lookup, deadline).await;
+        let response = match engine.audit_result("Lease/TimeToLive", found) {
+            Ok(found) => etcd::LeaseTimeToLiveResponse {
+                header: to_etcd_header(found.header),
+                id,
+                ttl: whole_seconds(found.remaining_ms),
+                granted_ttl: whole_seconds(found.ttl_ms),
+                keys: found.keys,
+            },
+            Err(error)
+                if error.code() == ErrorCode::LeaseNotFound
+                    || (id == 0 && error.code() == ErrorCode::InvalidArgument) =>
+            {
+                let header = to_etcd_header(engine.header(engine.revision()));
+                etcd::LeaseTimeToLiveResponse { header, id, ttl: -1, ..Default::default() }
+            }
+            Err(error) => return Err(to_status(error)),
+        };
         Ok(Response::new(response))
     }
 
-    async fn lease_leases(
-        &self,
-        request: Request<etcd::LeaseLeasesRequest>,
-    ) -> Result<Response<etcd::LeaseLeasesResponse>, Status> {
+    async fn lease_leases(&self, request: Request<etcd::LeaseLeasesRequest>) -> RpcResult<etcd::LeaseLeasesResponse> {
         let RequestContext { engine, deadline } = self.request_context(&request).await?;
         let (header, leases) =
             engine.audit_result("Lease/List", engine.all_leases(deadline).await).map_err(to_status)?;
@@ -145,10 +136,6 @@ fn keep_alive_response(
 
 fn whole_seconds(milliseconds: u64) -> i64 {
     (milliseconds / 1000).cast_signed()
-}
-
-fn has_code(error: &EngineError, code: ErrorCode) -> bool {
-    error.detail().code == code.number()
 }
 
 /// Resolves once this node has known no leader for [`WATCH_WITHOUT_LEADER_MAX`], the same timeout as for watches.

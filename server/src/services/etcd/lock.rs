@@ -5,14 +5,15 @@ use bytes::Bytes;
 use d_engine_proto::v1;
 use d_engine_proto::v3lockpb::lock_server::Lock;
 use d_engine_proto::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
-use tonic::{Request, Response, Status};
+use tonic::{Request, Response};
 
 use super::error::to_status;
 use super::{EtcdService, RequestContext, queue, to_etcd_header};
+use crate::services::RpcResult;
 
 #[tonic::async_trait]
 impl Lock for EtcdService {
-    async fn lock(&self, request: Request<LockRequest>) -> Result<Response<LockResponse>, Status> {
+    async fn lock(&self, request: Request<LockRequest>) -> RpcResult<LockResponse> {
         let context = self.request_context(&request).await?;
         let LockRequest { name, lease } = request.into_inner();
         // Dropping `queued_key` deletes the key, so a client that fails or disconnects while it waits leaves the queue.
@@ -23,7 +24,7 @@ impl Lock for EtcdService {
         Ok(Response::new(LockResponse { header: to_etcd_header(header), key }))
     }
 
-    async fn unlock(&self, request: Request<UnlockRequest>) -> Result<Response<UnlockResponse>, Status> {
+    async fn unlock(&self, request: Request<UnlockRequest>) -> RpcResult<UnlockResponse> {
         let RequestContext { engine, deadline } = self.request_context(&request).await?;
         let step = Some(queue::delete_key_step(&request.get_ref().key));
         let plan = v1::Plan { then: vec![v1::PlanStep { step }], ..v1::Plan::default() };

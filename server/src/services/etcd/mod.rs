@@ -62,10 +62,8 @@ pub const VERSION: &str = crate::config::ETCD_VERSION;
 /// The version that is reported to clients as etcd's storage schema version and cluster version.
 const STORAGE_VERSION: &str = "3.7.0";
 
-/// The configuration of etcd's API.
 #[derive(Clone)]
 pub(super) struct Settings {
-    /// The etcd section of the node's configuration.
     config: EtcdConfig,
     /// Whether the separate port for peers uses TLS; `None` if peers share the client port.
     peer_port_has_tls: Option<bool>,
@@ -89,7 +87,6 @@ impl Settings {
     }
 }
 
-/// Implements all of etcd's gRPC services.
 struct EtcdService {
     authenticator: Authenticator,
     deadlines: DeadlinePolicy,
@@ -97,13 +94,11 @@ struct EtcdService {
     started: Instant,
 }
 
-/// The context of one request: the engine with the caller's permissions, and the deadline.
 struct RequestContext {
     engine: Engine,
     deadline: Deadline,
 }
 
-/// Adds etcd's API, as gRPC and as JSON.
 pub(super) fn add_routes(
     routes: Routes,
     authenticator: &Authenticator,
@@ -144,7 +139,7 @@ impl EtcdService {
     /// revision is at least 1, because etcd never reports revision 0.
     async fn request_context<T>(&self, request: &Request<T>) -> Result<RequestContext, Status> {
         let (engine, deadline) = (self.authenticator.engine_for_caller(request), self.deadlines.for_request(request)?);
-        engine.have_revision(deadline).await.map_err(to_status)?;
+        engine.ensure_first_revision(deadline).await.map_err(to_status)?;
         Ok(RequestContext { engine, deadline })
     }
 
@@ -174,7 +169,6 @@ fn has_node_stopped(engine: &Engine) -> bool {
     engine.consensus().failure().borrow().is_some()
 }
 
-/// Converts the engine's response header into etcd's.
 fn to_etcd_header(header: Option<v1::ResponseHeader>) -> Option<etcd::ResponseHeader> {
     header.map(|v1::ResponseHeader { cluster_id, revision, node_id, term, .. }| etcd::ResponseHeader {
         cluster_id,

@@ -9,6 +9,7 @@ use d_engine_proto::v1::{
     self, SelectionOrder, plan_check::Target, plan_result::Result as StepResult, plan_step::Step,
 };
 use d_engine_proto::{ErrorCode, LeaseId};
+use tokio::time::Instant;
 use tonic::Status;
 
 use super::RequestContext;
@@ -106,10 +107,9 @@ impl QueueEntry {
 /// A new deadline for one read or write. A lock or campaign request as a whole has no deadline, because it may wait in
 /// the queue for any length of time.
 pub(super) fn single_operation_deadline() -> Deadline {
-    Deadline::now() + CALL_TIMEOUT_DEFAULT
+    Instant::now() + CALL_TIMEOUT_DEFAULT
 }
 
-/// Performs a linearizable range read, and returns the response header and the keys.
 pub(super) async fn read_linearizable(
     engine: &Engine,
     selection: v1::Selection,
@@ -119,12 +119,10 @@ pub(super) async fn read_linearizable(
     engine.select(selection, linearizable, deadline, |header, selected| (header, selected)).await
 }
 
-/// The prefix of the keys of all clients in the queue for `name`.
 fn prefix(name: &[u8]) -> Vec<u8> {
     [name, b"/"].concat()
 }
 
-/// The range of all keys in the queue for `name`.
 pub(super) fn queue_key_range(name: &[u8]) -> v1::KeyRange {
     let start = prefix(name);
     // The end of the prefix's range: `0` follows `/` in ASCII.
@@ -184,16 +182,12 @@ impl RequestContext {
     /// Adds the lease's key to the queue for `name`. A key that is already queued keeps its position. If `lease` is 0,
     /// a new lease is granted.
     pub(super) async fn add_key_to_queue(&self, name: &Bytes, lease: i64, value: Bytes) -> Result<QueueEntry, Status> {
-        let lease = match lease {
-            0 => None,
-            lease => Some(lease.cast_unsigned()),
-        };
         let (engine, name) = (self.engine.clone(), name.clone());
         // Runs in a task, so that it completes even if the client disconnects. Dropping the entry then deletes the key.
         let creating = tokio::spawn(async move {
             match lease {
-                None => QueueEntry::create_with_new_lease(engine, name, value).await,
-                Some(lease) => QueueEntry::create(engine, name, lease, value).await,
+                0 => QueueEntry::create_with_new_lease(engine, name, value).await,
+                lease => QueueEntry::create(engine, name, lease.cast_unsigned(), value).await,
             }
         });
         creating.await.map_err(|_| etcd_status(STOPPED))?.map_err(to_status)

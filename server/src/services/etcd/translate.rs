@@ -76,7 +76,6 @@ pub(super) fn delete_to_step(delete: &etcd::DeleteRangeRequest) -> v1::PlanDelet
     v1::PlanDeletion { range: Some(key_range(&delete.key, &delete.range_end)), return_previous: delete.prev_kv }
 }
 
-/// Translates a validated transaction.
 pub(super) fn txn_to_plan(txn: etcd::TxnRequest) -> v1::Plan {
     let steps = |branch: Vec<etcd::RequestOp>| branch.into_iter().map(op_to_step).collect();
     v1::Plan {

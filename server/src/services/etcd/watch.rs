@@ -86,11 +86,9 @@ struct WatchStream {
     requests: Streaming<Bytes>,
     /// Whether the client uses the HTTP gateway, which converts each response to JSON.
     is_for_gateway: bool,
-    /// Whether the client may still send requests.
     is_input_open: bool,
     watches: HashMap<i64, WatchEntry>,
     next_id: i64,
-    /// The updates of all watches, merged into one stream.
     updates: SelectAll<Abortable<WatchUpdates>>,
     /// Queued responses, which are sent before any further events.
     ready: VecDeque<etcd::WatchResponse>,
@@ -101,11 +99,9 @@ struct WatchStream {
     progress_backoff: Duration,
     /// Triggers the periodic progress notifications, which are sent even without events.
     progress_ticker: Interval,
-    /// Limits how many watches of this stream read the history on disk at once.
     history_read_limit: HistoryReadLimit,
     /// Resolves with the error that ends the stream.
     terminated: Pin<Box<dyn Future<Output = Status> + Send>>,
-    /// Resolves when the caller may have lost the permission for some of the watches.
     permissions_changed: Pin<Box<dyn Future<Output = ()> + Send>>,
     ended: bool,
 }
@@ -187,40 +183,30 @@ impl WatchStream {
     fn create(&mut self, create: &etcd::WatchCreateRequest) -> Result<(), Status> {
         self.engine.record_token_use();
         let revision = self.engine.revision();
-        let rejection = |stream: &Self, reason: String| etcd::WatchResponse {
-            created: true,
-            canceled: true,
-            cancel_reason: reason,
-            ..stream.response_for(NO_ID, revision)
+        let reject = |stream: &mut Self, cancel_reason: String| {
+            let base = stream.response_for(NO_ID, revision);
+            stream.ready.push_back(etcd::WatchResponse { created: true, canceled: true, cancel_reason, ..base });
+            Ok(())
         };
         // A negative start revision is rejected with the same reason as a compacted one.
         let Ok(from_revision) = u64::try_from(create.start_revision) else {
-            let rejected = rejection(self, etcd_status(COMPACTED).message().to_owned());
-            self.ready.push_back(rejected);
-            return Ok(());
+            return reject(self, etcd_status(COMPACTED).message().to_owned());
         };
         let Some(range) = watched_range(create) else {
-            let rejected = rejection(self, "mvcc: watcher range is empty".to_owned());
-            self.ready.push_back(rejected);
-            return Ok(());
+            return reject(self, "mvcc: watcher range is empty".to_owned());
         };
         if let Err(error) = self.engine.authorize_watch(Some(&range)) {
             // Clients retry a failed stream, but treat a cancelled watch as final.
-            if error_code(&error) == Some(ErrorCode::Unavailable) {
+            if error.code() == ErrorCode::Unavailable {
                 return Err(etcd_status(TIMED_OUT));
             }
             // Formatted like a gRPC error in Go, because etcd's clients compare the whole reason with that text.
             let denial = to_status(error);
-            let rejected =
-                rejection(self, format!("rpc error: code = {:?} desc = {}", denial.code(), denial.message()));
-            self.ready.push_back(rejected);
-            return Ok(());
+            return reject(self, format!("rpc error: code = {:?} desc = {}", denial.code(), denial.message()));
         }
         // With watch ID 0, the client lets the server choose the ID.
         if create.watch_id != 0 && self.watches.contains_key(&create.watch_id) {
-            let rejected = rejection(self, "mvcc: duplicate watch ID provided on the WatchStream".to_owned());
-            self.ready.push_back(rejected);
-            return Ok(());
+            return reject(self, "mvcc: duplicate watch ID provided on the WatchStream".to_owned());
         }
         let id = if create.watch_id == 0 { self.allocate_id() } else { create.watch_id };
         let filters: Vec<_> = create.filters().collect();
@@ -258,10 +244,7 @@ impl WatchStream {
                     self.ready.push_back(created(revision));
                     self.ready.push_back(self.compacted_response(id, minimum));
                 }
-                None => {
-                    let rejected = rejection(self, format!("etcdserver: {error}"));
-                    self.ready.push_back(rejected);
-                }
+                None => return reject(self, format!("etcdserver: {error}")),
             },
         }
         Ok(())
@@ -275,7 +258,6 @@ impl WatchStream {
         self.next_id - 1
     }
 
-    /// Removes a watch, and returns whether it existed.
     fn end_watch(&mut self, id: i64) -> bool {
         let Some(entry) = self.watches.remove(&id) else { return false };
         if let Some((watch, abort)) = entry.source {
@@ -293,7 +275,7 @@ impl WatchStream {
             |(id, entry): (&i64, &WatchEntry)| Some((*id, self.engine.authorize_watch(entry.range.as_ref()).err()?));
         let denials: Vec<_> = self.watches.iter().filter_map(denial).collect();
         for (id, error) in denials {
-            if matches!(error_code(&error), Some(ErrorCode::Unauthenticated | ErrorCode::Unavailable)) {
+            if matches!(error.code(), ErrorCode::Unauthenticated | ErrorCode::Unavailable) {
                 return Err(etcd_status(TIMED_OUT));
             }
             self.end_watch(id);
@@ -324,7 +306,6 @@ impl WatchStream {
             || json_bytes <= self.engine.response_memory_limit()
     }
 
-    /// Handles an update of a watch, and returns its events, if it has any.
     fn handle_update(
         &mut self,
         id: i64,
@@ -418,10 +399,6 @@ impl WatchStream {
     }
 }
 
-fn error_code(error: &EngineError) -> Option<ErrorCode> {
-    ErrorCode::from_number(error.detail().code)
-}
-
 impl Stream for WatchStream {
     type Item = Result<PendingResponse, Status>;
 
@@ -480,7 +457,6 @@ fn watched_range(create: &etcd::WatchCreateRequest) -> Option<v1::KeyRange> {
     (range.end.is_empty() || range.end > range.start).then_some(range)
 }
 
-/// The oldest retained revision, if the error is that the watch's revision was compacted.
 fn compacted_revision(error: &EngineError) -> Option<Revision> {
     match error {
         EngineError::Refused(KvError::Compacted { minimum, .. }) => Some(*minimum),

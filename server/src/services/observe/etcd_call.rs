@@ -55,7 +55,6 @@ impl Drop for EtcdRequestTracker {
 
 struct CountingBody {
     body: Body,
-    /// The metric to which the bytes of this body are added.
     bytes: Counter,
     /// The streaming request that ends with this body.
     tracker: Option<EtcdRequestTracker>,

@@ -41,7 +41,7 @@ impl MemoryCharge {
 }
 
 /// Wraps the body of a response that has a [`MemoryCharge`], so that its memory is released as it is sent.
-pub(super) fn release_memory_as_sent(mut response: Response) -> Response {
+pub(in crate::services) fn release_memory_as_sent(mut response: Response) -> Response {
     let Some(charge) = response.extensions_mut().remove::<MemoryCharge>() else { return response };
     response.map(|body| {
         let unsent = UnsentBody { body, frame_rest: Bytes::new(), frame_bytes: 0, permit: None };
@@ -60,7 +60,6 @@ pub(super) fn release_memory_as_sent(mut response: Response) -> Response {
 struct MeteredBody {
     /// `None`: the response was aborted.
     unsent: Arc<Mutex<Option<UnsentBody>>>,
-    /// The memory pool, if each message takes its own permit from it.
     per_message_pool: Option<ResponsePools>,
 }
 
@@ -73,7 +72,6 @@ struct UnsentBody {
     permit: Option<Arc<MemoryPermit>>,
 }
 
-/// A part of a response in the connection's send buffer.
 struct Chunk {
     bytes: Bytes,
     permit: Arc<MemoryPermit>,

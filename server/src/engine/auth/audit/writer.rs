@@ -22,7 +22,6 @@ const MODE: u32 = 0o640;
 /// After a failed write, how long the writer waits for another line before it retries writing the count of lost lines.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
-/// Counts lost lines, for the metric and for the file.
 pub(super) struct LostLines {
     /// Lost lines that the file does not mention yet.
     unrecorded: AtomicU64,
@@ -54,7 +53,6 @@ pub(super) struct Writer {
 }
 
 impl Writer {
-    /// Opens the file, and creates it if it does not exist.
     pub(super) fn open(path: &Path, max_bytes: u64, lost_lines: Arc<LostLines>) -> io::Result<Self> {
         let file = open(path)?;
         Ok(Self { path: path.to_owned(), file, max_bytes, is_torn: is_torn(path), is_failing: false, lost_lines })

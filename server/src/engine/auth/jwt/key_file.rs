@@ -19,7 +19,6 @@ use tokio::sync::{Notify, watch};
 use super::signature::PublicKey;
 use crate::storage::FileIoGate;
 
-/// How often the file is read.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A key is removed only if it is still missing after this time: `cp` leaves a file empty for a moment, which must not
@@ -34,7 +33,6 @@ const FILE_BYTES_MAX: u64 = 1 << 20;
 
 type Keys = Vec<Arc<PublicKey>>;
 
-/// Why no key can be read from the file.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum KeyFileError {
     #[error("cannot be read: {0}")]
@@ -55,7 +53,6 @@ pub(super) struct KeyFile {
     /// The file's modification time at the last check for new keys. The lock is held from reading the file to storing
     /// its keys, so that an older read never brings a removed key back.
     modified: Mutex<Option<SystemTime>>,
-    /// Signals each change of `trusted`.
     changed: watch::Sender<()>,
     reload_requested: Notify,
 }

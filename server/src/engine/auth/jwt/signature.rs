@@ -96,7 +96,6 @@ impl<'a> UnverifiedJwt<'a> {
                 Err(ErrorKind::InvalidToken | ErrorKind::Base64(_) | ErrorKind::Json(_) | ErrorKind::Utf8(_)) => {
                     return Err(JwtRejection::Malformed);
                 }
-                // This key did not sign the token: try the next one.
                 Err(_) => {}
             }
         }

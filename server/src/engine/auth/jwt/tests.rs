@@ -47,7 +47,7 @@ impl Signer {
     }
 
     fn jwt_verifier(&self) -> JwtVerifier {
-        JwtVerifier::load(&self.file(), &AccessConfig::default()).unwrap()
+        JwtVerifier::load(&self.file(), &AccessConfig::default(), FileIoGate::default()).unwrap()
     }
 
     fn sign(&self, algorithm: &str, claims: &Value) -> String {
@@ -179,7 +179,7 @@ fn audience_and_issuer_must_match_if_they_are_configured() {
     let signer = Signer::new("ES256");
     let (jwt_audience, jwt_issuer) = (Some("d-engine".to_owned()), Some("idp".to_owned()));
     let config = AccessConfig { jwt_audience, jwt_issuer, ..AccessConfig::default() };
-    let strict = JwtVerifier::load(&signer.file(), &config).unwrap();
+    let strict = JwtVerifier::load(&signer.file(), &config, FileIoGate::default()).unwrap();
     let audience = |found: &str| Err(JwtRejection::Audience { found: found.to_owned() });
     let issuer = |found: &str| Err(JwtRejection::Issuer { found: found.to_owned() });
     for (mut claims, expected) in [
@@ -227,7 +227,7 @@ fn keys_are_read_in_every_usual_form_but_a_private_key_is_not() {
         std::fs::write(signer.file(), contents).unwrap();
         assert_eq!(check(&signer.jwt_verifier(), &token), Ok(()));
     }
-    let load = |path: &Path| JwtVerifier::load(path, &AccessConfig::default()).err().unwrap();
+    let load = |path: &Path| JwtVerifier::load(path, &AccessConfig::default(), FileIoGate::default()).err().unwrap();
     assert!(matches!(load(&signer.0.path().join("key")), KeyFileError::NoKey));
     let corrupt = "-----BEGIN PUBLIC KEY-----\nAQ==\n-----END PUBLIC KEY-----\n";
     std::fs::write(signer.file(), signer.public() + corrupt).unwrap();

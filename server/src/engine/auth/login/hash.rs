@@ -115,7 +115,6 @@ pub(super) fn verify_dummy(password: &str) {
     }
 }
 
-/// The standard bcrypt hash of a password, with the terminating NUL.
 fn standard_bcrypt(password: &str, cost: u32, salt: Salt) -> Option<HashParts> {
     // bcrypt repeats the password with a NUL after each copy, so `a\0a` would match `a`. Each NUL is therefore replaced
     // with 0xFF. No UTF-8 text contains 0xFF, so different passwords stay different. A password of 72 bytes has no
@@ -133,7 +132,6 @@ fn to_stored_version_2(hash: &HashParts, token_salt: Salt) -> StoredPassword {
     StoredPassword { number: 0, salt: salt.into(), cost: hash.get_cost(), verifier: verifier.to_vec().into() }
 }
 
-/// bcrypt's salt and the token salt of a version 2 hash.
 fn version_2_salts(stored: &StoredPassword) -> Option<(Salt, Salt)> {
     let (salt, token_salt) = stored.salt.strip_prefix(&[VERSION_2])?.split_first_chunk()?;
     Some((*salt, token_salt.try_into().ok()?))
@@ -153,8 +151,7 @@ fn random_salt() -> Result<Salt, EngineError> {
 }
 
 fn internal_error(reason: &str) -> EngineError {
-    let detail = v1::ErrorDetail::of(ErrorCode::Internal, v1::Outcome::NotApplied);
-    EngineError::from_detail(detail, format!("cannot hash the password: {reason}"))
+    EngineError::of(ErrorCode::Internal, v1::Outcome::NotApplied, format!("cannot hash the password: {reason}"))
 }
 
 #[cfg(test)]

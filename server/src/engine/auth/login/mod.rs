@@ -20,6 +20,7 @@ use std::sync::Arc;
 
 use d_engine_proto::limits;
 use d_engine_proto::v1::{self, AccessMode};
+use tokio::time::Instant;
 
 pub(super) use token::Token;
 
@@ -31,7 +32,6 @@ use provisional::AuthFreshness;
 use throttle::LoginThrottle;
 use verifier::{MatchedPassword, PasswordVerifier};
 
-/// The state of password authentication on one member.
 pub(in crate::engine) struct PasswordAuth {
     throttle: LoginThrottle,
     verifier: PasswordVerifier,
@@ -51,7 +51,6 @@ impl PasswordAuth {
     }
 }
 
-/// A login with the right password.
 struct VerifiedLogin {
     password: MatchedPassword,
     /// Whether the password was checked without a quorum.
@@ -81,14 +80,14 @@ impl Engine {
         self.wait_until_password_is_salted(&request.user, deadline).await?;
         // This member may lag behind, and not know yet that the password was set or revoked. So first try a
         // linearizable read barrier, with a short timeout.
-        let timeout = LOGIN_QUORUM_TIMEOUT.min(deadline.saturating_duration_since(Deadline::now()) / 2);
-        let has_caught_up = self.wait_for_read_barrier(Deadline::now() + timeout).await.is_ok();
+        let timeout = LOGIN_QUORUM_TIMEOUT.min(deadline.saturating_duration_since(Instant::now()) / 2);
+        let has_caught_up = self.wait_for_read_barrier(Instant::now() + timeout).await.is_ok();
         let freshness = &self.inner.password_auth.freshness;
         // The barrier may have failed only because a short deadline cut its timeout, or because the quorum is slow.
         // Neither means that the quorum is lost, so in these cases wait for the barrier until the request's deadline.
         let needs_longer_wait = timeout < LOGIN_QUORUM_TIMEOUT || freshness.quorum_is_slow();
         if !has_caught_up && needs_longer_wait && self.inner.consensus.leader().is_some() {
-            let began = Deadline::now();
+            let began = Instant::now();
             self.wait_for_read_barrier(deadline).await?;
             freshness.record_passed_barrier(began);
         } else if !has_caught_up {
@@ -136,7 +135,6 @@ impl Engine {
             (auth_store.mode() != AccessMode::Off).then(|| auth_store.user(user).map(|user| user.passwords.clone()))
         });
         let candidates = candidates.ok_or(EngineError::UsersOff)?;
-        // Logged only if the check fails.
         let reason = match &candidates {
             _ if password.is_empty() => "the password is empty",
             None => "unknown user",
@@ -156,7 +154,7 @@ impl Engine {
         // task, with its own deadline, and finishes even if the client stops waiting. Otherwise a correct password that
         // took too long would count as a wrong one.
         let checking = tokio::spawn(async move {
-            let deadline = deadline.max(Deadline::now() + CALL_TIMEOUT_DEFAULT);
+            let deadline = deadline.max(Instant::now() + CALL_TIMEOUT_DEFAULT);
             let found = engine.inner.password_auth.verifier.verify(attempt, &password, candidates, deadline).await?;
             if found.is_some() {
                 permit.succeeded();

@@ -26,10 +26,11 @@ use d_engine_common::guard;
 use d_engine_proto::v1::{AccessMode, Consistency};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
+use tokio::time::Instant;
 
 use crate::consensus::Consensus;
 use crate::engine::read::read_barrier;
-use crate::engine::{Deadline, Engine, EngineError};
+use crate::engine::{Engine, EngineError};
 use crate::limits::{CALL_TIMEOUT_MAX, FORWARD_RETRY_PAUSE};
 use crate::state_machine::kv::{AuthStore, KvStateMachine, Principal};
 
@@ -45,22 +46,20 @@ pub(super) struct AuthFreshness {
     /// The value of `invalidations` at the start of the last successful barrier, plus one; 0: no barrier has succeeded.
     /// The member is caught up while this exceeds `invalidations`.
     caught_up_through: AtomicU64,
-    /// Wakes the task that runs the barrier.
     barrier_needed: Notify,
     /// Until this time, a slow barrier is no sign of a lost quorum.
-    slow_until: Mutex<Option<Deadline>>,
+    slow_until: Mutex<Option<Instant>>,
 }
 
 impl AuthFreshness {
-    /// Marks the member as not caught up, until the next barrier succeeds.
     pub(super) fn invalidate(&self) {
         self.invalidations.fetch_add(1, Ordering::SeqCst);
         self.barrier_needed.notify_one();
     }
 
     /// Records how long a successful barrier took, for `quorum_is_slow`. This does not mark the member as caught up.
-    pub(super) fn record_passed_barrier(&self, began: Deadline) {
-        let until = Deadline::now() + SLOW_QUORUM_FACTOR * began.elapsed();
+    pub(super) fn record_passed_barrier(&self, began: Instant) {
+        let until = Instant::now() + SLOW_QUORUM_FACTOR * began.elapsed();
         let mut slow_until = self.slow_until.lock();
         *slow_until = slow_until.max(Some(until));
     }
@@ -69,7 +68,7 @@ impl AuthFreshness {
     /// each login got a provisional token instead, each would call `invalidate` before the slow barrier in progress had
     /// finished, and the member would never count as caught up.
     pub(super) fn quorum_is_slow(&self) -> bool {
-        *self.slow_until.lock() > Some(Deadline::now()) && guard!("slow-login")
+        *self.slow_until.lock() > Some(Instant::now()) && guard!("slow-login")
     }
 
     fn is_caught_up(&self) -> bool {
@@ -85,7 +84,7 @@ impl AuthFreshness {
                 && kv.with_store(|store| store.auth_store().mode() == AccessMode::On);
             let run_barrier = async {
                 let invalidations = self.invalidations.load(Ordering::SeqCst);
-                let began = Deadline::now();
+                let began = Instant::now();
                 match read_barrier(&consensus, Consistency::Linearizable, began + CALL_TIMEOUT_MAX).await {
                     Ok(_) => {
                         self.record_passed_barrier(began);

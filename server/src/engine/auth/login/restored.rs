@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use d_engine_proto::v1::{self, access_change::Change, command::Command};
 use futures_util::{StreamExt, TryStreamExt, stream};
+use tokio::time::Instant;
 
 use super::hash;
 use crate::consensus::Role;
@@ -16,7 +17,6 @@ use crate::engine::write::OnFollower;
 use crate::engine::{Deadline, Engine, EngineError};
 use crate::limits::{CALL_TIMEOUT_MAX, FORWARD_RETRY_PAUSE};
 
-/// How many passwords are set at once.
 const CHANGES_IN_FLIGHT_MAX: usize = 64;
 
 impl Engine {
@@ -40,7 +40,7 @@ impl Engine {
     }
 
     async fn salt_passwords(&self) -> Result<(), EngineError> {
-        let deadline = Deadline::now() + CALL_TIMEOUT_MAX;
+        let deadline = Instant::now() + CALL_TIMEOUT_MAX;
         // An earlier leader may have salted a password, and its user may have changed it since.
         self.wait_for_read_barrier(deadline).await?;
         let users = stream::iter(self.users_with_unsalted_password()).map(Ok);

@@ -20,7 +20,6 @@ use tokio::time::Instant;
 use crate::engine::{Deadline, EngineError, WAITING_IN_QUEUE, deadline_exceeded};
 use crate::limits::{LOGIN_ADDRESSES_MAX, LOGIN_FAILURE_INTERVAL, LOGIN_FAILURES_PER_ADDRESS_MAX};
 
-/// How many failed attempts are remembered for each address.
 const REMEMBERED_FAILURES_MAX: usize = 64;
 
 /// An HMAC that identifies a login attempt. It covers the user name, the password that was sent, and the IDs of the
@@ -28,7 +27,6 @@ const REMEMBERED_FAILURES_MAX: usize = 64;
 /// once the user's password has changed.
 pub(super) type LoginFingerprint = [u8; 32];
 
-/// The allowances of all addresses.
 #[derive(Default)]
 pub(super) struct LoginThrottle {
     /// The key `None` is shared by callers without an address, and by all new addresses while the table is full.
@@ -118,7 +116,6 @@ impl SourceAddress {
 }
 
 impl AttemptPermit {
-    /// Refunds the charge.
     pub(super) fn succeeded(self) {
         *self.source.charged_until.lock() -= LOGIN_FAILURE_INTERVAL;
     }

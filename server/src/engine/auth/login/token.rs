@@ -12,6 +12,7 @@
 use std::sync::OnceLock;
 
 use d_engine_proto::v1::StoredPassword;
+use data_encoding::HEXLOWER_PERMISSIVE;
 use ring::hmac::{self, HMAC_SHA256};
 
 use super::hash::TokenSecret;
@@ -20,7 +21,6 @@ use crate::state_machine::kv::AuthStore;
 
 const PROVISIONAL_PREFIX: &str = "p";
 
-/// A token that a request carries.
 pub(in crate::engine) struct Token {
     /// The ID of the stored password for which the token was issued.
     pub(in crate::engine) password_id: u64,
@@ -38,9 +38,7 @@ impl Token {
     pub(in crate::engine) fn parse(text: &str) -> Option<Self> {
         let provisional = text.strip_prefix(PROVISIONAL_PREFIX);
         let (id_and_time, secret_hex) = provisional.unwrap_or(text).split_once('.')?;
-        let byte = |digits: &[u8]| u8::from_str_radix(std::str::from_utf8(digits).ok()?, 16).ok();
-        let secret: TokenSecret =
-            secret_hex.as_bytes().chunks(2).map(byte).collect::<Option<Vec<u8>>>()?.try_into().ok()?;
+        let secret: TokenSecret = HEXLOWER_PERMISSIVE.decode(secret_hex.as_bytes()).ok()?.try_into().ok()?;
         let (password_id, issued_ms) = match id_and_time.split_once('-') {
             Some((password_id, time)) => (password_id, Some(time.parse().ok()?)),
             None => (id_and_time, None),
@@ -62,7 +60,6 @@ impl Token {
             .is_some_and(|user| user.passwords.iter().any(|password| self.matches(password)))
     }
 
-    /// Whether the token was issued for this password.
     fn matches(&self, password: &StoredPassword) -> bool {
         // A password ID is never reused, so the mask is the same for every call that gets this far.
         let verifier = || match self.is_provisional || self.issued_ms.is_some() {
@@ -79,7 +76,7 @@ impl Token {
 
 pub(super) fn issue(password: &StoredPassword, secret: &TokenSecret, is_provisional: bool, issued_ms: u64) -> String {
     let masked = toggle_mask(secret, password, is_provisional, Some(issued_ms));
-    let digits: String = masked.iter().map(|byte| format!("{byte:02x}")).collect();
+    let digits = HEXLOWER_PERMISSIVE.encode(&masked);
     let prefix = if is_provisional { PROVISIONAL_PREFIX } else { "" };
     format!("{prefix}{}-{issued_ms}.{digits}", password.number)
 }

@@ -22,7 +22,6 @@ impl Engine {
         Ok(v1::ChangeAccessResponse { header })
     }
 
-    /// The change as the log stores it: with a password replaced by its hash.
     async fn prepare_change(
         &self,
         mut change: v1::AccessChange,
@@ -59,7 +58,6 @@ impl Engine {
         let verifier = &self.inner.password_auth.verifier;
         let text = match form {
             Some(Form::Text(text)) => text,
-            // The client has sent a hash instead of a password.
             Some(Form::Stored(stored)) if hash::is_valid_version_2(&stored) => return Ok(stored),
             Some(Form::Stored(_)) => return Err(EngineError::Refused(AccessError::PasswordHash.into())),
             None => String::new(),

@@ -28,14 +28,12 @@ pub(super) struct PasswordVerifier {
     /// Bounds the hashing jobs that are queued or running.
     queue_slots: Semaphore,
     cache: Arc<Mutex<Cache>>,
-    /// The key of the fingerprints.
     key: hmac::Key,
 }
 
 /// Maps a password ID to the fingerprint of the login attempt that matched that password, and to the token secret.
 type Cache = HashMap<u64, (LoginFingerprint, TokenSecret)>;
 
-/// The stored password that matched, and its token secret.
 pub(super) type MatchedPassword = (StoredPassword, TokenSecret);
 
 impl PasswordVerifier {

@@ -87,7 +87,6 @@ fn list_entries(mut json: &[u8]) -> usize {
     entries
 }
 
-/// Converts one message from JSON to protobuf.
 fn encode(descriptor: &MessageDescriptor, json: &[u8]) -> serde_json::Result<Vec<u8>> {
     let mut json = serde_json::Deserializer::from_slice(json);
     let options = DeserializeOptions::new().deny_unknown_fields(false);

@@ -28,7 +28,6 @@ const CHUNK_BYTES: usize = 64 << 10;
 const SEND_BUFFER_BYTES: usize = 512 << 10;
 /// Bytes of the keys and values in one message of `RangeStream`.
 const MESSAGE_BYTES: usize = 3 << 19;
-/// The field number of `RangeResponse.kvs`.
 const KVS_FIELD: u32 = 2;
 
 /// Reads a key version with its deferred value from disk. Blocks.
@@ -36,7 +35,6 @@ type DeferredReader = Box<dyn Fn(&KeyVersion) -> Result<KeyVersion, Status> + Se
 /// The chunks or messages of a response. The stream ends after an error.
 type PartStream<T> = BoxStream<'static, Result<T, Status>>;
 
-/// The result of a range read, not yet encoded.
 pub(in super::super) struct RangeResult {
     /// The response without its keys.
     summary: etcd::RangeResponse,
@@ -48,7 +46,6 @@ pub(in super::super) struct RangeResult {
     deferred: VecDeque<(usize, usize)>,
     reader: Option<DeferredReader>,
     with_values: bool,
-    /// The encoded size of the response's `kvs` field.
     kvs_bytes: usize,
     /// The memory of all versions, whether or not they are shared with the store.
     held_bytes: usize,
@@ -59,13 +56,11 @@ pub(in super::super) struct RangeResult {
 }
 
 impl RangeResult {
-    /// A result whose keys are sent with their values.
     pub(super) fn with_values(header: Option<v1::ResponseHeader>, collected: CollectedRange) -> Self {
         let with_values = true;
         Self::new(header, collected, with_values)
     }
 
-    /// A result whose keys are sent without their values.
     pub(super) fn keys_only(header: Option<v1::ResponseHeader>, collected: CollectedRange) -> Self {
         let with_values = false;
         Self::new(header, collected, with_values)
@@ -99,7 +94,6 @@ impl RangeResult {
         }
     }
 
-    /// Sets the function that reads the deferred values, if there are any.
     pub(super) fn with_deferred_value_reader(
         mut self,
         reader: impl Fn(&KeyVersion) -> Result<KeyVersion, Status> + Send + 'static,
@@ -247,7 +241,6 @@ impl RangeResult {
     }
 }
 
-/// Bytes of an encoded `KeyValue`.
 fn protobuf_len(version: &KeyVersion, with_value: bool) -> usize {
     let kv = borrowed_key_value(version, with_value);
     let numbers: usize = [kv.create_revision, kv.mod_revision, kv.version, kv.lease].into_iter().map(number_len).sum();

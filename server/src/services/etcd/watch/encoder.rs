@@ -32,16 +32,13 @@ const _: () =
     assert!(UNFRAGMENTED_BYTES as u64 + 2 * limits::REQUEST_BYTES_MAX + 4 * limits::KEY_BYTES_MAX + 1024 < 4 << 20);
 /// A chunk ends once it has this many bytes. Small messages share a chunk.
 const CHUNK_BYTES: usize = 32 << 10;
-/// The field number of `WatchResponse.events`.
 const EVENTS_FIELD: u32 = 11;
 
 /// A response, which becomes several messages if its events are large.
 pub(super) struct PendingResponse {
     /// The response without its events.
     pub(super) base: etcd::WatchResponse,
-    /// The batch of events, if there are any.
     pub(super) delivery: Option<Arc<Delivery>>,
-    /// Whether a revision may be split across messages.
     pub(super) accepts_fragments: bool,
 }
 
@@ -51,7 +48,6 @@ impl From<etcd::WatchResponse> for PendingResponse {
     }
 }
 
-/// Encodes a stream of responses as the bytes of gRPC messages.
 pub(super) struct ResponseEncoder<S> {
     responses: Fuse<S>,
     partial: Option<PartlyEncoded>,
@@ -105,7 +101,6 @@ impl PartlyEncoded {
         let event_count = delivery.as_ref().map_or(0, |delivery| delivery.event_count());
         let first_event = self.next_event;
         let events = delivery.iter().flat_map(move |delivery| delivery.events().skip(first_event)).map(to_etcd_event);
-        // Begins a new message if the previous one is complete, and otherwise continues the current message.
         if first_event == self.message_end {
             // Measuring many events takes long.
             let start = block_in_place_if_many(event_count - first_event, || {

@@ -200,7 +200,9 @@ impl Member {
             [&b"\x30\x2a\x30\x05\x06\x03\x2b\x65\x70\x03\x21\x00"[..], signing_key().public_key().as_ref()].concat();
         let pem = format!("-----BEGIN PUBLIC KEY-----\n{}\n-----END PUBLIC KEY-----\n", BASE64_STANDARD.encode(key));
         std::fs::write(path("jwt.pem"), pem).unwrap();
-        engine.set_jwt_verifier(JwtVerifier::load(&path("jwt.pem"), &config.access).unwrap());
+        engine.set_jwt_verifier(
+            JwtVerifier::load(&path("jwt.pem"), &config.access, engine.consensus().file_io_gate().clone()).unwrap(),
+        );
         std::fs::write(path("access.toml"), ACCESS_FILE).unwrap();
         let file = AccessFile::load(&TlsConfig { access_file: Some(path("access.toml")), ..TlsConfig::default() });
 
