@@ -235,6 +235,7 @@ fn comparable(mut reply: Reply) -> Reply {
 }
 
 /// Every kind of request, valid and invalid, in an order in which each has an effect.
+#[expect(clippy::too_many_lines, reason = "a table of requests")]
 fn requests() -> Vec<OperationRequest> {
     let range = Some(v1::KeyRange { start: "a".into(), end: "z".into() });
     let past = Some(v1::ReadOptions { revision: 1, ..Default::default() });

@@ -112,6 +112,7 @@ struct Case {
     is_disruptive: bool,
 }
 
+#[expect(clippy::too_many_lines, reason = "a table with one row for each method")]
 fn cases(method: &str) -> Vec<Case> {
     let case = |auth_source, request| Case { request, auth_source, is_disruptive: false };
     let current = |request| case(AuthSource::Current, request);
