@@ -27,16 +27,11 @@ use futures_util::future::BoxFuture;
 
 use crate::engine::{Engine, EngineError};
 
-/// The point that an operation reaches when it arrives.
 pub(crate) const RECEIVED: &str = "received";
-/// The point that a write reaches after all checks, before it is proposed.
 pub(crate) const BEFORE_PROPOSE: &str = "before-propose";
-/// The point that a write reaches after it was applied, before its caller gets the result.
 pub(crate) const AFTER_COMMIT: &str = "after-commit";
-/// The point that an operation reaches before any of its response is sent.
 pub(crate) const BEFORE_REPLY: &str = "before-reply";
 
-/// The point that an essential task or thread reaches in every iteration of its loop.
 pub(crate) const IN_TASK: &str = "in-task";
 
 /// The prefixes, before a slash, of the *crash points*: the points in building, receiving and installing a snapshot,
@@ -45,13 +40,10 @@ pub(crate) const SNAPSHOT_CRASH_POINTS: [&str; 3] = ["build", "receive", "instal
 
 const POINTS: [&str; 5] = [RECEIVED, BEFORE_PROPOSE, AFTER_COMMIT, BEFORE_REPLY, IN_TASK];
 
-/// The only action at a task's point.
 const PANIC: &str = "panic";
 
-/// How long a leader that steps down waits for its successor.
 const STEP_DOWN_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Pause between two attempts to step down.
 const STEP_DOWN_RETRY_PAUSE: Duration = Duration::from_millis(20);
 
 static INJECTOR: OnceLock<Injector> = OnceLock::new();
@@ -116,7 +108,6 @@ pub fn enable(engine: Engine, on_reached: fn(&str)) {
     let _ = INJECTOR.set(Injector { engine, on_reached });
 }
 
-/// Whether [`enable`] has been called in this process.
 pub(crate) fn is_enabled() -> bool {
     INJECTOR.get().is_some()
 }
@@ -147,11 +138,7 @@ pub fn arm(point: &str, times: u32, action: &str) -> Result<(), String> {
     fail::cfg(point, &format!("{times}*return({action})"))
 }
 
-/// Reaches a fault point in a request to `method`, such as `Kv/Put`, and injects the fault that the point is armed
-/// with.
-///
-/// # Errors
-/// The error with which the request must be rejected.
+/// Reaches a fault point in a request to `method`, such as `Kv/Put`. Fails if the fault rejects the request.
 pub(crate) async fn inject_if_armed(point: &str, method: &str) -> Result<(), EngineError> {
     match take_armed_fault(point, method) {
         Some(fault) => fault.await,
@@ -164,7 +151,6 @@ pub(crate) fn take_armed_fault(point: &str, method: &str) -> Option<BoxFuture<'s
     let Injector { engine, on_reached } = INJECTOR.get()?;
     let point = format!("{point}/{}", method.strip_prefix("Kv/")?);
     on_reached(&point);
-    // `fail::eval` returns `None` unless the point is armed. Otherwise it passes the text from `arm` to the closure.
     let action = fail::eval(&point, |text| text?.parse().ok())??;
     Some(Box::pin(apply_action(engine, action)))
 }
@@ -193,7 +179,6 @@ async fn apply_action(engine: &Engine, Action { step_down, effect }: Action) -> 
     }
 }
 
-/// Panics if the fault point of this task is armed.
 #[expect(clippy::panic, reason = "a panic is what the point is for")]
 pub(crate) fn panic_if_armed(task: &str) {
     if is_enabled() && fail::eval(&format!("{IN_TASK}/{}", task.replace(' ', "-")), |_| ()).is_some() {

@@ -5,9 +5,7 @@
 //! validates it. If a limit depends on another, an assertion below relates them, so that changing only one fails to
 //! compile.
 //!
-//! A *plan* is a transaction with etcd's semantics, and an *answer* is the response to an operation. A *pipeline* is
-//! one client's stream of concurrent operations. In names, a *call* is a request, and a *pause* is an interval or a
-//! backoff.
+//! In names, a *call* is a request, and a *pause* is an interval or a backoff.
 
 use std::time::Duration;
 
@@ -201,17 +199,14 @@ pub(crate) const LEARNER_LAG_ENTRIES_MAX: u64 = 100;
 /// Queued membership changes, and queued requests to join.
 pub(crate) const MEMBER_CHANGES_WAITING_MAX: usize = 16;
 
-/// In a *self-replacement*, a member that has lost its data is automatically replaced with an empty node. This bounds
-/// the self-replacements of one member within [`SELF_REPLACEMENT_WINDOW`]. Each self-replacement copies the whole
-/// store.
+/// Self-replacements of one member within [`SELF_REPLACEMENT_WINDOW`]. Each of them copies the whole store.
 pub(crate) const SELF_REPLACEMENTS_MAX: usize = 3;
 
 /// For how long a self-replacement counts towards [`SELF_REPLACEMENTS_MAX`].
 pub(crate) const SELF_REPLACEMENT_WINDOW: Duration = Duration::from_secs(3600);
 
 /// How long a node with corrupt data waits for the other members to form a quorum, before it gives up quarantining the
-/// data (setting it aside, to start empty and be replaced). It serves no port meanwhile, so this stays below the usual
-/// timeouts of startup probes.
+/// data. It serves no port meanwhile, so this stays below the usual timeouts of startup probes.
 pub(crate) const QUARANTINE_WAIT: Duration = Duration::from_secs(15);
 
 /// Linearizable reads that wait for a shared leadership confirmation (`ReadIndex`).
@@ -225,20 +220,18 @@ pub(crate) const READ_ROUNDS_MAX: usize = 32;
 /// slow and few rounds are running. Timers round it up to a full millisecond.
 pub(crate) const READ_ROUND_SPACING: Duration = Duration::from_micros(400);
 
-/// The most store time (the replicated clock by which leases expire) that a leader change may lose. While anything can
-/// expire, an idle leader writes its store time into the log this often. The lost time extends the leases.
+/// The most store time that a leader change may lose. While anything can expire, an idle leader writes its store time
+/// into the log this often. The lost time extends the leases.
 pub(crate) const STORE_TIME_LOST_MAX: Duration = Duration::from_secs(10);
 
-/// The initial backoff after a tick, the log entry that advances store time, was not applied. It doubles up to
-/// [`TICK_PAUSE_MAX`].
+/// The initial backoff after a tick was not applied. It doubles up to [`TICK_PAUSE_MAX`].
 pub(crate) const TICK_PAUSE_MIN: Duration = Duration::from_millis(10);
 
 /// The longest backoff after a tick was not applied.
 pub(crate) const TICK_PAUSE_MAX: Duration = Duration::from_secs(1);
 
-/// The leader renews some leases only in memory, and later writes their deadlines to the log in a *review*. A review
-/// happens this long before the deadline in the log, so that no read waits for it. This is shorter than the renewal
-/// interval of all but the shortest leases.
+/// A lease review happens this long before the deadline in the log, so that no read waits for it. This is shorter than
+/// the renewal interval of all but the shortest leases.
 pub(crate) const LEASE_REVIEW_LEAD: Duration = Duration::from_millis(100);
 
 /// A review covers all leases that are due within this time, so there is about one review per span, however many leases
@@ -292,8 +285,7 @@ pub(crate) const PENDING_BYTES_MIN: usize = 4 << 20;
 /// proposals are bounded too.
 pub(crate) const PROPOSAL_OVERHEAD_BYTES: usize = 256;
 
-/// Entries that `MemFirst`, the persistence mode that acknowledges from the page cache, may acknowledge before it
-/// begins to sync them to the disk.
+/// Entries that `MemFirst` may acknowledge before it begins to sync them to the disk.
 pub(crate) const FLUSH_ENTRIES_MAX: u64 = 1_000_000;
 
 /// Longest time before the sync of writes that `MemFirst` has acknowledged begins. A power loss may lose those writes.
@@ -408,8 +400,8 @@ pub(crate) const PIPELINE_CALLS_MAX: usize = 64;
 /// this bounds how many of them share a log entry.
 pub(crate) const IN_PROCESS_CALLS_MAX: usize = PIPELINE_RETURNING_MAX;
 
-/// Rounds in progress on one pipeline. A *round* is the reads of one client message that need a leadership confirmation
-/// (`ReadIndex`). Waiting rounds share a confirmation. At this limit, new reads join the next round.
+/// Rounds of reads in progress on one pipeline. Waiting rounds share a leadership confirmation. At this limit, new
+/// reads join the next round.
 pub(crate) const PIPELINE_ROUNDS_MAX: usize = 16;
 
 /// Messages that a pipeline reads before it yields to the other streams of its connection.
@@ -504,8 +496,7 @@ pub(crate) const WATCH_CHUNK_BYTES: usize = 256 << 10;
 /// Watches of a node that read the history on disk at the same time.
 pub(crate) const WATCH_READERS_MAX: usize = 8;
 
-/// Watches of one stream that concurrently read the history on disk, or still hold the events that they
-/// read.
+/// Watches of one stream that concurrently read the history on disk, or still hold the events that they read.
 pub(crate) const WATCH_READS_PER_STREAM_MAX: usize = 2;
 
 /// How often an idle watch gets a progress notification (bookmark) with the current revision.

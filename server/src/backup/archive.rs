@@ -100,11 +100,9 @@ pub(super) fn write(
 /// The number of zeros that etcd's clients expect after an archive of this many bytes.
 pub(crate) fn etcd_padding_bytes(bytes: u64) -> usize {
     let remainder = bytes % ETCD_ALIGNMENT_BYTES as u64;
-    // The conversion cannot fail: the remainder is smaller than the divisor.
     if remainder == 0 { 0 } else { ETCD_ALIGNMENT_BYTES - usize::try_from(remainder).unwrap_or_default() }
 }
 
-/// The size of the archive in bytes.
 pub(super) fn encoded_length(manifest: &v1::ArchiveManifest, custom_name: Option<&str>) -> u64 {
     let file_bytes: u64 = manifest.files.iter().map(|file| file.bytes).sum();
     // The manifest frame, the end frame, and the chunks.
@@ -115,7 +113,6 @@ pub(super) fn encoded_length(manifest: &v1::ArchiveManifest, custom_name: Option
         + file_bytes
 }
 
-/// Writes frames, and keeps the length and the CRC-32C of everything written, for the end frame.
 struct FrameWriter<'a, W: Write> {
     out: &'a mut W,
     bytes: u64,
@@ -148,14 +145,12 @@ fn frame_header(kind: u8, payload: &[u8]) -> [u8; FRAME_HEADER_BYTES] {
 
 /// An open archive, whose manifest was read.
 pub struct Archive {
-    /// The name in error messages.
     path: PathBuf,
     input: BufReader<Box<dyn Read + Send + Sync>>,
     /// The length of everything read so far. It and `checksum`, its CRC-32C, must match the end frame.
     bytes: u64,
     checksum: u32,
     manifest: v1::ArchiveManifest,
-    /// The name of the custom state machine; `None` for the key-value store.
     custom_name: Option<String>,
 }
 
@@ -312,7 +307,6 @@ impl Archive {
         }
     }
 
-    /// Reads the next frame and verifies its checksum. Returns its kind and its payload.
     fn read_frame(&mut self) -> Result<(u8, Vec<u8>), BackupError> {
         let at = self.bytes;
         let mut header = [0; FRAME_HEADER_BYTES];

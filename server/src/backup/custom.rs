@@ -5,8 +5,8 @@
 //! store's. Instead, `STAGING_DIRECTORY` marks the restore as incomplete: a node does not start while that directory
 //! exists. It also serves as scratch space.
 //!
-//! In a recovery from a surviving member (the *survivor*), the state is rebuilt from that member's snapshot and log,
-//! which suffice because the snapshot covers at least the purged part of the log.
+//! In a recovery, the state is rebuilt from the survivor's snapshot and log, which suffice because the snapshot covers
+//! at least the purged part of the log.
 
 use std::fs;
 use std::path::Path;
@@ -47,8 +47,7 @@ impl RestoreTarget<'_> {
         self.bootstrap(file, |scratch| {
             archive.unpack_files(scratch)?;
             self.state_machine.restore(scratch)?;
-            // The restored state must have the manifest's log position and store time. The manifest has no membership
-            // to compare, so `expected` takes that from `found`.
+            // The manifest has no membership to compare.
             let found = self.state_machine.applied();
             let expected = AppliedState { position, store_time, ..found.clone() };
             Ok(check_applied_state("StateMachine::restore", &found, &expected)?)
@@ -75,7 +74,6 @@ impl RestoreTarget<'_> {
                     "it has no directory `log`: pass its log to `Restore::survivor_log`",
                 ));
             }
-            // The log is opened in a copy, so that the survivor's files stay unchanged.
             let copy = WorkingCopy::copy_log(survivor, scratch)?;
             let log =
                 open_existing_log(&scratch.join(LOG_DIRECTORY)).map_err(|error| copy.with_original_paths(error))?;
@@ -86,8 +84,7 @@ impl RestoreTarget<'_> {
     /// Loads the survivor's newest intact snapshot into the state machine, and applies the rest of `log`.
     fn replay_survivor(&self, survivor: &Path, log: &dyn StorageEngine) -> Result<(), BackupError> {
         let snapshots = survivor.join(SNAPSHOT_DIRECTORY);
-        // A file beside the snapshots records the incarnation of the node and the name of the state machine that wrote
-        // them. The log must belong to the same incarnation.
+        // The log must belong to the incarnation that wrote the snapshots.
         let owner = SnapshotOwner::read(&snapshots);
         let identity = log.state()?.identity;
         let identity =
@@ -131,8 +128,7 @@ impl RestoreTarget<'_> {
         };
         filled?;
         let snapshots = root.join(SNAPSHOT_DIRECTORY);
-        // Applies the new membership, with this node as the only voter, and saves a snapshot, from which members that
-        // join later get the restored state. `operations` are the initial writes to the new log.
+        // Members that join later get the restored state from the snapshot.
         let operations =
             begin_single_node_cluster_with_snapshot(node.node_id, node.new_member(), last, *state_machine, &snapshots)?
                 .operations;
@@ -161,8 +157,7 @@ impl RestoreTarget<'_> {
     }
 }
 
-/// The error for the key-value store's data. Restoring the key-value store also needs a new restore epoch (a number
-/// that increases with every restore), which only the CLI sets.
+/// The error for the key-value store's data, whose restore needs a new restore epoch, which only the CLI sets.
 pub(crate) fn kv_store_needs_cli_error(source: &Path) -> BackupError {
     mismatch_error(
         source,

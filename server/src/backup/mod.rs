@@ -3,18 +3,11 @@
 //!
 //! `save` writes an *archive*: a copy of the state machine's directory as of one log entry, with checksums. `restore`
 //! turns it into the data directory of a single new node, which is its own cluster: it has a new cluster ID, a later
-//! restore epoch (a number that increases with every restore), itself as the only voter, and a log that is empty after
-//! the restored entry. [`recover`] does the same from the data directory of a *survivor*, a member that is left of a
-//! lost cluster. Other nodes then join the new cluster as usual. The module `custom` restores and recovers an
-//! application's own state machine.
+//! restore epoch, itself as the only voter, and a log that is empty after the restored entry. [`recover`] does the same
+//! from the data directory of a *survivor*, a member that is left of a lost cluster. Other nodes then join the new
+//! cluster as usual. The module `custom` restores and recovers an application's own state machine.
 //!
-//! Nothing here uses the network, only files and directories. Among the re-exports:
-//!
-//! - `Backup` is the copy of the state, and `Origin` says which node it comes from. A `WriteBackupFn` writes the copy
-//!   to a `BackupOutput` in one file format.
-//! - `etcd_padding_bytes` is the number of zeros that etcd's clients expect after an archive.
-//! - `force_recover` also accepts a survivor that a consistency check has marked as diverged.
-//! - `forget_users` removes the users and roles from a restored directory, to regain access without `root`'s password.
+//! Nothing here uses the network, only files and directories.
 
 mod archive;
 mod contents;
@@ -43,8 +36,7 @@ use crate::consensus::ReplayError;
 use crate::refusal;
 use crate::storage::StorageError;
 
-/// The advice for an I/O error. `refusal::explain` uses it unless it finds a more specific cause, such as file
-/// permissions or a lack of space.
+/// The advice for an I/O error without a more specific cause.
 fn remedy(error: &io::Error) -> &'static str {
     match error.kind() {
         io::ErrorKind::ConnectionAborted => "try again, and check that nothing blocks the client's output",
@@ -182,7 +174,6 @@ pub enum BackupError {
     },
 }
 
-/// Returns the closure for `map_err` that adds the action and the path to an I/O error.
 pub(crate) fn io_error<'a>(action: &'static str, path: &'a Path) -> impl FnOnce(io::Error) -> BackupError + 'a {
     move |source| BackupError::Io { action, path: path.to_owned(), source }
 }

@@ -1,5 +1,5 @@
-//! Creates the data directory of a new node, from a backup or from the data of a *survivor*, a member that is left of a
-//! lost cluster. The new data is staged below `restoring`, and then moved into place:
+//! Creates the data directory of a new node, from a backup or from a survivor's data. The new data is staged below
+//! `restoring`, and then moved into place:
 //!
 //! ```text
 //! data/restoring/state     the backup, or a copy of the survivor's state or snapshot with its log replayed
@@ -7,8 +7,6 @@
 //!                          the restored entry and holds the node's identity (node ID, incarnation and cluster ID)
 //! data/log, data/state     the targets of the final renames; a node does not start while `restoring` exists
 //! ```
-//! The restored store begins a new *restore epoch*, a number that increases with every restore. Its revision jumps
-//! ahead and the older revisions are compacted, so that clients do not mistake the new history for the lost one.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -57,7 +55,7 @@ pub struct NewNode {
 }
 
 impl NewNode {
-    /// The node's entry in the membership, with a new incarnation (the random ID of its data directory).
+    /// The node's entry in the membership, with a new incarnation.
     pub(super) fn new_member(&self) -> Member {
         Member {
             peer_address: self.peer_address.clone(),
@@ -151,12 +149,9 @@ pub fn recover(survivor: &Path, node: &NewNode) -> Result<Restored, BackupError>
 /// # Errors
 /// As [`recover`].
 pub fn force_recover(survivor: &Path, node: &NewNode) -> Result<Restored, BackupError> {
-    // In etcd's directory layout, the data may be in the subdirectory `member/d-engine`.
     let survivor = &effective_data_directory(survivor);
     let (log_dir, snapshots_dir) = (survivor.join(LOG_DIRECTORY), survivor.join(SNAPSHOT_DIRECTORY));
-    // The error for the data of a custom state machine. `name` is empty if it is unknown.
     let custom_machine_error = |name: &str| BackupError::Custom { path: survivor.clone(), name: name.to_owned() };
-    // The owner file in the snapshot directory names the state machine that wrote the data.
     let owner = SnapshotOwner::read(&snapshots_dir);
     if let Some(owner) = owner.as_ref().filter(|owner| is_custom_state_machine(&owner.state_machine)) {
         return Err(custom_machine_error(&owner.state_machine));
@@ -165,10 +160,8 @@ pub fn force_recover(survivor: &Path, node: &NewNode) -> Result<Restored, Backup
     create_single_node_cluster(node, |state_dir| {
         reached!("restore/survivor");
         let staging = node.data_directory.join(STAGING_DIRECTORY);
-        // Copies the survivor's log and state, so that the replay leaves the originals unchanged.
         let copy = WorkingCopy::copy_log(survivor, &staging)?.and_copy_state()?;
-        // A directory may have no owner file. If `state_dir` does not hold the key-value store's database (the
-        // history) either, the data may belong to a custom state machine. Two checks below detect that.
+        // Without an owner file and a history, the data may belong to a custom state machine. Two checks detect that.
         let may_be_custom = owner.is_none() && !versions::is_history_directory(state_dir);
         // First check: every snapshot of the key-value store has a subdirectory with the history.
         let newer_than = None;
@@ -190,8 +183,8 @@ pub fn force_recover(survivor: &Path, node: &NewNode) -> Result<Restored, Backup
             return Err(custom_machine_error(""));
         }
         fs::remove_dir_all(&copied_log).map_err(io_error("remove", &copied_log))?;
-        // Writes `FORMER_INCARNATIONS_FILE`. The new node then reports the survivor's incarnation in its hello
-        // responses, which makes the other old members stop, so that the old cluster does not serve beside the new one.
+        // The new node reports the survivor's incarnation in its hellos, which makes the other old members stop, so
+        // that the old cluster does not serve beside the new one.
         if let Some(identity) = identity {
             let root = &node.data_directory;
             record_recovery_source(root, survivor, identity, membership).map_err(io_error("write into", root))?;
@@ -212,7 +205,6 @@ fn replay_survivor(
     let newer_snapshot = newest_intact_snapshot(snapshots_dir, applied)?;
     if let Some(newer_snapshot) = &newer_snapshot {
         reached!("restore/survivor-snapshot");
-        // Copies the snapshot to a numbered directory, such as `state.1`, which `open` below renames to `state_dir`.
         versions::install(state_dir, &newer_snapshot.join(SNAPSHOT_HISTORY_DIRECTORY))?;
     }
     let kv = KvStateMachine::open(state_dir)?;
@@ -234,9 +226,6 @@ pub fn forget_users(data_directory: &Path) -> Result<(), BackupError> {
 }
 
 /// Rejects a data directory whose restore was interrupted.
-///
-/// # Errors
-/// [`BackupError::Unfinished`].
 pub(crate) fn reject_unfinished_restore(data_directory: &Path) -> Result<(), BackupError> {
     match data_directory.join(STAGING_DIRECTORY).exists() {
         true => Err(BackupError::Unfinished { path: data_directory.to_owned() }),
@@ -263,8 +252,7 @@ pub(crate) fn create_data_directory<T, E: From<BackupError>>(
     for entry in fs::read_dir(root).map_err(io_error("list", root))? {
         let found = entry.map_err(io_error("list", root))?.file_name().to_string_lossy().into_owned();
         let path = root.join(&found);
-        // The etcd marker is a fake `member` directory that keeps etcd from starting here. It may stay, unless a
-        // node's data is nested in it: `effective_data_directory` then returns `member/d-engine` instead of `path`.
+        // The etcd marker may stay, unless a node's data is nested in it.
         let is_only_marker = etcd_marker::is_marker_directory(&path) && effective_data_directory(&path) == path;
         // File systems create `lost+found` at the root of a volume.
         if found != "lost+found" && !is_only_marker {
@@ -282,7 +270,6 @@ pub(crate) fn create_data_directory<T, E: From<BackupError>>(
         for partial in [&root.join(LOG_DIRECTORY), &root.join(STATE_DIRECTORY), &staging] {
             let _ = fs::remove_dir_all(partial);
         }
-        // This file records from which survivor the directory was recovered.
         let _ = fs::remove_file(root.join(FORMER_INCARNATIONS_FILE));
     }
     built
@@ -294,9 +281,7 @@ fn bootstrap_cluster(node: &NewNode, kv: KvStateMachine) -> Result<(Vec<StorageO
     let StoreState { position, revision: revision_before, .. } = *before.state();
     let now = unix_time();
     let revision_min = node.revision_jump.revision_min(revision_before, now)?;
-    // Picks a random cluster ID, and builds the membership and the log's initial writes. Nothing is written yet.
     let bootstrap = begin_alone(node.node_id, node.new_member(), position);
-    // Durably moves the store to the new epoch and membership, without a log entry.
     let state = kv.begin_epoch(now, revision_min, bootstrap.position, bootstrap.membership)?;
     let after = kv.current();
     let restored = Restored {
@@ -310,7 +295,6 @@ fn bootstrap_cluster(node: &NewNode, kv: KvStateMachine) -> Result<(Vec<StorageO
     Ok((bootstrap.operations, restored))
 }
 
-/// Creates the new log, and moves the staged log and state into the data directory `root`.
 fn commit_staging(
     root: &Path,
     staging: &Path,

@@ -1,6 +1,5 @@
 //! Takes a backup of a running state machine. A backup is first a copy of the state in a directory, and is then written
-//! as one file. For the key-value store, the copy is a RocksDB checkpoint of the *history*, the database that holds the
-//! versions of the keys.
+//! as one file. For the key-value store, the copy is a RocksDB checkpoint of the history.
 
 use std::fs;
 use std::io::{self, Write};
@@ -24,7 +23,6 @@ use crate::storage::{LogPosition, StorageError, file_checksum};
 /// Writes a backup in one file format. Blocks.
 pub(crate) type WriteBackupFn = fn(&Backup, &mut dyn BackupOutput) -> Result<(), BackupError>;
 
-/// The destination of a backup.
 pub(crate) trait BackupOutput: Write {
     /// Sets the size of the file. Called before the first byte is written.
     fn set_size(&mut self, bytes: u64);
@@ -33,12 +31,9 @@ pub(crate) trait BackupOutput: Write {
     fn check_open(&self) -> io::Result<()>;
 }
 
-/// Where a backup comes from.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Origin {
-    /// The cluster.
     pub(crate) cluster_id: u64,
-    /// The node.
     pub(crate) node_id: NodeId,
     /// The wall-clock time, in milliseconds since 1970. Only for display: the engine never uses it.
     pub(crate) unix_ms: u64,
@@ -70,10 +65,8 @@ impl Origin {
 #[derive(Debug)]
 pub(crate) struct Backup {
     directory: PathBuf,
-    /// The directory of the live store.
     source: PathBuf,
-    /// The live store in memory, which keeps changing. An export looks up key versions there first, to avoid random
-    /// disk reads.
+    /// The live store. An export looks up key versions there first, to avoid random disk reads.
     store: Weak<RwLock<Store>>,
     /// The corruption flag of the live store, which shares its SST files with the copy.
     corruption: CorruptionFlag,
@@ -85,9 +78,6 @@ pub(crate) struct Backup {
 impl Backup {
     /// Copies the state of `kv` into the new directory `into`, on the same file system. Takes as long as a flush, or
     /// after an erasure as a defragmentation; the store can be used meanwhile.
-    ///
-    /// # Errors
-    /// [`BackupError`].
     pub(crate) fn begin(kv: &KvStateMachine, into: &Path, origin: Origin) -> Result<Self, BackupError> {
         let history = kv.history();
         // The copy shares the store's files, so erased values must have left them.
@@ -120,7 +110,6 @@ impl Backup {
     pub(crate) fn begin_custom(machine: &dyn StateMachine, into: &Path, origin: Origin) -> Result<Self, BackupError> {
         fs::create_dir(into).map_err(io_error("create", into))?;
         let (directory, source, custom) = (into.to_owned(), into.to_owned(), Some(machine.state_machine_name()));
-        // Only the key-value store uses `store` and `corruption`. The manifest is filled in below.
         let (store, corruption, manifest) = Default::default();
         let mut backup = Self { directory, source, store, corruption, manifest, custom };
         let saved = machine.save(into)?;
@@ -133,7 +122,6 @@ impl Backup {
         &self.manifest
     }
 
-    /// Opens the copy of the state for reading, to export it in another format. Blocks.
     pub(crate) fn open_for_export(&self) -> Result<CheckpointReader, BackupError> {
         let store = Weak::clone(&self.store);
         Ok(CheckpointReader::open(&self.directory, &self.source)?
@@ -149,29 +137,22 @@ impl Backup {
         })
     }
 
-    /// Writes the backup as an archive, d-engine's own format. This is a [`WriteBackupFn`].
     pub(crate) fn write_archive(&self, mut out: &mut dyn BackupOutput) -> Result<(), BackupError> {
         out.set_size(self.archive_bytes());
         self.write(&mut out)
     }
 
-    /// Bytes of the archive.
     #[must_use]
     pub(crate) fn archive_bytes(&self) -> u64 {
         archive::encoded_length(&self.manifest, self.custom)
     }
 
     /// Writes the archive, and verifies all of a key-value store's copy. After an error, the archive is incomplete.
-    ///
-    /// # Errors
-    /// [`BackupError::Io`], or [`BackupError::Storage`] if the store is corrupt.
     pub(crate) fn write(&self, out: &mut impl Write) -> Result<(), BackupError> {
         if self.custom.is_some() {
-            // A custom state machine's files are not verified, so the closure accepts each one.
             return archive::write(&self.manifest, self.custom, &self.directory, out, |_, _, _| Ok(()));
         }
         let is_table = |name: &str| Path::new(name).extension().is_some_and(|extension| extension == "sst");
-        // The length and checksum that were stored with a file in an extended attribute, if any.
         let stored_checksum = |name: &str| file_checksum::load_from_xattr(&self.directory.join(name));
         // An SST file from a RocksDB compaction has no stored checksum. Only RocksDB can verify such a file, and only
         // by reading all files.
@@ -180,7 +161,6 @@ impl Backup {
         if has_unchecksummed_table || self.corruption.is_set() {
             verify_checkpoint(&self.directory, &self.source)?;
         }
-        // The closure gets each archived file, with the length and checksum of the bytes that were read from it.
         archive::write(&self.manifest, None, &self.directory, out, |name, file, actual| match stored_checksum(name) {
             Some(stored) if stored != actual => {
                 let (what, message) = ("history".to_owned(), format!("checksum mismatch in {name}"));
@@ -213,7 +193,6 @@ impl Drop for Backup {
 fn check_space(history: &Path, usage: HistoryUsage) -> Result<(), BackupError> {
     // A file system that reports a size of 0 cannot be checked.
     let disk = disk_space(history).ok().filter(|disk| disk.size_bytes > 0);
-    // `for_disk` requires extra headroom of a disk that was full at its previous check. This check has no previous one.
     let was_full = false;
     let full_disk = disk.filter(|disk| !SpaceBudget::for_disk(disk, usage, was_full).can_flush);
     let shortage =
@@ -226,9 +205,6 @@ fn check_space(history: &Path, usage: HistoryUsage) -> Result<(), BackupError> {
 
 /// Removes the copy that a killed process has left behind. Its hard links keep files on the disk that the store has
 /// deleted.
-///
-/// # Errors
-/// [`BackupError::Io`].
 pub(crate) fn remove_leftover_backup_copy(directory: &Path) -> Result<(), BackupError> {
     // RocksDB first creates a checkpoint with the extension `.tmp`.
     for leftover in [directory, &directory.with_extension("tmp")] {

@@ -38,7 +38,6 @@ struct Role {
     permissions: Vec<etcd::Permission>,
 }
 
-/// All users and roles.
 pub(super) struct EtcdAuth {
     pub(super) is_enabled: bool,
     users: Vec<User>,
@@ -74,8 +73,7 @@ impl EtcdAuth {
         Ok(Self { is_enabled, users, roles })
     }
 
-    /// Converts d-engine's stored users and roles for an export to etcd. Also returns the auth revision, which starts
-    /// at 1 and increases with every change to users or roles.
+    /// Converts d-engine's stored users and roles for an export to etcd. Also returns the auth revision.
     ///
     /// No user gets a password: etcd needs the bcrypt hash, and d-engine stores only a hash of that hash.
     pub(super) fn from_store_records<'a>(
@@ -84,7 +82,6 @@ impl EtcdAuth {
         let (mut auth, mut auth_revision) = (Self { is_enabled: false, users: Vec::new(), roles: BTreeMap::new() }, 1);
         for record in records {
             match v1::StoredAccess::decode(&record[..])?.record {
-                // The record that says whether authentication is enabled, and holds the auth revision.
                 Some(Record::Switch(switch)) => {
                     (auth.is_enabled, auth_revision) = (switch.mode() == AccessMode::On, switch.access_revision);
                 }
@@ -241,7 +238,6 @@ impl Role {
     }
 }
 
-/// Converts a grant into etcd's permission.
 pub(crate) fn grant_to_etcd_permission(grant: v1::Grant) -> etcd::Permission {
     let perm_type = match (grant.read, grant.write) {
         (true, true) => Type::Readwrite,

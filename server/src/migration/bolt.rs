@@ -51,7 +51,6 @@ pub fn is_etcd_snapshot(start: &[u8]) -> bool {
     start.get(PAGE_HEADER_BYTES..SIGNATURE_BYTES) == Some(&MAGIC[..])
 }
 
-/// An open file, as of its last transaction.
 #[derive(Debug)]
 pub(super) struct BoltDb {
     file: File,
@@ -122,7 +121,6 @@ impl BoltDb {
             }
             Ok(())
         };
-        // Every element of the root tree is a bucket. The walk starts at depth 0.
         Walk::new(self, BUCKET_ELEMENT, &mut visit).visit_tree(self.meta.root_page, 0)?;
         Ok(found)
     }
@@ -134,11 +132,10 @@ impl BoltDb {
         mut visit: impl FnMut(Bytes, Bytes, u64) -> Result<(), MigrationError>,
     ) -> Result<(), MigrationError> {
         let Some(Bucket(stored)) = self.bucket(bucket)? else { return Ok(()) };
-        // The elements are plain key-value pairs, whose flags are 0.
         let mut walk = Walk::new(self, 0, &mut visit);
         let invalid = || self.corruption_error(format!("the header of bucket {bucket} is invalid"));
         let root = stored.get(..BUCKET_HEADER_BYTES).ok_or_else(invalid)?.get_u64_le();
-        // Root page 0 marks an inline bucket, whose only leaf follows the header. Other trees start at depth 0.
+        // Root page 0 marks an inline bucket, whose only leaf follows the header.
         if root != 0 {
             return walk.visit_tree(root, 0);
         }
@@ -180,7 +177,6 @@ fn fnv1a(bytes: &[u8]) -> u64 {
     bytes.iter().fold(0xcbf2_9ce4_8422_2325, |hash, byte| (hash ^ u64::from(*byte)).wrapping_mul(0x100_0000_01b3))
 }
 
-/// One traversal of one tree.
 struct Walk<'a> {
     bolt: &'a BoltDb,
     /// The flags that every leaf element must have: etcd nests no buckets.
@@ -223,7 +219,6 @@ impl<'a> Walk<'a> {
         Ok(())
     }
 
-    /// Reads a page with its overflow pages.
     #[expect(clippy::cast_possible_truncation, reason = "sizes are at most NODE_BYTES_MAX, and a word has 64 pages")]
     fn read(&mut self, id: u64) -> Result<Bytes, MigrationError> {
         let BoltDb { file, path, meta: Meta { page_bytes, pages, .. } } = self.bolt;
@@ -256,7 +251,6 @@ impl<'a> Walk<'a> {
 }
 
 enum Node {
-    /// The page IDs of the children.
     Branch(Vec<u64>),
     Leaf(Vec<Element>),
 }

@@ -65,7 +65,6 @@ impl EtcdutlRestore {
         let files = wal::files_with_entries_after(wal_directory.unwrap_or(&member_directory.join("wal")), 0)?;
         // A restore leaves exactly one WAL file, which begins at index 0.
         let [(0, file)] = &files[..] else { return Ok(None) };
-        // `members` maps each member's name to its etcd ID and peer address.
         let (mut metadata, mut members, mut entry_count, mut snapshot_index) =
             (Metadata::default(), BTreeMap::new(), 0, 0);
         let (previous_checksum, is_last_file) = (None, true);
@@ -103,13 +102,11 @@ impl EtcdutlRestore {
     pub(crate) fn convert(self, into: &Path, log_engine: LogEngine) -> Result<Migrated, MigrationError> {
         let file = File::open(&self.database).map_err(io_error("open", &self.database))?;
         let verify_checksum = true;
-        // The empty closures, here and below, ignore progress reports.
         let data = EtcdData::open(file, &self.database, verify_checksum, &mut |_, _, _| {})?;
         let options = RestoreOptions {
             cluster_token: format!("{:x}", self.cluster_id),
             log_engine,
             names: self.names,
-            // The operator has chosen the revision with etcdutl.
             continue_revisions: true,
             ..RestoreOptions::new(into.to_owned(), self.node_id, self.peer_addresses)
         };
@@ -117,7 +114,6 @@ impl EtcdutlRestore {
     }
 }
 
-/// The name, ID and peer address of the member that an entry adds.
 fn added_member(entry: Entry) -> Option<(String, (u64, String))> {
     let change = MemberChange::decode(entry.data).ok().filter(|_| entry.kind == MEMBER_ENTRY)?;
     let member: Value = serde_json::from_slice(&change.context).ok()?;

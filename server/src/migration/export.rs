@@ -1,7 +1,6 @@
-//! Exports a checkpoint (a point-in-time copy) of d-engine's store as a file in etcd's snapshot format: a bbolt
-//! database, followed by its SHA-256. The bucket `key` holds the history in revision order, and other buckets hold
-//! leases, users, roles and metadata. One more bucket, which etcd ignores, holds the `BackupExtension`: the data that
-//! d-engine needs in addition to restore the file as a backup.
+//! Exports a checkpoint of d-engine's store as a file in etcd's snapshot format: a bbolt database, followed by its
+//! SHA-256. The bucket `key` holds the history in revision order, and other buckets hold leases, users, roles and
+//! metadata. One more bucket, which etcd ignores, holds the [`BackupExtension`].
 //!
 //! The file names no etcd version, because etcd rejects a file whose version is newer than its own. It lists no
 //! members, because `etcdutl snapshot restore` adds them.
@@ -63,8 +62,6 @@ fn export(
     manifest: &v1::ArchiveManifest,
     out: &mut dyn BackupOutput,
 ) -> Result<Vec<String>, BackupError> {
-    // Sorts the key versions by revision, and notes the encoded size of each for the first pass. `check_open` fails if
-    // the export is no longer wanted.
     let sorted = checkpoint
         .sort_by_revision(|version| out.check_open().map(|()| key_value(version).encoded_len()).map_err(write_error))?;
     let unknown_layout = None;
@@ -108,12 +105,10 @@ fn write(
     writer.end_bucket("key").map_err(write_error)?;
 
     let invalid = |error: prost::DecodeError| write_error(io::Error::other(error));
-    // The fingerprint is a hash by which a later restore detects whether etcd has changed the file.
     let (mut fingerprint, mut auth_records) = (Fingerprint::new(change_count, last_revision), BTreeMap::new());
     checkpoint.for_each_record(|key, record| match key {
         RecordKey::Lease(id) => {
-            // etcd reads only `id` and `ttl`, in seconds. `ttl_ms` and `of_one_key` (whether a put with a TTL created
-            // the lease) are d-engine's additions.
+            // etcd reads only `id` and `ttl`.
             let v1::StoredLease { ttl_ms, of_one_key, .. } = v1::StoredLease::decode(record).map_err(invalid)?;
             let (id, ttl) = (id.get().cast_signed(), ttl_ms.div_ceil(1000).cast_signed());
             let (key, value) = (id.to_be_bytes().to_vec(), EtcdLease { id, ttl, ttl_ms, of_one_key }.encode_to_vec());
@@ -147,7 +142,6 @@ fn write(
     let compactions = ["finishedCompactRev", "scheduledCompactRev"]
         .map(|key| (key, revision_key(state.compacted, sub_revision, is_deletion)));
     buckets.push(("meta", compactions.into_iter().filter(|_| state.compacted > Revision(0)).collect()));
-    // These buckets of etcd stay empty: no alarms and no members are exported.
     buckets.extend(["alarm", "cluster", "members", "members_removed"].map(|name| (name, BTreeMap::new())));
     for (name, entries) in buckets {
         let written = entries.into_iter().try_for_each(|(key, value)| writer.put(key.into(), value));

@@ -23,8 +23,8 @@ pub(super) const BUCKET: &str = "d-engine";
 pub(super) const KEY: &str = "backup";
 /// The record's format version. Raise it for any change that an older release must not ignore.
 pub(super) const FORMAT: u32 = 1;
-/// The largest valid restore epoch (a number that grows when a cluster is restored), lease ID or session ID. It is far
-/// above any real value, and far enough from an overflow for the restored cluster to keep counting.
+/// The largest valid restore epoch, lease ID or session ID. It is far above any real value, and far enough from an
+/// overflow for the restored cluster to keep counting.
 const COUNTER_MAX: u64 = 3 << 62;
 
 /// The record in d-engine's bucket. Client sessions are left out, because every restore ends them.
@@ -44,7 +44,6 @@ pub(super) struct BackupExtension {
     pub(super) last_lease: u64,
     #[prost(uint64, tag = "5")]
     pub(super) last_session: u64,
-    // The cluster's feature level, which says what commands a member must support.
     #[prost(uint32, tag = "6")]
     pub(super) feature_level: u32,
     /// The store's records of users and roles, by the numeric ID of the user or role.
@@ -80,8 +79,7 @@ impl BackupExtension {
         Ok(Some(extension))
     }
 
-    /// Whether the file still matches the fingerprint. `change_count` and `last_revision` describe the file's history
-    /// of key changes.
+    /// Whether the file, whose history has this length and last revision, still matches the fingerprint.
     pub(super) fn matches_fingerprint(
         &self,
         bolt: &BoltDb,

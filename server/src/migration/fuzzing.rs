@@ -29,8 +29,7 @@ pub fn database(buckets: &[Bucket]) -> io::Result<Vec<u8>> {
     Ok(file)
 }
 
-/// The hash by which d-engine detects that etcd has changed a backup. `buckets` hold the leases, users and roles, and
-/// the other arguments describe the history of the keys.
+/// The fingerprint of the leases, users and roles in `buckets`, and of a history with this length and last revision.
 pub fn fingerprint(buckets: &[Bucket], change_count: u64, last_revision: Revision) -> Vec<u8> {
     let mut fingerprint = Fingerprint::new(change_count, last_revision);
     buckets.iter().flat_map(|(_, entries)| entries).for_each(|(key, value)| fingerprint.add(key, value));
@@ -44,6 +43,5 @@ pub fn unapplied_writes(directory: &Path, applied_index: u64) -> Result<u64, Mig
 
 /// Whether the WAL in `directory` is as `etcdutl snapshot restore` leaves it.
 pub fn is_from_etcdutl(directory: &Path) -> Result<bool, MigrationError> {
-    // `directory` serves as both etcd's `member` directory and its WAL directory.
     Ok(EtcdutlRestore::find(directory, Some(directory))?.is_some())
 }

@@ -11,7 +11,6 @@ use crate::limits::ETCD_REQUEST_BYTES_MAX;
 const SHOWN_KEYS_MAX: usize = 5;
 const SHOWN_KEY_BYTES_MAX: usize = 256;
 
-/// The size of each current value that exceeds the request size limit, by key.
 #[derive(Default)]
 pub(super) struct LargeValues(BTreeMap<Vec<u8>, usize>);
 

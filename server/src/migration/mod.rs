@@ -1,17 +1,5 @@
 //! Migration from and to etcd's files: turns a snapshot or a stopped member's data directory into the data directory of
 //! a node, and a backup into a snapshot. It needs no etcd and no network, and never modifies its input.
-//!
-//! ```text
-//! bolt      the format of etcd's database file (bbolt); its first `SIGNATURE_BYTES` identify such a file
-//! source    reads and validates etcd's keys, leases and metadata in the database (`EtcdData`)
-//! auth      converts users and roles
-//! wal       reads the writes that are in etcd's WAL, but not yet in its database
-//! large     finds values above d-engine's default request size limit, to warn the operator
-//! extension d-engine's additions to the etcd snapshots that it writes, such as a description of the backup
-//! restore   creates the new node's data directory, with the result `Migrated`
-//! etcdutl   converts a data directory that `etcdutl snapshot restore` has written
-//! export    writes a d-engine backup as an etcd snapshot, with the result `Converted`
-//! ```
 
 mod auth;
 mod bolt;

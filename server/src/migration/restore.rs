@@ -1,17 +1,15 @@
 //! Writes the data directory of one member of a new cluster that continues etcd's history.
 //!
 //! As with etcd, every member is restored on its own machine. The members must arrive at the same state, cluster ID and
-//! incarnations (the IDs of their data directories) without communicating, so these are derived from the data and the
-//! options. Members that were restored from different data therefore belong to different clusters, and reject each
-//! other. A member that is left over from an earlier restore of the same data has the same IDs; a vote restriction
-//! (`consensus::election::restored`) keeps it from becoming the leader.
+//! incarnations without communicating, so these are derived from the data and the options. Members that were restored
+//! from different data therefore belong to different clusters, and reject each other. A member that is left over from
+//! an earlier restore of the same data has the same IDs; a vote restriction (`consensus::election::restored`) keeps it
+//! from becoming the leader.
 //!
-//! A file that d-engine has written is a backup, and has an *extension*: d-engine's own metadata, which etcd ignores.
-//! If such a file is restored as a single member, the member begins a new *restore epoch*: its revision jumps ahead, so
-//! that revisions issued after the backup are not issued again, and the epoch number lets the store recognize revisions
-//! from before the restore. The jump depends on the clock, so several members would not agree on it. A cluster of
-//! several members, and any cluster from a file that etcd has written, therefore needs the operator's decision: to bump
-//! the revision, or to continue it because the data is the old cluster's last state.
+//! A backup that d-engine has written, restored as a single member, begins a new restore epoch. The revision's jump
+//! depends on the clock, so several members would not agree on it. A cluster of several members, and any cluster from a
+//! file that etcd has written, therefore needs the operator's decision: to bump the revision, or to continue it because
+//! the data is the old cluster's last state.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -168,7 +166,6 @@ impl EtcdData {
             }
         })?;
         let backup = self.extension.as_ref();
-        // The revision is bumped either now, or was bumped by an earlier `etcdutl snapshot restore`.
         let is_revision_bumped = options.revision_bump > 0 || self.is_revision_bumped;
         let begins_epoch = self.jumps_by_clock(options);
         let epoch = Epoch(backup.map_or(0, |backup| backup.manifest.epoch));
@@ -182,14 +179,11 @@ impl EtcdData {
         if let Some(backup) = backup {
             // Clients may still use lease and session IDs that were assigned after the backup. So the ID counters skip
             // a gap, unless a new epoch begins, which skips those IDs itself. The gap grows with the revision bump, so
-            // that it also skips the IDs that an earlier restore of this backup has assigned. `REVISION_GAP` (2^40)
-            // is meant to exceed the number of revisions or IDs issued since the backup.
+            // that it also skips the IDs that an earlier restore of this backup has assigned.
             let gap = REVISION_GAP + revision.get().saturating_sub(backup.manifest.revision);
             let skip_ids = |last: u64| if begins_epoch { last } else { after_gap(last, gap) };
-            // `of_one_key` marks a lease that a put with a TTL has created for its key.
             let leases = self.leases.values().map(|lease| (lease_id(lease.id), lease.ttl_ms, lease.of_one_key));
             importer.add_leases(leases, LeaseId(skip_ids(backup.last_lease)));
-            // `access` holds the records of users and roles.
             importer.import_backup_metadata(
                 &backup.access,
                 SessionId(skip_ids(backup.last_session)),
@@ -199,7 +193,6 @@ impl EtcdData {
             let ttl_ms = |seconds: i64| {
                 seconds.max(TTL_SECONDS_MIN).unsigned_abs().saturating_mul(1000).min(limits::LEASE_TTL_MS_MAX)
             };
-            // `of_one_key` is always false here, because etcd has no such leases.
             let leases = self.leases.values().map(|lease| (lease_id(lease.id), ttl_ms(lease.ttl), false));
             importer.add_leases(leases, last_lease);
         }
@@ -225,7 +218,6 @@ impl EtcdData {
             };
             (*id, member)
         });
-        // No position is carried over from an earlier Raft log, so the new log begins at a fixed position.
         let default_log_position = None;
         let bootstrap = initial_state_of_new_cluster(
             derive("cluster ID"),
@@ -262,7 +254,7 @@ impl EtcdData {
     /// Returns new IDs for the leases with negative IDs, and the ID after which the new cluster assigns lease IDs.
     fn lease_ids(&self) -> (BTreeMap<i64, LeaseId>, LeaseId) {
         let free = (1..).filter(|id| !self.leases.contains_key(id)).map(|id: i64| LeaseId(id.unsigned_abs()));
-        // A d-engine backup, which has an extension, keeps all of its lease IDs.
+        // A d-engine backup keeps all of its lease IDs.
         let negative = self.leases.range(..0).filter(|_| self.extension.is_none());
         let renumbered: BTreeMap<i64, LeaseId> = negative.map(|(id, _)| *id).zip(free).collect();
         let kept = self.leases.range(1..).map(|(id, _)| id.unsigned_abs());

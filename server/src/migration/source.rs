@@ -126,7 +126,6 @@ pub(super) struct EtcdLease {
     pub(super) of_one_key: bool,
 }
 
-/// One entry of the history.
 pub(super) enum HistoryEvent {
     Put(etcd::KeyValue),
     Delete(Bytes),
@@ -195,7 +194,6 @@ impl EtcdData {
         summary.keys = current.len() as u64;
         let keys_with_missing_lease =
             current.into_iter().filter_map(|(key, revision)| Some((key, revision?))).collect();
-        // d-engine's metadata holds a fingerprint of the data. If it differs, an etcd has since changed the file.
         let extension = match BackupExtension::read(&bolt)? {
             Some(extension) if extension.matches_fingerprint(&bolt, summary.changes, last_revision)? => Some(extension),
             _ => None,
@@ -238,7 +236,6 @@ impl EtcdData {
     }
 }
 
-/// Visits the history in the order of revisions.
 pub(super) fn for_each_history_event(
     bolt: &BoltDb,
     pass: Pass,
@@ -251,7 +248,7 @@ pub(super) fn for_each_history_event(
             progress(pass, read_bytes, bolt.bytes());
             reported_bytes = read_bytes;
         }
-        // `position` is the bucket's key: 8 bytes of revision, `_`, 8 bytes of sub-revision, and `t` for a deletion.
+        // 8 bytes of revision, `_`, 8 bytes of sub-revision, and `t` for a deletion.
         let is_deletion = position.get(17..) == Some(b"t");
         let is_valid = (position.len() == 17 || is_deletion) && position[8] == b'_';
         let revision = is_valid.then(|| (&position[..]).get_i64()).filter(|revision| *revision > 0);
@@ -289,7 +286,6 @@ pub(super) fn check_key_length(bolt: &BoltDb, key: &[u8]) -> Result<(), Migratio
     })
 }
 
-/// Compares the SHA-256 of the file's first `bytes` bytes with the checksum that follows them.
 fn verify_checksum(bolt: &BoltDb, bytes: u64, progress: Progress<'_>) -> Result<Checksum, MigrationError> {
     let read = |buffer: &mut [u8], at| bolt.file().read_exact_at(buffer, at).map_err(io_error("read", bolt.path()));
     let (mut digest, mut buffer, mut done) = (Context::new(&SHA256), vec![0; 1 << 20], 0);

@@ -135,8 +135,6 @@ pub trait StateMachine: Send + Sync + 'static {
     /// A wrapper that delegates [`applied`](Self::applied) to the key-value store has the empty name by default. The
     /// empty name matches every name, so the wrapper can share a cluster with nodes that run the unwrapped store.
     fn state_machine_name(&self) -> &'static str {
-        // The key-value store's `applied` sets a thread-local flag. `default_name` runs this call and checks the flag,
-        // to detect whether this state machine wraps the store.
         name::default_name(|| drop(self.applied()))
     }
 

@@ -3,12 +3,9 @@
 
 use std::cell::Cell;
 
-/// The name of the key-value store.
 pub(crate) const KV_STORE_NAME: &str = "d-engine-kv";
-/// The name of a state machine that does not choose one.
 const UNNAMED: &str = "custom";
-/// The name of a state machine that is not known, as in data that was stored without a name. It is compatible with
-/// every name.
+/// The name in data that was stored without one. It is compatible with every name.
 const UNKNOWN: &str = "";
 
 thread_local! {
@@ -22,12 +19,10 @@ pub(crate) fn are_state_machines_compatible(ours: &str, theirs: &str) -> bool {
     ours == theirs || names.contains(&UNKNOWN) || (names.contains(&UNNAMED) && !names.contains(&KV_STORE_NAME))
 }
 
-/// Whether the name is [`KV_STORE_NAME`], [`UNNAMED`] or [`UNKNOWN`], ignoring ASCII case.
 pub(super) const fn is_reserved(name: &str) -> bool {
     name.is_empty() || name.eq_ignore_ascii_case(UNNAMED) || name.eq_ignore_ascii_case(KV_STORE_NAME)
 }
 
-/// Whether the key-value store cannot use the data of the state machine with this name.
 pub(crate) fn is_custom_state_machine(name: &str) -> bool {
     !are_state_machines_compatible(KV_STORE_NAME, name)
 }
@@ -44,8 +39,7 @@ pub(super) fn default_name(call_applied: impl FnOnce()) -> &'static str {
     if KV_STORE_APPLIED_WAS_CALLED.get() { UNKNOWN } else { UNNAMED }
 }
 
-/// Must be called from the `applied` method of the key-value store; [`default_name`] detects a wrapper of the store by
-/// this call.
+/// Must be called from the key-value store's `applied`, for [`default_name`].
 pub(super) fn mark_kv_store_applied_called() {
     KV_STORE_APPLIED_WAS_CALLED.set(true);
 }

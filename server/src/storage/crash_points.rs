@@ -6,10 +6,6 @@
 
 use super::StorageError;
 
-/// Reaches a crash point.
-///
-/// # Errors
-/// Only in tests.
 #[cfg_attr(not(any(test, fault_points)), expect(clippy::unnecessary_wraps, reason = "tests have it fail"))]
 pub(crate) fn reach(point: &'static str) -> Result<(), StorageError> {
     #[cfg(fault_points)]

@@ -38,8 +38,7 @@ pub(crate) fn retry_on_fd_exhaustion<T, E: Display>(mut step: impl FnMut() -> Re
 /// step is fatal. Blocks.
 pub(super) fn wait_for_free_fds(directory: &Path) {
     if !cfg!(simulation) {
-        // Tests for free descriptors by opening the directory several times. An error is ignored, because the caller's
-        // next step fails with the same cause.
+        // An error is ignored, because the caller's next step fails with the same cause.
         let _ = retry_on_fd_exhaustion(|| {
             (0..SPARE_DESCRIPTORS).map(|_| File::open(directory)).collect::<io::Result<Vec<_>>>()
         });

@@ -33,21 +33,15 @@ const MODE: u32 = 0o700;
 const NOT_OWNER: u32 = 0o077;
 const SET_GROUP_ID: u32 = 0o2000;
 
-/// The name of the marker file.
 pub(super) const FORMAT_FILE: &str = "FORMAT";
 const FORMAT_NEW_FILE: &str = "FORMAT.new";
 const MAGIC: &str = "d-engine";
 
-/// The expected kind and format versions of a directory.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct DirectoryFormat {
-    /// The kind of content, one word.
     pub(super) kind: &'static str,
-    /// The format version that is written.
     pub(super) version: u32,
-    /// The newest format that can be read.
     pub(super) newest_readable: u32,
-    /// The oldest format that can still be read.
     pub(super) oldest_readable: u32,
 }
 
@@ -58,7 +52,6 @@ pub(super) struct LockedDirectory {
     /// Also used to sync the directory.
     lock: DirectoryLock,
     is_initialized: bool,
-    /// Whether the directory is removed when this is dropped.
     removes_on_drop: AtomicBool,
 }
 
@@ -75,11 +68,9 @@ impl Drop for LockedDirectory {
 }
 
 impl LockedDirectory {
-    /// Locks the directory at `path`, which is created if it does not exist.
+    /// Locks the directory at `path`, which is created if it does not exist. An error leaves an existing one unchanged.
     ///
     /// # Errors
-    /// [`StorageError::Locked`], [`StorageError::Foreign`] (not d-engine's directory), [`StorageError::OtherEngine`],
-    /// [`StorageError::NewerFormat`], [`StorageError::OlderFormat`], [`StorageError::Corrupt`] or [`StorageError::Io`].
     /// After an error, an existing directory is unchanged.
     pub(super) fn open_locked(path: &Path, format: DirectoryFormat) -> Result<Self, StorageError> {
         if path.exists() && !path.is_dir() {
@@ -114,7 +105,6 @@ impl LockedDirectory {
         self.lock.0.sync_all()
     }
 
-    /// Schedules the directory and its content for removal when this is dropped.
     pub(super) fn remove_on_drop(&self) {
         self.removes_on_drop.store(true, Ordering::Relaxed);
     }
@@ -163,7 +153,6 @@ impl LockedDirectory {
         let (path, mut names) = (self.path.clone(), self.content_names()?);
         // A file system repair may leave an empty or zero-filled file.
         let is_blank = text.is_some_and(|text| text.bytes().all(|byte| byte == 0));
-        // A node writes an owner file into the snapshot directory, which is a sibling of this one.
         let has_node_run = || SnapshotOwner::read(&self.path.with_file_name(SNAPSHOT_DIRECTORY)).is_some();
         if names.iter().all(|name| is_storage_file(name)) && (is_blank || has_node_run()) {
             let message = if text.is_some() { "its content is lost" } else { "it is missing" };
@@ -290,14 +279,12 @@ pub(crate) fn disk_bytes(path: &Path) -> u64 {
         .sum()
 }
 
-/// The size and the free space of a file system.
 pub(crate) struct DiskSpace {
     pub(crate) size_bytes: u64,
     /// The bytes that are available to the node.
     pub(crate) free_bytes: u64,
 }
 
-/// Measures the disk that `path` is on.
 pub(crate) fn disk_space(path: &Path) -> Result<DiskSpace, StorageError> {
     let disk = rustix::fs::statvfs(path).map_err(|error| io_error("read the free space of", path, &error.into()))?;
     let bytes = |blocks: u64| blocks.saturating_mul(disk.f_frsize);
@@ -308,17 +295,13 @@ pub(crate) fn io_error(action: &'static str, path: &Path, error: &io::Error) -> 
     os_or_rocksdb_error(action, path, error)
 }
 
-/// Converts an error of the operating system or of RocksDB, and adds advice: specific to the cause if
-/// `refusal::explain` recognizes it, and otherwise `CHECK_THE_DISK`.
+/// Converts an error of the operating system or of RocksDB, and adds advice.
 pub(super) fn os_or_rocksdb_error(action: &'static str, path: &Path, error: &(dyn Error + 'static)) -> StorageError {
     StorageError::Io { action, path: path.into(), message: refusal::explain(path, error, CHECK_THE_DISK) }
 }
 
 /// Creates a directory and its missing parents. On return, the name of each new directory is durable, and so is the
 /// name of the deepest existing one: an earlier start may have been killed right after creating it.
-///
-/// # Errors
-/// Any error of the operating system.
 pub(crate) fn create_dir_durably(path: &Path) -> io::Result<()> {
     create_and_sync(path, &mut |parent| File::open(parent)?.sync_all())
 }

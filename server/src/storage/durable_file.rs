@@ -43,7 +43,6 @@ fn write(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
     crash_point("file/written")
 }
 
-/// A point at which a test can simulate a crash. Does nothing outside of tests.
 fn crash_point(name: &'static str) -> io::Result<()> {
     crash_points::reach(name).map_err(io::Error::other)
 }

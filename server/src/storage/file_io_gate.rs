@@ -40,7 +40,6 @@ impl FileIoGate {
 }
 
 impl StorageError {
-    /// The error for work that starts after its node has stopped.
     pub(crate) fn node_stopped() -> Self {
         Self::Io { action: "use", path: "the data directory".into(), message: "the node has stopped".to_owned() }
     }

@@ -1,18 +1,7 @@
 //! The names of the files and subdirectories in a node's data directory (`cluster.db_root_dir`), and checks for them.
 //!
-//! Two features recur below. With *self-replacement*, a node that finds its data corrupt moves the data aside and
-//! starts empty. In *etcd mode*, the node is a drop-in replacement for etcd, and keeps this layout in `member/d-engine`
-//! below the configured directory, because etcd's procedures copy, replace and delete only the subdirectory `member`.
-//!
-//! A restored or existing directory may have the data *beside* `member` instead, directly in the configured directory.
-//! A node in etcd mode moves such data into `member/d-engine` when it starts. If the move fails, as on a full disk, the
-//! node runs with the data where it is. `effective_data_directory` returns `member/d-engine` if that directory exists,
-//! and otherwise the configured directory.
-//!
-//! - `nesting`: moves the data into `member/d-engine`, and finds it there.
-//! - `etcd_marker`: a fake etcd database in `member`, which keeps etcd itself from starting on the directory.
-//! - `replacement`: replaces the contents of a data directory so that a crash at any step loses nothing.
-//! - `working_copy`: a copy of a stopped node's log and state, for reading them without changing the original.
+//! With `cluster.self_replacement`, corrupt data moves into [`quarantine`](super::quarantine). In etcd mode, this
+//! layout is [nested](nesting) in `member/d-engine`.
 
 pub(crate) mod etcd_marker;
 pub(crate) mod nesting;
@@ -38,8 +27,7 @@ pub(crate) const BACKUP_STAGING_DIRECTORY: &str = "snapshot-being-saved";
 pub(crate) const SNAPSHOT_DIRECTORY: &str = "snapshots";
 /// The IP addresses at which the members were last reached. Optional: it is used only while DNS fails.
 pub(crate) const PEER_ADDRESSES_FILE: &str = "PEER_ADDRESSES";
-/// The feature levels (the sets of supported commands) that the members last reported. Optional: it is used only for
-/// members that are down.
+/// The feature levels that the members last reported. Optional: it is used only for members that are down.
 pub(crate) const PEER_FEATURE_LEVELS_FILE: &str = "PEER_LEVELS";
 /// The milliseconds by which this member has agreed to extend the leader lease. After a restart, the member waits that
 /// much longer before it votes. The file exists only while the link to the leader is slow.

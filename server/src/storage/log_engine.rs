@@ -34,10 +34,8 @@ impl LogEngine {
 /// `None` if there is no log, or if the log cannot be opened; starting the node then reports the reason.
 #[must_use]
 pub fn read_log_state(data_directory: &Path) -> Option<StorageState> {
-    // A node that replaces etcd keeps its data in the subdirectory `member/d-engine`, so use that if it exists.
     let data_directory = &effective_data_directory(data_directory);
-    // If a crash interrupted moving a corrupt log aside (into quarantine), opening what is left of the log could create
-    // files in it. So such a log is not opened.
+    // Opening what an interrupted move into quarantine has left of the log could create files in it.
     let has_openable_log = has_log(data_directory) && !quarantine::is_unfinished(data_directory);
     has_openable_log.then(|| open_existing_log(&data_directory.join(LOG_DIRECTORY)))?.ok()?.state().ok()
 }

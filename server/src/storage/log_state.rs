@@ -8,22 +8,18 @@ use d_engine_proto::LogIndex;
 
 use super::{LogPosition, StorageError, StorageOperation, StorageState};
 
-/// A [`StorageState`] (identity, vote, and the committed, purged and last positions) plus the index of the first entry.
+/// A [`StorageState`] plus the index of the first entry.
 ///
 /// Invariant: `first` is known if and only if `state.last` is; `state.purged < first <= state.last` by index.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct LogState {
-    /// The state that the storage engine reports.
     pub(super) state: StorageState,
-    /// Index of the first stored entry.
     pub(super) first: Option<LogIndex>,
 }
 
-/// The indexes of entries to drop.
 pub(super) type DroppedIndexes = RangeInclusive<u64>;
 
 impl LogState {
-    /// The index range of the stored entries.
     pub(super) fn stored_range(&self) -> Option<RangeInclusive<u64>> {
         Some(self.first?.get()..=self.state.last?.index.get())
     }
@@ -39,11 +35,7 @@ impl LogState {
 
     /// Applies one operation of a write, and returns the entries that it drops. The caller stores an appended entry.
     ///
-    /// `position_of` looks up the term and index of a stored entry, which a truncation needs for the new last entry;
-    /// `path` is for the error.
-    ///
-    /// # Errors
-    /// [`StorageError::Refused`] if an append would leave a hole, or the error of `position_of`.
+    /// `position_of` looks up the new last entry after a truncation. `path` is for the error.
     pub(super) fn apply(
         &mut self,
         operation: &StorageOperation,

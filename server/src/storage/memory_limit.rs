@@ -39,7 +39,7 @@ impl MemoryLimit {
             return Vec::new();
         }
         #[cfg(simulation)]
-        // `SIMULATION_HOOKS` is set only in a simulation, which must not depend on the real machine's memory.
+        // A simulation must not depend on the real machine's memory.
         if let Some(hooks) = crate::work::SIMULATION_HOOKS.get() {
             let limit_bytes: u64 = 8 << 30;
             let used = (hooks.free_memory_bytes)().map(|free_bytes| limit_bytes.saturating_sub(free_bytes));
@@ -57,7 +57,6 @@ impl MemoryLimit {
     /// Warns if a deletion that temporarily needs `bytes` of memory may get the process killed, and says how much
     /// memory the node needs. The deletion is applied anyway: it is committed, and `bytes` is the worst case.
     pub(crate) fn warn_unless_deletion_fits(self, bytes: u64) {
-        // Measure only for a deletion of at least `LOAD_STEP_BYTES`, the same granularity as while loading.
         if bytes >= LOAD_STEP_BYTES
             && let Some(usage) = self.measure().into_iter().find(|usage| usage.free_bytes() < bytes + EXECUTABLE_BYTES)
         {
@@ -145,7 +144,6 @@ fn number_after(text: &str, name: &str) -> Option<u64> {
     text.lines().find_map(|line| line.strip_prefix(name))?.split_whitespace().next()?.parse().ok()
 }
 
-/// One memory limit, and the current use against it.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct MemoryUsage {
     /// The name of the limit, for messages.
@@ -157,10 +155,8 @@ pub(crate) struct MemoryUsage {
     used_bytes: u64,
 }
 
-/// The inputs from which `store_capacity` computes how large the store may grow.
 #[derive(Clone, Copy)]
 pub(crate) struct StoreUsage {
-    /// The current size of the store.
     pub(crate) bytes: u64,
     /// How far the store is below its peak size in this process.
     pub(crate) freed_bytes: u64,

@@ -6,18 +6,6 @@
 //!
 //! A [`StorageEngine`] is only a synchronous, crash-atomic record store. Group commit, the cache of recent entries and
 //! openraft's completion callbacks are implemented once, for every engine, in `consensus`.
-//!
-//! - Engines: `segment_engine` (plain files), `rocksdb_engine` and `memory`. `log_engine` selects one, `log_state`
-//!   tracks a log's first and last positions, and `suite` is their conformance test.
-//! - RocksDB: `record` encodes log entries, `rocksdb_options` has the shared options, and `rocksdb_records` checks
-//!   RocksDB's own files for corruption.
-//! - The data directory: `layout` names its files, `directory` locks it, and `quarantine` moves corrupt data aside.
-//!   `FileIoGate` keeps a stopped node's background work away from it. `allow_new_cluster` marks it so that its node
-//!   may bootstrap a cluster once.
-//! - Small files: `durable_file` writes them, `position_file` holds log positions, and `owner_file` names the node that
-//!   owns the snapshots. `file_checksum` saves a file's checksum in an extended attribute.
-//! - Resources: `space` (disk), `memory_limit`, and `descriptors` (retries while file descriptors are exhausted).
-//! - Tests: `crash_points` interrupts operations as a crash would.
 
 pub(crate) mod crash_points;
 pub(crate) mod descriptors;

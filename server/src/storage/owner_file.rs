@@ -11,10 +11,8 @@ use d_engine_proto::NodeId;
 
 use crate::storage::durable_file;
 
-/// Name of the file.
 pub(crate) const OWNER_FILE: &str = "OWNER";
 
-/// The node and the state machine that a snapshot directory belongs to.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct SnapshotOwner {
     pub(crate) node_id: NodeId,
@@ -23,8 +21,7 @@ pub(crate) struct SnapshotOwner {
 }
 
 impl SnapshotOwner {
-    /// Reads the owner of a snapshot directory. `None` if the file is missing, or was not
-    /// written completely. Blocks.
+    /// `None` if the file is missing, or was not written completely. Blocks.
     pub(crate) fn read(directory: &Path) -> Option<Self> {
         let text = fs::read_to_string(directory.join(OWNER_FILE)).ok()?;
         let mut words = text.strip_suffix('\n')?.splitn(4, ' ').skip(1);
@@ -33,7 +30,7 @@ impl SnapshotOwner {
             incarnation: u64::from_str_radix(words.next()?, 16).ok()?,
             state_machine: words.next()?.to_owned(),
         };
-        // `line` recomputes the checksum, so this also verifies the first word, which was skipped above.
+        // This also verifies the checksum.
         (owner.line() == text).then_some(owner)
     }
 

@@ -1,5 +1,5 @@
-//! Moves a node's corrupt data aside, so that the node starts empty and the data can still be examined. This is part of
-//! *self-replacement* (`cluster.self_replacement`), by which a node replaces its corrupt data without an operator.
+//! Moves a node's corrupt data aside for `cluster.self_replacement`, so that the node starts empty and the data can
+//! still be examined.
 //!
 //! ```text
 //! quarantine.partial/   being filled: the next start finishes the move, since half of the data must never be opened
@@ -7,7 +7,7 @@
 //! log/quarantine/       the log's files, if `log` is a mount point or a symbolic link; `snapshots` likewise
 //! ```
 //! Everything is renamed within its own file system, and the data directory itself (`root`) stays, as it may be a mount
-//! point. Each call of `crash_points::reach` marks a step at which tests simulate a crash; it fails only in tests.
+//! point.
 
 use std::ffi::OsString;
 use std::fs::{self, File};
@@ -36,25 +36,19 @@ pub(crate) fn write_corruption_marker(root: &Path, reason: &str) -> Result<(), S
     write_line_and_sync(&root.join(CORRUPT_FILE), reason).and_then(|()| sync_directory(root))
 }
 
-/// The reason that [`write_corruption_marker`] has recorded, if any.
 pub(crate) fn read_corruption_marker(root: &Path) -> Option<String> {
     fs::read_to_string(root.join(CORRUPT_FILE)).ok().map(|reason| reason.trim_end().to_owned())
 }
 
-/// Removes the record that [`write_corruption_marker`] wrote.
 pub(crate) fn remove_corruption_marker(root: &Path) -> Result<(), StorageError> {
     let path = root.join(CORRUPT_FILE);
     fs::remove_file(&path).map_err(|error| io_error("remove", &path, &error))
 }
 
-/// Moves the data in `root` into quarantine, replacing any earlier quarantine. Blocks.
-///
-/// # Errors
-/// [`StorageError::Locked`] if a node uses the data; [`StorageError::Io`].
+/// Moves the data in `root` into quarantine, replacing any earlier quarantine. Fails if a node uses the data. Blocks.
 pub(crate) fn move_aside(root: &Path, reason: &str) -> Result<(), StorageError> {
     let _locks = lock(root)?;
-    // The etcd marker is a fake etcd database that keeps etcd from starting on this directory. Repair a corrupt one
-    // now: once the node's data is gone, it would be mistaken for etcd's real data.
+    // Repair a corrupt etcd marker now: once the node's data is gone, it would be mistaken for etcd's real data.
     if etcd_marker::is_corrupt(root) {
         etcd_marker::ensure_exists(root)?;
     }
@@ -76,7 +70,6 @@ pub(crate) fn move_aside(root: &Path, reason: &str) -> Result<(), StorageError> 
     finish(root)
 }
 
-/// Whether a move was interrupted.
 pub(crate) fn is_unfinished(root: &Path) -> bool {
     root.join(PARTIAL_DIRECTORY).exists()
 }
@@ -159,8 +152,7 @@ pub(super) fn is_node_data_name(name: &str) -> bool {
         .contains(&name)
 }
 
-/// The number in `state.NUMBER`. Installing a snapshot creates such a directory (a generation), which the node then
-/// uses in place of `state`.
+/// The number of the generation `state.NUMBER`.
 fn state_generation_number(name: &str) -> Option<u64> {
     name.strip_prefix(STATE_DIRECTORY)?.strip_prefix('.')?.parse().ok()
 }

@@ -33,13 +33,11 @@ use d_engine_proto::{LogIndex, NodeId, Term};
 use super::log_state::LogState;
 use super::{Identity, LogPosition, LogRecord, StorageState, Vote};
 
-/// Key of the state.
 pub(super) const STATE_KEY: &[u8] = b"state";
 /// The record version that is written, and the newest that can be read.
 pub(super) const VERSION: u8 = 1;
 const CHECKSUM_BYTES: usize = 4;
 
-/// Why a record cannot be used.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum RecordError {
     /// Key and value do not belong together, or one of them changed.
@@ -59,7 +57,6 @@ impl From<TryGetError> for RecordError {
     }
 }
 
-/// Key of the entry at `index`.
 pub(super) fn entry_key(index: u64) -> [u8; 8] {
     index.to_be_bytes()
 }
@@ -71,7 +68,6 @@ pub(super) fn key_after_entry(index: u64) -> [u8; 9] {
     key
 }
 
-/// Decodes the log index from a key.
 pub(super) fn entry_index(key: &[u8]) -> Result<LogIndex, RecordError> {
     key.try_into().map(u64::from_be_bytes).map(LogIndex).map_err(|_| RecordError::Malformed)
 }
@@ -84,7 +80,6 @@ pub(super) fn encode_entry(record: &LogRecord, buffer: &mut Vec<u8>) {
     fill_checksum(&entry_key(record.position.index.get()), buffer);
 }
 
-/// Decodes an entry.
 pub(super) fn decode_entry(key: &[u8], value: &[u8]) -> Result<LogRecord, RecordError> {
     let (position, payload) = decode_entry_parts(key, value)?;
     Ok(LogRecord { position, payload: Bytes::copy_from_slice(payload) })
@@ -114,7 +109,6 @@ pub(super) fn encode_state(log_state: &LogState, buffer: &mut Vec<u8>) {
     fill_checksum(STATE_KEY, buffer);
 }
 
-/// Decodes the state.
 pub(super) fn decode_state(value: &[u8]) -> Result<LogState, RecordError> {
     let body = &mut verified_body(STATE_KEY, value)?;
     let identity = get_option(body, get_identity)?;
@@ -139,7 +133,6 @@ fn fill_checksum(key: &[u8], buffer: &mut [u8]) {
     checksum_field.put_u32_le(crc32c::crc32c_append(crc32c::crc32c(key), covered));
 }
 
-/// Verifies the checksum and the version of a value, and returns its body.
 fn verified_body<'a>(key: &[u8], value: &'a [u8]) -> Result<&'a [u8], RecordError> {
     let (checksum, covered) = value.split_at_checked(CHECKSUM_BYTES).ok_or(RecordError::Checksum)?;
     if checksum != crc32c::crc32c_append(crc32c::crc32c(key), covered).to_le_bytes() {

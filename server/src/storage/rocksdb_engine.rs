@@ -1,9 +1,8 @@
 //! The [`StorageEngine`] on RocksDB: one instance per node, with RocksDB's write-ahead log enabled.
 //!
 //! A write is one atomic RocksDB batch with the appended entries, the deleted ranges, and the new [state
-//! record](super::record), which holds the identity, the vote, and the log's first, last, committed and purged
-//! positions. RocksDB's checksums protect its files, this engine's checksums over key and value protect each record,
-//! and the state says which entries must exist. A record that fails a check or is missing is reported as
+//! record](super::record). RocksDB's checksums protect its files, this engine's checksums over key and value protect
+//! each record, and the state says which entries must exist. A record that fails a check or is missing is reported as
 //! [`StorageError::Corrupt`], never skipped.
 //!
 //! # Distinguishing a torn write from corruption
@@ -51,7 +50,6 @@ const ENTRY_FAMILY: &str = "entries";
 const MIB: usize = 1 << 20;
 /// The state is one small record, rewritten by every write.
 const STATE_MEMTABLE_BYTES: usize = MIB;
-/// The target size of an SST file.
 const TABLE_BYTES: u64 = 32 * MIB as u64;
 /// Lagging followers read the log sequentially, so only table indexes are worth caching.
 const CACHE_BYTES: usize = 4 * MIB;
@@ -78,7 +76,6 @@ pub struct RocksDBStorageEngine {
     directory: LockedDirectory,
 }
 
-/// The mutable data that only writes and syncs use.
 #[derive(Debug)]
 struct Writer {
     /// The content of the state record after the last successful write.
@@ -87,7 +84,6 @@ struct Writer {
     is_sealed: bool,
     /// The error of the first failed write. From then on, the disk may hold more than `log` says.
     failure: Option<String>,
-    /// Reused for encoding.
     buffer: Vec<u8>,
 }
 
@@ -110,10 +106,8 @@ impl RocksDBStorageEngine {
 
     fn open_sized(path: &Path, sizes: Sizes) -> Result<Self, StorageError> {
         let mut directory = LockedDirectory::open_locked(path, LOG_FORMAT)?;
-        // A directory counts as initialized only once its first state record is durable.
         let is_new = !directory.is_initialized();
         if !is_new {
-            // Look for corruption in the write-ahead logs and manifests that RocksDB itself would miss or hang on.
             rocksdb_records::check_record_types(directory.path())?;
             rocksdb_records::check_last_blocks(directory.path())?;
             rocksdb_records::check_wal_continuity(directory.path(), &database_options(is_new, sizes))?;
@@ -236,8 +230,6 @@ impl Writer {
         let mut log = self.log.clone();
         let mut batch = WriteBatch::default();
         for (step, operation) in operations.iter().enumerate() {
-            // `apply` validates the operation, updates `log`, and returns the indexes that a truncation or a purge
-            // drops.
             let dropped =
                 log.apply(operation, path, |index| position_of(index, &operations[..step], db, entries_family, path))?;
             if let Some(dropped) = dropped {

@@ -15,7 +15,6 @@ const MANIFEST_BYTES_MAX: usize = 1 << 20;
 /// format that an older release cannot read, whether in a snapshot that it receives or after a downgrade.
 const TABLE_FORMAT_VERSION: i32 = 7;
 
-/// The base options for tables.
 pub(super) fn table_defaults() -> BlockBasedOptions {
     let mut table = BlockBasedOptions::default();
     table.set_format_version(TABLE_FORMAT_VERSION);
@@ -50,7 +49,6 @@ pub(super) fn defaults() -> Options {
     PARSED.get_or_init(parse).clone()
 }
 
-/// Limits the size of RocksDB's own files: the info log, `LOG`, and `MANIFEST`.
 pub(super) fn limit_info_log_and_manifest_size(options: &mut Options) {
     options.set_log_level(LogLevel::Warn);
     options.set_max_log_file_size(INFO_LOG_BYTES_MAX);

@@ -41,9 +41,6 @@ const LAST: u8 = 4;
 const RECYCLABLE_TYPES: [u8; 6] = [5, 6, 7, 8, 11, 131];
 
 /// Checks the record types of every write-ahead log and manifest in `directory`, and that the current manifest exists.
-///
-/// # Errors
-/// [`StorageError::Corrupt`] naming the file, or [`StorageError::Io`].
 pub(super) fn check_record_types(directory: &Path) -> Result<(), StorageError> {
     for path in record_files(directory)? {
         if let Some(offset) = first_recyclable(&path).map_err(|error| io_error("read", &path, &error))? {
@@ -60,9 +57,6 @@ pub(super) fn check_record_types(directory: &Path) -> Result<(), StorageError> {
 }
 
 /// Checks the last block of every write-ahead log and manifest in `directory`.
-///
-/// # Errors
-/// [`StorageError::Corrupt`] naming the file, or [`StorageError::Io`].
 pub(super) fn check_last_blocks(directory: &Path) -> Result<(), StorageError> {
     for path in record_files(directory)? {
         let block = last_block(&path).map_err(|error| io_error("read", &path, &error))?;
@@ -77,9 +71,6 @@ pub(super) fn check_last_blocks(directory: &Path) -> Result<(), StorageError> {
 ///
 /// The check may open the database read-only, so `options` must be the database's own. RocksDB crashes if the manifest
 /// was written with `track_and_verify_wals_in_manifest`, and a read-only open lacks that option.
-///
-/// # Errors
-/// [`StorageError::Corrupt`] naming the file, or [`StorageError::Io`].
 pub(super) fn check_wal_continuity(directory: &Path, options: &Options) -> Result<(), StorageError> {
     let number_of = |path: &Path| path.file_name()?.to_str()?.strip_suffix(".log")?.parse::<u64>().ok();
     let mut logs: Vec<_> =
@@ -138,7 +129,6 @@ fn corrupt(path: PathBuf, message: String) -> StorageError {
     StorageError::Corrupt { what: "RocksDB file".into(), path, message }
 }
 
-/// The write-ahead logs and manifests in `directory`.
 fn record_files(directory: &Path) -> Result<Vec<PathBuf>, StorageError> {
     let names = fs::read_dir(directory).and_then(|entries| {
         entries.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect::<io::Result<Vec<_>>>()

@@ -6,9 +6,7 @@
 //! 0000000000000008.segment   header with the state so far · frame · frame · end · zeros up to the file's end
 //! ```
 //!
-//! A *frame* is one checksummed operation, such as an append or a vote, and has a sequence number. The *state* is the
-//! identity, the vote and the log's positions. A segment's *declared end* is the offset that the next segment's header
-//! records; bytes after it are ignored.
+//! A segment's *declared end* is the offset that the next segment's header records; bytes after it are ignored.
 //!
 //! A write is a sequence of frames, of which the last is marked. It is appended with one system call and, if requested,
 //! one fsync. Small writes go into space that is preallocated with zeros, so that an fsync has no metadata to update:
@@ -18,11 +16,7 @@
 //! whose entries are all purged is deleted once the purge is durable; the state at its end is in the header of the next
 //! segment.
 //!
-//! Memory holds the [state](super::log_state) and a sparse index of the entries ([`sparse_index`]); the entries
-//! themselves are read from the files. The other child modules:
-//! - `frame`: the format of headers and frames.
-//! - `recovery`: replays the segments on opening, and finds the end of the log. It reads them with `scanner`.
-//! - `disk`: the file operations, which crash tests record. `uncached` opens a file for direct I/O.
+//! Memory holds the [state](super::log_state) and a [`sparse_index`]; the entries themselves are read from the files.
 //!
 //! # Distinguishing a torn write from corruption
 //!
@@ -117,7 +111,6 @@ struct Segment {
     salt: u64,
 }
 
-/// The state that only the writing thread uses.
 #[derive(Debug)]
 struct Writer {
     /// The number of the active segment.
@@ -139,11 +132,8 @@ struct Writer {
     is_sealed: bool,
     /// The error of the first failed write. From then on, the disk may hold more than this state says.
     failure: Option<String>,
-    /// Reused for encoding.
     buffer: Vec<u8>,
-    /// The next segment, once its preallocation has begun.
     next: Option<NextSegment>,
-    /// The threads that close deleted segments.
     closing: Vec<JoinHandle<()>>,
 }
 
@@ -153,12 +143,10 @@ struct Writer {
 struct NextSegment {
     /// Each message permits the thread to fill one more step.
     permits: mpsc::SyncSender<()>,
-    /// The number of permits sent.
     steps: u64,
     fill_thread: JoinHandle<Result<SegmentFile, StorageError>>,
 }
 
-/// The effect of an operation on the sparse index.
 enum IndexChange {
     Append(IndexPoint),
     Drop(RangeInclusive<u64>),
@@ -176,8 +164,7 @@ impl SegmentStorageEngine {
 
     fn open_sized(path: &Path, sizes: Sizes) -> Result<Self, StorageError> {
         let mut directory = LockedDirectory::open_locked(path, LOG_FORMAT)?;
-        // If the directory's creation was interrupted, it holds no acknowledged write, so complete segments are removed
-        // too.
+        // A directory whose creation was interrupted holds no acknowledged write, so complete segments are removed too.
         let remove_complete_too = !directory.is_initialized();
         recovery::remove_unfinished_segments(directory.path(), remove_complete_too)?;
         let mut recovered =
@@ -248,8 +235,6 @@ impl SegmentStorageEngine {
         let mut sequence = writer.next_sequence;
         writer.buffer.clear();
         for (at, operation) in operations.iter().enumerate() {
-            // `apply` validates the operation, updates `log`, and returns the indexes that a truncation or a purge
-            // drops.
             let dropped = log.apply(operation, self.path(), |index| self.position_of(index, &operations[..at]))?;
             changes.extend(dropped.map(IndexChange::Drop));
             if let StorageOperation::Append(record) = operation {
@@ -283,7 +268,6 @@ impl SegmentStorageEngine {
         Ok(())
     }
 
-    /// Finishes the active segment, and starts the next one.
     fn begin_segment(&self, writer: &mut Writer) -> Result<(), StorageError> {
         // Sync first, because the next segment's header declares this segment complete.
         writer.segment.file.sync()?;
@@ -398,9 +382,8 @@ impl StorageEngine for SegmentStorageEngine {
     }
 
     fn read(&self, start: LogIndex, end: LogIndex, bytes_max: usize) -> Result<Vec<LogRecord>, StorageError> {
-        // A span is a run of requested entries in one segment, with the offset of a frame at or before the first of
-        // them. The spans are read without the lock: their bytes never change, even if they are purged, truncated or
-        // deleted meanwhile.
+        // The spans are read without the lock: their bytes never change, even if they are purged, truncated or deleted
+        // meanwhile.
         let spans: Vec<(ReadSpan, Segment)> = {
             let contents = self.contents.read();
             let located = contents.index.locate(start.get(), end.get());
@@ -484,7 +467,6 @@ impl Drop for SegmentStorageEngine {
 impl NextSegment {
     /// Waits until the permitted steps are filled, and returns the file.
     fn finish(self) -> thread::Result<Result<SegmentFile, StorageError>> {
-        // This ends the thread.
         drop(self.permits);
         self.fill_thread.join()
     }

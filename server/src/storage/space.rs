@@ -1,6 +1,5 @@
-//! Computes how much disk space the node may still use. This module only calculates: `engine::headroom` measures the
-//! disk and acts on the result. The *history* is the MVCC store on disk, a *table* is one of its SST files, and an
-//! *SST compaction* is RocksDB's rewrite of those files, as opposed to an MVCC compaction of revisions.
+//! Computes how much disk space the node may still use; `engine::headroom` measures the disk and acts on the result. An
+//! *SST compaction* is RocksDB's rewrite of the history's tables, as opposed to an MVCC compaction of revisions.
 //!
 //! The drawing divides the disk. As data is added, the used part grows to the right. The *headroom* is the space that
 //! writes may still take, and the *margin* is the last part of the headroom.
@@ -23,10 +22,8 @@ const RESERVE_BYTES_MAX: u64 = 256 << 20;
 /// defragmentation, which compacts all tables, may need more, and runs only within its [budget](defrag_budget_bytes).
 const SST_COMPACTION_BYTES_MAX: u64 = 2 << 30;
 
-/// The disk space of the history.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct HistoryUsage {
-    /// Bytes of its tables.
     pub(crate) table_bytes: u64,
     /// Bytes that are in memory and still to be written.
     pub(crate) unwritten_bytes: u64,
@@ -45,7 +42,6 @@ impl HistoryUsage {
         Self { deletion_bytes: 4 * (key_bytes + RECORD_OVERHEAD_BYTES * count), ..self }
     }
 
-    /// Bytes of the history once all of it is written.
     pub(crate) fn bytes(self) -> u64 {
         self.table_bytes + self.unwritten_bytes
     }
@@ -99,7 +95,6 @@ impl SpaceBudget {
         }
     }
 
-    /// Whether writes that add data have to be rejected.
     pub(crate) fn is_full(self) -> bool {
         self.headroom_bytes == 0
     }

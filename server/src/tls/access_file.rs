@@ -20,7 +20,6 @@ use crate::config::{TlsConfig, parse_toml};
 use crate::metrics::Metrics;
 use crate::state_machine::kv::{KeyOrRange, KeyPermission, RequiredPermission};
 
-/// The file that `tls.access_file` names.
 pub(crate) struct AccessFile {
     path: PathBuf,
     current: ArcSwap<Acl>,
@@ -30,7 +29,6 @@ pub(crate) struct AccessFile {
     last_failure: Mutex<Option<String>>,
 }
 
-/// The access control list: the permissions of each name that a certificate may contain.
 type Acl = BTreeMap<String, AclEntry>;
 
 /// The permissions of one name: access to keys with these prefixes, or to everything.
@@ -43,7 +41,6 @@ struct AclEntry {
     admin: bool,
 }
 
-/// The reason for a denial, which is returned to the caller.
 #[derive(Debug)]
 pub(crate) struct PermissionDenied(pub(crate) String);
 
@@ -55,7 +52,6 @@ pub(crate) struct AccessFilePermissions {
 }
 
 impl AccessFile {
-    /// Reads the file, if the configuration names one.
     pub(crate) fn load(config: &TlsConfig) -> Result<Option<Arc<Self>>, TlsError> {
         let Some(path) = config.access_file.clone() else { return Ok(None) };
         let current = ArcSwap::from_pointee(read(&path)?);
@@ -160,7 +156,6 @@ impl AccessFilePermissions {
         Self { file, identity: caller.and_then(|caller| caller.identity.clone()) }
     }
 
-    /// Subscribes to changes of the file after this call.
     pub(crate) fn changes(&self) -> watch::Receiver<()> {
         self.file.changes.subscribe()
     }

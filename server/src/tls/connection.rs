@@ -13,9 +13,7 @@ use super::identity::CertificateIdentity;
 /// Describes a connection and its remote end. Every request on the connection has it as an extension.
 #[derive(Clone, Debug)]
 pub(crate) struct ConnectionInfo {
-    /// The remote address.
     pub(crate) address: Option<SocketAddr>,
-    /// Whether the connection uses TLS.
     pub(crate) uses_tls: bool,
     /// The connection's standing under the rule for other hosts.
     pub(crate) clearance: Clearance,
@@ -25,7 +23,6 @@ pub(crate) struct ConnectionInfo {
     /// whether a peer request has arrived on it; if none arrives in time, the connection is closed. `None` for other
     /// connections.
     pub(crate) has_peer_request: Option<Arc<AtomicBool>>,
-    /// The connection's load and counters.
     pub(crate) traffic: Arc<ConnectionTraffic>,
 }
 

@@ -6,7 +6,6 @@ use x509_cert::Certificate;
 use x509_cert::der::{Decode, Encode};
 use x509_cert::time::Time;
 
-/// The time at which a certificate stops being accepted.
 #[derive(Clone, Debug)]
 pub(super) struct ChainExpiry {
     pub(super) time: Time,
@@ -57,7 +56,6 @@ impl ChainExpiry {
 /// one.
 fn has_issued(issuer: &Certificate, certificate: &Certificate) -> bool {
     let key = issuer.tbs_certificate.subject_public_key_info.subject_public_key.raw_bytes();
-    // `tbs_certificate` ("to be signed") is the certificate without its signature.
     let is_signed = |message: Vec<u8>| {
         let mut algorithms = CRYPTO_PROVIDER.signature_verification_algorithms.all.iter();
         algorithms.any(|algorithm| algorithm.verify_signature(key, &message, certificate.signature.raw_bytes()).is_ok())

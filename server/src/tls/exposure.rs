@@ -13,7 +13,6 @@ use d_engine_common::net::{TcpStream, is_same_host};
 use crate::clock::unix_time;
 use crate::config::RaftNodeConfig;
 
-/// The two ways out of a denial.
 pub(crate) const SECURE_OR_INSECURE: &str = "secure the cluster with TLS and credentials, which `d-engine init` \
      creates, or start every node with --insecure (access.insecure, D_ENGINE_INSECURE=true) to serve all hosts without \
      them";
@@ -46,7 +45,6 @@ pub(crate) enum HostDenial {
 }
 
 impl Exposure {
-    /// The exposure to clients.
     pub(crate) fn of(config: &RaftNodeConfig) -> Self {
         // The flags of `d-engine etcd` keep etcd's meaning.
         if config.access.insecure || config.tls.is_on() && config.tls.allow_plain || config.etcd.mode.is_some() {

@@ -16,7 +16,6 @@ const COMMON_NAME: ObjectIdentifier = ObjectIdentifier::new_unwrap("2.5.4.3");
 pub(crate) struct CertificateIdentity {
     /// The subject, as RFC 4514 writes it: `CN=reader,O=example`.
     pub(crate) subject: String,
-    /// The common name of the subject.
     pub(crate) common_name: Option<String>,
     /// The DNS names and URIs among the subject's alternative names.
     pub(crate) alt_names: Vec<String>,

@@ -1,9 +1,8 @@
 //! Loads a port's certificates, keys and CAs, and validates them together. A certificate without its key, or one that
 //! peers would reject, is never used.
 //!
-//! Clients and peers either share one port, which the `tls.*` settings configure, or peers have a separate port with
-//! `peer.*` settings. Both kinds of port are passed here as a `TlsConfig`, and `PortOptions::peer_port` is set only
-//! for a separate peer port. Errors are built with the `tls.*` names, and then rewritten for such a port.
+//! A separate peer port is passed here as a `TlsConfig` too, with `PortOptions::peer_port` set. Errors are built with
+//! the `tls.*` names, and then rewritten to the `peer.*` names for such a port.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -160,7 +159,6 @@ impl TlsFileContents {
     }
 }
 
-/// Why the files are read.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum LoadPurpose {
     Serve,
@@ -178,24 +176,19 @@ fn read(setting: &'static str, path: &Option<PathBuf>) -> Result<Option<Vec<u8>>
 /// A port's validated certificates, and the rustls configurations built from them.
 pub(super) struct TlsMaterial {
     pub(super) contents: TlsFileContents,
-    /// The configuration for incoming connections.
     pub(super) server: Arc<ServerConfig>,
     /// The verifier of client certificates that `server` uses; `None` if `server` asks for no certificate.
     verifier: Option<Arc<dyn ClientCertVerifier>>,
-    /// The configuration for connections to and from peers.
     pub(super) peer_tls: Option<PeerTls>,
-    /// The revocation lists that all verifiers apply.
     pub(super) lists: Arc<RevocationLists>,
-    /// The validity period of this node's certificate.
     validity: Validity,
-    /// The earliest expiry among this port's certificates and their CAs. The second field is
-    /// `Some("peer.client_cert_file")` if that certificate's chain expires first, and `None` for the server's chain.
+    /// The earliest expiry among this port's certificates and their CAs, as [`TlsFileContents::earliest_expiry`]
+    /// returns it.
     pub(super) earliest_expiry: (ChainExpiry, Option<&'static str>),
     /// A probable misconfiguration that does not prevent the files from being used.
     pub(super) warning: Option<TlsError>,
 }
 
-/// The mutual TLS configuration between members.
 pub(super) struct PeerTls {
     pub(super) outgoing: Arc<ClientConfig>,
     pub(super) peer_auth: PeerAuth,
@@ -275,7 +268,6 @@ impl TlsMaterial {
         let verifier = (!trusted_roots.is_empty())
             .then(|| -> Arc<dyn ClientCertVerifier> { Verifier::new(&trusted_roots, &lists, config.client_auth()) });
         let builder = match &verifier {
-            // `RecordingVerifier` remembers the client's certificate, so that a failed handshake can be explained.
             Some(verifier) => builder.with_client_cert_verifier(Arc::new(RecordingVerifier(Arc::clone(verifier)))),
             None => builder.with_no_client_auth(),
         };
@@ -291,7 +283,6 @@ impl TlsMaterial {
         Ok(Self { contents, server: Arc::new(server), verifier, peer_tls, lists, validity, earliest_expiry, warning })
     }
 
-    /// Logs the warnings about files that are being put into use.
     pub(super) fn log_warnings(&self, config: &TlsConfig, options: &PortOptions) {
         warn_if_key_is_readable(config, options);
         if let Some(warning) = &self.warning {
@@ -555,7 +546,6 @@ fn untrusted_crl_warning(
     Some(tls_error(CRL_FILE, &config.crl_file, problem, remedy).with_setting_names_of_port(options))
 }
 
-/// The configuration for outgoing connections to peers.
 fn client_config(
     verifier: Arc<dyn ServerCertVerifier>,
     cert_and_key: &Arc<CertifiedKey>,

@@ -15,7 +15,6 @@ use super::peer_port::host_of;
 use super::{NodeTls, Tls};
 use crate::config::RaftNodeConfig;
 
-/// The certificates that a running node has in use.
 pub(crate) struct OwnCertificates(Vec<(CertificateRequirements, Arc<Tls>)>);
 
 impl OwnCertificates {
@@ -33,8 +32,6 @@ impl OwnCertificates {
     /// Describes the first certificate that has expired.
     pub(crate) fn describe_expired(&self) -> Option<String> {
         self.0.iter().find_map(|(CertificateRequirements { key, callers, .. }, tls)| {
-            // A port may also have a separate client certificate, with which this node connects to peers. If that one
-            // expires first, `expiring_setting` names its setting. Otherwise it is `None`.
             let (expiry, expiring_setting) = &tls.current.load().earliest_expiry;
             let (key, time) = (expiring_setting.unwrap_or(key), expiry.time);
             (expiry.unix_seconds() < UnixTime::now().as_secs()).then(|| match &expiry.ca {
@@ -71,9 +68,7 @@ impl OwnCertificates {
     }
 }
 
-/// The hosts for which a port's certificate must be valid.
 struct CertificateRequirements {
-    /// The configuration key of the setting that names the certificate file, such as `tls.cert_file`.
     key: &'static str,
     /// The word for those who connect to the port, in messages: "clients" or "peers".
     callers: &'static str,

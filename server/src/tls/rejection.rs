@@ -41,14 +41,12 @@ pub(super) async fn capture_client_certificate<T>(
     PRESENTED.scope(Cell::new(None), async { (handshake.await, PRESENTED.with(Cell::take)) }).await
 }
 
-/// Why a certificate is rejected.
 pub(super) struct CertificateRejection {
     pub(super) problem: String,
     pub(super) remedy: &'static str,
 }
 
 impl CertificateRejection {
-    /// Explains an error of rustls.
     pub(super) fn explain(leaf: &CertificateDer<'_>, error: &Error) -> Self {
         let Ok(Certificate { tbs_certificate: leaf, .. }) = Certificate::from_der(leaf) else {
             return Self { problem: "it is not a well-formed X.509 certificate".to_owned(), remedy: REMEDY_REISSUE };

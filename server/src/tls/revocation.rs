@@ -30,7 +30,6 @@ use crate::config::ClientAuth;
 /// from a counter, so it is revoked only if the issuer's name matches too.
 const RANDOM_SERIAL_BYTES_MIN: usize = 8;
 
-/// The lists of one port.
 #[derive(Debug, Default)]
 pub(super) struct RevocationLists(Vec<Crl>);
 
@@ -90,7 +89,6 @@ impl Crl {
     }
 }
 
-/// A CA's name and key identifier, from a certificate or a list.
 #[derive(Debug)]
 struct CaIdentity {
     name: Name,

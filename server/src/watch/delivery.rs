@@ -1,5 +1,4 @@
-//! A *delivery* is a batch of watch events. It is created once, encoded once, and shared by all watches with the same
-//! keys and options (a *group*).
+//! A batch of watch events, which is created once, encoded once, and shared by all watches of a group.
 //!
 //! On the wire, a delivery is one or more *frames*. A frame is the encoded `events` field of one `WatchResponse`.
 
@@ -46,12 +45,10 @@ pub struct Delivery {
 }
 
 impl Delivery {
-    /// Creates a delivery for all watches of a group. Returns `None` if there are no changes.
     pub(super) fn for_group(changes: Vec<Change>, options: WatchOptions) -> Option<Self> {
         Some(Self { is_for_group: true, ..Self::for_one_watch(SelectedChanges::Copied(changes), options)? })
     }
 
-    /// Creates a delivery for one watch that catches up. Returns `None` if there are no changes.
     pub(super) fn for_one_watch(changes: SelectedChanges, options: WatchOptions) -> Option<Self> {
         let (first_revision, last_revision) = (changes.get(0)?.revision(), changes.get(changes.len() - 1)?.revision());
         let bytes = changes.iter().map(|change| event_memory_bytes(change, options)).sum();
@@ -66,7 +63,6 @@ impl Delivery {
         })
     }
 
-    /// Revision of the first event.
     #[must_use]
     #[cfg(test)]
     pub(crate) fn first_revision(&self) -> Revision {
@@ -79,13 +75,11 @@ impl Delivery {
         self.last_revision
     }
 
-    /// Number of events.
     #[must_use]
     pub(crate) fn event_count(&self) -> usize {
         self.changes.len()
     }
 
-    /// The changes that the delivery keeps in memory.
     #[cfg(test)]
     pub(super) fn changes(&self) -> &SelectedChanges {
         &self.changes
@@ -104,7 +98,6 @@ impl Delivery {
             return frames;
         }
         let encode = || encode(&self.changes, self.options, WATCH_FRAME_BYTES_MAX);
-        // If there are many changes, this thread's other async tasks move to another thread meanwhile.
         block_in_place_if_many(self.changes.len(), || self.frames.get_or_init(encode))
     }
 
@@ -220,7 +213,6 @@ fn event_memory_bytes(change: &Change, options: WatchOptions) -> usize {
     let key_bytes = change.key().len();
     let previous_bytes =
         change.before.as_ref().filter(|_| options.previous).map_or(0, |before| key_bytes + before.value().len());
-    // `left()` is the version or tombstone that the change wrote.
     EVENT_OVERHEAD_BYTES + 2 * (key_bytes + change.left().value().len() + previous_bytes)
 }
 

@@ -22,8 +22,7 @@ pub(crate) fn check_key_limit(create: &v1::WatchCreate) -> Result<(), WatchError
     Ok(())
 }
 
-/// The keys and options of a watch, without its start revision. Watches with equal filters share their batches of
-/// events.
+/// The keys and options of a watch, without its start revision.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct WatchFilter {
     /// The watched keys: a range that at least one possible key falls in.
@@ -42,9 +41,7 @@ pub(super) struct WatchOptions {
 }
 
 impl WatchFilter {
-    /// Validates a request.
     pub(super) fn from_request(create: &v1::WatchCreate) -> Result<Self, WatchError> {
-        // A watch's key range is validated like that of a range read.
         let read = v1::RangeRequest { range: create.range.clone(), ..v1::RangeRequest::default() };
         kv::validate_range(&read)?;
         if create.no_puts && create.no_deletes {
@@ -89,8 +86,7 @@ impl WatchOptions {
     }
 
     pub(super) fn matches_event_type(self, change: &Change) -> bool {
-        // If the store raises its revision without changing a key, as in a restore, it records a deletion of the empty
-        // key. That deletion is never delivered.
+        // The deletion of the empty key only records a revision, and is never delivered.
         if change.after().is_some() { self.puts } else { self.deletes && !change.key().is_empty() }
     }
 }

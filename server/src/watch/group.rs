@@ -1,9 +1,4 @@
-//! A group of watches with the same keys and options: they read the same *deliveries* (batches of events), each at its
-//! own pace. The group's *window* buffers the most recent deliveries.
-//!
-//! The *registry*, one for each node, *dispatches* changes: it adds each applied change to the windows of the matching
-//! groups. A watch's *cursor* is the revision up to which it has delivered events. A watch whose cursor is before the
-//! window reads the missed changes from the state machine's memory or from disk.
+//! A group of watches, which read the same deliveries from the group's window, each at its own pace.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -15,7 +10,6 @@ use parking_lot::Mutex;
 use super::delivery::Delivery;
 use super::filter::WatchFilter;
 
-/// Identifies a watch within its registry.
 pub(super) type WatchId = u64;
 
 /// All watches with one filter.
@@ -34,7 +28,6 @@ struct Window {
     watch_count: usize,
 }
 
-/// The result of looking up a watch's cursor in the window.
 pub(super) enum WindowLookup {
     /// The next delivery, which may begin before the cursor.
     Delivery(Arc<Delivery>),
@@ -45,8 +38,7 @@ pub(super) enum WindowLookup {
 }
 
 impl Group {
-    /// A group without watches, whose window begins after `dispatched`, the last revision that the registry has
-    /// dispatched.
+    /// A group without watches, whose window begins after the last dispatched revision.
     pub(super) fn new(filter: WatchFilter, dispatched: Revision) -> Self {
         let (deliveries, waiting) = (VecDeque::new(), HashMap::new());
         Self { filter, window: Mutex::new(Window { after: dispatched, deliveries, waiting, watch_count: 0 }) }
@@ -63,7 +55,6 @@ impl Group {
         window.watch_count == 0
     }
 
-    /// Removes the waker of this watch.
     pub(super) fn remove_waker(&self, watch: WatchId) {
         self.window.lock().waiting.remove(&watch);
     }
@@ -85,7 +76,7 @@ impl Group {
     }
 
     /// Makes the window begin after `revision`, but keeps its deliveries. Watches with an earlier cursor are then
-    /// `Behind`, and read the skipped changes from the state machine or from disk.
+    /// `Behind`.
     pub(super) fn skip_through(&self, revision: Revision, woken: &mut Vec<Waker>) {
         let mut window = self.window.lock();
         window.after = window.after.max(revision);
@@ -100,7 +91,6 @@ impl Group {
         woken.extend(window.waiting.drain().map(|(_, waker)| waker));
     }
 
-    /// Moves the waiting watches to `woken`.
     pub(super) fn take_waiting(&self, woken: &mut Vec<Waker>) {
         woken.extend(self.window.lock().waiting.drain().map(|(_, waker)| waker));
     }

@@ -1,5 +1,5 @@
-//! The index from a changed key to the groups of watches that match it. A *group* is a set of watches with the same
-//! keys and options. Watches of single keys are in a hash map, and watches of ranges are in an interval tree.
+//! The index from a changed key to the groups that match it. Single keys are in a hash map, and ranges in an interval
+//! tree.
 
 use std::cmp::Ordering;
 use std::collections::HashMap;
@@ -14,13 +14,10 @@ use crate::state_machine::kv::KeyInterval;
 /// All groups, by the keys they watch. A *slot* is the position in `slots` that holds the groups of one key or range.
 #[derive(Clone, Default)]
 pub(super) struct GroupIndex {
-    /// The slot of each single key that is watched.
     keys: HashMap<Bytes, usize>,
-    /// The slot of each key range that is watched.
     intervals: Tree,
     /// In each slot, one group for each combination of options in use.
     slots: Vec<Vec<Arc<Group>>>,
-    /// Slots without groups.
     free: Vec<usize>,
 }
 
@@ -135,7 +132,6 @@ impl Tree {
 }
 
 impl Node {
-    /// Sets the node's children, and recomputes `max_end`.
     fn with_children(mut self: Box<Self>, left: Link, right: Link) -> Link {
         let child_ends = [&left, &right].into_iter().flatten().map(|node| &node.max_end);
         let max_end = child_ends.fold(&self.interval.end, |furthest, max_end| match (furthest, max_end) {

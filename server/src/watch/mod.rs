@@ -14,13 +14,8 @@
 //! events, so a slow watch costs the others nothing: it reads the state machine's memory or the history until its
 //! cursor is within its group's window again, or learns that its next revision was compacted.
 //!
-//! A *mass deletion*, a log entry that deletes very many keys, may be as large as the store, so it enters no window.
-//! Its watches share it with the state machine, and encode it one response at a time.
-//!
-//! A `Watch` is a stream of `Update`s: deliveries and progress notifications. A `HistoryReadLimit` limits how many
-//! watches of one consumer read the history at once. `block_in_place_if_many` keeps work on a very large revision from
-//! blocking other Tokio tasks. `filter` matches a change against one watch, `index` finds the groups that match a key,
-//! and `selection` holds the changes of a delivery.
+//! A mass deletion may be as large as the store, so it enters no window. Its watches share it with the state machine,
+//! and encode it one response at a time.
 //!
 //! This module knows nothing of gRPC, and never makes the state machine wait.
 
@@ -101,7 +96,6 @@ impl WatchError {
         KvError::Compacted { requested: revision, minimum: revision.next() }.into()
     }
 
-    /// The code that callers act on.
     #[must_use]
     pub(crate) fn code(&self) -> ErrorCode {
         match self {

@@ -1,16 +1,8 @@
 //! Dispatches the changes of the state machine to the watches that they match.
 //!
-//! A *group* is a set of watches with the same keys and options, a *delivery* is a batch of events, and a group's
-//! *window* buffers its recent deliveries.
-//!
 //! One task follows the store. For each log entry, it finds the groups that watch a changed key, adds one shared
 //! delivery to the window of each, and wakes the watches that wait. It never waits for a watch: the windows of all
 //! groups together are bounded in bytes, and the oldest delivery is dropped first.
-//!
-//! A watch whose next events are not in its window *catches up*: it reads them from the state machine's memory or from
-//! the history on disk. A *mass deletion* is a log entry that deletes too much to be copied, so the watches of key
-//! ranges always get it by catching up. A *consumer*, such as a gRPC stream, receives the events of one or more
-//! watches.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::fmt;
@@ -81,7 +73,6 @@ pub struct WatchRegistry {
     shared: Arc<RegistryShared>,
 }
 
-/// The state that the watches and the dispatching task share.
 pub(super) struct RegistryShared {
     pub(super) kv: Arc<KvStateMachine>,
     pub(super) settings: RegistrySettings,
@@ -101,14 +92,12 @@ pub(super) struct RegistryShared {
     stopping: watch::Sender<bool>,
 }
 
-/// The mutable state of a registry, under one lock.
 struct RegistryState {
     /// Finds the groups that watch a key. Copy-on-write: a very large entry is dispatched without the lock, and a watch
     /// that begins or ends meanwhile changes a copy.
     index: Arc<GroupIndex>,
     /// Every change up to this revision is in the windows of the matching groups, or was there, or is being added.
     dispatched: Revision,
-    /// The number of open watches.
     watches: usize,
     last_watch_id: WatchId,
     windows: Windows,
@@ -119,7 +108,6 @@ struct RegistryState {
 struct Windows {
     /// For each delivery in a window, oldest first: its group, and its bytes.
     deliveries: VecDeque<(Weak<Group>, usize)>,
-    /// The sum over `deliveries`.
     bytes: usize,
 }
 
@@ -154,7 +142,6 @@ impl WatchRegistry {
             stopping: watch::channel(false).0,
         });
         let dispatching = dispatch_all(StopOnDrop(Arc::downgrade(&shared)), revisions, period);
-        // The guard turns a panic of the task into a fatal error of the node.
         tokio::spawn(fatal_error.guard("watch delivery", dispatching));
         Self { shared }
     }
@@ -168,8 +155,7 @@ impl WatchRegistry {
         if self.shared.is_stopping() {
             return Err(WatchError::Stopping);
         }
-        // `from` is the first revision to deliver, and the watch reads the changes after `cursor`. A `from_revision` of
-        // 0 requests only future changes.
+        // A `from_revision` of 0 requests only future changes.
         let (applied, from, cursor) = self.shared.kv.with_store(|store| {
             let (applied, minimum) = (store.revision(), store.compacted());
             let from = if create.from_revision == 0 { applied.next() } else { Revision(create.from_revision) };
@@ -200,7 +186,6 @@ impl WatchRegistry {
         (state.watches, state.windows.bytes)
     }
 
-    /// All groups.
     #[cfg(test)]
     pub(super) fn groups(&self) -> Vec<Arc<Group>> {
         self.shared.state.lock().index.groups().cloned().collect()
@@ -218,7 +203,6 @@ impl WatchRegistry {
         self.shared.dispatched()
     }
 
-    /// Waits for [`stop`](Self::stop).
     pub(crate) fn stopped(&self) -> impl Future<Output = ()> + Send + use<> {
         let mut stopping = self.shared.stopping.subscribe();
         async move {
@@ -236,7 +220,6 @@ impl fmt::Debug for WatchRegistry {
 }
 
 impl RegistryShared {
-    /// Adds a watch to the group with this filter, and creates that group if there is none.
     fn join(&self, filter: WatchFilter) -> Result<(Arc<Group>, WatchId), WatchError> {
         let mut state = self.state.lock();
         if state.watches >= self.settings.watches_max {
@@ -256,7 +239,6 @@ impl RegistryShared {
         Ok((group, state.last_watch_id))
     }
 
-    /// Removes this many watches from a group, and removes the group from the index if none is left.
     pub(super) fn leave(&self, group: &Arc<Group>, watches: usize) {
         let mut state = self.state.lock();
         state.watches -= watches;
@@ -266,7 +248,6 @@ impl RegistryShared {
         (0..watches).for_each(|_| self.metrics.watch_closed());
     }
 
-    /// Every change up to this revision was put into the windows of the matching groups.
     pub(super) fn dispatched(&self) -> Revision {
         Revision(self.dispatched.load(Ordering::Acquire))
     }
@@ -319,7 +300,6 @@ impl RegistryShared {
         has_changes
     }
 
-    /// Begins a round of bookmarks for idle watches.
     fn bookmark(&self) {
         self.bookmark_round.fetch_add(1, Ordering::Release);
         self.wake_all();
@@ -369,11 +349,9 @@ impl RegistryState {
 }
 
 impl Windows {
-    /// Adds deliveries of the changes after the revision `after` to the groups that watch them.
     fn add(&mut self, index: &GroupIndex, after: Revision, changes: &Arc<Vec<Change>>, to_wake: &mut Vec<Waker>) {
-        // A *slot* of the index holds the groups that watch one key or one key range. For a mass deletion, only the
-        // slots of single keys get copies of their changes. The slots of ranges are collected in `skipped`, and their
-        // watches catch up. For any other entry, `skipped` is `None`.
+        // For a mass deletion, only the slots of single keys get copies of their changes. The slots of ranges are
+        // collected in `skipped`, and their watches catch up.
         let mut skipped = is_mass_deletion(changes).then(BTreeSet::new);
         let is_key_range =
             |slot: &mut usize| index.groups_of(*slot).iter().any(|group| group.filter.interval.one_key().is_none());
@@ -411,7 +389,6 @@ impl Windows {
         }
     }
 
-    /// Moves the oldest deliveries to `dropped`, until the others are within a bound.
     fn evict(&mut self, bytes_max: usize, dropped: &mut Vec<Arc<Delivery>>) {
         while self.bytes > bytes_max
             && let Some((group, bytes)) = self.deliveries.pop_front()
@@ -446,7 +423,6 @@ impl Drop for StopOnDrop {
     }
 }
 
-/// The dispatching task: dispatches each new revision of the store, and begins the periodic rounds of bookmarks.
 async fn dispatch_all(registry: StopOnDrop, mut revisions: watch::Receiver<Revision>, bookmark_period: Duration) {
     let mut bookmarks = tokio::time::interval(bookmark_period);
     bookmarks.set_missed_tick_behavior(MissedTickBehavior::Delay);

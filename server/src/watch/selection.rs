@@ -1,6 +1,5 @@
-//! The changes in one batch of watch events (a *delivery*). They are normally copies. For a log entry that deletes very
-//! many keys (a *mass deletion*), which may be as large as the store, they are positions in the log entry's list of
-//! changes, which all watches share.
+//! The changes in one delivery. They are normally copies. For a mass deletion, they are positions in the log entry's
+//! list of changes, which all watches share.
 
 use std::sync::Arc;
 
@@ -21,7 +20,6 @@ pub(super) enum SelectedChanges {
     Shared { entry: Arc<Vec<Change>>, runs: Vec<Run> },
 }
 
-/// Selected changes that are adjacent in their log entry.
 #[derive(Debug)]
 pub(super) struct Run {
     /// The number of selected changes in this run and in all earlier runs.
@@ -32,8 +30,7 @@ pub(super) struct Run {
 }
 
 impl SelectedChanges {
-    /// The changes of a mass deletion that match `filter` and whose revision is later than `after`. `entry` holds all
-    /// changes of the log entry.
+    /// The changes of a mass deletion that match `filter` and whose revision is later than `after`.
     pub(super) fn from_mass_deletion(entry: &Arc<Vec<Change>>, filter: &WatchFilter, after: Revision) -> Self {
         let WatchFilter { interval, options } = filter;
         let (mut runs, mut selected) = (Vec::<Run>::new(), 0);

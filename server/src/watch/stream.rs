@@ -1,6 +1,4 @@
-//! One watch, as its consumer sees it: an endless stream of deliveries (batches of events) and bookmarks (progress
-//! notifications). Watches with the same keys and options form a *group*, whose *window* buffers the most recent
-//! deliveries.
+//! One watch, as its consumer sees it: an endless stream of deliveries and bookmarks (progress notifications).
 //!
 //! ```text
 //!               ┌── the window of its group reaches back to the cursor ──▶ shared deliveries
@@ -10,9 +8,6 @@
 //!
 //! The cursor is all that a watch keeps: the next read begins there, from any source, and nothing at or before the
 //! cursor is ever delivered again. A slow watch loses nothing: it only reads from a slower source.
-//!
-//! The *registry*, one for each node, *dispatches* applied changes to the windows. It also starts a periodic *round* of
-//! bookmarks, in which a watch sends at most one. The *consumer*, such as a gRPC stream, polls the watch.
 
 use std::fmt;
 use std::future::poll_fn;
@@ -42,15 +37,11 @@ pub enum Update {
 pub struct Watch {
     registry: Arc<RegistryShared>,
     group: Arc<Group>,
-    /// Identifies this watch, and its waker, within the group.
     id: WatchId,
     /// The number of watches that this one represents: itself, and those that `join` merged into it.
     merged_watches: usize,
-    /// Limits how many watches of this consumer read the history on disk at the same time.
     history_read_limit: HistoryReadLimit,
-    /// The revision that the node had applied when the watch began.
     applied: Revision,
-    /// The first revision to deliver.
     from: Revision,
     /// Every matching event from `from` up to this revision was delivered.
     cursor: Revision,
@@ -122,13 +113,11 @@ impl Watch {
         }
     }
 
-    /// The revision that the node had applied when the watch began.
     #[must_use]
     pub(crate) fn applied(&self) -> Revision {
         self.applied
     }
 
-    /// The first revision that is delivered.
     #[must_use]
     pub(crate) fn from(&self) -> Revision {
         self.from
@@ -145,8 +134,7 @@ impl Watch {
     pub(crate) fn progress(&self) -> Revision {
         let mut progress = self.cursor;
         if matches!(self.state, State::Starting | State::Synced) {
-            // The closure runs under the window's lock, and only if the window has nothing after the cursor. No
-            // matching change is then pending up to `dispatched()`, the last revision that the registry has dispatched.
+            // The closure runs under the window's lock, and only if no matching change is pending up to `dispatched()`.
             self.group.next_delivery_after(self.cursor, self.id, || {
                 progress = progress.max(self.registry.dispatched());
                 None
@@ -164,7 +152,6 @@ impl Watch {
         poll_fn(|context| self.poll_next(context)).await
     }
 
-    /// As [`next`](Self::next), for streams.
     pub(crate) fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Update, WatchError>>> {
         loop {
             let update = match &mut self.state {
@@ -199,12 +186,9 @@ impl Watch {
         let mut cursor = self.cursor;
         let mut waits = false;
         let next = self.group.next_delivery_after(self.cursor, self.id, || {
-            // This closure runs only if the window has nothing after the cursor. Every matching change up to revision
-            // `registry.dispatched()` is in the window, so the cursor may skip ahead to that revision. The window's
-            // lock is held, so any later change wakes this watch.
+            // The window has nothing after the cursor, and holds every matching change up to `dispatched()`, so the
+            // cursor may skip ahead. The window's lock is held, so any later change wakes this watch.
             cursor = cursor.max(registry.dispatched());
-            // Wait, unless the registry is stopping or a bookmark is due: a new round has begun, and the cursor has
-            // advanced.
             waits = !registry.is_stopping() && (registry.bookmark_round() == round || cursor <= last_reported);
             waits.then(|| context.waker().clone())
         });
@@ -217,8 +201,6 @@ impl Watch {
             WindowLookup::UpToDate => {
                 self.state = State::Synced;
                 self.cursor = cursor;
-                // The consumer has not been told about this progress, so ask the registry for another round of
-                // bookmarks.
                 if waits && cursor > last_reported {
                     registry.request_bookmark();
                 }
@@ -238,7 +220,6 @@ impl Watch {
         if let Some(revision) = self.single_key_unchanged_through() {
             return Poll::Ready(self.advance(None, revision));
         }
-        // One list of changes for each log entry.
         let entries = self.registry.kv.cached_changes_after(self.cursor, self.registry.settings.chunk_bytes);
         // `None`: the changes are no longer in memory, so they are read from disk.
         let entries = entries.unwrap_or_default();
@@ -285,8 +266,7 @@ impl Watch {
         Some(Update::Events(delivery))
     }
 
-    /// A bookmark, if the registry has begun a new round and the cursor is ahead of the last revision that was
-    /// reported.
+    /// A bookmark, if a new round has begun and the cursor is ahead of the last revision that was reported.
     fn bookmark(&mut self) -> Option<Update> {
         let round = self.registry.bookmark_round();
         if round == self.bookmark_round || self.cursor <= self.last_reported {

@@ -1,10 +1,6 @@
 //! Cooperative scheduling for requests that complete without waiting. An application that loops over such requests
 //! would never yield to Tokio. It would starve other tasks, and leader-only ([`exclusive`]) work would keep running
 //! after leadership has ended. So every public async method of a running node passes a yield point in this module.
-//!
-//! Exclusive work is an application's future that may run only while a condition holds, such as this node being the
-//! leader. `exclusive::must_stop` says whether the caller is such work and the condition has ended. Tokio's *budget* is
-//! the number of operations that a task may complete before it has to yield.
 
 use std::cell::Cell;
 use std::future::poll_fn;

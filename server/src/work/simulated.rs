@@ -62,8 +62,7 @@ pub struct SimulationHooks {
     pub free_disk_bytes: fn() -> Option<u64>,
     /// The free part of 8 GiB of memory. A node that gets `None` when it starts has no memory limit.
     pub free_memory_bytes: fn() -> Option<u64>,
-    /// The feature level (the set of supported commands) that the node advertises, to simulate an older release.
-    /// `None`: the latest.
+    /// The feature level that the node advertises, to simulate an older release. `None`: the latest.
     pub feature_level: fn() -> Option<u32>,
     /// Tells the simulation that renewals of these leases have reached a leader.
     pub on_renewal: fn(&[u64]),
@@ -74,7 +73,6 @@ pub(crate) async fn simulate_disk_latency() {
     tokio::time::sleep(SIMULATION_HOOKS.get().map_or(Duration::ZERO, |hooks| (hooks.disk_latency)())).await;
 }
 
-/// Waits while the state machine hangs.
 pub(crate) async fn simulate_apply_stall() {
     if let Some(time) = SIMULATION_HOOKS.get().map(|hooks| (hooks.apply_stall)()).filter(|time| !time.is_zero()) {
         tokio::time::sleep(time).await;
@@ -100,7 +98,6 @@ impl DedicatedThread {
     /// Returns at once: the simulation has one thread, so the task could not run while this call blocked.
     pub(crate) fn join(self) {}
 
-    /// Waits until the task has ended.
     pub(crate) async fn join_async(self) {
         let _ = self.0.await;
     }

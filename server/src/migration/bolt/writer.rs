@@ -1,5 +1,4 @@
-//! Writes a bbolt file, the format of etcd's database, from front to back, with one unfinished node for each level of a
-//! tree in memory.
+//! Writes a bbolt file from front to back, with one unfinished node for each level of a tree in memory.
 //!
 //! ```text
 //! meta | meta | freelist | the nodes of each bucket, children before their parent | the root, which lists the buckets
@@ -23,7 +22,6 @@ const PAGE_BYTES: usize = 4096;
 const NODE_BYTES: usize = if cfg!(any(test, fuzzing)) { 256 } else { 8 * PAGE_BYTES };
 /// The fewest children of a branch: bbolt panics when it rebalances a node that has no sibling.
 const CHILDREN_MIN: usize = 2;
-// bbolt's page type flags.
 const META_PAGE: u16 = 4;
 const FREELIST_PAGE: u16 = 16;
 /// The page ID of the freelist, which follows the two meta pages.
@@ -56,7 +54,6 @@ pub(in crate::migration) struct BoltWriter<W> {
     pages_written: u64,
     /// The unfinished node at each level of the current bucket, from the leaf upwards.
     levels: Vec<Node>,
-    /// The name and header of each finished bucket.
     buckets: Vec<Element>,
 }
 
@@ -65,8 +62,6 @@ impl<W: Write> BoltWriter<W> {
     pub(in crate::migration) fn begin(out: W, layout: PageLayout) -> io::Result<Self> {
         let mut writer = Self { out, pages_written: 0, levels: vec![Node::default()], buckets: Vec::new() };
         for transaction_id in 0..2 {
-            // A meta page has: magic, version, page size, flags (0), root page, root bucket sequence (0), freelist
-            // page, page count, transaction ID and checksum.
             let mut meta = MAGIC.to_vec();
             [VERSION, narrow(PAGE_BYTES)?, 0].into_iter().for_each(|field| meta.put_u32_le(field));
             [layout.root, 0, FREELIST_ID, layout.pages, transaction_id]
@@ -106,7 +101,6 @@ impl<W: Write> BoltWriter<W> {
         Ok(())
     }
 
-    /// Writes the root page, which lists the buckets.
     pub(in crate::migration) fn finish(mut self) -> io::Result<PageLayout> {
         let mut buckets = mem::take(&mut self.buckets);
         buckets.sort();
@@ -166,7 +160,6 @@ impl<W: Write> BoltWriter<W> {
         self.write_page(if level == 0 { LEAF_PAGE } else { BRANCH_PAGE }, narrow(elements.len())?, &body)
     }
 
-    /// Writes a page with its overflow pages, and returns its ID.
     fn write_page(&mut self, kind: u16, count: u16, body: &[u8]) -> io::Result<u64> {
         let (id, bytes) = (self.pages_written, PAGE_HEADER_BYTES + body.len());
         let page_count = bytes.div_ceil(PAGE_BYTES);
@@ -182,7 +175,6 @@ impl<W: Write> BoltWriter<W> {
     }
 }
 
-/// Converts a length, count or offset to the integer type of its field in the file.
 fn narrow<T: TryFrom<usize>>(number: usize) -> io::Result<T> {
     T::try_from(number).map_err(|_| io::Error::other("a record is too large for etcd's format"))
 }

@@ -20,8 +20,8 @@ const TIMERS_MAX: usize = 1000;
 /// - the command and the response survive their encoding;
 /// - a snapshot restores the state, both into a new state machine and over an older state.
 ///
-/// The commands run as in a cluster whose members all have this state machine's `VERSION`. A state machine can set a
-/// timer, which is a command to be applied at a given store time. Whenever a timer is due, its command is checked too.
+/// The commands run as in a cluster whose members all have this state machine's `VERSION`. Whenever a timer is due, its
+/// command is checked too.
 ///
 /// # Errors
 /// The first contract violation.
@@ -54,7 +54,6 @@ where
 }
 
 struct Replicas<M> {
-    /// The reference with which the other instances are compared.
     reference: M,
     copies: Vec<M>,
     /// Receives each command without a round trip through its encoding.

@@ -15,7 +15,6 @@ use std::fmt::{Debug, Display};
 pub use machine::check_machine;
 pub use state_machine::check_state_machine;
 
-/// The store time between two commands.
 const STEP_MS: u64 = 1000;
 
 /// The first contract rule that a state machine has violated, and where.

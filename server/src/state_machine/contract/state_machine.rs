@@ -86,7 +86,6 @@ fn log_of(commands: &[Bytes]) -> Vec<CommittedEntry> {
     (0..).zip(contents).map(entry).collect()
 }
 
-/// The observable state of a state machine.
 #[derive(Debug, PartialEq)]
 struct State {
     applied: AppliedState,
@@ -99,7 +98,6 @@ struct Check<'a, S> {
     open: &'a dyn Fn(&Path) -> Result<S, StorageError>,
     queries: &'a [Bytes],
     log: Vec<CommittedEntry>,
-    /// The responses of the reference state machine to each entry so far.
     responses: Vec<Vec<Bytes>>,
     /// The states of the reference state machine, indexed by the number of entries applied.
     states: Vec<State>,
@@ -125,7 +123,6 @@ impl<S: StateMachine> Check<'_, S> {
         Ok(State { applied, results, digest: machine.state_digest() })
     }
 
-    /// Applies the next entry to the reference state machine, and records its responses and state.
     fn apply_next_entry(&mut self, reference: &S) -> Result<(), Violation> {
         let entry = &self.log[self.responses.len()];
         let (mut expected, mut command_count) =
@@ -180,7 +177,6 @@ impl<S: StateMachine> Check<'_, S> {
         expect_equal("restore must replace the previous state", state, &self.observe(lagging)?)
     }
 
-    /// Closes `machine`, opens its directory `name` again, and checks the state that has survived.
     fn reopen(&self, machine: S, name: &str) -> Result<S, Violation> {
         let durable = machine.durable();
         drop(machine);

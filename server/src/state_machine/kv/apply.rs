@@ -1,12 +1,5 @@
 //! Applies log entries to the store. Deterministic: the same state and entry give the same state and responses on every
 //! member.
-//!
-//! - A *session* deduplicates a client's retries: it caches the response to each request, and is replicated state.
-//! - The *author* of a command is its authenticated sender, as recorded in the log.
-//! - The *feature level* is the newest set of commands that the cluster has used. Older versions cannot join once it
-//!   has been raised.
-//! - The leader renews some leases only in its memory, without log entries. Such a lease does not expire by its
-//!   replicated deadline. Instead, the leader proposes a *lease review*, which extends or expires it.
 
 use std::mem;
 use std::sync::Arc;
@@ -34,10 +27,8 @@ use crate::limits::{ENTRY_ANSWERS_BYTES_MAX, EXPIRIES_PER_ENTRY_MAX, SMALL_ANSWE
 use crate::state_machine::{CommittedEntry, EntryContent, StoreTime};
 use crate::storage::versions::{Change, KeptChange, Record, RecordKey};
 
-/// Typical length of a response. Sizes the buffer into which all responses of an entry are encoded.
 const RESPONSE_BYTES_TYPICAL: usize = 16;
 
-/// The results of applying an entry.
 #[derive(Default)]
 pub(super) struct ApplyOutput {
     /// One encoded `CommandReply` for each command.
@@ -46,17 +37,14 @@ pub(super) struct ApplyOutput {
     pub(super) changes: Vec<Change>,
     /// The on-disk records of the leases, sessions, users and roles that changed, each once.
     pub(super) records: Vec<Record>,
-    /// The changes that history rules keep.
     pub(super) kept: Vec<KeptChange>,
     /// Whether the entry has erased history.
     pub(super) has_erased: bool,
-    /// The number of leases and sessions that expired.
     pub(super) expired: usize,
     /// The commands that belong to a sampled trace; usually none.
     pub(super) traced: Vec<Traced>,
 }
 
-/// A command that belongs to a trace.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Traced {
     pub(super) context: v1::TraceContext,
@@ -65,7 +53,6 @@ pub(super) struct Traced {
 }
 
 impl Store {
-    /// Applies the next entry of the log.
     pub(super) fn apply(&mut self, entry: &CommittedEntry) -> ApplyOutput {
         self.state.position = Some(entry.position);
         match &entry.content {
@@ -83,8 +70,6 @@ impl Store {
 
     fn apply_commands(&mut self, commands: &[Bytes]) -> ApplyOutput {
         let mut changes = Vec::with_capacity(commands.len());
-        // Resets the two budgets that all commands of an entry share: for the keys and bytes of etcd
-        // transactions, and for other large responses.
         self.etcd_txn_budget = EtcdTxnBudget::default();
         self.large_response_bytes = 0;
         self.expire(&mut changes);
@@ -102,8 +87,8 @@ impl Store {
                 traced.push(Traced { context, revision: self.revision() });
             }
         }
-        // This vector stays in the cache of recent changes for a while, so free its unused capacity if most commands
-        // changed nothing.
+        // This vector stays in the change cache for a while, so free its unused capacity if most commands changed
+        // nothing.
         if changes.len() < changes.capacity() / 2 {
             changes.shrink_to_fit();
         }
@@ -116,8 +101,8 @@ impl Store {
     }
 
     /// Expires the leases and sessions that are due, earliest first, except for leases that the leader renews in
-    /// memory. A key's TTL is an implicit lease. The number of expiries is limited so that the entry's commands are not
-    /// delayed for long; the next entry continues.
+    /// memory. The number of expiries is limited so that the entry's commands are not delayed for long; the next entry
+    /// continues.
     fn expire(&mut self, changes: &mut Vec<Change>) {
         while self.expired_in_entry < EXPIRIES_PER_ENTRY_MAX
             && let Some((_, expiring)) = self.next_to_expire().filter(|(deadline, _)| *deadline <= self.now())
@@ -135,7 +120,6 @@ impl Store {
         }
     }
 
-    /// Applies a lease review, in which the leader extends or expires leases that it renews in memory.
     fn apply_lease_review(&mut self, term: Term, leases: Vec<LeaseDecision>, changes: &mut Vec<Change>) {
         // Ignore a review from another term: another leader, or the same node in a later term, may have renewed the
         // leases since.
@@ -148,7 +132,6 @@ impl Store {
             if !self.leases.is_renewed_in_memory_with_deadline(lease, deadline) {
                 continue;
             }
-            // Without a new deadline, the lease has expired.
             match new_deadline {
                 Some(new_deadline) => self.leases.extend(lease, new_deadline, now),
                 None => {
@@ -163,7 +146,6 @@ impl Store {
         StoreTime(self.state.store_time)
     }
 
-    /// Applies an encoded command. Returns the encoded response, and the command's trace context.
     fn decode_and_apply(
         &mut self,
         command: &Bytes,
@@ -187,7 +169,6 @@ impl Store {
         {
             self.state.raise_feature_level(level);
         }
-        // `session_owner` identifies the caller that opens a session, and is stored with the new session.
         let (author, session_owner) = (Principal(command.author), command.session_owner);
         let authorized = self.authorize_if_auth_enabled(author, command.command.as_ref());
         let lacks_stamp = command.stamp.is_none() && command.command.as_ref().is_some_and(|it| self.needs_stamp(it));
@@ -253,9 +234,7 @@ impl Store {
         if let Err(rejection) = validation::validate_simple_put(put) {
             return self.encode_reply(Err(rejection), buffer);
         }
-        // `user` is the ID of the user whose sessions the author may use. 0 allows any session.
         let (author, mut user) = (Principal(put.author), 0);
-        // `call` has the session ID and sequence number, and a hash that tells a retry from a different command.
         let session_request = put.call.map(|(session, payload_hash)| SessionRequest::new(session, payload_hash));
         if self.needs_authorization(author) {
             if let Err(denied) = self
@@ -302,8 +281,7 @@ impl Store {
     }
 
     /// Deduplicates a command: returns the cached response for a retry, and otherwise calls `apply`, which also encodes
-    /// the response. Fails if the session rejects the request. `user` is the ID of the user whose sessions the author
-    /// may use; 0 allows any session.
+    /// the response. Fails if the session rejects the request.
     fn apply_exactly_once(
         &mut self,
         session_request: Option<SessionRequest>,
@@ -320,8 +298,7 @@ impl Store {
         Ok(response)
     }
 
-    /// Whether the author's permissions have to be checked. `Principal::TRUSTED` is a caller with every permission: the
-    /// embedding application, a member, or a client to which `tls.access_file` grants everything.
+    /// Whether the author's permissions have to be checked.
     fn needs_authorization(&self, author: Principal) -> bool {
         self.auth_store().mode() == AccessMode::On && author != Principal::TRUSTED
     }
@@ -345,7 +322,6 @@ impl Store {
             return response;
         }
         let changed_nothing = self.revision() == before;
-        // `AnswersTooLarge` is an ordinary rejection. `AnswerLeftOut` says that the write was applied nevertheless.
         let reason = if changed_nothing { KvError::AnswersTooLarge } else { KvError::AnswerLeftOut { bytes } };
         self.encode_reply(Err(reason), buffer)
     }
@@ -367,8 +343,7 @@ impl Store {
     /// Applies one command. An error, whether returned as `Err` or in the reply, means that nothing changed. A command
     /// that has no result replies with the empty message `Ticked`.
     ///
-    /// `user` is the ID of the user whose sessions the author may use; 0 allows any session. `session_owner` identifies
-    /// the caller to store with a new session.
+    /// `user` is the [session user](Self::session_user). `session_owner` is stored with a new session.
     fn apply_command(
         &mut self,
         command: Command,
@@ -399,8 +374,7 @@ impl Store {
                     deleted: writer.end_lease_and_delete_keys(lease)?,
                 }))
             }),
-            // If `renew_in_memory` is set, the leader renews these leases in its memory from now on. The reply has
-            // the TTL 0 for a lease that does not exist.
+            // The reply has the TTL 0 for a lease that does not exist.
             Command::RenewLeases { leases, renew_in_memory } => {
                 let now = self.now();
                 let renewed =
@@ -443,8 +417,8 @@ impl Store {
                 Err(KvError::Compacted { requested: oldest, minimum: oldest })
             }
             Command::Compact(oldest) | Command::EtcdCompact(oldest) => {
-                // Record that the cluster uses commands above the base feature level. One flag covers both etcd's
-                // compactions and etcd's transactions, because a member supports either both or neither.
+                // One flag covers etcd's compactions and transactions, because a member supports either both or
+                // neither.
                 self.state.uses_etcd_commands |= matches!(command, Command::EtcdCompact(_));
                 self.compact(oldest)?;
                 Ok(self.compacted_reply())
@@ -453,9 +427,7 @@ impl Store {
                 self.raise_revision(revision, changes);
                 Ok(self.compacted_reply())
             }
-            // A tick only advances the store time, so that leases and sessions can expire.
             Command::Tick => Ok(Reply::Ticked(v1::Ticked {})),
-            // Changes no keys. Members compare their state hashes as of this entry.
             Command::StateCheck => {
                 self.last_check_index = self.state.position.map(|position| position.index);
                 Ok(Reply::Ticked(v1::Ticked {}))

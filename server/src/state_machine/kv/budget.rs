@@ -9,7 +9,6 @@ use super::error::KvError;
 use crate::limits::{PLAN_ANSWER_BYTES_MAX, PLAN_KEYS_MAX};
 use crate::storage::versions::{KeyVersion, VersionNumbers};
 
-/// For the `with_value` parameter: count the value as well as the key.
 pub(super) const WITH_VALUE: bool = true;
 
 /// The remaining size budget for the response to one request, including nested transactions.
@@ -48,7 +47,6 @@ impl Default for ResponseBudget {
 }
 
 impl ResponseBudget {
-    /// Charges a version of a key to the budget, and converts it to a protobuf message.
     pub(super) fn charge_and_convert(&mut self, version: &KeyVersion) -> Result<v1::KeyValue, KvError> {
         self.charge(encoded_size(version, WITH_VALUE))?;
         Ok(key_value(version))
@@ -68,12 +66,10 @@ impl ResponseBudget {
         Ok(fits)
     }
 
-    /// The number of keys and of bytes that still fit on the page.
     pub(super) fn page_remaining(&self) -> (u64, u64) {
         (self.page_keys, self.page_bytes)
     }
 
-    /// Charges bytes to the budget of the whole response.
     pub(super) fn charge(&mut self, bytes: u64) -> Result<(), KvError> {
         self.bytes = self.bytes.checked_sub(bytes).ok_or(KvError::AnswerTooLarge)?;
         Ok(())
@@ -111,7 +107,6 @@ impl EtcdTxnBudget {
         Self { bytes: before_txn.bytes, ..self }
     }
 
-    /// The remaining budget, for the next transaction of the entry.
     pub(super) fn for_next_txn(self) -> Self {
         Self { is_first: false, ..self }
     }
@@ -138,7 +133,6 @@ impl EtcdTxnBudget {
     }
 }
 
-/// The encoded size of a version in a response.
 pub(super) fn encoded_size(version: &KeyVersion, with_value: bool) -> u64 {
     borrowed_key_value(version, with_value).len_in_response() as u64
 }
@@ -154,7 +148,6 @@ pub(crate) fn check_response_size(version: &KeyVersion) -> Result<&KeyVersion, K
     Ok(version)
 }
 
-/// Borrows a version as the key-value pair of a response, with or without its value.
 pub(crate) fn borrowed_key_value(version: &KeyVersion, with_value: bool) -> KeyValue<'_> {
     let VersionNumbers { create_revision, mod_revision, version: put_count, lease } = **version;
     KeyValue {
@@ -167,13 +160,11 @@ pub(crate) fn borrowed_key_value(version: &KeyVersion, with_value: bool) -> KeyV
     }
 }
 
-/// Converts a version to a protobuf message.
 pub(crate) fn key_value(version: &KeyVersion) -> v1::KeyValue {
     let (key, value) = version.to_bytes();
     to_message(version, key, value)
 }
 
-/// Converts a version to a protobuf message without the value.
 pub(crate) fn key_only(version: &KeyVersion) -> v1::KeyValue {
     to_message(version, Bytes::copy_from_slice(version.key()), Bytes::new())
 }

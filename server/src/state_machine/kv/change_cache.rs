@@ -56,7 +56,6 @@ impl State {
     }
 }
 
-/// The changes of one log entry.
 struct Entry {
     changes: Retained,
     last_revision: Revision,
@@ -76,19 +75,16 @@ impl Entry {
         }
     }
 
-    /// The bytes that count towards the cache's limit.
     fn owned_bytes(&self) -> usize {
         if matches!(self.changes, Retained::Owned(_)) { self.bytes } else { CHANGE_OVERHEAD_BYTES }
     }
 }
 
 impl ChangeCache {
-    /// An empty cache for a store at this revision.
     pub(super) fn empty_at(revision: Revision) -> Self {
         Self { state: Mutex::new(State::empty_at(revision)), bytes_max: CACHE_BYTES_MAX }
     }
 
-    /// Adds the changes of a log entry.
     pub(super) fn push(&self, changes: &Arc<Vec<Change>>) {
         let Some(last) = changes.last() else { return };
         let bytes = changes.iter().map(change_bytes).sum();
@@ -141,7 +137,6 @@ impl ChangeCache {
         evicted
     }
 
-    /// Empties the cache, after the store was replaced with one at this revision.
     pub(super) fn reset(&self, revision: Revision) {
         *self.state.lock() = State::empty_at(revision);
     }
@@ -166,7 +161,6 @@ impl ChangeCache {
         found
     }
 
-    /// The revision after which the cached changes begin.
     pub(super) fn start_revision(&self) -> Revision {
         self.state.lock().start_revision
     }
@@ -178,12 +172,10 @@ impl ChangeCache {
             state.entries.get(state.entries.partition_point(|entry| entry.last_revision < version.mod_revision))?;
         let changes = entry.changes()?;
         drop(state);
-        // The changes of an entry are sorted by revision and then by key.
         let index = changes.binary_search_by(|change| (change.revision(), change.key()).cmp(&revision_and_key)).ok()?;
         changes[index].before.clone()
     }
 
-    /// Overrides the limit.
     #[cfg(test)]
     pub(super) fn with_limit(self, bytes_max: usize) -> Self {
         Self { bytes_max, ..self }

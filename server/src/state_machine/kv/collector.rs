@@ -1,6 +1,5 @@
-//! Collects the result of a selection (an etcd range) from candidates that arrive in any order: filters, sorts and
-//! limits them. The collector holds little more than the response needs, and fails with [`KvError::AnswerTooLarge`]
-//! instead of exceeding its [`ReadMemoryBudget`].
+//! Collects the result of a selection from candidates that arrive in any order: filters, sorts and limits them. The
+//! collector holds little more than the response needs, and fails instead of exceeding its [`ReadMemoryBudget`].
 //!
 //! A candidate is one version of a key. A *current* version shares its memory with the store. A read at a past revision
 //! also needs *past* versions, which have since been overwritten or deleted, and which take memory of their own. To
@@ -36,7 +35,6 @@ impl ReadMemoryBudget {
     }
 }
 
-/// The result of a selection, before it is encoded.
 #[derive(Clone, Default)]
 pub(crate) struct CollectedRange {
     pub(crate) versions: Vec<KeyVersion>,
@@ -75,7 +73,6 @@ pub(super) struct RangeCollector<'a> {
     /// A soft memory limit: `limit` is lowered if the entries take much more than this.
     soft_limit_bytes: usize,
     entries: Vec<Entry>,
-    /// The sum of [`Entry::bytes`].
     bytes: usize,
     is_sorted: bool,
     /// Whether a candidate was dropped because of the limit. If so, the first `limit` entries are sorted, and no
@@ -167,7 +164,6 @@ impl<'a> RangeCollector<'a> {
         }
     }
 
-    /// Adds a version that is not shared with the current store.
     pub(super) fn add_past_version(&mut self, version: &KeyVersion) -> Result<(), KvError> {
         if !self.is_candidate(version) {
             return Ok(());
@@ -296,7 +292,6 @@ impl<'a> RangeCollector<'a> {
         if self.bytes > self.read_budget.bytes_max { Err(KvError::AnswerTooLarge) } else { Ok(()) }
     }
 
-    /// Sorts the entries, and drops those beyond the limit.
     fn trim(&mut self) {
         if !self.is_sorted {
             let selection = self.selection;

@@ -13,7 +13,6 @@ use super::validation::{self, require_field};
 use crate::state_machine::StoreTime;
 use crate::storage::versions::ScanOrder;
 
-/// A decoded command from the log, with its metadata.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Proposal {
     /// `None`: the command has no session, so retries are not deduplicated.
@@ -21,7 +20,6 @@ pub(super) struct Proposal {
     pub(super) command: Command,
     /// Used only for tracing; has no effect on the store.
     pub(super) trace: Option<v1::TraceContext>,
-    /// The time and the author, for history rules.
     pub(super) stamp: Option<v1::Stamp>,
 }
 
@@ -36,7 +34,6 @@ pub(super) struct SessionRequest {
     pub(super) payload_hash: u64,
 }
 
-/// A change to the store.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Command {
     Write(Write),
@@ -48,8 +45,7 @@ pub(super) enum Command {
         requested_id: Option<LeaseId>,
     },
     RevokeLease(LeaseId),
-    /// Renews leases. If `renew_in_memory` is set, the leader renews these leases in its memory from now on,
-    /// without log entries.
+    /// With `renew_in_memory`, the leader renews these leases in its memory from now on.
     RenewLeases {
         leases: Vec<LeaseId>,
         renew_in_memory: bool,
@@ -64,7 +60,6 @@ pub(super) enum Command {
     },
     RenewSession(SessionId),
     CloseSession(SessionId),
-    /// Compacts the history before the revision.
     Compact(Revision),
     /// Compacts with etcd's semantics: as `Compact`, but rejected if the history is already compacted to this revision.
     EtcdCompact(Revision),
@@ -75,7 +70,6 @@ pub(super) enum Command {
     EtcdTxn(v1::Plan),
     /// A change to users or roles, which is applied without conversion.
     ChangeAuth(v1::AccessChange),
-    /// A change to the history, with the time of its stamp.
     ChangeHistory {
         change: v1::change_history_request::Change,
         stamp_unix_ms: u64,
@@ -96,7 +90,6 @@ pub(super) struct LeaseDecision {
     pub(super) new_deadline: Option<StoreTime>,
 }
 
-/// A write that can be an operation of a transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Write {
     Put { key: Bytes, value: Bytes, attachment: LeaseAttachment, return_previous: bool },
@@ -105,7 +98,6 @@ pub(super) enum Write {
     Increment(Increment),
 }
 
-/// The lease that a put attaches its key to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum LeaseAttachment {
     None,
@@ -159,7 +151,6 @@ pub(super) enum CompareTarget {
     Lease(u64),
 }
 
-/// A range read: the interval, and which of its keys and fields to return.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct RangeQuery {
     pub(super) interval: KeyInterval,
@@ -169,7 +160,6 @@ pub(super) struct RangeQuery {
     pub(super) projection: Projection,
 }
 
-/// The data that a range read returns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Projection {
     KeysAndValues,
@@ -178,7 +168,6 @@ pub(super) enum Projection {
 }
 
 impl Proposal {
-    /// Reads a command from the log.
     pub(super) fn decode(bytes: &Bytes) -> Result<v1::Command, KvError> {
         v1::Command::decode(bytes.clone()).map_err(|error| KvError::Undecodable { message: error.to_string() })
     }
@@ -215,7 +204,6 @@ impl Command {
                     key,
                     expected,
                     value,
-                    // A compare-and-swap has no TTL, so `ttl_ms` is 0.
                     attachment: LeaseAttachment::new(lease, 0),
                 })
             }
@@ -240,8 +228,7 @@ impl Command {
             Wire::SessionClose(close) => Self::CloseSession(SessionId(close.session)),
             Wire::Compact(compact) => match require_field(compact.target, "target")? {
                 v1::compact_request::Target::Revision(revision) => Self::Compact(Revision(revision)),
-                // The server converts these targets before it proposes the command, so neither is valid in the log.
-                // `CompactByAge` is the error for both.
+                // The server converts these targets before it proposes the command.
                 v1::compact_request::Target::OlderThanMs(_) | v1::compact_request::Target::RaiseTo(_) => {
                     return Err(KvError::CompactByAge);
                 }
@@ -252,7 +239,6 @@ impl Command {
                 change: require_field(request.change, "change")?,
                 stamp_unix_ms: stamp.map_or(0, |stamp| stamp.time_unix_ms),
             },
-            // One wire message encodes two commands, and `raise` selects which.
             Wire::Forget(v1::Forget { before, raise: true }) => Self::RaiseRevision(Revision(before)),
             Wire::Forget(v1::Forget { before, raise: false }) => Self::EtcdCompact(Revision(before)),
             Wire::Tick(v1::Tick {}) => Self::Tick,
@@ -354,7 +340,6 @@ impl Txn {
             || self.operations().any(|operation| matches!(operation, Operation::Txn(nested) if nested.has_comparison()))
     }
 
-    /// The operations of both branches.
     pub(super) fn operations(&self) -> impl Iterator<Item = &Operation> {
         self.then.iter().chain(&self.otherwise)
     }

@@ -26,7 +26,6 @@ pub(super) fn may_cost_extra(command: &[u8]) -> bool {
     matches!(command.first(), Some(0x1a | 0x2a | 0x3a | 0x9a | 0xca))
 }
 
-/// The lease that an encoded command revokes, if it is a revocation.
 pub(crate) fn lease_revoked_by(command: &[u8]) -> Option<LeaseId> {
     match Fields::of(command).next()? {
         Ok((7, Field::Bytes(request))) => Some(LeaseId(number_field(request, 1))),
@@ -34,7 +33,6 @@ pub(crate) fn lease_revoked_by(command: &[u8]) -> Option<LeaseId> {
     }
 }
 
-/// The key that an encoded command writes, if it is a put.
 pub(crate) fn key_of_put(command: &[u8]) -> Option<&[u8]> {
     match Fields::of(command).next()? {
         Ok((1, Field::Bytes(request))) => Some(bytes_field(request, 1)),
@@ -43,8 +41,7 @@ pub(crate) fn key_of_put(command: &[u8]) -> Option<&[u8]> {
 }
 
 impl Store {
-    /// The extra cost of an encoded command. Takes a few microseconds for each of its ranges, however many keys there
-    /// are.
+    /// The extra cost of an encoded command. Takes a few microseconds for each range, however many keys there are.
     pub(super) fn extra_cost(&self, command: &[u8]) -> u64 {
         match Fields::of(command).next() {
             Some(Ok((3, Field::Bytes(deletion)))) => DELETED_KEY_COST * self.estimate_keys_in_range(deletion),

@@ -88,7 +88,6 @@ fn parse(value: &[u8]) -> Result<i64, &'static str> {
     if value.starts_with(b"\xff\xfe") || value.starts_with(b"\xfe\xff") {
         return Err("is UTF-16 text, but must be ASCII or UTF-8");
     }
-    // These three bytes are the byte-order mark of UTF-8.
     let digits = value.strip_prefix(b"\xef\xbb\xbf").unwrap_or(value).trim_ascii();
     str::from_utf8(digits).map_err(|_| NOT_DECIMAL)?.parse::<i64>().map_err(|error| match error.kind() {
         IntErrorKind::Empty => "is empty",

@@ -63,9 +63,6 @@ impl KvStateMachine {
     /// Begins the next restore epoch at this Unix time, for a cluster with this membership whose log begins after
     /// `position`. The revision continues from `revision_min` or above. Durable on return. Must not run while entries
     /// are applied.
-    ///
-    /// # Errors
-    /// If a disk operation fails.
     pub(crate) fn begin_epoch(
         &self,
         unix_time: Duration,
@@ -81,9 +78,6 @@ impl KvStateMachine {
 
     /// Removes all users and roles, which disables authentication. Durable on return. Must not run while entries are
     /// applied.
-    ///
-    /// # Errors
-    /// If a disk operation fails.
     pub(crate) fn clear_users(&self) -> Result<(), StorageError> {
         self.modify_without_log_entry(|store| {
             let auth_store = Arc::make_mut(&mut store.auth_store);
@@ -99,8 +93,7 @@ impl KvStateMachine {
 }
 
 impl Store {
-    /// Whether `revision` certainly belongs to this store's history, and not to a history whose tail was lost in a
-    /// restore.
+    /// Whether `revision` certainly belongs to this store's history, and not to a tail that was lost in a restore.
     pub(crate) fn is_revision_after_last_restore(&self, revision: Revision) -> bool {
         let (current, epoch) = (self.state.revision.get(), self.state.epoch);
         // A restored store whose revision is below the gap was restored from etcd's data, with a revision bump that the
@@ -162,8 +155,7 @@ impl Store {
 }
 
 /// The value from which a counter (the revision, or the last lease or session ID) continues after a restore. `last` is
-/// the counter's value in the backup, and `backup_epoch` is the backup's restore epoch. `clock_revision` is the result
-/// of [`revision_at`] for the time of the restore.
+/// its value in the backup, and `clock_revision` is [`revision_at`] the time of the restore.
 fn counter_after_restore(last: u64, backup_epoch: Epoch, clock_revision: u64) -> u64 {
     if is_clock_ahead(clock_revision, last) {
         return clock_revision;
@@ -187,7 +179,6 @@ pub(crate) fn is_clock_ahead(clock_revision: u64, last: u64) -> bool {
     clock_revision > last.max(REVISION_GAP)
 }
 
-/// The result of [`revision_at`] for the time at which an epoch began.
 fn revision_at_epoch_start(epoch: Epoch) -> u64 {
     revision_at(Duration::from_secs(epoch.get())).get()
 }

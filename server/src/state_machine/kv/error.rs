@@ -1,7 +1,4 @@
 //! The errors with which the store rejects a command or a read.
-//!
-//! Several errors concern *sessions*, which deduplicate retries. A client gives each write of its session a sequence
-//! number. The session caches the response, and returns it to a retry, until the client acknowledges that number.
 
 use std::fmt;
 
@@ -101,8 +98,6 @@ pub enum KvError {
     #[error("lease and ttl_ms are mutually exclusive")]
     LeaseAndTtl,
     /// A TTL is out of bounds.
-    // Clients send a TTL of zero as 1, because 0 stands for none. So the message does not show a TTL of 1, which the
-    // user may not have written.
     // Clients raise a TTL below 1 ms to 1, because 0 means no TTL. So the message does not quote a value of 1, which
     // the user may never have given.
     #[error(
@@ -376,23 +371,15 @@ impl From<KvError> for v1::CommandError {
     }
 }
 
-/// Why a read at a past revision failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ReadError {
-    /// The store rejected the request.
     #[error(transparent)]
     Refused(#[from] KvError),
-    /// The history cannot be read.
     #[error(transparent)]
     Storage(#[from] StorageError),
     /// The revision is applied in memory, but was not written to the history on disk in time.
     #[error("revision {requested} did not become readable in time: the history is written up to {written}")]
-    NotWritten {
-        /// The requested revision.
-        requested: Revision,
-        /// The last revision that the history has.
-        written: Revision,
-    },
+    NotWritten { requested: Revision, written: Revision },
     /// The read was cancelled, because the caller stopped waiting.
     #[error("the read was cancelled")]
     GivenUp,
@@ -403,7 +390,6 @@ pub(crate) enum ReadError {
 pub struct KeyText(String);
 
 impl KeyText {
-    /// The maximum number of bytes shown.
     const BYTES_MAX: usize = 64;
 
     pub(crate) fn new(key: &[u8]) -> Self {

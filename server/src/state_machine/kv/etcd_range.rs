@@ -1,9 +1,5 @@
 //! Executes selections, which are etcd's `Range` requests. Selections are not paginated, and support counts, filters
 //! and sorting.
-//!
-//! `Store` is the current state, whose keys are in a `KeyTree`, and `PastStore` is a view of it at a past revision. A
-//! `ReadMemoryBudget` limits the memory of one read. An `EtcdTxnBudget` limits the keys and bytes that all etcd
-//! transactions of one log entry may scan and return; it is unlimited for a read outside a transaction.
 
 use d_engine_proto::v1::{self, SelectionOrder};
 
@@ -19,9 +15,6 @@ use crate::storage::versions::KeyVersion;
 impl Store {
     /// Reads a range at the current revision, ignoring the revision in the selection. The response may be as large as
     /// the store.
-    ///
-    /// # Errors
-    /// None at present; the return type matches that of the other reads.
     pub(crate) fn select(&self, selection: &v1::Selection) -> Result<v1::Selected, KvError> {
         self.keys.select(selection, &mut EtcdTxnBudget::UNLIMITED.clone())
     }
@@ -38,11 +31,7 @@ impl Store {
 
 impl PastStore {
     /// As [`Store::select`], at this revision.
-    ///
-    /// # Errors
-    /// [`ReadError::Storage`]; [`KvError::Compacted`].
     pub(crate) fn select(&self, selection: &v1::Selection) -> Result<v1::Selected, ReadError> {
-        // `usize::MAX` disables both size limits. `.0` is the response, without its size.
         Ok(self
             .collect_range(selection, ReadMemoryBudget::with_bytes_max(usize::MAX))?
             .into_selected(selection.keys_only, usize::MAX)?
@@ -69,7 +58,6 @@ impl KeyTree {
         txn_budget: &mut EtcdTxnBudget,
     ) -> Result<v1::Selected, KvError> {
         let collected = self.collect_range(selection, ReadMemoryBudget::with_bytes_max(usize::MAX), txn_budget)?;
-        // Charges the bytes of the response: the keys, and their values unless only keys are returned.
         collected.versions.iter().try_for_each(|version| txn_budget.charge(version, !selection.keys_only))?;
         Ok(collected.into_selected(selection.keys_only, usize::MAX)?.0)
     }
@@ -120,21 +108,18 @@ impl KeyTree {
     }
 }
 
-/// Converts the protocol's range, in which an empty `end` means unbounded, to the store's `KeyInterval`. `None` if the
-/// range is missing, or is empty because its end is not after its start.
+/// Converts the protocol's range. `None` if it is missing, or is empty because its end is not after its start.
 pub(super) fn non_empty_interval(range: Option<&v1::KeyRange>) -> Option<KeyInterval> {
     let v1::KeyRange { start, end } = range?;
     let end = Some(end).filter(|end| !end.is_empty());
     end.is_none_or(|end| end > start).then(|| KeyInterval { start: start.clone(), end: end.cloned() })
 }
 
-/// Checks that a selection has a range and a known order.
 pub(super) fn validate(selection: &v1::Selection) -> Result<(), KvError> {
     super::validation::require_field(selection.range.as_ref(), "range")?;
     super::validation::validate_enum::<SelectionOrder>(selection.order, "order")
 }
 
-/// Whether a selection can match at most one key.
 #[must_use]
 pub(crate) fn names_one_key(selection: &v1::Selection) -> bool {
     non_empty_interval(selection.range.as_ref()).is_none_or(|interval| interval.one_key().is_some())

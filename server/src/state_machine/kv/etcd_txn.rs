@@ -1,9 +1,6 @@
 //! Executes plans, which are etcd's `Txn` requests. A plan's *checks* are etcd's comparisons, and its *steps* are the
 //! operations of its two branches. All branches are chosen and all steps are checked before the first write, so a
 //! rollback is rarely needed.
-//!
-//! A `RevisionWriter` makes all changes of one command at the same new revision. An `EtcdTxnBudget` limits the keys
-//! that all plans of one log entry may scan, and the bytes that they may return.
 
 use std::hint;
 
@@ -31,11 +28,8 @@ struct ChosenBranch<'a> {
 }
 
 impl Store {
-    /// Executes a read-only plan.
-    ///
-    /// # Errors
-    /// The first validation error; [`KvError::NotReadOnly`]; [`KvError::AnswerTooLarge`] if it may need more than
-    /// `bytes_max` of memory.
+    /// Executes a read-only plan. Fails with [`KvError::AnswerTooLarge`] if it may need more than `bytes_max` of
+    /// memory.
     pub(crate) fn read_plan(&self, plan: &v1::Plan, bytes_max: usize) -> Result<v1::PlanReply, KvError> {
         validate(plan)?;
         if may_write(plan) {
@@ -60,13 +54,10 @@ impl Store {
         changes: &mut Vec<Change>,
     ) -> Result<v1::PlanReply, KvError> {
         self.consume_first_revision(changes);
-        // Record that the cluster uses commands above the base feature level.
         self.state.uses_etcd_commands = true;
         let (initial, mut budget) = (self.etcd_txn_budget, self.etcd_txn_budget);
-        // `at_next_revision` advances the store's revision only if the plan changes a key.
         let reply = self.at_next_revision(changes, |writer| writer.execute_plan(plan, &mut budget));
-        // The entry's next plan gets the rest of the budget. A rejected plan is charged for the keys that it scanned,
-        // but not for its response.
+        // A rejected plan is charged for the keys that it scanned, but not for its response.
         let remaining = if reply.is_ok() { budget } else { budget.refund_response_bytes(initial) };
         self.etcd_txn_budget = remaining.for_next_txn();
         reply
@@ -81,7 +72,6 @@ impl Store {
     }
 }
 
-/// Whether a plan may write, whichever branch is taken.
 fn may_write(plan: &v1::Plan) -> bool {
     plan.then.iter().chain(&plan.otherwise).any(|step| match &step.step {
         Some(PlanOperation::Select(_)) | None => false,
@@ -136,8 +126,8 @@ fn comparison_holds(keys: &KeyTree, check: &v1::PlanCheck, budget: &mut EtcdTxnB
     };
     let mut found = false;
     for leaf in keys.leaves_in_interval(&interval) {
-        // `leaf` is one leaf of the key tree: pointers to the current versions of its keys. Following each pointer is a
-        // cache miss, so prefetch them all in a loop so short that the CPU overlaps the misses. The result is unused.
+        // Following each pointer of a leaf is a cache miss, so prefetch them all in a loop so short that the CPU
+        // overlaps the misses.
         hint::black_box(leaf.iter().fold(0, |bits, existing| bits | existing.version));
         for version in leaf {
             budget.charge_scanned_key()?;
@@ -195,7 +185,6 @@ impl RevisionWriter<'_> {
         for step in chosen.steps {
             match &step.step {
                 Some(PlanOperation::Put(put)) => {
-                    // Lease ID 0 means that the put has no lease.
                     if put.lease != 0 {
                         self.store.leases.check_attachable(LeaseId(put.lease))?;
                     }
@@ -263,7 +252,6 @@ impl RevisionWriter<'_> {
         let previous = existing.as_ref().filter(|_| put.return_previous);
         previous.map_or(Ok(()), |existing| budget.charge(existing, WITH_VALUE))?;
         let previous = previous.map(key_value);
-        // `LeaseAttachment::new` takes a lease ID and a TTL, of which 0 means none. etcd's puts have no TTL.
         let (value, attachment) = match &existing {
             Some(existing) => (
                 if put.keep_value { existing.value() } else { &put.value },
@@ -275,12 +263,10 @@ impl RevisionWriter<'_> {
         Ok(v1::PlanPutResult { previous })
     }
 
-    /// The attachment that preserves a key's lease. A key that was written with a TTL has an implicit lease, which ends
-    /// with the key's next put. Such a key therefore gets a new implicit lease with the same TTL.
+    /// The attachment that preserves a key's lease. An implicit lease ends with the put, so the key gets a new one.
     fn attachment_of(&self, existing: &KeyVersion) -> LeaseAttachment {
         match self.store.leases.implicit_lease_ttl_ms(existing.lease) {
             Some(ttl_ms) => LeaseAttachment::ImplicitLease { ttl_ms },
-            // The key has a granted lease or none, so the TTL argument is 0.
             None => LeaseAttachment::new(existing.lease.get(), 0),
         }
     }

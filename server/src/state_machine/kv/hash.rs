@@ -1,8 +1,6 @@
 //! Hashes of the key-value store, which members compare to detect corruption or divergence.
 //!
-//! [`Store::hash`] covers everything that members must agree on: keys with their revisions and leases, leases and
-//! sessions with their deadlines, users and roles, the revision and ID counters, the journal's summary, and the
-//! `epoch`, which identifies the last restore from a backup. Hashing may take long, so it runs on a clone while the
+//! [`Store::hash`] covers everything that members must agree on. Hashing may take long, so it runs on a clone while the
 //! store keeps serving, and never as part of applying an entry.
 
 use std::hash::Hasher;
@@ -79,10 +77,6 @@ impl Store {
 }
 
 impl PastStore {
-    /// As [`Store::hash_keys`], for the past revision that this view of the store shows.
-    ///
-    /// # Errors
-    /// If the history cannot be read, or the revision has been compacted.
     pub(crate) fn hash_keys(&self) -> Result<u32, ReadError> {
         // The closure captures any error of the scan, so that `Compacted` replaces it if a compaction ran meanwhile.
         self.fail_if_compacted_meanwhile((|| {

@@ -24,7 +24,6 @@ const SUBMISSION_BYTES: usize = 256 << 10;
 /// A store under construction. The history is added first, then the leases and users.
 pub(crate) struct StoreImporter {
     store: Store,
-    /// The history on disk.
     versions: VersionStore,
     /// The changes that are not submitted yet, in revision order.
     changes: Vec<Change>,
@@ -53,7 +52,6 @@ impl StoreImporter {
         self.add(Change::put(version, before))
     }
 
-    /// Adds a deletion, as [`put`](Self::put) does.
     pub(crate) fn delete(&mut self, key: &[u8], revision: Revision) -> Result<(), StorageError> {
         let before = self.store.keys.remove(key);
         self.add(Change::deletion(key, revision, before))
@@ -64,14 +62,12 @@ impl StoreImporter {
             self.submit(Vec::new())?;
         }
         self.store.state.revision = change.revision();
-        // `left` is the version that the change wrote (a tombstone for a deletion), and `before` the one it replaced.
         self.changes_bytes += change.left().memory_bytes() + change.before.as_ref().map_or(0, KeyVersion::memory_bytes);
         self.changes.push(change);
         Ok(())
     }
 
-    /// Sets the current revision, which no change may exceed, the oldest readable revision, and the epoch, which
-    /// grows with each restore from a backup.
+    /// Sets the current revision, which no change may exceed, the oldest readable revision, and the restore epoch.
     pub(crate) fn set_revisions_and_epoch(
         &mut self,
         revision: Revision,
@@ -85,23 +81,20 @@ impl StoreImporter {
     }
 
     /// Adds all leases, and attaches their keys. Each item has the ID, the TTL in milliseconds, and whether the lease
-    /// is implicit, that is, created for the TTL of a single key. The store assigns new IDs after `last_lease_id`.
+    /// is implicit. The store assigns new IDs after `last_lease_id`.
     pub(crate) fn add_leases(&mut self, granted: impl Iterator<Item = (LeaseId, u64, bool)>, last_lease_id: LeaseId) {
         let Store { keys, leases, state, .. } = &mut self.store;
         state.last_lease = last_lease_id;
         for (id, ttl_ms, is_implicit) in granted {
             leases.open(id, ttl_ms, StoreTime(state.store_time), is_implicit);
         }
-        // Lease ID 0 means no lease.
         for version in keys.iter().filter(|version| version.lease != LeaseId(0)) {
             leases.attach(version.lease, Bytes::copy_from_slice(version.key()));
         }
         self.records.extend(leases.take_dirty_records().map(|record| (record.key, record)));
     }
 
-    /// Applies a change of users or roles.
     pub(crate) fn apply_auth_change(&mut self, change: access_change::Change) -> Result<(), AccessError> {
-        // Records that the cluster uses users and roles, which every member must therefore support.
         self.store.state.uses_auth = true;
         let auth_store = Arc::make_mut(&mut self.store.auth_store);
         auth_store.apply_change(&v1::AccessChange { change: Some(change) })?;
@@ -109,8 +102,8 @@ impl StoreImporter {
         Ok(())
     }
 
-    /// Imports the data that only a d-engine backup has: the records of users and roles, the last session ID and the
-    /// feature level (the newest set of commands that the cluster has used).
+    /// Imports what only a d-engine backup has: the records of users and roles, the last session ID and the feature
+    /// level.
     pub(crate) fn import_backup_metadata(
         &mut self,
         auth_records: &BTreeMap<u64, Vec<u8>>,
@@ -126,14 +119,12 @@ impl StoreImporter {
         for (record_id, record) in auth_records {
             let (key, record) = (RecordKey::Access(*record_id), Bytes::copy_from_slice(record));
             let restored = Arc::make_mut(&mut self.store.auth_store).restore(*record_id, &record);
-            // `contradiction` builds the error for corrupt data.
             restored.map_err(|violation| self.versions.contradiction(violation.to_string()))?;
             self.records.insert(key, Record { key, value: Some(Arc::new(Verbatim(record))) });
         }
         Ok(())
     }
 
-    /// The hash of the store so far.
     pub(crate) fn hash(&self) -> u64 {
         self.store.hash()
     }
@@ -148,7 +139,6 @@ impl StoreImporter {
         self.versions.flush()
     }
 
-    /// Submits the pending changes, `records` and the store's state to the history on disk.
     fn submit(&mut self, records: Vec<Record>) -> Result<(), StorageError> {
         let mut changes = mem::take(&mut self.changes);
         self.changes_bytes = 0;
@@ -171,7 +161,6 @@ impl StoreImporter {
     }
 }
 
-/// A record that is already encoded.
 struct Verbatim(Bytes);
 
 impl RecordValue for Verbatim {

@@ -21,7 +21,6 @@ impl KeyInterval {
         *self.start <= *key && self.end.as_ref().is_none_or(|end| *key < **end)
     }
 
-    /// The only key, if the interval covers exactly one key.
     pub(crate) fn one_key(&self) -> Option<&Bytes> {
         // The interval of a single key ends at that key followed by a zero byte.
         let (last, rest) = self.end.as_deref()?.split_last()?;

@@ -7,13 +7,10 @@ use super::store::Store;
 use crate::state_machine::StoreTime;
 use crate::storage::versions::{KeyVersion, RecordKey};
 
-/// A violated invariant.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum InvariantViolation {
-    /// The compacted revision is greater than the current revision.
     #[error("the compacted revision is ahead of the current one")]
     CompactedAhead,
-    /// A key breaks `rule`.
     #[error("key \"{}\" breaks the rule: {rule}", key.escape_ascii())]
     Key { key: Bytes, rule: &'static str },
     /// A lease, session, user or role breaks a rule, or its on-disk record cannot be decoded.
@@ -29,10 +26,6 @@ pub(super) enum InvariantViolation {
 }
 
 impl Store {
-    /// Checks the invariants that hold between entries.
-    ///
-    /// # Errors
-    /// The first violation.
     pub(super) fn validate(&self) -> Result<(), InvariantViolation> {
         if self.compacted() > self.revision() {
             return Err(InvariantViolation::CompactedAhead);
@@ -45,8 +38,7 @@ impl Store {
             if version.create_revision == Revision(0) || !ordered {
                 return violation("0 < create revision <= mod revision <= the store's revision");
             }
-            // `version.version` is 1 at creation and grows with each change. A revision changes a key at most once, so
-            // there cannot be more changes than revisions since the creation.
+            // A revision changes a key at most once, so there cannot be more changes than revisions since the creation.
             if version.version == 0 || version.version - 1 > version.mod_revision.get() - version.create_revision.get()
             {
                 return violation("1 <= version <= mod revision - create revision + 1");
@@ -57,7 +49,6 @@ impl Store {
             if previous.is_some_and(|previous| previous.key() >= version.key()) {
                 return violation("keys ascend");
             }
-            // Lease ID 0 means no lease.
             if version.lease != LeaseId(0) {
                 if !self.leases.contains(version.lease) || !self.leases.is_attached(version.lease, version.key()) {
                     return violation("a leased key is known to its lease");
@@ -70,7 +61,6 @@ impl Store {
             return Err(InvariantViolation::LeaseMissing);
         }
         let now = StoreTime(self.state.store_time);
-        // `last_lease` and `last_session` are the greatest IDs used so far.
         self.leases.validate(now, self.state.last_lease)?;
         self.sessions.validate(now, self.state.last_session)?;
         self.auth_store.validate()

@@ -9,14 +9,12 @@ use d_engine_proto::v1::{self, command::Command, plan_step::Step, txn_operation:
 
 use super::error::KeyText;
 
-/// The key or the range that an operation accesses.
 #[derive(Clone, Copy)]
 pub(crate) enum KeyOrRange<'a> {
     One(&'a [u8]),
     Range(&'a v1::KeyRange),
 }
 
-/// One access of an operation to keys.
 #[derive(Clone, Copy)]
 pub(crate) enum KeyAccess<'a> {
     Read(KeyOrRange<'a>),
@@ -35,7 +33,6 @@ pub(crate) enum KeyAccess<'a> {
     Delete(KeyOrRange<'a>),
 }
 
-/// Called for each access that an operation may make.
 pub(crate) type Visitor<'a> = &'a mut dyn FnMut(KeyAccess<'_>);
 
 /// A client operation that can enumerate the keys that it reads and writes.
@@ -51,9 +48,7 @@ impl<T: AccessesKeys> AccessesKeys for Arc<T> {
     }
 }
 
-/// The key accesses of a command. `None` for the commands that the server proposes itself (to maintain leases, advance
-/// the store time or compare state hashes), for compactions (`Compact`, `Forget`), and for changes to users and roles
-/// (`Access`) or to the history.
+/// The key accesses of a command. `None` for the commands that the server proposes itself, and for administrative ones.
 pub(crate) fn key_accesses_of(command: &Command) -> Option<&dyn AccessesKeys> {
     match command {
         Command::Put(put) => Some(put),
@@ -79,7 +74,6 @@ pub(crate) fn key_accesses_of(command: &Command) -> Option<&dyn AccessesKeys> {
     }
 }
 
-/// Whether any key access of a command satisfies `is_wanted`.
 pub(crate) fn any_key_access(command: &Command, is_wanted: impl Fn(KeyAccess<'_>) -> bool) -> bool {
     let mut found = false;
     if let Some(operation) = key_accesses_of(command) {
@@ -168,7 +162,6 @@ impl AccessesKeys for v1::TxnRequest {
     }
 }
 
-/// A plan is an etcd transaction: its checks are the comparisons, and its steps are the operations.
 impl AccessesKeys for v1::Plan {
     fn visit_accesses(&self, visit: Visitor<'_>) {
         self.checks.iter().for_each(|check| visit(KeyAccess::Read(KeyOrRange::range(check.range.as_ref()))));
@@ -209,7 +202,6 @@ impl<T: AccessesKeys> AccessesKeys for Box<T> {
     }
 }
 
-/// For operations that access no keys.
 impl AccessesKeys for () {}
 
 // Lease and session requests name no keys. Only the store knows which keys are attached to a lease.
@@ -239,7 +231,6 @@ impl fmt::Display for KeyOrRange<'_> {
         match self {
             Self::One(key) => write!(f, "{}", KeyText::new(key)),
             Self::Range(range) if range.start.is_empty() && range.end.is_empty() => f.write_str("all keys"),
-            // The next key after `start` is `start` plus a zero byte, so this range holds only `start`.
             Self::Range(range) if range.end.strip_suffix(&[0]) == Some(&range.start[..]) => {
                 write!(f, "{}", KeyText::new(&range.start))
             }

@@ -16,15 +16,12 @@ use super::interval::KeyInterval;
 use super::node_items::{ITEMS_MAX, Keyed, NodeItems};
 use crate::storage::versions::{Change, KeyVersion};
 
-/// Every key that exists, with its current version. A `KeyVersion` holds the key, its value, its revisions and its
-/// lease.
+/// Every key that exists, with its current version.
 #[derive(Clone, Default)]
 pub(super) struct KeyTree {
     root: Node,
     len: usize,
-    /// The total memory use of all keys; see [`memory_bytes_of`].
     bytes: usize,
-    /// The total length of all keys.
     key_bytes: usize,
 }
 
@@ -119,8 +116,7 @@ impl KeyTree {
         }
     }
 
-    /// Stores the next version of a key, which `next` builds from the current version, if there is one. Returns both
-    /// versions as a `Change`.
+    /// Stores the next version of a key, which `next` builds from the current version, if there is one.
     pub(super) fn put(&mut self, key: &[u8], next: impl FnOnce(Option<&KeyVersion>) -> KeyVersion) -> Change {
         let mut node = &mut self.root;
         let versions = loop {
@@ -160,7 +156,6 @@ impl KeyTree {
         }
     }
 
-    /// Inserts a version, and returns the one that it replaces.
     pub(super) fn insert(&mut self, version: KeyVersion) -> Option<KeyVersion> {
         self.put(version.clone().key(), |_| version).before
     }
@@ -202,7 +197,6 @@ impl KeyTree {
         self.root.leaves(&[], None).flatten()
     }
 
-    /// The keys of an interval, in ascending order.
     pub(super) fn scan_interval<'a>(
         &'a self,
         interval: &'a KeyInterval,
@@ -210,7 +204,6 @@ impl KeyTree {
         self.leaves(interval).flatten()
     }
 
-    /// As [`scan_interval`](Self::scan_interval), leaf by leaf.
     pub(super) fn leaves<'a>(&'a self, interval: &'a KeyInterval) -> impl DoubleEndedIterator<Item = &'a [KeyVersion]> {
         self.root.leaves(&interval.start, interval.end.as_deref())
     }
@@ -363,12 +356,10 @@ impl Node {
     }
 }
 
-/// Approximate memory use of a key.
 pub(super) fn memory_bytes_of(version: &KeyVersion) -> usize {
     KEY_OVERHEAD_BYTES + version.key().len() + version.value().len()
 }
 
-/// The index of the child that covers a key.
 fn child_of(children: &NodeItems<Child>, key: &[u8]) -> usize {
     children.find(key).unwrap_or_else(|at| at.saturating_sub(1))
 }
@@ -384,7 +375,6 @@ fn versions_between<'a>(versions: &'a NodeItems<KeyVersion>, start: &[u8], end: 
     versions.get(first..end.map_or(versions.len(), index_of)).unwrap_or_default()
 }
 
-/// Merges a child with the next one, if both fit into one.
 fn merge(children: &mut NodeItems<Child>, at: usize) {
     let Some([left, right]) = children.get_mut(at..at + 2) else { return };
     if left.node.len() + right.node.len() > ITEMS_MAX {

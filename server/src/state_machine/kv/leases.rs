@@ -6,10 +6,7 @@
 //! is only the earliest possible expiry, and reaching it expires nothing by itself. Instead the leader proposes a
 //! *review*: a command that, for each such lease, either sets a later deadline or expires the lease.
 //!
-//! A put with a TTL creates an *implicit* lease, to which only that key is attached.
-//!
-//! Each lease is persisted as one *record* in the history on disk. The record omits the attached keys, because each
-//! key's own version names its lease.
+//! A lease's record on disk omits the attached keys, because each key's own version names its lease.
 
 use std::fmt;
 use std::ops::Bound;
@@ -41,7 +38,6 @@ pub(super) struct Leases {
     /// Every attached key, with its lease. All leases share one set, because most have a single key, for which a
     /// separate set would waste memory.
     attached: OrdSet<(LeaseId, Bytes)>,
-    /// The total length of all attached keys.
     attached_bytes: usize,
     /// The deadline of every lease that the leader does not renew in memory.
     deadlines: OrdSet<(StoreTime, LeaseId)>,
@@ -51,7 +47,6 @@ pub(super) struct Leases {
     dirty: Vec<LeaseId>,
 }
 
-/// The state of a lease, without its keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Lease {
     pub(super) ttl_ms: u64,
@@ -65,18 +60,14 @@ pub(super) struct Lease {
     pub(super) key_count: u64,
 }
 
-/// A read-only view of a lease.
 #[derive(Clone, Copy)]
 pub(crate) struct LeaseView<'a> {
-    /// The ID of the lease.
     pub(crate) id: LeaseId,
-    /// How long the lease lives after a grant or a renewal.
     pub(crate) ttl: Duration,
     /// When the lease expires; if the leader renews it in memory, the earliest possible expiry.
     pub(crate) deadline: StoreTime,
     /// Whether the leader renews the lease in its memory, and decides when it expires.
     pub(crate) kept: bool,
-    /// The number of attached keys.
     pub(crate) key_count: u64,
     leases: &'a Leases,
 }
@@ -132,7 +123,6 @@ impl Leases {
         attached.take_while(move |(lease, _)| *lease == id).map(|(_, key)| key)
     }
 
-    /// The first key of a lease from `start` on.
     pub(super) fn first_key_from(&self, id: LeaseId, start: &[u8]) -> Option<&Bytes> {
         let from = Bound::Included((id, Bytes::copy_from_slice(start)));
         self.attached.range((from, Bound::Unbounded)).next().filter(|(lease, _)| *lease == id).map(|(_, key)| key)
@@ -153,7 +143,6 @@ impl Leases {
         due.filter_map(|(_, id)| self.by_id.get(id)).map(|lease| lease.key_count).sum()
     }
 
-    /// The first deadline of a lease that the leader renews in memory.
     pub(super) fn next_in_memory_lease_deadline(&self) -> Option<StoreTime> {
         self.in_memory_deadlines.get_min().map(|(deadline, _)| *deadline)
     }
@@ -218,7 +207,6 @@ impl Leases {
         Some(lease.key_count)
     }
 
-    /// Removes the first key of a lease that was closed.
     pub(super) fn pop_key_of_closed_lease(&mut self, id: LeaseId) -> Option<Bytes> {
         let key = self.keys_of(id).next()?.clone();
         self.remove_attached(id, key.clone());
@@ -330,12 +318,10 @@ impl Leases {
         Ok(())
     }
 
-    /// Whether the key is attached to this lease.
     pub(super) fn is_attached(&self, id: LeaseId, key: &[u8]) -> bool {
         self.attached.contains(&(id, Bytes::copy_from_slice(key)))
     }
 
-    /// Number of leased keys.
     pub(super) fn attached_count(&self) -> usize {
         self.attached.len()
     }

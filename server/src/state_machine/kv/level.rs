@@ -1,8 +1,5 @@
 //! Computes the [feature level](crate::feature_level) that a member needs to apply a command, and the highest level
-//! that a store already uses. Feature levels keep a cluster of mixed versions from logging a command that an older
-//! member cannot apply. Each level includes the lower ones. In ascending order: `Base` (keys, leases and sessions),
-//! `Etcd` (etcd's transactions and compactions), `Users` (users and roles), `Bcrypt` (standard bcrypt hashes),
-//! `Counters` (increments) and `History` (history rules).
+//! that a store already uses.
 
 use d_engine_proto::v1::{self, command::Command, plan_step::Step, txn_operation::Operation};
 
@@ -28,10 +25,8 @@ pub(crate) fn required_feature_level(command: &Command) -> FeatureLevel {
         | Command::Tick(_)
         | Command::StateCheck(_) => FeatureLevel::Base,
         Command::Txn(txn) => level_of_txn(txn),
-        // `Plan` is etcd's transaction, and `Forget` is etcd's compaction.
         Command::Plan(plan) => level_of_plan(plan),
         Command::Forget(_) => FeatureLevel::Etcd,
-        // Changes to users, roles or the authentication mode.
         Command::Access(_) => FeatureLevel::Users,
         Command::Increment(_) => FeatureLevel::Counters,
         Command::ChangeHistory(_) => FeatureLevel::History,

@@ -5,10 +5,6 @@
 //!             └─────▶ changes, leases, sessions ──▶ VersionStore (written behind)
 //! ```
 //!
-//! The `VersionStore` is the *history*: the MVCC versions in RocksDB, which a background thread writes after `apply`
-//! has returned. Leases, client sessions (which deduplicate retries), users and roles are stored there too, as
-//! *records*.
-//!
 //! An entry changes the store in place, under a lock that readers also take: both need only microseconds. A slow reader
 //! clones the store instead. The store is copy-on-write, so the clone is free, but later entries have to copy the
 //! shared tree nodes that they change. A slow entry, such as one that deletes very many keys, is also applied to a
@@ -45,9 +41,7 @@ use crate::storage::versions::{
 use crate::storage::{LogPosition, StorageError};
 use crate::trace;
 
-/// The name of the history's subdirectory in a snapshot.
 pub(crate) const SNAPSHOT_HISTORY_DIRECTORY: &str = "versions";
-/// The interval at which `close` checks whether the history still has readers.
 const CLOSE_POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// The built-in key-value state machine.
@@ -64,44 +58,33 @@ pub struct KvStateMachine {
     replaced_bytes: AtomicU64,
     /// A clone of the corruption flag of `versions`, so that readers need not load `versions` for the flag either.
     corruption: Mutex<CorruptionFlag>,
-    /// The directory of the history. From the installation of a snapshot until the next start, `versions` is in a
-    /// numbered sibling directory, such as `state.1`.
+    /// The directory of the history. After a snapshot was installed, `versions` is in a numbered generation of it.
     path: PathBuf,
-    /// The most recent changes to `current`, for watches and for reads at a past revision.
     change_cache: Arc<ChangeCache>,
     /// The memory limit under which the store was loaded. Mass deletions and history reads are checked against it too.
     memory: MemoryLimit,
-    /// Publishes the revision of `current`.
     revision: watch::Sender<Revision>,
-    /// Publishes the next lease or session deadline in `current`.
     next_deadline: watch::Sender<Option<StoreTime>>,
     /// The size of `current`, copied here so that the check before every write needs no lock.
     bytes: AtomicU64,
-    /// Publishes the authentication mode and the auth revision of `current`: a counter that changes with the users,
-    /// roles and permissions.
+    /// Publishes the authentication mode and the auth revision of `current`.
     auth_state: watch::Sender<(AccessMode, u64)>,
-    /// Whether authentication is enabled, or in dry-run mode, which logs and counts denials without enforcing them.
-    /// Copied here because it is read before every write.
+    /// Whether authentication is enabled or in dry-run mode. Copied here because it is read before every write.
     checks_permissions: AtomicBool,
     /// Whether there is a history rule. Copied here because it is read before every write.
     has_history_rules: AtomicBool,
-    /// The number of leases and sessions that expired since the node started.
     expired: AtomicU64,
     puts: AtomicU64,
     deletes: AtomicU64,
     /// The index of the last consistency check entry, and the store right after it, until
-    /// [`next_check`](Self::next_check) takes them. Such an entry makes every member hash its store, so that the
-    /// members can be compared.
+    /// [`next_check`](Self::next_check) takes them.
     check: Mutex<Option<(LogIndex, Arc<Store>)>>,
     check_requested: Notify,
 }
 
-/// The source from which a read at a given revision is served.
 #[derive(Debug)]
 pub(crate) enum ReadPoint {
-    /// The current store, in memory.
     Current(Arc<Store>),
-    /// A past revision, which needs memory and the history on disk.
     Past(PastRevision),
 }
 
@@ -125,10 +108,6 @@ impl KvStateMachine {
 }
 
 impl KvStateMachine {
-    /// Loads the store from an open history.
-    ///
-    /// # Errors
-    /// [`StorageError::Corrupt`] or [`StorageError::Io`].
     pub(crate) fn load(versions: VersionStore) -> Result<Self, StorageError> {
         Self::load_with_memory_limit(versions, MemoryLimit::OFF)
     }
@@ -190,8 +169,7 @@ impl KvStateMachine {
         Arc::downgrade(&self.current)
     }
 
-    /// Changes the store without a log entry. The store must not have any readers or watches yet. `change` returns the
-    /// `Submission`: the changes, records and counters to write to the history.
+    /// Changes the store without a log entry. The store must not have any readers or watches yet.
     pub(super) fn modify_without_log_entry(
         &self,
         change: impl FnOnce(&mut Store) -> Submission,
@@ -204,9 +182,6 @@ impl KvStateMachine {
     }
 
     /// Resolves the source for a read at `revision`; 0 means the current revision.
-    ///
-    /// # Errors
-    /// [`KvError::Compacted`] or [`KvError::FutureRevision`].
     pub(crate) fn at(&self, revision: Revision) -> Result<ReadPoint, KvError> {
         let store = self.current();
         let (current, minimum) = (store.revision(), store.compacted());
@@ -258,7 +233,6 @@ impl KvStateMachine {
         }
     }
 
-    /// The flag through which readers report corruption of the current history.
     pub(crate) fn corruption(&self) -> CorruptionFlag {
         self.corruption.lock().clone()
     }
@@ -270,7 +244,6 @@ impl KvStateMachine {
         self.memory.measure().iter().all(|usage| usage.can_read_history(deletion_bytes))
     }
 
-    /// Sets a smaller limit for the change cache, so that a short test exceeds it many times.
     #[cfg(test)]
     pub(crate) fn with_change_cache_bytes(self, bytes_max: usize) -> Self {
         Self {
@@ -322,13 +295,11 @@ impl KvStateMachine {
         self.revision.subscribe()
     }
 
-    /// The next lease or session deadline: [`Store::due`] of the current store. Very cheap.
     #[must_use]
     pub(crate) fn due(&self) -> Option<StoreTime> {
         self.with_store(Store::due)
     }
 
-    /// [`Store::bytes`] of the current store. Very cheap.
     #[must_use]
     pub(crate) fn bytes(&self) -> u64 {
         self.bytes.load(Ordering::Relaxed)
@@ -344,7 +315,6 @@ impl KvStateMachine {
         self.auth_state.subscribe()
     }
 
-    /// Whether there is a history rule. Takes no lock.
     #[inline]
     pub(crate) fn has_history_rules(&self) -> bool {
         self.has_history_rules.load(Ordering::Relaxed)
@@ -407,7 +377,6 @@ impl StateMachine for KvStateMachine {
     }
 
     fn applied(&self) -> AppliedState {
-        // This mark lets the default `state_machine_name` detect an application's state machine that wraps this store.
         name::mark_kv_store_applied_called();
         applied_state(self.with_store(|store| store.state().clone()))
     }
@@ -422,9 +391,7 @@ impl StateMachine for KvStateMachine {
             let output = store.apply(entry);
             self.has_history_rules.store(!store.history_rules().is_empty(), Ordering::Relaxed);
             #[cfg(simulation)]
-            // Checks the store's invariants, and reports the entry to the simulation.
             store.inspect(entry, &output);
-            // If this entry requests a consistency check, keep a clone of the store for hashing.
             let state_to_check = (store.checked() == Some(entry.position.index)).then(|| Arc::new(store.clone()));
             (
                 output,
@@ -452,8 +419,8 @@ impl StateMachine for KvStateMachine {
         self.bytes.store(bytes, Ordering::Relaxed);
         let changes_permissions = *self.auth_state.borrow() != auth_state;
         self.publish_auth_state(auth_state);
-        // Each traced command gets a tracing span. The spans end when this function returns, which is when the changes
-        // of their commands are readable on this node.
+        // The spans end when this function returns, which is when the changes of their commands are readable on this
+        // node.
         let _spans: Vec<_> =
             traced.iter().map(|command| trace::apply(&command.context, entry.position, command.revision)).collect();
         // Publish the store first, then the changes, then the revision: a reader that sees a revision finds its
@@ -471,8 +438,7 @@ impl StateMachine for KvStateMachine {
             self.next_deadline.send_replace(next_deadline);
         }
         self.expired.fetch_add(expired as u64, Ordering::Relaxed);
-        // A revision that changes no key is recorded as a deletion of the empty key. That deletion has no `before`, and
-        // is not counted.
+        // The deletion of the empty key, which only records a revision, has no `before` and is not counted.
         let (puts, deletes) = changes.iter().fold((0, 0), |(puts, deletes), change| match change.after() {
             Some(_) => (puts + 1, deletes),
             None => (puts, deletes + u64::from(change.before.is_some())),
@@ -501,7 +467,6 @@ impl StateMachine for KvStateMachine {
     }
 
     fn extra_cost(&self, command: &[u8]) -> u32 {
-        // Only range deletions, transactions and lease revocations have an extra cost, so other commands take no lock.
         if !may_cost_extra(command) {
             return 0;
         }
@@ -527,8 +492,6 @@ impl StateMachine for KvStateMachine {
     fn restore(&self, directory: &Path) -> Result<(), StorageError> {
         let _applying = self.applying.lock();
         let load = |copy: &VersionStore| load_store(copy, MemoryLimit::OFF);
-        // The snapshot is copied, and replaces the history on disk only if `load` can build a valid store from the
-        // copy.
         let (versions, store) = VersionStore::install(&self.path, &directory.join(SNAPSHOT_HISTORY_DIRECTORY), load)?;
         *self.corruption.lock() = versions.corruption_flag();
         let (revision, next_deadline, bytes, auth_state) =
@@ -543,7 +506,6 @@ impl StateMachine for KvStateMachine {
         self.replaced_bytes.store(0, Ordering::Relaxed);
         self.publish_auth_state(auth_state);
         // Removing the old history and freeing the old store are slow, so both happen after the lock is released.
-        // `retire` marks the old history's directory for removal when its last reader drops it.
         old_versions.retire();
         drop((old_versions, old));
         self.change_cache.reset(revision);
@@ -573,15 +535,10 @@ fn applied_state(state: StoreState) -> AppliedState {
     AppliedState { position, store_time: StoreTime(store_time), membership }
 }
 
-/// Reads a whole store into memory.
 fn load_store(versions: &VersionStore, memory: MemoryLimit) -> Result<Store, StorageError> {
-    // First the counters and the records that were durable when the history was opened, then the keys. `contradiction`
-    // turns a violated invariant into `StorageError::Corrupt`.
     let restored = Store::restore(versions.recovered().clone(), &versions.recovered_records()?);
     let mut store = restored.map_err(|violation| versions.contradiction(violation.to_string()))?;
-    // The first closure runs on the threads that read the disk, and decides whether a key is kept; the second adds the
-    // key to the store. Once memory is short, `memory_guard` only counts the remaining keys, so that the error from
-    // `finish` can state how much memory the whole store needs.
+    // Once memory is short, `memory_guard` only counts the remaining keys, for its error.
     let (memory_guard, mut restored_bytes) = (LoadMemoryGuard::new(memory), 0);
     versions.load(
         |version| memory_guard.admit(Store::bytes_of_key(version)),

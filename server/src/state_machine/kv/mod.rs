@@ -5,34 +5,6 @@
 //! the store to readers, and submits its changes to the history (the MVCC versions on disk) in
 //! [`storage`](crate::storage::versions). Nothing here reads a clock or depends on Raft, gRPC or RocksDB;
 //! linearizability is up to the caller.
-//!
-//! ```text
-//! store, machine        `Store` and `KvStateMachine`
-//! validation, command   check a request, and convert it into the store's own types
-//! apply                 applies a log entry; `revision_writer` makes the writes of one command
-//! keys, node_items      the B+ tree of the current keys, and its nodes
-//! leases, interval      leases with their attached keys; intervals of keys
-//! counter               keys whose value is an integer
-//! access                RBAC; a `Principal` is a command's sender, which must hold a `RequiredPermission`
-//! key_access            the keys that each operation reads and writes
-//! sessions              deduplicate retries, with a `reply_cache` each; `session_table` wraps them for an
-//!                       application's own state machine
-//! read, page            execute reads and transactions, and paginate ranges
-//! past, past_page       read at a past revision; a `ReadPoint` says whether a read is of the current store or the past
-//! journal               history rules, the changes that they keep, and pages of the history
-//! change_cache          the most recent changes, in memory
-//! etcd_range, etcd_txn  etcd's `Range` and `Txn`; `names_one_key` tells whether a range can match only one key
-//! collector             filters, sorts and limits the keys of an etcd range, within a `ReadMemoryBudget`
-//! budget                limits the size of responses; `key_value` and its variants convert a key version to protobuf
-//! cost, slow_entries    estimate the work of a command, and predict which entries are slow to apply
-//! epoch                 after a restore from a backup, raises the revision past any that clients have seen.
-//!                       `revision_at` derives the new revision from the time of the restore (the epoch). If the clock
-//!                       cannot be used, the revision rises by at least `REVISION_GAP`
-//! level                 the feature level (the set of commands of a release) that a member needs for a command
-//! hash, invariants      detect divergence and corruption; `STATE_HASH_KIND` is the version of the hash algorithm
-//! importer              builds a store from an imported history, such as etcd's
-//! inspection            hooks for the simulation; `ON_APPLIED` is called after each entry
-//! ```
 
 mod access;
 mod apply;

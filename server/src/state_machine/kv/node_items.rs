@@ -17,7 +17,6 @@ pub(super) const ITEMS_MAX: usize = 36;
 /// less full when keys arrive in random order.
 const OUT_OF_ORDER_KEYS_MAX: usize = 8;
 
-/// An item of a node.
 pub(super) trait Keyed {
     fn key(&self) -> &[u8];
 }
@@ -85,7 +84,6 @@ impl<T: Keyed> NodeItems<T> {
         self.items.remove(at)
     }
 
-    /// Removes the items in this index range.
     pub(super) fn remove_all(&mut self, range: Range<usize>) {
         self.prefixes.copy_within(range.end.., range.start);
         self.prefixes[ITEMS_MAX - range.len()..].fill(u64::MAX);
@@ -124,7 +122,6 @@ impl<T: Keyed> NodeItems<T> {
         }
     }
 
-    /// Sets how many leading bytes the prefixes skip, and recomputes all prefixes.
     fn set_shared_len(&mut self, shared_len: usize) {
         self.shared_len = shared_len;
         self.prefixes = std::array::from_fn(|at| if at < self.len() { self.prefix_of(at) } else { u64::MAX });

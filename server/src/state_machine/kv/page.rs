@@ -1,9 +1,5 @@
 //! Pagination of range reads: fills one page of keys within the size limits of a response, and computes where the next
 //! page begins.
-//!
-//! A `ResponseBudget` counts down the keys and bytes that still fit on the page, and the bytes left for the whole
-//! response. A full page only ends the page, whereas exceeding the response's limit fails the request. The first key of
-//! a response always fits on the page.
 
 use bytes::Bytes;
 use d_engine_proto::v1;
@@ -15,11 +11,9 @@ use super::keys::KeyTree;
 use super::read::KeySource;
 use crate::storage::versions::{KeyVersion, ScanOrder};
 
-/// One page of a range, before it is encoded.
 pub(crate) struct RangePage {
     /// The keys in the requested order; empty for a count-only request.
     pub(crate) versions: Vec<KeyVersion>,
-    /// Whether the response includes the values.
     pub(crate) with_values: bool,
     /// The number of keys on this page, or in the whole interval for a count-only request. `None` if more pages follow.
     pub(crate) count: Option<u64>,
@@ -29,7 +23,6 @@ pub(crate) struct RangePage {
 }
 
 impl RangePage {
-    /// The page of a count-only request.
     pub(super) fn count_only(count: u64) -> Self {
         Self { versions: Vec::new(), with_values: false, count: Some(count), next: None }
     }
@@ -95,7 +88,6 @@ pub(super) fn fill_page<E: From<KvError>>(
 
 /// The value of `RangePage::next`. `last` is the last version on this page, and `left_out` is the first after it.
 fn bound_of_next_page(query: &RangeQuery, last: Option<&KeyVersion>, left_out: &KeyVersion) -> Bytes {
-    // `to_bytes().0` is the key.
     match (query.order, last) {
         (ScanOrder::Ascending, _) => left_out.to_bytes().0,
         (ScanOrder::Descending, Some(last)) => last.to_bytes().0,

@@ -41,7 +41,6 @@ const SCANNED_BYTE_COST: u64 = 4;
 /// A valid past revision, which may not have been written to the history yet.
 pub(crate) struct PastRevision {
     pub(super) revision: Revision,
-    /// A clone of the store at a later revision.
     pub(super) newer_store: Arc<Store>,
     pub(super) change_cache: Arc<ChangeCache>,
     /// The history, which has or will have every change up to `newer_store`.
@@ -58,9 +57,6 @@ impl fmt::Debug for PastRevision {
 
 impl PastRevision {
     /// Waits until the revision can be read. Blocks the thread, as do reads from the result.
-    ///
-    /// # Errors
-    /// [`ReadError::NotWritten`] if `timeout` passes first; [`ReadError::Storage`] if writing the history has failed.
     #[cfg(test)]
     pub(crate) fn wait(self, timeout: Duration) -> Result<PastStore, ReadError> {
         let not_cancellable = None;
@@ -81,7 +77,6 @@ impl PastRevision {
 /// fails with [`KvError::Compacted`] if the revision is compacted meanwhile. Drop this soon, since it holds a clone of
 /// the store.
 pub(crate) struct PastStore {
-    /// The revision, and the sources from which it is read.
     past: PastRevision,
     /// How long a read waits for the history to be written; `None`: it must not use the disk.
     timeout: Option<Duration>,
@@ -95,7 +90,6 @@ impl fmt::Debug for PastStore {
     }
 }
 
-/// The version that a change replaced.
 enum Replaced<'a> {
     InMemory(&'a KeyVersion),
     /// Only the revision at which the version was put is known; its value has to be loaded from the history.
@@ -109,27 +103,22 @@ impl PastStore {
         Self { timeout: Some(timeout), requester, ..self }
     }
 
-    /// The revision at which this store is read.
     #[must_use]
     pub(crate) fn revision(&self) -> Revision {
         self.past.revision
     }
 
-    /// A clone of the store at a later revision. A read starts from this clone, and undoes the changes since its own
-    /// revision.
     pub(super) fn newer_store(&self) -> &Store {
         &self.past.newer_store
     }
 
-    /// Loads the complete version of a key whose value was [deferred](CollectedRange::deferred): collected without the
-    /// value, which is read from the history later.
+    /// Loads the complete version of a key whose value was [deferred](CollectedRange::deferred).
     pub(crate) fn read_deferred(&self, version: &KeyVersion) -> Result<KeyVersion, ReadError> {
         self.fail_if_compacted_meanwhile(self.load(version.key(), version.mod_revision))
     }
 
-    /// Collects the keys of an interval with the cheapest strategy: a point lookup, a scan, or a pass over the later
-    /// changes. The `collector` takes versions in any order, and filters, sorts and limits them. Its `finish` takes the
-    /// number of keys in the interval.
+    /// Collects the keys of an interval with the cheapest strategy: a point lookup, a scan, or a pass over later
+    /// changes.
     pub(super) fn collect_interval(
         &self,
         interval: &KeyInterval,
@@ -159,7 +148,6 @@ impl PastStore {
         cost < versions.estimate_index_bytes(revision.next())
     }
 
-    /// Collects an interval by scanning the history on disk at this revision.
     pub(super) fn collect_by_scan(
         &self,
         interval: &KeyInterval,
@@ -182,7 +170,6 @@ impl PastStore {
         mut collector: RangeCollector<'_>,
     ) -> Result<CollectedRange, ReadError> {
         let (keys, revision) = (&self.past.newer_store.keys, self.revision());
-        // The closure is a callback for each examined version, which is not needed here.
         collector.add_current_versions(
             keys.scan_interval(interval).filter(|version| version.mod_revision <= revision),
             || Ok(()),
@@ -200,8 +187,7 @@ impl PastStore {
                 Some(Replaced::InMemory(version)) if version.mod_revision <= revision => {
                     collector.add_past_version(version)?;
                 }
-                // If the key and its revision suffice to filter and sort, `load_missing_versions` below loads only the
-                // versions that end up in the result.
+                // Only the versions that end up in the result are loaded.
                 Some(Replaced::OnDisk(put_at)) if put_at <= revision && collector.can_select_by_index_entry() => {
                     collector.add_index_entry(key, put_at)?;
                 }
@@ -226,7 +212,6 @@ impl PastStore {
         let (mut visited_through, last) = (self.revision(), self.past.newer_store.revision());
         while visited_through < last {
             self.check_cancelled()?;
-            // The cached changes, grouped by the log entry that made them.
             let entries = self.past.change_cache.changes_after(visited_through, CACHE_STEP_BYTES).unwrap_or_default();
             if let Some(newest) = entries.last().and_then(|changes| changes.last()) {
                 let changes = entries.iter().flat_map(|changes| changes.iter());
@@ -266,7 +251,6 @@ impl PastStore {
         Ok(self.wait_for_history(self.revision())?.get(key, self.revision())?)
     }
 
-    /// Reads from the history the version of `key` that was written at revision `put_at`.
     fn load(&self, key: &[u8], put_at: Revision) -> Result<KeyVersion, ReadError> {
         self.check_cancelled()?;
         Ok(self.wait_for_history(put_at)?.version(key, put_at)?)
@@ -290,7 +274,6 @@ impl PastStore {
         ))
     }
 
-    /// The next version of a scan.
     pub(super) fn next_scanned_version(&self, cursor: &mut Cursor<'_>) -> Result<Option<KeyVersion>, ReadError> {
         self.check_cancelled()?;
         Ok(cursor.advance()?)
@@ -311,7 +294,6 @@ impl PastStore {
             return Err(KvError::Compacted { requested: self.revision(), minimum }.into());
         }
         if let Err(ReadError::Storage(error)) = &result {
-            // Set the flag through which the rest of the node learns that the history is corrupt.
             self.past.versions.corruption_flag().set_if_corrupt(error);
         }
         result

@@ -1,11 +1,9 @@
-//! Reads one page of a paginated range read at a past revision. `PastStore` is a view of the store at that revision,
-//! and a `ResponseBudget` counts the keys and bytes that still fit on the page.
+//! Reads one page of a paginated range read at a past revision.
 //!
-//! [`collect_interval`](PastStore::collect_interval) feeds the keys of an interval, as of that revision, to a
-//! `RangeCollector`, which sorts them and keeps them up to a limit. It scans the whole interval, but a page needs only
-//! the beginning. So this module first scans only a leading *part* of the interval, whose keys would fill the page at
-//! their current sizes. If the keys and values were smaller at the past revision, the page is not full yet, and the
-//! next part is twice as large.
+//! [`collect_interval`](PastStore::collect_interval) scans a whole interval, but a page needs only the beginning. So
+//! this module first scans only a leading *part* of the interval, whose keys would fill the page at their current
+//! sizes. If the keys and values were smaller at the past revision, the page is not full yet, and the next part is
+//! twice as large.
 
 use bytes::Bytes;
 use d_engine_proto::{limits, v1};
@@ -25,7 +23,6 @@ const COLLECTED_KEY_BYTES: u64 = 96;
 impl PastStore {
     pub(super) fn page(&self, query: &RangeQuery, budget: &mut ResponseBudget) -> Result<RangePage, ReadError> {
         if query.projection == Projection::Count {
-            // A count keeps no keys, so its memory budget is 0.
             let counting = v1::Selection { count_only: true, ..v1::Selection::default() };
             return Ok(RangePage::count_only(
                 self.collect_interval(
@@ -46,8 +43,7 @@ impl PastStore {
         // Once the collected keys take this much memory, they fill a page, and the collector may stop before its limit.
         let enough_bytes = limits::RANGE_PAGE_BYTES_MAX + selection.limit * COLLECTED_KEY_BYTES;
         let enough_bytes = usize::try_from(enough_bytes).unwrap_or(usize::MAX);
-        // `rest` is the interval that is still to be collected, and `versions` has the collected keys that are not on
-        // the page yet. `fill_page` calls the closure for one key at a time, until the page is full.
+        // `rest` is still to be collected, and `versions` has the collected keys that are not on the page yet.
         let (mut rest, mut versions) = (Some(query.interval.clone()), Vec::new().into_iter());
         page::fill_page(query, budget, || {
             while versions.len() == 0
@@ -58,8 +54,7 @@ impl PastStore {
                 let (part, remainder) = self.last_of_part(&interval, &selection, part_bytes).map(split).unzip();
                 let collector = RangeCollector::with_soft_memory_limit(&selection, enough_bytes);
                 let collected = self.collect_interval(part.as_ref().unwrap_or(&interval), collector)?;
-                // If the collector stopped within the part (`more`), continue after its last key; otherwise after the
-                // part.
+                // If the collector stopped within the part, continue after its last key.
                 rest = collected.versions.last().filter(|_| collected.more).map(|last| split(last).1).or(remainder);
                 versions = collected.versions.into_iter();
                 part_bytes = part_bytes.saturating_mul(2);
@@ -68,9 +63,9 @@ impl PastStore {
         })
     }
 
-    /// The last key of the next part. `newer_store` is an in-memory clone of the store at a later revision. Walks its
-    /// keys that already existed at the past revision, until they reach the selection's limit or exceed `bytes_max`.
-    /// `None`: they do neither, so the part is the whole interval.
+    /// The last key of the next part. Walks the newer store's keys that already existed at the past revision, until
+    /// they reach the selection's limit or exceed `bytes_max`. `None`: they do neither, so the part is the whole
+    /// interval.
     fn last_of_part<'a>(
         &'a self,
         interval: &'a KeyInterval,

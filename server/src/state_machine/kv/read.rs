@@ -1,7 +1,4 @@
 //! Executes reads and transactions, with the same code for the current store and for a past revision.
-//!
-//! Each request has a `ResponseBudget`: the bytes that its response may still take. Everything that is returned is
-//! *charged* to the budget, and exceeding it fails the request with `KvError::AnswerTooLarge`.
 
 use std::cmp::Ordering;
 
@@ -17,7 +14,6 @@ use crate::storage::versions::KeyVersion;
 
 /// A consistent view of the keys.
 pub(super) trait KeySource {
-    /// The error of a failed operation.
     type Error: From<KvError>;
 
     fn get(&self, key: &[u8]) -> Result<Option<KeyVersion>, Self::Error>;
@@ -32,7 +28,6 @@ pub(super) trait KeySource {
     }
 }
 
-/// The response to a write, alone or within a transaction.
 pub(super) enum WriteResponse {
     Put(v1::PutResponse),
     Delete(v1::DeleteResponse),
@@ -70,9 +65,6 @@ macro_rules! reads {
             $(
                 $(#[$doc])+
                 /// The caller fills in the response header.
-                ///
-                /// # Errors
-                /// The first validation error, or [`KvError::AnswerTooLarge`].
                 pub(crate) fn $read(&self, request: &v1::$request) -> Result<v1::$response, KvError> {
                     $read(&mut &self.keys, request)
                 }
@@ -82,9 +74,6 @@ macro_rules! reads {
         impl PastStore {
             $(
                 $(#[$doc])+
-                ///
-                /// # Errors
-                /// [`ReadError::Refused`] or [`ReadError::Storage`].
                 pub(crate) fn $read(&self, request: &v1::$request) -> Result<v1::$response, ReadError> {
                     self.fail_if_compacted_meanwhile($read(&mut &*self, request))
                 }

@@ -9,28 +9,24 @@ use std::sync::Arc;
 use bytes::BytesMut;
 use d_engine_proto::{limits, puts};
 
-/// The number of sequence numbers in a chunk.
 const CHUNK_LEN: usize = 32;
 
 /// Memory use of a chunk, including allocator rounding. Measured with 60 000 chunks.
 const CHUNK_BYTES: usize = 1400;
 
-/// The responses in the session's *window*: the `SESSION_WINDOW_CALLS` sequence numbers after the last acknowledged
-/// one. A client acknowledges a sequence number to say that it will retry no request up to that number.
+/// The responses in the session's window: the `SESSION_WINDOW_CALLS` sequence numbers after the last acknowledged one.
 #[derive(Clone, Default)]
 pub(super) struct ReplyCache {
     /// The greatest sequence number that the client has acknowledged.
     acknowledged_through: u64,
     /// The first chunk is the one that contains `acknowledged_through`.
     chunks: VecDeque<Arc<Chunk>>,
-    /// Bytes of all replies.
     bytes: u64,
 }
 
 type Chunk = [Option<CachedResponse>; CHUNK_LEN];
 
-/// A cached response: the encoded reply, and the hash of its request. The hash tells a retry from another request that
-/// reuses the sequence number.
+/// An encoded reply, and the hash of its request.
 #[derive(Clone)]
 pub(super) struct CachedResponse {
     pub(super) payload_hash: u64,
@@ -56,7 +52,6 @@ impl CachedResponse {
         }
     }
 
-    /// Length of the encoded reply.
     pub(super) fn bytes(&self) -> u64 {
         match &self.reply {
             Reply::Put(revision) => puts::reply_len(*revision) as u64,
@@ -79,7 +74,6 @@ impl ReplyCache {
         self.acknowledged_through.saturating_add(limits::SESSION_WINDOW_CALLS)
     }
 
-    /// Length of all encoded replies.
     pub(super) fn bytes(&self) -> u64 {
         self.bytes
     }
@@ -116,7 +110,6 @@ impl ReplyCache {
     /// Caches the response to a request. The sequence number must be within the window, and must not have a response
     /// yet.
     pub(super) fn insert(&mut self, sequence: u64, payload_hash: u64, reply: &[u8]) {
-        // `puts::reply` returns the revision if the bytes are a put's reply with nothing else in it.
         let reply = match puts::reply(reply) {
             Some(revision) => Reply::Put(revision),
             None => Reply::Other(reply.into()),
@@ -137,7 +130,6 @@ impl ReplyCache {
         slots.filter_map(move |(slot, response)| Some((first_sequence + slot as u64, response.as_ref()?)))
     }
 
-    /// The position in `chunks` of the chunk for a sequence number.
     fn index_of(&self, sequence: u64) -> usize {
         usize::try_from(chunk_of(sequence) - chunk_of(self.acknowledged_through)).unwrap_or(usize::MAX)
     }

@@ -41,7 +41,6 @@ impl RevisionWriter<'_> {
             if let Some(existing) = existing.filter(|_| is_reattached) {
                 detach(leases, existing);
             }
-            // `LeaseId(0)` means that the key has no lease.
             let lease = match attachment {
                 LeaseAttachment::None => LeaseId(0),
                 LeaseAttachment::Lease(lease) => lease,
@@ -57,7 +56,6 @@ impl RevisionWriter<'_> {
             let numbers = VersionNumbers { create_revision, mod_revision: self.revision, version, lease };
             KeyVersion::new(key, value, numbers)
         });
-        // `left` is the version that the change leaves behind, that is, the new one.
         let lease = change.left().lease;
         self.changes.push(change);
         Ok(lease)
@@ -66,8 +64,6 @@ impl RevisionWriter<'_> {
     /// Adds to a counter, and returns its new value. An error leaves the store unchanged.
     fn increment(&mut self, increment: &Increment) -> Result<i64, v1::CommandError> {
         let stored = self.store.keys.get(&increment.key).map(KeyVersion::value);
-        // An existing counter keeps its lease. A new one names no lease (ID 0), so it gets an implicit lease, which
-        // exists only for this key's TTL, unless `ttl_ms` is 0.
         let attachment =
             if stored.is_some() { LeaseAttachment::Unchanged } else { LeaseAttachment::new(0, increment.ttl_ms) };
         let value = increment.add_to(stored)?;
@@ -75,7 +71,6 @@ impl RevisionWriter<'_> {
         Ok(value)
     }
 
-    /// Deletes a key, and returns whether it existed.
     fn delete(&mut self, key: &[u8]) -> bool {
         let Some(existing) = self.store.keys.remove(key) else { return false };
         detach(&mut self.store.leases, &existing);
@@ -83,7 +78,6 @@ impl RevisionWriter<'_> {
         true
     }
 
-    /// Deletes the keys in `interval`, and returns their number.
     pub(super) fn delete_range(&mut self, interval: &KeyInterval) -> u64 {
         let count = self.store.keys.count(interval);
         let tombstone = self.prepare_deletions(count);
@@ -95,8 +89,7 @@ impl RevisionWriter<'_> {
         count as u64
     }
 
-    /// Reserves capacity for `count` deletions, and returns the tombstone that they share. It has no key: each deletion
-    /// takes its key from the deleted version, and so allocates nothing.
+    /// Reserves capacity for `count` [shared deletions](Change::shared_deletion), and returns their tombstone.
     fn prepare_deletions(&mut self, count: usize) -> KeyVersion {
         // Also reserve for the entry's other commands (at most `BATCH_COMMANDS_MAX`), so that one further put does not
         // double the capacity of a vector with millions of changes.
@@ -104,7 +97,6 @@ impl RevisionWriter<'_> {
         KeyVersion::tombstone(&[], self.revision)
     }
 
-    /// The current version of a key, charged to the response's budget.
     fn existing_key_value(&self, key: &[u8], budget: &mut ResponseBudget) -> Result<Option<v1::KeyValue>, KvError> {
         self.store.keys.get(key).map(|existing| budget.charge_and_convert(existing)).transpose()
     }
@@ -150,7 +142,6 @@ impl RevisionWriter<'_> {
         for next in 1..changes.len() {
             if changes[next].key() == changes[last_kept].key() {
                 let later = changes[next].clone();
-                // Keep the first change's previous version, and take the later change's new version.
                 changes[last_kept].end_as(&later);
             } else {
                 last_kept += 1;
@@ -172,7 +163,6 @@ impl RevisionWriter<'_> {
         Ok(lease)
     }
 
-    /// Revokes or expires a lease, and deletes its keys. Returns the number of deleted keys.
     pub(super) fn end_lease_and_delete_keys(&mut self, lease: LeaseId) -> Result<u64, KvError> {
         let count = self.store.leases.close(lease).ok_or(KvError::LeaseNotFound { lease })?;
         let tombstone = self.prepare_deletions(usize::try_from(count).unwrap_or(0));
@@ -184,7 +174,6 @@ impl RevisionWriter<'_> {
     }
 }
 
-/// Creates a lease with the next ID. An implicit lease is one that a put creates for its key's TTL.
 fn open_lease(leases: &mut Leases, state: &mut StoreState, ttl_ms: u64, is_implicit: bool) -> LeaseId {
     state.last_lease = LeaseId(state.last_lease.get() + 1);
     leases.open(state.last_lease, ttl_ms, StoreTime(state.store_time), is_implicit);
@@ -232,9 +221,8 @@ impl KeySource for RevisionWriter<'_> {
                 WriteResponse::DeleteRange(v1::DeleteRangeResponse { header: None, deleted, previous })
             }
             Write::Increment(increment) => {
-                // `remaining_ms`, the counter's remaining TTL, stays `None` here, and the engine fills it in. Client
-                // sessions cache this reply for retries as part of the replicated state, so its encoding must be the
-                // same in every release.
+                // The engine fills in `remaining_ms`. Sessions cache this reply as part of the replicated state, so its
+                // encoding must be the same in every release.
                 let value = self.increment(&increment)?;
                 WriteResponse::Increment(v1::IncrementResponse { header: None, value, remaining_ms: None })
             }

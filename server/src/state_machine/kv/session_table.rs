@@ -1,5 +1,4 @@
-//! Client sessions, which deduplicate retries, for an application's typed state machine. This wraps the key-value
-//! store's [`Sessions`], without its users and its history on disk.
+//! [`Sessions`] for an application's typed state machine, which has no users and no history on disk.
 
 use bytes::Bytes;
 use d_engine_proto::{SessionId, v1};
@@ -12,7 +11,6 @@ use crate::state_machine::StoreTime;
 /// The user ID that may use any session. Every call passes it, because a typed state machine has no users.
 const ANY_USER: u64 = 0;
 
-/// Sessions with their cached responses.
 #[derive(Default)]
 pub(in crate::state_machine) struct SessionTable(Sessions);
 
@@ -26,8 +24,7 @@ impl SessionTable {
         self.0.open(SessionId(id), ttl_ms, now, ANY_USER)
     }
 
-    /// Returns the response of `apply`, or the cached response if the command is a retry. `payload_hash`, the hash of
-    /// the command, tells a retry from another command that reuses the sequence number.
+    /// Returns the response of `apply`, or the cached response if the command is a retry.
     pub(in crate::state_machine) fn apply_once(
         &mut self,
         session_call: v1::SessionCall,
@@ -56,7 +53,6 @@ impl SessionTable {
         self.0.records().map(|(id, record)| (id.0, record))
     }
 
-    /// The reverse of [`records`](Self::records).
     pub(in crate::state_machine) fn restore(records: impl IntoIterator<Item = (u64, Vec<u8>)>) -> Result<Self, String> {
         let mut sessions = Sessions::default();
         for (id, record) in records {

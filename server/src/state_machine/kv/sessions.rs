@@ -2,8 +2,7 @@
 //! request, so that any command is applied exactly once.
 //!
 //! A client numbers its requests, and *acknowledges* the sequence number up to which it will retry none; those
-//! responses are discarded. It may use only a limited *window* of numbers after the acknowledged one. Each session is
-//! persisted as one *record* in the history on disk.
+//! responses are discarded. It may use only a limited *window* of numbers after the acknowledged one.
 
 use std::sync::Arc;
 
@@ -29,9 +28,7 @@ const SESSION_BYTES: usize = 330;
 #[derive(Clone, Default)]
 pub(super) struct Sessions {
     by_id: OrdMap<SessionId, Arc<Session>>,
-    /// The deadline of every session.
     deadlines: OrdSet<(StoreTime, SessionId)>,
-    /// Memory use of all cached responses.
     response_bytes: usize,
     /// The sessions that the current entry has changed, possibly with duplicates. Empty between entries.
     dirty: Vec<SessionId>,
@@ -60,12 +57,10 @@ impl Sessions {
         self.by_id.len() * SESSION_BYTES + self.response_bytes
     }
 
-    /// The next session to expire, with its deadline.
     pub(super) fn next_to_expire(&self) -> Option<(StoreTime, SessionId)> {
         self.deadlines.get_min().copied()
     }
 
-    /// Opens a session with an unused ID.
     pub(super) fn open(&mut self, id: SessionId, ttl_ms: u64, now: StoreTime, user: u64) -> Result<(), KvError> {
         if self.by_id.len() as u64 >= limits::SESSIONS_MAX {
             return Err(KvError::TooManySessions);
@@ -77,7 +72,6 @@ impl Sessions {
         Ok(())
     }
 
-    /// Records who has opened a session.
     pub(super) fn set_owner(&mut self, id: SessionId, owner: u64) {
         if let Some(session) = self.by_id.get_mut(&id) {
             Arc::make_mut(session).owner = owner;
@@ -90,12 +84,10 @@ impl Sessions {
         self.by_id.get(&id).map(|session| if session.owner == 0 { session.user } else { session.owner })
     }
 
-    /// Renews a session for its full TTL, and returns the TTL.
     pub(super) fn renew(&mut self, id: SessionId, now: StoreTime, user: u64) -> Result<u64, KvError> {
         self.touch(id, now, user).map(|session| session.ttl_ms)
     }
 
-    /// Closes a session, if it exists.
     pub(super) fn close(&mut self, id: SessionId) {
         if let Some(session) = self.by_id.remove(&id) {
             self.deadlines.remove(&(session.deadline, id));
@@ -179,7 +171,6 @@ impl Sessions {
         self.by_id.iter().map(|(id, session)| (*id, v1::StoredSession { owner: 0, ..session.stored() }.encode_to_vec()))
     }
 
-    /// Restores a session from its record.
     pub(super) fn restore(&mut self, id: SessionId, record: &Bytes) -> Result<(), InvariantViolation> {
         let violation = |message| InvariantViolation::Record { key: RecordKey::Session(id), message };
         let stored = v1::StoredSession::decode(record.clone()).map_err(|error| violation(error.to_string()))?;
@@ -223,7 +214,6 @@ impl Sessions {
 }
 
 impl Session {
-    /// Whether the session is bound to a user other than `user`. The user 0 may use any session.
     fn belongs_to_other_user(&self, user: u64) -> bool {
         user != 0 && user != self.user && self.user != 0
     }
@@ -246,8 +236,7 @@ impl Session {
             None if sequence > self.responses.window_end() => {
                 Err(KvError::BeyondWindow { sequence, acknowledged_through })
             }
-            // The largest possible response to this request (`SESSION_ANSWER_BYTES_MAX`) must fit within the limit on
-            // all cached responses of the session (`SESSION_ANSWERS_BYTES_MAX`).
+            // The largest possible response to this request must fit into the cache.
             None if self.responses.bytes() + limits::SESSION_ANSWER_BYTES_MAX > limits::SESSION_ANSWERS_BYTES_MAX => {
                 Err(KvError::TooManyAnswers)
             }

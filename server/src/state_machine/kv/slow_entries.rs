@@ -13,8 +13,7 @@ use crate::state_machine::{CommittedEntry, EntryContent};
 /// While the store has at most this many keys, no entry is slow enough to be worth an estimate.
 const SMALL_STORE_KEYS_MAX: u64 = 10_000;
 
-/// An entry with a greater [extra cost](super::cost) takes milliseconds. The extra cost is the work that a command
-/// causes beyond its size, in units of about 10 ns.
+/// An entry with a greater [extra cost](super::cost) takes milliseconds.
 const FAST_ENTRY_COST_MAX: u64 = 200_000;
 
 /// Temporary memory for deleting one key, before any is freed: its `Change`, in a vector that may grow and be sorted,
@@ -54,8 +53,7 @@ impl Store {
         let EntryContent::Commands { store_time, commands } = &entry.content else { return 0 };
         let mut cost = DELETED_KEY_COST * self.leases.count_keys_expiring_by(*store_time);
         for command in commands {
-            // `may_cost_extra` is true for range deletions, transactions and lease revocations. It does not cover lease
-            // reviews, which delete keys too.
+            // `may_cost_extra` does not cover lease reviews, which delete keys too.
             cost += match may_cost_extra(command) {
                 true => self.extra_cost(command),
                 false => DELETED_KEY_COST * self.keys_deleted_by_lease_review(command),
@@ -64,8 +62,7 @@ impl Store {
         cost
     }
 
-    /// The number of keys that an encoded lease review deletes; 0 for any other command. A review is the command by
-    /// which the leader extends or expires the leases that it renews in memory.
+    /// The number of keys that an encoded lease review deletes; 0 for any other command.
     fn keys_deleted_by_lease_review(&self, command: &[u8]) -> u64 {
         /// The protobuf tag of `Command.lease_review`: field 15, length-delimited.
         const LEASE_REVIEW_TAG: u8 = 15 << 3 | 2;

@@ -28,16 +28,13 @@ pub struct Store {
     /// A key is attached to a lease exactly if its version says so.
     pub(super) leases: Leases,
     pub(super) sessions: Sessions,
-    /// Users and roles; copy-on-write.
     pub(super) auth_store: Arc<AuthStore>,
     /// The applied position and the counters. Invariants: `compacted <= revision`, and no lease or session has an ID
     /// above the last one assigned.
     pub(super) state: StoreState,
-    /// The index of the last entry, since the node started, that told the members to hash their state for a consistency
-    /// check. Not part of the replicated state.
+    /// The last entry, since the node started, that requested a consistency check. Not part of the replicated state.
     pub(super) last_check_index: Option<LogIndex>,
-    /// The bytes that the etcd transactions of the current entry may still return, and the keys that they may still
-    /// scan.
+    /// What the etcd transactions of the current entry have left of their budget.
     pub(super) etcd_txn_budget: EtcdTxnBudget,
     /// Bytes of the current entry's responses that count toward `ENTRY_ANSWERS_BYTES_MAX`, which limits the memory for
     /// one entry's responses. Small responses and those to etcd transactions do not count.
@@ -58,11 +55,7 @@ impl fmt::Debug for Store {
 }
 
 impl Store {
-    /// Restores a store from its persisted counters, and from the encoded records of its leases, sessions, users and
-    /// roles. The keys are added afterwards.
-    ///
-    /// # Errors
-    /// If a record cannot be decoded, or violates an invariant.
+    /// Restores a store from its persisted counters and its encoded records. The keys are added afterwards.
     pub(super) fn restore(state: StoreState, records: &[(RecordKey, Bytes)]) -> Result<Self, InvariantViolation> {
         let mut store = Self { state, ..Self::default() };
         for (key, record) in records {
@@ -75,7 +68,7 @@ impl Store {
         Ok(store)
     }
 
-    /// Adds the current version of a key, in any order, to a store that is being restored. Lease ID 0 means no lease.
+    /// Adds the current version of a key, in any order, to a store that is being restored.
     pub(super) fn restore_key(&mut self, version: KeyVersion) {
         if version.lease != LeaseId(0) {
             self.leases.attach(version.lease, Bytes::copy_from_slice(version.key()));
@@ -101,13 +94,11 @@ impl Store {
         self.state.compacted
     }
 
-    /// Number of keys that exist.
     #[must_use]
     pub(crate) fn key_count(&self) -> u64 {
         self.keys.len() as u64
     }
 
-    /// The total length of the keys, without their values.
     pub(crate) fn key_bytes(&self) -> u64 {
         self.keys.key_bytes() as u64
     }
@@ -125,7 +116,6 @@ impl Store {
         self.leases.len() as u64
     }
 
-    /// Number of sessions.
     #[must_use]
     pub(crate) fn session_count(&self) -> u64 {
         self.sessions.len() as u64
@@ -137,16 +127,12 @@ impl Store {
         &self.state
     }
 
-    /// The index of the last entry, since the node started, that requested a consistency check.
     #[must_use]
     pub(crate) fn checked(&self) -> Option<LogIndex> {
         self.last_check_index
     }
 
     /// The next deadline of a lease or session. Only a log entry at or after this store time can expire it.
-    ///
-    /// After a lease's first renewal, the leader renews it in memory, without log entries. At the deadline of such a
-    /// lease, the leader instead proposes a `LeaseReview`, which expires or extends it.
     #[must_use]
     pub(crate) fn due(&self) -> Option<StoreTime> {
         self.next_expiry().into_iter().chain(self.leases.next_in_memory_lease_deadline()).min()
@@ -165,7 +151,6 @@ impl Store {
         lease.into_iter().chain(session).min()
     }
 
-    /// The leases that the leader renews in memory, in the order of their deadlines.
     pub(crate) fn leases_renewed_in_memory(&self) -> impl Iterator<Item = LeaseView<'_>> {
         self.leases.leases_renewed_in_memory()
     }
@@ -192,7 +177,6 @@ impl Store {
         self.leases.granted_after(after)
     }
 
-    /// The current version of a key.
     #[must_use]
     pub(crate) fn current_version(&self, key: &[u8]) -> Option<&KeyVersion> {
         self.keys.get(key)
@@ -203,7 +187,6 @@ impl Store {
         self.keys.get(key).is_some_and(|existing| self.leases.implicit_lease_ttl_ms(existing.lease).is_some())
     }
 
-    /// The value of a key.
     #[must_use]
     pub(crate) fn value(&self, key: &[u8]) -> Option<Bytes> {
         self.keys.get(key).map(KeyVersion::to_value)

@@ -28,12 +28,8 @@ pub(super) const CLIENT_CHOSEN_LEASE_ID_MAX: u64 = u64::MAX / 2;
 /// 2^53 exactly, and this limit leaves another 2^52 such revisions to be issued.
 pub(super) const RAISED_REVISION_MAX: u64 = 1 << 52;
 
-/// Validates a command before it is proposed. Its session (the client's session ID and sequence number, for
-/// deduplication), if any, must be in `Command.session`, and not in the `session` field of the request that the command
-/// wraps.
-///
-/// # Errors
-/// The first validation error.
+/// Validates a command before it is proposed. Its session, if any, must be in `Command.session`, and not in the
+/// `session` field of the request that the command wraps.
 pub(crate) fn validate(command: &v1::Command) -> Result<(), KvError> {
     let session = command.session.as_ref();
     match require_field(command.command.as_ref(), "command")? {
@@ -72,16 +68,10 @@ pub(crate) fn validate(command: &v1::Command) -> Result<(), KvError> {
             validate_session(session, revoke.session)?;
             validate_id(revoke.lease, "lease")
         }
-        // The server itself proposes these commands, so they belong to no client session:
-        // - `LeaseRenewals` renews a batch of leases.
-        // - `LeaseReview` extends or expires the leases that the leader renews in memory.
-        // - `Tick` advances the store time, so that leases can expire.
-        // - `StateCheck` makes every member hash its state, for comparison.
+        // The server itself proposes these commands, so they belong to no client session.
         Command::LeaseRenewals(_) | Command::LeaseReview(_) | Command::Tick(_) | Command::StateCheck(_) => {
             reject_session(session)
         }
-        // `Forget` is etcd's compaction: it discards the history before the revision `before`. With `raise`, it first
-        // moves the store's revision forward to `before`.
         Command::Forget(forget) => {
             reject_session(session)?;
             if forget.raise && forget.before > RAISED_REVISION_MAX {
@@ -101,25 +91,21 @@ pub(crate) fn validate(command: &v1::Command) -> Result<(), KvError> {
             reject_session(session)?;
             validate_id(close.session, "session")
         }
-        // A `Plan` is a transaction of the etcd API, which has its own rules. `Txn` above is the native transaction.
         Command::Plan(planned) => {
             reject_session(session)?;
             etcd_txn::validate(planned)
         }
-        // A change to users or roles. Further validation depends on the existing ones, so it happens when the change is
-        // applied.
+        // Further validation depends on the existing users and roles, so it happens when the change is applied.
         Command::Access(_) => reject_session(session),
         Command::ChangeHistory(request) => {
             reject_session(session)?;
             journal::validate_change(request)
         }
-        // The compaction of the native API.
         Command::Compact(compact) => {
             reject_session(session)?;
             match require_field(compact.target.as_ref(), "target")? {
                 compact_request::Target::Revision(_) => Ok(()),
-                // Only a client's request may have these targets. Before proposing, the server converts an age into a
-                // revision, and `RaiseTo` into a `Forget` command with `raise`.
+                // The server converts these targets before it proposes the command.
                 compact_request::Target::OlderThanMs(_) | compact_request::Target::RaiseTo(_) => {
                     Err(KvError::CompactByAge)
                 }
@@ -131,24 +117,15 @@ pub(crate) fn validate(command: &v1::Command) -> Result<(), KvError> {
 /// As [`validate`], for a put that was parsed in place from its encoded bytes, without building a `v1::Command`.
 pub(super) fn validate_simple_put(put: &Put<'_>) -> Result<(), KvError> {
     let session_in_request = None;
-    // `call` is the put's session, paired with a hash of the command.
     validate_session(put.call.as_ref().map(|(session, _)| session), session_in_request)?;
     validate_key(put.key, "key")
 }
 
-/// Checks a read of one key.
-///
-/// # Errors
-/// The first validation error.
 pub(crate) fn validate_get(get: &v1::GetRequest) -> Result<(), KvError> {
     validate_key(&get.key, "key")?;
     validate_read(get.read.as_ref())
 }
 
-/// Checks a read of several keys.
-///
-/// # Errors
-/// The first validation error.
 pub(crate) fn validate_get_many(get: &v1::GetManyRequest) -> Result<(), KvError> {
     let keys = get.keys.len() as u64;
     if keys > limits::GET_MANY_KEYS_MAX {
@@ -158,10 +135,6 @@ pub(crate) fn validate_get_many(get: &v1::GetManyRequest) -> Result<(), KvError>
     validate_read(get.read.as_ref())
 }
 
-/// Checks a read of a range of keys.
-///
-/// # Errors
-/// The first validation error.
 pub(crate) fn validate_range(range: &v1::RangeRequest) -> Result<(), KvError> {
     validate_range_bounds(range.range.as_ref())?;
     validate_enum::<v1::RangeOrder>(range.order, "order")?;
@@ -171,10 +144,6 @@ pub(crate) fn validate_range(range: &v1::RangeRequest) -> Result<(), KvError> {
     validate_read(range.read.as_ref())
 }
 
-/// Checks a transaction, whether it writes or not.
-///
-/// # Errors
-/// The first validation error.
 pub(crate) fn validate_txn(txn: &v1::TxnRequest) -> Result<(), KvError> {
     let operations = count_operations(txn, 1)?;
     if operations > limits::TXN_OPERATIONS_MAX {
@@ -204,10 +173,6 @@ pub(super) fn require_field<T>(message: Option<T>, field: &'static str) -> Resul
     message.ok_or(KvError::Missing { field })
 }
 
-/// Checks a key.
-///
-/// # Errors
-/// If the key is empty or too long.
 pub(crate) fn validate_key(key: &[u8], field: &'static str) -> Result<(), KvError> {
     match key.len() as u64 {
         0 => Err(KvError::EmptyKey { field }),
@@ -243,7 +208,6 @@ fn validate_ttl(ttl_ms: u64, bounds: RangeInclusive<u64>) -> Result<(), KvError>
     Err(KvError::TtlOutOfBounds { ttl_ms, min_ms: *bounds.start(), max_ms: *bounds.end() })
 }
 
-/// Requires a lease ID, a session ID or a sequence number to be set, that is, not 0.
 fn validate_id(id: u64, field: &'static str) -> Result<(), KvError> {
     if id == 0 { Err(KvError::Missing { field }) } else { Ok(()) }
 }

@@ -2,9 +2,6 @@
 //! tracks the applied position, the membership, the agreed version of the state machine, and the client sessions.
 //!
 //! The adapter has no files. A node that starts restores its latest snapshot and replays the log.
-//!
-//! The *agreed version* is the highest `Machine::VERSION` that all members support. A log entry raises it, so that
-//! every member switches to the new rules at the same index.
 
 use std::fs::{self, File};
 use std::io::{self, BufReader, BufWriter, Write};
@@ -43,7 +40,6 @@ pub(crate) struct MachineAdapter<M> {
 #[derive(Default)]
 struct Sessions {
     table: SessionTable,
-    /// The ID of the last session that was opened.
     last_id: u64,
 }
 
@@ -74,7 +70,6 @@ impl<M: Machine> MachineAdapter<M> {
         }
     }
 
-    /// Subscribes to the applied state, which changes with every entry and every snapshot.
     pub(crate) fn subscribe(&self) -> watch::Receiver<AppliedState> {
         self.applied.subscribe()
     }
@@ -122,7 +117,6 @@ impl<M: Machine> MachineAdapter<M> {
             };
             Ok(requests.into_iter().map(apply).collect())
         })?;
-        // The table lists the changed sessions for incremental writes to disk, which this adapter does not make.
         sessions.table.clear_dirty_sessions();
         let to_failed_reply =
             |error: KvError| Reply::failed(v1::ErrorDetail::of(error.code(), error.outcome()), error.to_string());
@@ -140,8 +134,7 @@ impl Sessions {
         Ok(Reply { session: self.last_id, ..Reply::default() })
     }
 
-    /// Applies a command, or returns the cached response if it is a retry. `call` has the client's session and sequence
-    /// number, and `hash` is the checksum of the encoded command.
+    /// Applies a command, or returns the cached response if it is a retry.
     fn apply<M: Machine>(
         &mut self,
         machine: &mut M,

@@ -1,5 +1,5 @@
-//! The default encoding of the commands, responses and snapshots of a typed state machine (a
-//! [`Machine`](super::Machine)). An application can use it in its own `save` and `restore`.
+//! The default encoding of the commands, responses and snapshots of a [`Machine`](super::Machine). An application can
+//! use it in its own `save` and `restore`.
 //!
 //! The encoding is MessagePack. Fields and variants are stored by name, so that types can evolve. Unlike JSON, it keeps
 //! every float exactly and takes any map key. Serde's human-readable mode is on, so types such as `IpAddr` use their

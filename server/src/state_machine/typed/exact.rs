@@ -20,7 +20,6 @@ impl<T: Serialize> Serialize for Checked<'_, T> {
 /// Wraps a value, a serializer, or the serializer of a compound's items.
 struct Exact<T>(T, Location);
 
-/// Where a value is within the whole.
 #[derive(Clone, Copy, Default)]
 struct Location {
     /// The number of arrays and maps around the value.

@@ -9,8 +9,7 @@
 //! a snapshot's `STATE_FILE`                    what Machine::save wrote
 //! ```
 //!
-//! Above, `MAGIC` and `format` (the format number) are one byte each, and "forwarded" means sent from a follower to the
-//! leader.
+//! `MAGIC` and `format` (the format number) are one byte each.
 //!
 //! Protobuf skips unknown fields, so a new field that affects the state needs a new format. Format 2 adds
 //! [`Machine::VERSION`]. Messages whose machine version is 0 are written in format 1.
@@ -76,7 +75,6 @@ pub(crate) struct Reply {
     /// The log entry that carried the request.
     #[prost(uint64, tag = "1")]
     pub(crate) index: u64,
-    /// The session that was opened.
     #[prost(uint64, tag = "2")]
     pub(crate) session: u64,
     /// The application's encoded response to the command; empty if it could not be encoded.
@@ -102,14 +100,12 @@ pub(super) struct SnapshotMetadata {
     pub(super) membership_position: Option<Position>,
     #[prost(bytes = "bytes", tag = "4")]
     pub(super) membership: Bytes,
-    /// The ID of the last session that was opened.
     #[prost(uint64, tag = "5")]
     pub(super) last_session: u64,
     /// Encoded [`v1::StoredSession`]s. The key is the session ID. Each cached response in a session carries the CRC-32C
     /// of its command, by which a retry is recognized.
     #[prost(btree_map = "uint64, bytes", tag = "6")]
     pub(super) sessions: BTreeMap<u64, Vec<u8>>,
-    /// The [`Machine::VERSION`] that the cluster has agreed on.
     #[prost(uint32, tag = "7")]
     pub(super) version: u32,
 }

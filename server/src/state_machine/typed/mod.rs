@@ -1,9 +1,5 @@
 //! State machines that live in memory and take typed commands. The application implements [`Machine`], and
 //! [`MachineAdapter`] makes a [`StateMachine`](super::StateMachine) of it.
-//!
-//! `codec` is the default encoding (MessagePack) of the application's values. `strict` makes decoding reject
-//! unknown fields, and `exact` makes saving reject a state that would not be restored unchanged. `format` has the
-//! protobuf envelopes around those values in the log and in snapshots.
 
 mod adapter;
 pub mod codec;

@@ -9,9 +9,6 @@
 //! ```
 //! k0s and RKE2 are Kubernetes distributions that manage etcd. If these paths were missing, they would treat the member
 //! as new, and add it to the cluster again.
-//!
-//! The node's own data is either beside `member`, or *nested* in `member/d-engine`. Given the nested directory,
-//! `outer_data_directory` returns the one that contains `member`; `effective_data_directory` does the reverse.
 
 use std::fs::{self, File};
 use std::io::{self, Read};
@@ -87,12 +84,10 @@ pub(crate) fn is_corrupt(data_directory: &Path) -> bool {
         && !is_marker_directory(&member)
 }
 
-/// Whether a data directory has an intact marker.
 pub(crate) fn has_intact_marker(data_directory: &Path) -> bool {
     is_marker_directory(&data_directory.join(ETCD_MEMBER_DIRECTORY))
 }
 
-/// Whether the marker was written for data inside `member`.
 pub(crate) fn is_marked_as_nested(data_directory: &Path) -> bool {
     database_file_starts_with(&data_directory.join(ETCD_MEMBER_DIRECTORY), NESTED_FIRST_LINE)
 }
@@ -108,7 +103,6 @@ pub(crate) fn is_member_link_dangling(data_directory: &Path) -> bool {
     member.is_symlink() && matches!(member.try_exists(), Ok(false))
 }
 
-/// Whether this entry of a data directory is the marker.
 pub(crate) fn is_marker_directory(entry: &Path) -> bool {
     database_file_starts_with(entry, FIRST_LINE) || database_file_starts_with(entry, NESTED_FIRST_LINE)
 }

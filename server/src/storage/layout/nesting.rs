@@ -2,9 +2,9 @@
 //! data nested inside etcd's subdirectory `member`, because etcd's operating procedures copy, replace and delete only
 //! that subdirectory.
 //!
-//! `member` also holds the *marker*: a text file at the path of etcd's database, which keeps etcd from starting there.
-//! `member/d-engine` has the layout of a data directory. A restored or existing directory may have the data
-//! beside `member` instead. It is moved from there in three steps, which are safe against a crash:
+//! `member/d-engine` has the layout of a data directory. A restored or existing directory may have the data *beside*
+//! `member` instead. A node moves such data when it starts, or runs with the data where it is if the move fails, as on
+//! a full disk. The three steps are safe against a crash:
 //!
 //! 1. Move each file and subdirectory into the staging directory `replacement.moving`. The module [`replacement`],
 //!    which swaps in restored data, uses the same name. So after a crash, the next start moves the staged
@@ -25,7 +25,6 @@ use super::{
 use crate::storage::quarantine::is_node_data_name;
 use crate::storage::{StorageError, crash_points, create_dir_durably, io_error, lock_directory};
 
-/// The name of the directory inside `member` that holds the node's data.
 const NESTED_NAME: &str = "d-engine";
 
 /// The directory that holds the node's log and state: the nested `member/d-engine` if it exists, otherwise `path`.
@@ -35,7 +34,6 @@ pub(crate) fn effective_data_directory(path: &Path) -> PathBuf {
     if nested.is_dir() { nested } else { path.to_owned() }
 }
 
-/// The path at which a data directory has, or would have, the node's data in etcd mode.
 pub(crate) fn nested_data_path(root: &Path) -> PathBuf {
     root.join(ETCD_MEMBER_DIRECTORY).join(NESTED_NAME)
 }
@@ -52,12 +50,8 @@ pub(super) fn outer_data_directory(directory: &Path) -> &Path {
     root.filter(|root| nested_data_path(root) == directory && is_nested_data_directory(directory)).unwrap_or(directory)
 }
 
-/// Moves the node's data into `member`, unless the data is already there or `member` holds etcd's data. Durable on
-/// return. Blocks.
-///
-/// # Errors
-/// [`StorageError::Locked`] if a node runs in this directory; [`StorageError::Io`], after which [`replacement::resume`]
-/// moves the data back.
+/// Moves the node's data into `member`, unless the data is already there or `member` holds etcd's data. Fails if a node
+/// runs there. After an I/O error, [`replacement::resume`] moves the data back. Durable on return. Blocks.
 pub(crate) fn move_data_into_member_directory(root: &Path) -> Result<(), StorageError> {
     let create = |path: &Path| create_dir_durably(path).map_err(|error| io_error("create", path, &error));
     let (log, moving, nested) = (root.join(LOG_DIRECTORY), root.join(MOVING_DIRECTORY), nested_data_path(root));

@@ -24,10 +24,8 @@ pub(super) const MOVING_DIRECTORY: &str = "replacement.moving";
 /// The subdirectory for the old data. Only the data of the last replacement is kept.
 pub(crate) const REPLACED_DATA_DIRECTORY: &str = "replaced";
 
-/// Replaces the data in `root`, whether etcd's or a node's, with the durable directory that `build` creates. Blocks.
-///
-/// # Errors
-/// Any error of `build`, after which the old data is unchanged; [`StorageError::Locked`] or [`StorageError::Io`].
+/// Replaces the data in `root`, whether etcd's or a node's, with the durable directory that `build` creates. If `build`
+/// fails, the old data is unchanged. Blocks.
 pub(crate) fn replace_data<T, E: From<StorageError>>(
     root: &Path,
     build: impl FnOnce(&Path) -> Result<T, E>,
@@ -64,7 +62,6 @@ pub(crate) fn resume(root: &Path) -> Result<(), StorageError> {
     finish(root)
 }
 
-/// Deletes a directory, if it exists.
 pub(crate) fn remove_directory_if_exists(directory: &Path) -> Result<(), StorageError> {
     match fs::remove_dir_all(directory) {
         Err(error) if error.kind() != ErrorKind::NotFound => Err(io_error("remove", directory, &error)),
@@ -85,8 +82,7 @@ fn finish(root: &Path) -> Result<(), StorageError> {
     remove_directory_if_exists(&moving)
 }
 
-/// Finds a data subdirectory or file that is a symbolic link or a mount point, whose data a rename would not move. Also
-/// searches `effective_data_directory`, which is `member/d-engine` for a node that replaces etcd.
+/// Finds a data subdirectory or file that is a symbolic link or a mount point, whose data a rename would not move.
 pub(super) fn find_symlink_or_mount_point(root: &Path) -> Result<Option<PathBuf>, StorageError> {
     let device = |path: &Path| path.metadata().map(|metadata| metadata.dev()).ok();
     let mut paths = entries(root, is_data)?.into_iter().chain(entries(&effective_data_directory(root), is_data)?);

@@ -1,5 +1,5 @@
-//! A copy of a stopped node's Raft log and of its *state*, the state machine's files. Opening either of them writes to
-//! it, so a data directory that must not change is read through a copy.
+//! A copy of a stopped node's log and state. Opening either of them writes to it, so a data directory that must not
+//! change is read through a copy.
 
 use std::path::{Path, PathBuf};
 
@@ -18,13 +18,8 @@ pub(crate) struct WorkingCopy {
 }
 
 impl WorkingCopy {
-    /// Copies the log from the data directory `original`, which may be read-only, into the directory `copy`.
-    /// Blocks.
-    ///
-    /// # Errors
-    /// [`StorageError::Locked`] if the node runs; [`StorageError::Io`].
+    /// Copies the log from `original`, which may be read-only, into `copy`. Fails if the node runs. Blocks.
     pub(crate) fn copy_log(original: &Path, copy: &Path) -> Result<Self, StorageError> {
-        // A crash interrupted a move of the directory's contents, so some of the data may be in a staging directory.
         if replacement::is_unfinished(original) {
             let message =
                 "a move of its data was interrupted: start `d-engine etcd` on it to finish the move".to_owned();
@@ -38,7 +33,6 @@ impl WorkingCopy {
 
     /// Copies the state too, and fails as [`copy_log`](Self::copy_log) does. Blocks.
     pub(crate) fn and_copy_state(self) -> Result<Self, StorageError> {
-        // After a snapshot was installed, the state in use may be in `state.NUMBER`, a generation, instead of `state`.
         copy_current_generation(&self.original.join(STATE_DIRECTORY), &self.copy.join(STATE_DIRECTORY)).map(|()| self)
     }
 

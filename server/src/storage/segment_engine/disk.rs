@@ -13,7 +13,6 @@ use crate::storage::directory::io_error;
 /// The unit of the page cache. Direct I/O is aligned to it, which every disk accepts.
 pub(super) const PAGE_BYTES: usize = 4 << 10;
 
-/// A segment file, open for reading and writing.
 #[derive(Debug)]
 pub(super) struct SegmentFile {
     file: File,
@@ -34,12 +33,10 @@ impl SegmentFile {
         opened.map(|file| Self { file, path: path.into() }).map_err(|error| io_error("open", path, &error))
     }
 
-    /// The current path of the file.
     pub(super) fn path(&self) -> &Path {
         &self.path
     }
 
-    /// The size of the file in bytes.
     pub(super) fn length(&self) -> Result<u64, StorageError> {
         self.file.metadata().map(|metadata| metadata.len()).map_err(|error| io_error("read", &self.path, &error))
     }

@@ -15,11 +15,10 @@
 //!          2 truncate  the last entry left: position?      5 committed  position
 //!          3 purge     position                            6 identity   node u32 · incarnation u64 · cluster u64?
 //! ```
-//! Numbers are little-endian, and `·` separates fields. As in [`record`](super::super::record), `x?` is the byte 0, or
-//! the byte 1 followed by `x`; a `position` is a term and an index, both `u64`; and the state is the node's identity
-//! and vote (bodies 6 and 4), and the log's first, last, committed and purged positions. A *write* is a group of frames
-//! that take effect together. The last byte of a frame is not zero, so that a missing end of a frame is noticed:
-//! frames only overwrite zeros or extend the file, so any part that did not reach the disk is zeros or absent.
+//! Numbers are little-endian, `·` separates fields, and `x?`, `position` and the state are as in
+//! [`record`](super::super::record). A *write* is a group of frames that take effect together. The last byte of a frame
+//! is not zero, so that a missing end of a frame is noticed: frames only overwrite zeros or extend the file, so any
+//! part that did not reach the disk is zeros or absent.
 
 use bytes::{Buf, BufMut};
 use d_engine_proto::{LogIndex, Term};
@@ -30,10 +29,8 @@ use crate::storage::{LogPosition, LogRecord, StorageOperation};
 
 /// Bytes of a segment's header. Frames share no page with it.
 pub(super) const SEGMENT_HEADER_BYTES: usize = 4096;
-/// The offset of the first frame.
 pub(super) const FIRST_FRAME_OFFSET: u64 = SEGMENT_HEADER_BYTES as u64;
 const MAGIC: &[u8; 16] = b"d-engine segment";
-/// Bytes of a frame before its body.
 pub(super) const FRAME_HEADER_BYTES: usize = 32;
 const END_MARK: u8 = 0xe5;
 /// The unit that a disk writes atomically.
@@ -46,24 +43,20 @@ const VOTE: u8 = 4;
 const COMMITTED: u8 = 5;
 const IDENTITY: u8 = 6;
 
-/// The header of a segment.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct SegmentHeader {
     /// Number of the segment, from 1.
     pub(super) number: u64,
     /// Seeds the checksums of its frames.
     pub(super) salt: u64,
-    /// The offset at which the frames of the previous segment end; anything after it is ignored. 0: there is no
-    /// previous segment.
+    /// The offset at which the frames of the previous segment end; anything after it is ignored. 0: there is none.
     pub(super) previous_end: u64,
-    /// The sequence number of the segment's first frame.
     pub(super) first_sequence: u64,
     /// The state after all previous segments.
     pub(super) log: LogState,
 }
 
 impl SegmentHeader {
-    /// Encodes the whole header block.
     pub(super) fn encode(&self) -> Vec<u8> {
         let mut state = Vec::new();
         record::encode_state(&self.log, &mut state);
@@ -94,7 +87,6 @@ impl SegmentHeader {
     }
 }
 
-/// The header of a frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct FrameHeader {
     kind: u8,
@@ -124,7 +116,6 @@ impl FrameHeader {
         Some(Self { kind, is_last, length, body_checksum, sequence: rest.get_u64_le(), synced: rest.get_u64_le() })
     }
 
-    /// Bytes of the whole frame.
     pub(super) fn frame_bytes(&self) -> usize {
         FRAME_HEADER_BYTES + self.length as usize + 1
     }
@@ -153,8 +144,7 @@ pub(super) fn encoded_bytes_max(operation: &StorageOperation) -> u64 {
     (FRAME_HEADER_BYTES + body_bytes + 1) as u64
 }
 
-/// Appends the frame of an operation to `buffer`. `last_entry` is the last log entry after the operation. `sequence`,
-/// `synced` and `is_last` are the fields of `FrameHeader`.
+/// Appends the frame of an operation to `buffer`. `last_entry` is the last log entry after the operation.
 pub(super) fn encode(
     operation: &StorageOperation,
     last_entry: Option<LogPosition>,
@@ -208,18 +198,14 @@ pub(super) fn encode(
     buffer[start..start + 4].copy_from_slice(&checksum.to_le_bytes());
 }
 
-/// The result of parsing a frame at some offset of a segment.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum ParsedFrame<'a> {
-    /// A valid frame and its body.
     Frame(FrameHeader, &'a [u8]),
     /// A valid header. The frame has this many bytes, not all of which are in the buffer.
     Partial(usize),
-    /// Anything else.
     Invalid,
 }
 
-/// Parses and verifies the frame at the start of `bytes`.
 pub(super) fn parse(bytes: &[u8], salt: u64) -> ParsedFrame<'_> {
     let Some(header) = FrameHeader::decode(bytes, salt) else { return ParsedFrame::Invalid };
     let Some(frame) = bytes.get(..header.frame_bytes()) else { return ParsedFrame::Partial(header.frame_bytes()) };
@@ -230,7 +216,6 @@ pub(super) fn parse(bytes: &[u8], salt: u64) -> ParsedFrame<'_> {
     }
 }
 
-/// Decodes the body of a valid frame.
 pub(super) fn decode(header: &FrameHeader, mut body: &[u8]) -> Result<DecodedFrame, RecordError> {
     let body = &mut body;
     let mut last_entry = None;
@@ -263,7 +248,6 @@ pub(super) fn log_entry<'a>(header: &FrameHeader, body: &'a [u8]) -> Option<(Log
     Some((position, rest))
 }
 
-/// The state of the bytes after the last valid frame of the newest segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum TailState {
     /// Nothing was written there.

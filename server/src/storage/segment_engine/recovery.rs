@@ -1,10 +1,5 @@
 //! Crash recovery for the Raft log: replays the segments of a directory, and determines where the log ends. Corrupt
 //! files are left unchanged, so that they can be examined.
-//!
-//! A segment is a header followed by *frames*: one checksummed, consecutively numbered record for each operation. The
-//! frames of one write take effect together, and the last of them is marked. A header holds the log's metadata at the
-//! start of its segment, the offset at which the previous segment ends, and a random salt that seeds the checksums of
-//! the segment's frames.
 
 use std::fs;
 use std::io;
@@ -25,27 +20,22 @@ use crate::storage::directory::io_error;
 use crate::storage::record::{self, RecordError};
 use crate::storage::{StorageError, StorageOperation};
 
-/// The file extension of a segment.
 pub(super) const EXTENSION: &str = "segment";
 /// The additional extension of a segment that is being created.
 const UNFINISHED_EXTENSION: &str = "new";
 
-/// The log as the last process left it.
 pub(super) struct RecoveredLog {
-    /// The log's metadata, the index from entries to file offsets, and the open segments.
     pub(super) contents: LogContents,
     /// Number of the newest segment; 0: none.
     pub(super) number: u64,
     /// The offset at which the newest segment's last complete write ends.
     pub(super) end: u64,
-    /// The sequence number of the next frame.
     pub(super) next_sequence: u64,
     /// Whether the next frame needs a new segment: there is none yet, or the remains of a torn write follow `end`.
     pub(super) needs_new_segment: bool,
 }
 
 impl RecoveredLog {
-    /// A log before its first segment.
     pub(super) fn empty() -> Self {
         Self { contents: LogContents::default(), number: 0, end: 0, next_sequence: 1, needs_new_segment: true }
     }
@@ -94,8 +84,6 @@ impl RecoveredLog {
                 false => Err(corrupt(file.path(), offset, "the frame is corrupt")),
             };
         }
-        // This is the newest segment. Decide whether the bytes after its last valid frame are unused space, a torn
-        // write, or a synced write that was corrupted later.
         let tail = match scanner.has_only_zeros(offset)? {
             true => TailState::Empty,
             false => {
@@ -116,12 +104,9 @@ impl RecoveredLog {
         Ok(())
     }
 
-    /// Applies one frame of a complete write to the log's metadata and to the index.
     fn apply(&mut self, decoded: &DecodedFrame, offset: usize, path: &Path) -> Result<(), StorageError> {
         let inconsistency_error = || corrupt(path, offset, "the frame is inconsistent with the preceding frames");
         let DecodedFrame { operation, last_entry } = decoded;
-        // `log.apply` calls this only for a truncation, to learn the term and index of the last remaining entry. The
-        // frame of a truncation records that position, so no entry has to be read.
         let position_of = |_| last_entry.ok_or_else(inconsistency_error);
         let dropped = self.contents.log.apply(operation, path, position_of).map_err(|_| inconsistency_error())?;
         if let Some(dropped) = dropped {
@@ -142,7 +127,6 @@ impl RecoveredLog {
     }
 }
 
-/// The temporary path of a segment that is being created.
 pub(super) fn temporary_segment_path(directory: &Path, number: u64) -> PathBuf {
     segment_path(directory, number).with_extension(format!("{EXTENSION}.{UNFINISHED_EXTENSION}"))
 }
@@ -159,7 +143,6 @@ pub(super) fn remove_unfinished_segments(directory: &Path, also_complete: bool) 
     Ok(())
 }
 
-/// Replays and verifies the whole log.
 pub(super) fn recover(directory: &Path) -> Result<RecoveredLog, StorageError> {
     let mut segment_numbers: Vec<u64> = list_files(directory)?.iter().filter_map(|path| segment_number(path)).collect();
     segment_numbers.sort_unstable();
@@ -181,8 +164,7 @@ pub(super) fn recover(directory: &Path) -> Result<RecoveredLog, StorageError> {
     recovered.contents.log = oldest_header.log.clone();
     recovered.next_sequence = oldest_header.first_sequence;
     if let Some(stored_indexes) = oldest_header.log.stored_range() {
-        // These entries were in deleted segments, so later frames must have purged them. The end of this function
-        // checks that.
+        // These entries were in deleted segments, so later frames must have purged them.
         recovered.contents.index.append_without_segment(stored_indexes);
     }
     for (i, (file, header)) in segments.iter().enumerate() {
@@ -200,7 +182,6 @@ pub(super) fn recover(directory: &Path) -> Result<RecoveredLog, StorageError> {
     }
 }
 
-/// The error for an initialized directory without segments.
 pub(super) fn no_segments_error(directory: &Path) -> StorageError {
     StorageError::Corrupt { what: "log".into(), path: directory.into(), message: "it contains no segment".into() }
 }
@@ -215,14 +196,12 @@ fn read_header(file: &SegmentFile, number: u64) -> Result<SegmentHeader, Storage
     Ok(header)
 }
 
-/// Lists all entries of a directory.
 pub(super) fn list_files(directory: &Path) -> Result<Vec<PathBuf>, StorageError> {
     let list = fs::read_dir(directory)
         .and_then(|entries| entries.map(|entry| entry.map(|entry| entry.path())).collect::<io::Result<Vec<PathBuf>>>());
     list.map_err(|error| io_error("list", directory, &error))
 }
 
-/// The number in the name of a segment.
 fn segment_number(path: &Path) -> Option<u64> {
     if path.extension()? != EXTENSION {
         return None;

@@ -5,14 +5,11 @@ use super::READ_BYTES;
 use super::disk::SegmentFile;
 use crate::storage::StorageError;
 
-/// The number of bytes that are read at once. Small in tests, so that frames (the records of a segment) cross the
-/// buffer's end in every way.
+/// The bytes that are read at once. Small in tests, so that frames cross the buffer's end in every way.
 const STEP_BYTES: usize = if cfg!(test) { 1000 } else { READ_BYTES };
 
-/// A sliding window over a file.
 pub(super) struct SegmentScanner<'a> {
     file: &'a SegmentFile,
-    /// The offset at which reading stops.
     end: usize,
     /// Begins with the bytes of the file from offset `start` up to offset `filled`; the rest is unused.
     buffer: Vec<u8>,

@@ -1,8 +1,8 @@
 //! Maps the indexes of Raft log entries to offsets in the log's segment files. The index is sparse, so that a long log
 //! takes little memory.
 //!
-//! A *frame* is one record in a segment file. Only some entries have an *index point*, which gives the offset of their
-//! frame. A reader reaches any other entry by reading forward from the point before it.
+//! Only some entries have an *index point*, which gives the offset of their frame. A reader reaches any other entry by
+//! reading forward from the point before it.
 
 use std::collections::VecDeque;
 use std::ops::RangeInclusive;
@@ -12,12 +12,9 @@ const ENTRIES_PER_POINT: u64 = 64;
 /// A point is also added after this many bytes, which limits how much is skipped to read one entry.
 const BYTES_PER_POINT: u64 = 64 << 10;
 
-/// The location of an entry's frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct IndexPoint {
-    /// The log index of the entry.
     pub(super) index: u64,
-    /// The offset of the frame in its segment.
     pub(super) offset: u64,
 }
 
@@ -41,16 +38,13 @@ pub(super) struct SparseIndex(VecDeque<Run>);
 /// Entries that can be read sequentially from one segment.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct ReadSpan {
-    /// The number of the segment file.
     pub(super) segment: u64,
     /// The frame at which reading begins; not after the first of `indices`.
     pub(super) from: IndexPoint,
-    /// The requested entries.
     pub(super) indices: RangeInclusive<u64>,
 }
 
 impl SparseIndex {
-    /// Adds an entry after the last one.
     pub(super) fn append(&mut self, segment: u64, point: IndexPoint) {
         let last_run = self.0.back_mut();
         match last_run.filter(|run| run.segment == segment && !run.is_closed && run.last + 1 == point.index) {
@@ -106,7 +100,6 @@ impl SparseIndex {
         }
     }
 
-    /// The segment that holds the first entry.
     pub(super) fn first_segment(&self) -> Option<u64> {
         self.0.front().map(|run| run.segment)
     }

@@ -1,10 +1,5 @@
-//! Collects and encodes one write batch of the MVCC history in RocksDB. A batch has the buffered changes to keys, the
-//! last value of each lease, session or user *record*, the store's state after them, and the removal of compacted
-//! versions.
-//!
-//! A *submission* holds the effects of one log entry. The *index* lists all changes in revision order. A *mass
-//! deletion* is a log entry that deletes too much to be copied in memory. The batch holds a reference to its changes
-//! instead, and encodes them only when it is written.
+//! Collects and encodes one write batch of the history: the buffered changes to keys, the last value of each record,
+//! the store's state after them, and the removal of compacted versions.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
@@ -30,7 +25,6 @@ const INDEX_RECORD_KEY_BYTES_MAX: usize = 1 << 20;
 /// The number of versions that are prefetched together: few enough to stay in the L1 cache.
 const PREFETCHED_AT_ONCE: usize = 16;
 
-/// One encoded index record, which lists consecutive changes.
 pub(super) struct IndexRecord {
     key: Vec<u8>,
     record: Vec<u8>,
@@ -47,7 +41,6 @@ impl IndexRecord {
     }
 }
 
-/// A part of the index that waits to be written.
 pub(super) enum IndexPart {
     Encoded(IndexRecord),
     /// A reference to the log entry's own list of changes, which watches read too. The index records and the tombstones
@@ -63,7 +56,6 @@ impl IndexPart {
     }
 }
 
-/// Buffered submissions, and the state after them.
 pub(super) struct Batch {
     /// The version or tombstone that each change wrote, sorted by revision and then by key. The replaced versions are
     /// not kept. Mass deletions are only in `index`.
@@ -75,13 +67,11 @@ pub(super) struct Batch {
     state: StoreState,
     /// The number of submissions by this process, up to the last one in this batch.
     submissions: u64,
-    /// The bytes that the submissions count towards the limit on unwritten data, at which the state machine has to
-    /// wait.
+    /// The bytes that the submissions count towards the limit on unwritten data.
     bytes: usize,
 }
 
 impl Batch {
-    /// An empty batch that follows this number of submissions.
     pub(super) fn empty_after(submissions: u64) -> Self {
         let (versions, index, records) = (Vec::new(), Vec::new(), BTreeMap::new());
         Self { versions, index, kept: Vec::new(), records, state: StoreState::default(), submissions, bytes: 0 }
@@ -115,7 +105,6 @@ impl Batch {
         &self.state
     }
 
-    /// The changes that history rules keep.
     pub(super) fn kept(&self) -> &[KeptChange] {
         &self.kept
     }
@@ -165,7 +154,6 @@ impl BatchSink for WriteBatch {
     }
 }
 
-/// Encodes batches, and reuses its buffers.
 #[derive(Default)]
 pub(super) struct BatchEncoder {
     key: Vec<u8>,
@@ -236,7 +224,6 @@ impl BatchEncoder {
                 while let Some(change) = next_deletion
                     && (change.key(), change.revision()) < (version.key(), version.mod_revision)
                 {
-                    // `left` returns the version or tombstone that the change left behind.
                     write(change.key(), change.left())?;
                     next_deletion = mass_deletions.next();
                 }
@@ -273,7 +260,6 @@ fn prefetch(versions: &[&KeyVersion]) {
     black_box(versions.iter().fold(0, |all, version| all ^ lines(version.key()) ^ lines(version.value())));
 }
 
-/// Sorts the versions by key and then by revision.
 fn sorted_by_key(versions: &[KeyVersion]) -> Vec<&KeyVersion> {
     let Some(first) = versions.first() else { return Vec::new() };
     let shared_prefix_len = versions.iter().fold(first.key().len(), |shared, version| {
@@ -334,8 +320,6 @@ fn write_records(
 fn write_state(state: &StoreState, sink: &mut impl BatchSink) -> Result<(), rocksdb::Error> {
     sink.put(STATE_KEY, &encoding::encode_state(state))?;
     // These fields were added to the format later, so each has its own key, which exists only once the field is set.
-    // The epoch rises with each restore from a backup. The flags record that the log has had commands which older
-    // releases cannot apply: a command of etcd's API, a change of users, or an increment of a counter.
     if state.epoch != Epoch(0) {
         sink.put(EPOCH_KEY, &encoding::encode_epoch(state.epoch))?;
     }

@@ -7,8 +7,7 @@
 //! just before the compacted revision are all kept, because watch events at that revision report them as previous
 //! values.
 //!
-//! An *index record* holds the index entries of several consecutive changes. It is rewritten if only some of them are
-//! removed.
+//! An index record is rewritten if only some of its entries are removed.
 //!
 //! A version is written once and deleted once, as RocksDB's `single_delete` requires. Unlike an ordinary deletion,
 //! `single_delete` leaves no RocksDB tombstone. It is available only in a write to a memtable, so a chunk that is
@@ -46,7 +45,6 @@ pub(super) struct GarbageChunk {
     version_keys: Vec<Vec<u8>>,
     /// In any order.
     journal_keys: Vec<Vec<u8>>,
-    /// The total length of the deleted keys.
     key_bytes: usize,
     /// Bytes of the values removed, which the disk gets back once the removal is flushed and RocksDB has compacted the
     /// SST files.
@@ -101,7 +99,6 @@ impl GarbageCollector {
         }
     }
 
-    /// Whether anything may be left to collect.
     pub(super) fn has_work(&self) -> bool {
         self.has_work
     }

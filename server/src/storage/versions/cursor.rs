@@ -1,9 +1,6 @@
 //! Reads keys from the MVCC history as of one revision: for each key in an interval, the newest version that is not
 //! newer than the revision, which is called the *visible* version.
 //!
-//! The RocksDB key of a version is the encoded user key followed by the revision, so the versions of a key are
-//! adjacent, oldest first.
-//!
 //! A key that changed often has many versions. The cursor steps through a few and then seeks, so that its cost depends
 //! on the number of keys, and not on the number of versions.
 
@@ -34,7 +31,6 @@ pub enum ScanOrder {
 ///
 /// Reading blocks on the disk.
 pub struct Cursor<'a> {
-    /// An error if the store is closed.
     scan: Result<Scan<'a>, StorageError>,
 }
 
@@ -45,7 +41,6 @@ impl fmt::Debug for Cursor<'_> {
 }
 
 impl<'a> Cursor<'a> {
-    /// `database` is an error if the store is closed.
     pub(super) fn new(
         database: Result<&'a Database, StorageError>,
         start: &[u8],
@@ -79,9 +74,7 @@ struct Scan<'a> {
     revision: Revision,
     order: ScanOrder,
     started: bool,
-    /// The encoded user key at the iterator's position; a scratch buffer.
     encoded_key: Vec<u8>,
-    /// The seek target; a scratch buffer.
     target: Vec<u8>,
     /// The candidate version: its RocksDB key and value.
     candidate_key: Vec<u8>,
@@ -253,7 +246,6 @@ impl<'a> Scan<'a> {
     }
 }
 
-/// Splits the RocksDB key of a version into the encoded user key and the revision.
 fn split_version_key<'b>(database: &Database, version_key: &'b [u8]) -> Result<(&'b [u8], Revision), StorageError> {
     encoding::split_version_key(version_key)
         .map_err(|malformed| database.corrupt_version_error(version_key, &malformed))

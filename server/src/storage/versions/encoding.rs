@@ -25,9 +25,7 @@
 //! A zero byte inside a key becomes `00 ff`, and `00 01` ends the key. So no encoded key is a prefix of another, and
 //! the order `"a" < "a\0" < "ab"` is preserved.
 //!
-//! The markers `o` and `p` persist the cluster's *feature level*: the newest set of commands that its log has used, and
-//! that every member must therefore support. Opening the store reads them into the flags of [`StoreState`]. The level
-//! sets the directory's format version, so that an older release cannot open it, and keeps older nodes from joining.
+//! The markers `o` and `p` persist the cluster's feature level, which sets the directory's format version.
 
 use std::time::Duration;
 
@@ -37,19 +35,15 @@ use d_engine_proto::{Epoch, LeaseId, LogIndex, Revision, SessionId, Term};
 use super::{Change, KeyVersion, RecordKey, StoreState, VersionNumbers};
 use crate::storage::LogPosition;
 
-/// Key of the state record.
 pub(super) const STATE_KEY: &[u8] = b"m";
 
-/// Key of the record of the restore epoch, which was added to the format after the state record. The epoch rises with
-/// each restore from a backup.
+/// Key of the record of the restore epoch.
 pub(super) const EPOCH_KEY: &[u8] = b"n";
 
-/// Key of the marker for the feature level of etcd's transactions and compactions. Its value also marks the next level,
-/// users and roles.
+/// Key of the marker for the feature levels `Etcd` and `Users`.
 pub(super) const ETCD_LEVEL_KEY: &[u8] = b"o";
 
-/// Key of the marker for the feature level of `Increment`, the command that atomically adds to a key's integer value (a
-/// *counter*).
+/// Key of the marker for the feature level `Counters`.
 pub(super) const INCREMENT_USED_KEY: &[u8] = b"p";
 
 const INDEX_TAG: u8 = b'e';
@@ -74,13 +68,10 @@ const CHECKSUM_BYTES: usize = 4;
 const KIND_DELETE: u8 = 0;
 const KIND_PUT: u8 = 1;
 
-/// Why a stored record cannot be decoded.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum DecodeError {
-    /// The record ends too early.
     #[error("the record is too short")]
     TooShort,
-    /// The checksum does not match.
     #[error("the checksum does not match")]
     Checksum,
     /// A byte that selects a variant, such as put or delete, has a value that is never written.
@@ -89,10 +80,8 @@ pub(super) enum DecodeError {
     /// A key that the encoding cannot produce.
     #[error("the key is malformed")]
     Key,
-    /// Another record refers to a record that does not exist.
     #[error("it is missing")]
     Missing,
-    /// The protobuf message in a record is malformed.
     #[error(transparent)]
     Message(#[from] prost::DecodeError),
 }
@@ -131,7 +120,6 @@ pub(super) fn put_version_key(out: &mut Vec<u8>, key: &[u8], revision: Revision)
     out.extend_from_slice(&revision.get().to_be_bytes());
 }
 
-/// Splits a version's key into the encoded user's key and the revision.
 pub(super) fn split_version_key(bytes: &[u8]) -> Result<(&[u8], Revision), DecodeError> {
     let (key, revision) = bytes.split_last_chunk::<REVISION_BYTES>().ok_or(DecodeError::Key)?;
     Ok((key, Revision(u64::from_be_bytes(*revision))))
@@ -194,7 +182,6 @@ pub(super) fn decode_change(version_key: &[u8], record: &[u8]) -> Result<Change,
     }
 }
 
-/// The user's key and the revision in a version's key.
 pub(super) fn decode_version_key(version_key: &[u8]) -> Result<(Vec<u8>, Revision), DecodeError> {
     let (escaped, revision) = split_version_key(version_key)?;
     let mut key = Vec::with_capacity(escaped.len());
@@ -202,7 +189,6 @@ pub(super) fn decode_version_key(version_key: &[u8]) -> Result<(Vec<u8>, Revisio
     Ok((key, revision))
 }
 
-/// The maximum number of changes in one index record.
 pub(super) const INDEX_RECORD_CHANGES_MAX: usize = 256;
 /// The size of a change in the index, besides its revision and key.
 const INDEX_CHANGE_BYTES: usize = 13;
@@ -258,7 +244,6 @@ pub(super) fn decode_index_record<'a>(
     Ok(entries)
 }
 
-/// The index's entry for one change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct IndexEntry<'a> {
     pub(super) revision: Revision,
@@ -272,7 +257,6 @@ pub(crate) struct IndexEntry<'a> {
 }
 
 impl<'a> IndexEntry<'a> {
-    /// The index entry for a change.
     pub(super) fn of(change: &'a Change) -> Self {
         let prev_value_bytes = change.before.as_ref().map_or(0, |before| before.value().len());
         Self {
@@ -323,7 +307,6 @@ fn tagged(tag: u8, number: u64) -> [u8; 1 + 8] {
     out
 }
 
-/// Encodes the value of a record, with its checksum.
 pub(super) fn encode_record(stored_key: &[u8], body: &[u8]) -> Vec<u8> {
     let mut out = Vec::with_capacity(CHECKSUM_BYTES + body.len());
     out.put_u32(0);
@@ -337,7 +320,6 @@ pub(super) fn verified_body<'a>(stored_key: &[u8], mut record: &'a [u8]) -> Resu
     if record.try_get_u32()? == checksum(stored_key, record) { Ok(record) } else { Err(DecodeError::Checksum) }
 }
 
-/// Decodes a record from [`encode_record`].
 pub(super) fn decode_record(stored_key: &[u8], record: &[u8]) -> Result<(RecordKey, Bytes), DecodeError> {
     let record = verified_body(stored_key, record)?;
     let (tag, id) = stored_key.split_last_chunk::<ID_BYTES>().ok_or(DecodeError::Key)?;
@@ -355,14 +337,12 @@ fn checksum(key: &[u8], body: &[u8]) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c(key), body)
 }
 
-/// Fills in the checksum in the first four bytes of `record`.
-/// The encoders reserve those bytes with `put_u32(0)`.
+/// Fills in the checksum, for which the first four bytes of `record` are reserved.
 fn put_checksum(record: &mut [u8], key: &[u8]) {
     let (checksum_field, body) = record.split_at_mut(CHECKSUM_BYTES);
     checksum_field.copy_from_slice(&checksum(key, body).to_be_bytes());
 }
 
-/// Encodes the state record.
 pub(super) fn encode_state(state: &StoreState) -> Vec<u8> {
     let mut out = Vec::with_capacity(128);
     out.put_u32(0);
@@ -412,7 +392,6 @@ pub(super) fn decode_state(mut record: &[u8]) -> Result<StoreState, DecodeError>
     })
 }
 
-/// Encodes the record of the restore epoch.
 pub(super) fn encode_epoch(epoch: Epoch) -> Vec<u8> {
     let mut out = Vec::with_capacity(CHECKSUM_BYTES + 8);
     out.put_u32(0);
@@ -421,7 +400,6 @@ pub(super) fn encode_epoch(epoch: Epoch) -> Vec<u8> {
     out
 }
 
-/// Decodes a record from [`encode_epoch`].
 pub(super) fn decode_epoch(mut record: &[u8]) -> Result<Epoch, DecodeError> {
     if record.try_get_u32()? != checksum(EPOCH_KEY, record) {
         return Err(DecodeError::Checksum);
@@ -429,20 +407,17 @@ pub(super) fn decode_epoch(mut record: &[u8]) -> Result<Epoch, DecodeError> {
     Ok(Epoch(record.try_get_u64()?))
 }
 
-/// The marker under [`ETCD_LEVEL_KEY`]. `auth_ever_changed` says that users or roles were ever changed, which shows
-/// that every member supports them.
+/// The marker under [`ETCD_LEVEL_KEY`].
 pub(super) fn encode_etcd_level_marker(auth_ever_changed: bool) -> Vec<u8> {
     encode_record(ETCD_LEVEL_KEY, if auth_ever_changed { &[1] } else { &[] })
 }
 
-/// Decodes `auth_ever_changed` from a record from [`encode_etcd_level_marker`].
 pub(super) fn decode_etcd_level_marker(record: &[u8]) -> Result<bool, DecodeError> {
     // Only two records are valid, so comparing with both also verifies the checksum.
     let mut matching = [false, true].into_iter().filter(|changed| record == encode_etcd_level_marker(*changed));
     matching.next().ok_or(DecodeError::Checksum)
 }
 
-/// The marker under [`INCREMENT_USED_KEY`].
 pub(super) fn encode_increment_marker() -> Vec<u8> {
     encode_record(INCREMENT_USED_KEY, &[])
 }

@@ -24,20 +24,15 @@ use crate::storage::{
     durable_file::{self, sync_parent},
 };
 
-/// The extension of a directory that is still being filled.
 const UNFINISHED: &str = "new";
 /// The marker file, with the number under which a directory was installed. It exists until the directory has the plain
 /// name.
 const INSTALLED: &str = "INSTALLED";
 
-/// Directories with their generation numbers, in ascending order.
 type Generations = Vec<(u64, PathBuf)>;
 
-/// Renames the newest installed directory to the plain name, and removes the directories that it replaced. None of them
-/// may be open.
-///
-/// # Errors
-/// [`StorageError::Locked`] when one is in use; [`StorageError::Io`].
+/// Renames the newest installed directory to the plain name, and removes the directories that it replaced. Fails if one
+/// of them is open.
 pub(super) fn finish_install(path: &Path) -> Result<(), StorageError> {
     let (installed, others) = installed_and_others(path)?;
     for (_, other) in &others {
@@ -53,7 +48,6 @@ pub(super) fn finish_install(path: &Path) -> Result<(), StorageError> {
             remove(older)?;
         }
         remove(path)?;
-        // Tests simulate a crash at each crash point. In other builds, a crash point does nothing.
         crash_points::reach("settle/removed")?;
         let renamed = fs::rename(newest, path).and_then(|()| sync_parent(path));
         renamed.map_err(|error| io_error("rename", newest, &error))?;
@@ -66,11 +60,7 @@ pub(super) fn finish_install(path: &Path) -> Result<(), StorageError> {
     Ok(())
 }
 
-/// Copies the directory that is in use for `path`, if there is one, into the new directory `into`. Changes nothing
-/// else.
-///
-/// # Errors
-/// [`StorageError::Locked`] when it is open; [`StorageError::Io`].
+/// Copies the directory that is in use for `path`, if there is one, into the new directory `into`. Fails if it is open.
 pub(crate) fn copy_current_generation(path: &Path, into: &Path) -> Result<(), StorageError> {
     let newest = current(path)?;
     if !newest.exists() {
@@ -106,10 +96,7 @@ fn installed_and_others(path: &Path) -> Result<(Generations, Generations), Stora
 
 /// Replaces `path` with a copy of the directory `from`, which must not be written to meanwhile, and returns the path of
 /// the copy. Immutable files are hard-linked if the file system supports it. The old directory stays until its owner
-/// removes it.
-///
-/// # Errors
-/// [`StorageError::Io`]; then nothing has changed.
+/// removes it. After an error, nothing has changed.
 pub(crate) fn install(path: &Path, from: &Path) -> Result<PathBuf, StorageError> {
     activate_staged_copy(&stage_copy(path, from)?)
 }
@@ -143,7 +130,6 @@ pub(super) fn is_other_generation_open(path: &Path, current: &Path) -> bool {
     others.any(|other| matches!(lock_directory(&other), Err(StorageError::Locked { .. })))
 }
 
-/// Removes a directory, if it exists.
 fn remove(path: &Path) -> Result<(), StorageError> {
     match fs::remove_dir_all(path) {
         Err(error) if error.kind() != ErrorKind::NotFound => Err(io_error("remove", path, &error)),
@@ -155,7 +141,6 @@ fn write_installed_marker(directory: &Path, number: u64) -> io::Result<()> {
     durable_file::overwrite(&directory.join(INSTALLED), number.to_string())
 }
 
-/// Whether a numbered directory was installed, and under this number.
 pub(crate) fn is_installed_generation(number: u64, directory: &Path) -> bool {
     fs::read_to_string(directory.join(INSTALLED)).is_ok_and(|marked| marked == number.to_string())
 }

@@ -1,6 +1,4 @@
-//! Reads the MVCC history on disk: changes in revision order through the revision index, single versions, and the
-//! records of leases, sessions and users. The index has one *entry* for each change, and stores several consecutive
-//! entries in one RocksDB record.
+//! Reads the MVCC history on disk: changes in revision order through the revision index, single versions, and records.
 //!
 //! The index and the versions are written, and removed, by the same batches. So in one snapshot of the database, every
 //! version that the index lists exists, and so does the one that it replaced.
@@ -24,7 +22,6 @@ pub(super) const ENTRY_OVERHEAD_BYTES: usize = 64;
 const LARGE_BYTES: usize = if cfg!(test) { 2 << 10 } else { 8 << 20 };
 const LARGE_STEP_BYTES: usize = LARGE_BYTES / 8;
 
-/// A query for the changes in a range of keys and revisions.
 pub(crate) struct ChangesQuery<'a> {
     pub(crate) start: &'a [u8],
     pub(crate) end: Option<&'a [u8]>,
@@ -38,7 +35,6 @@ pub(crate) struct ChangesQuery<'a> {
     pub(crate) has_memory: &'a dyn Fn() -> bool,
 }
 
-/// The result of a [`ChangesQuery`].
 pub(crate) struct ChangesPage {
     pub(crate) changes: Vec<Change>,
     /// The last revision that the changes cover.
@@ -60,7 +56,6 @@ impl ChangesPage {
 }
 
 impl ChangesQuery<'_> {
-    /// Finds the changes in the index.
     pub(super) fn run_by_revision_index(&self, database: &Database) -> Result<ChangesPage, StorageError> {
         let snapshot = database.rocks().snapshot();
         let mut in_snapshot = ReadOptions::default();
@@ -97,7 +92,6 @@ impl ChangesQuery<'_> {
                         Change::put(version(entry.key, entry.revision)?, before)
                     };
                     scanned_bytes += change.value_bytes();
-                    // The version or tombstone that the change wrote.
                     let new_version = change.left();
                     kept_bytes +=
                         new_version.memory_bytes() + change.before.as_ref().map_or(0, KeyVersion::memory_bytes);
@@ -194,7 +188,6 @@ pub(super) fn read_records(database: &Database) -> Result<Vec<(RecordKey, Bytes)
     Ok(records)
 }
 
-/// Bounds an iterator to the records of the index from the key `start` on.
 pub(super) fn index_read_options(start: impl Into<Vec<u8>>) -> ReadOptions {
     let mut options = ReadOptions::default();
     options.set_iterate_lower_bound(start);

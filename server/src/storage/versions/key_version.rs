@@ -17,8 +17,7 @@ const STACK_BUFFER_BYTES: usize = 512;
 /// so that they exercise mass deletions often.
 pub(super) const MASS_DELETION_BYTES: usize = if cfg!(test) { 256 } else { 4 << 20 };
 
-/// One MVCC version of a key: the key, the value and the `VersionNumbers` that a put wrote. Reference-counted, so
-/// cloning is cheap. Derefs to its `VersionNumbers`.
+/// One MVCC version of a key, as a put wrote it. Reference-counted, so cloning is cheap.
 #[derive(Clone, PartialEq, Eq)]
 pub struct KeyVersion(ThinArc<Header, u8>);
 
@@ -61,8 +60,7 @@ impl KeyVersion {
         Self(ThinArc::from_header_and_slice(header, joined))
     }
 
-    /// The tombstone for the deletion of `key` at `revision`. Version 0 marks it as a tombstone. It has no create
-    /// revision and no lease, so both are 0 too.
+    /// The tombstone for the deletion of `key` at `revision`. Version 0 marks it as a tombstone.
     pub(crate) fn tombstone(key: &[u8], revision: Revision) -> Self {
         let (create_revision, lease) = (Revision(0), LeaseId(0));
         Self::new(key, &[], VersionNumbers { create_revision, mod_revision: revision, version: 0, lease })
@@ -81,17 +79,14 @@ impl KeyVersion {
         &self.0.slice[self.0.header.header.key_bytes..]
     }
 
-    /// A copy with an empty value.
     pub(crate) fn without_value(&self) -> Self {
         Self::new(self.key(), &[], **self)
     }
 
-    /// The approximate size of the allocation.
     pub(crate) fn memory_bytes(&self) -> usize {
         self.0.slice.len() + size_of::<Header>() + 2 * size_of::<usize>()
     }
 
-    /// Whether this is a tombstone.
     #[must_use]
     pub(crate) fn is_deletion(&self) -> bool {
         self.version == 0
@@ -133,7 +128,6 @@ impl fmt::Debug for KeyVersion {
     }
 }
 
-/// Exposes the concatenated key and value of a version, as the owner of a `Bytes`.
 struct KeyAndValue(KeyVersion);
 
 impl AsRef<[u8]> for KeyAndValue {
@@ -160,8 +154,8 @@ pub(crate) fn prefix(key: &[u8]) -> u64 {
 /// A put or a deletion of one key at one revision. A revision changes a key at most once.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Change {
-    /// The version that the change wrote. For a deletion, a tombstone with only the revision and the key. A
-    /// [shared deletion](Self::shared_deletion) uses the same tombstone as other keys, so the tombstone has no key.
+    /// The version or tombstone that the change wrote. The tombstone of a [shared deletion](Self::shared_deletion) has
+    /// no key.
     written: KeyVersion,
     /// The key's previous version, which has a smaller revision; `None` if the key did not exist.
     pub before: Option<KeyVersion>,
@@ -174,7 +168,6 @@ impl Change {
         Self { written: after, before }
     }
 
-    /// A deletion of `key` at `revision`.
     #[must_use]
     pub(crate) fn deletion(key: &[u8], revision: Revision, before: Option<KeyVersion>) -> Self {
         Self { written: KeyVersion::tombstone(key, revision), before }
@@ -183,12 +176,11 @@ impl Change {
     /// A *shared deletion*, which allocates nothing. All keys that one range deletion or the end of one lease deletes,
     /// however few, use the same `tombstone`. That tombstone has an empty key, so the change reads its key in `before`.
     ///
-    /// [`left`](Self::left) returns the keyless tombstone. The change needs its own before `before` is cleared.
+    /// [`written`](Self::written) returns the keyless tombstone. The change needs its own before `before` is cleared.
     pub(crate) fn shared_deletion(tombstone: &KeyVersion, before: KeyVersion) -> Self {
         Self { written: tombstone.clone(), before: Some(before) }
     }
 
-    /// A copy that has its own tombstone with the key, if this is a shared deletion.
     #[cfg(test)]
     pub(crate) fn unshared(&self) -> Self {
         Self { written: self.written_version(), before: self.before.clone() }
@@ -208,7 +200,6 @@ impl Change {
     #[inline]
     pub fn key(&self) -> &[u8] {
         match self.written.key() {
-            // The tombstone of a shared deletion has no key.
             [] => self.before.as_ref().map_or(&[], KeyVersion::key),
             key => key,
         }
@@ -226,8 +217,7 @@ impl Change {
         if self.written.is_deletion() { None } else { Some(&self.written) }
     }
 
-    /// The version that the change left behind, as watch events report it: for a deletion, a tombstone with only the
-    /// key and the revision. The tombstone of a shared deletion lacks the key.
+    /// The version or tombstone that the change wrote. The tombstone of a shared deletion lacks the key.
     #[must_use]
     pub(crate) fn left(&self) -> &KeyVersion {
         &self.written
@@ -239,7 +229,6 @@ impl Change {
         Self { written: self.written_version(), before: None }
     }
 
-    /// The total length of the previous value and the new one.
     #[must_use]
     pub(crate) fn value_bytes(&self) -> usize {
         self.written.value().len() + self.before.as_ref().map_or(0, |before| before.value().len())

@@ -30,7 +30,6 @@ pub(super) fn load(
     consume: impl FnMut(KeyVersion),
 ) -> Result<(), StorageError> {
     let cores = thread::available_parallelism().map_or(1, |cores| cores.get() as u64);
-    // The range from the empty key to `None` covers all keys.
     let interval_count =
         (database.estimate_version_bytes(&[], None) / INTERVAL_BYTES_MIN).min(cores).clamp(1, THREADS_MAX);
     load_in_parallel(database, &boundaries(database, interval_count), keep, consume)

@@ -2,22 +2,8 @@
 //! after the latest change.
 //!
 //! Changes are written asynchronously ([`VersionStore::submit`] returns once they are queued), and become durable later
-//! still. A *submission* holds the effects of one log entry. After a crash, the directory holds a prefix of the
-//! submissions, together with the [`StoreState`] of exactly the last one. This module does not interpret changes: the
-//! state machine assigns revisions and versions.
-//!
-//! - Interface: `store` is the entry point. `submission` defines its input, in which a `Record` is a stored lease,
-//!   session, user or role. `key_version` defines one version of a key, and the change that creates it.
-//! - Format: `database` opens RocksDB, and `encoding` defines its keys and values.
-//! - Writing: `write_behind` queues submissions, `batch` encodes them, `table` writes SST files, and `cleaner`
-//!   garbage-collects compacted versions.
-//! - Reading: `cursor` reads keys as of one revision, `history` reads changes in revision order, `changes_by_key` reads
-//!   the changes of a narrow key range, and `loader` loads the current keys at startup.
-//! - History rules: `journal` stores the changes that they keep, and `newest_first` reads pages of changes.
-//! - Snapshots: `generations` installs a snapshot by replacing the history's directory. Each numbered directory is a
-//!   *generation*.
-//! - Export: `ordered` reads a RocksDB checkpoint in revision order, with the external merge sort in `sorter`.
-//! - Corruption: `verification` checks a checkpoint, and `corruption` remembers that a reader has found corrupt data.
+//! still. After a crash, the directory holds a prefix of the [`Submission`]s, together with the [`StoreState`] of
+//! exactly the last one. This module does not interpret changes: the state machine assigns revisions and versions.
 
 mod batch;
 mod changes_by_key;

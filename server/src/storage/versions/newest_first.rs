@@ -26,12 +26,10 @@ const BY_REVISION_COST: usize = 128;
 /// The place of a change in the order of changes. With an empty key, a bound before all changes of the revision.
 pub(crate) type ChangePosition = (Revision, Vec<u8>);
 
-/// Where changes are read.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum ChangeSource {
     /// The journal of the rule with this slot.
     Journal(u32),
-    /// The versions of the keys.
     Versions,
 }
 
@@ -48,7 +46,6 @@ pub(crate) struct ChangeSearch<'a> {
     pub(crate) count_max: usize,
 }
 
-/// The result of a [`ChangeSearch`].
 #[derive(Default)]
 pub(crate) struct FoundChanges {
     /// Newest first.
@@ -209,7 +206,6 @@ impl ChangeReader<'_> {
         self.snapshot.raw_iterator_opt(options)
     }
 
-    /// The key and the value at an iterator's position; `None` at the end.
     fn item<'b>(&self, records: &'b DBRawIterator<'_>) -> Result<Option<StoredRecord<'b>>, StorageError> {
         records.status().map(|()| records.item()).map_err(|error| read_error(self.database, &error))
     }
@@ -222,7 +218,6 @@ impl ChangeReader<'_> {
 type StoredRecord<'a> = (&'a [u8], &'a [u8]);
 
 impl ChangeSource {
-    /// The bytes that precede a version's key.
     fn head(self) -> Vec<u8> {
         match self {
             Self::Journal(slot) => journal::by_key_head(slot).to_vec(),

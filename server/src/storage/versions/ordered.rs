@@ -124,8 +124,7 @@ impl CheckpointReader {
         Ok(sorter.finish()?)
     }
 
-    /// Visits the versions that [`sort_by_revision`](Self::sort_by_revision) has written, sorted by revision and then
-    /// by key.
+    /// Visits the versions that [`sort_by_revision`](Self::sort_by_revision) has written, by revision and then by key.
     pub(crate) fn for_each<E: From<StorageError>>(
         &self,
         sorted: &SortedRuns,

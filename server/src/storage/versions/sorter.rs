@@ -20,7 +20,6 @@ const RUN_BYTES: usize = if cfg!(test) { 1 << 10 } else { 8 << 20 };
 const BUFFER_BYTES: usize = 32 << 10;
 /// The sort fails if less disk space than this is free, because a node on the same disk would stop if its write failed.
 const DISK_RESERVE_BYTES: u64 = 128 << 20;
-/// Names the operation in I/O errors.
 const ACTION: &str = "sort keys in";
 
 /// Collects the entries to sort, each a byte string with a revision. All methods block on the disk.
@@ -32,7 +31,6 @@ pub(super) struct ExternalSorter {
     spans: Vec<(Revision, Range<usize>)>,
 }
 
-/// Entries that can be read in order, any number of times.
 pub(crate) struct SortedRuns {
     file: File,
     path: PathBuf,
@@ -130,7 +128,6 @@ struct Run<'a> {
 }
 
 impl Run<'_> {
-    /// Reads the next entry, and returns its revision.
     fn advance(&mut self) -> io::Result<Option<u64>> {
         let Some(entries_left) = self.entries_left.checked_sub(1) else { return Ok(None) };
         self.entries_left = entries_left;

@@ -1,6 +1,5 @@
-//! [`VersionStore`], the interface for writing and reading the MVCC history on disk. A *submission* holds the effects
-//! of one log entry. It is first queued, then *written* (readable from RocksDB), and then *durable*. A *record* is the
-//! stored form of a lease, a session, a user or a role.
+//! The interface for writing and reading the MVCC history on disk. A submission is first queued, then *written*
+//! (readable from RocksDB), and then *durable*.
 
 use std::fmt;
 use std::ops::RangeInclusive;
@@ -64,7 +63,6 @@ impl VersionStore {
         Self { open: None, recovered: StoreState::default(), path: path.into() }
     }
 
-    /// The database and its writer, or an error if the store is closed.
     pub(super) fn open_store(&self) -> Result<&OpenStore, StorageError> {
         self.open.as_ref().ok_or_else(|| {
             let (action, message) = ("use history in", "the node has stopped".to_owned());
@@ -72,11 +70,7 @@ impl VersionStore {
         })
     }
 
-    /// As [`open`](Self::open), but first completes any [`install`](Self::install). An installed directory has a
-    /// numbered name, such as `state.1`, until this function renames it to `path`.
-    ///
-    /// # Errors
-    /// As [`open`](Self::open).
+    /// As [`open`](Self::open), but first completes any [`install`](Self::install).
     pub(crate) fn open_newest(path: &Path) -> Result<Self, StorageError> {
         generations::finish_install(path)?;
         Self::open(path)
@@ -87,9 +81,6 @@ impl VersionStore {
     /// must [retire](Self::retire) it.
     ///
     /// `path` is replaced only once `validate` has accepted the copy.
-    ///
-    /// # Errors
-    /// As [`open`](Self::open), or the error of `validate`.
     pub(crate) fn install<T>(
         path: &Path,
         from: &Path,
@@ -170,14 +161,10 @@ impl VersionStore {
 
     /// The encoded records that were durable when the directory was opened: leases, then sessions, then users and
     /// roles, each kind sorted by ID. To be called before anything is submitted. Blocks on the disk.
-    ///
-    /// # Errors
-    /// [`StorageError::Corrupt`] or [`StorageError::Io`].
     pub(crate) fn recovered_records(&self) -> Result<Vec<(RecordKey, Bytes)>, StorageError> {
         history::read_records(&self.open_store()?.database)
     }
 
-    /// As [`find_changes`](Self::find_changes), with unlimited memory.
     #[cfg(test)]
     pub(crate) fn changes(
         &self,
@@ -208,16 +195,12 @@ impl VersionStore {
     ///
     /// Blocks on the disk. The caller checks afterwards that the first revision was not compacted meanwhile: the
     /// history of compacted revisions has holes.
-    ///
-    /// # Errors
-    /// [`StorageError::Corrupt`] or [`StorageError::Io`].
     pub(crate) fn find_changes(&self, mut query: ChangesQuery<'_>) -> Result<ChangesPage, StorageError> {
         let OpenStore { write_behind, database } = self.open_store()?;
         // Read the written revision before the database: later writes must not count as covered.
         query.revisions = *query.revisions.start()..=write_behind.written().min(*query.revisions.end());
         let is_everything = query.start.is_empty() && query.end.is_none();
-        // For a narrow key interval, scanning its versions is cheaper than reading the revision index, which lists the
-        // changes to all keys. `None` means that the index is cheaper.
+        // For a narrow key interval, scanning its versions may be cheaper than reading the revision index.
         let scanned = if is_everything { None } else { query.run_by_scanning_versions(database).transpose() };
         scanned
             .unwrap_or_else(|| query.run_by_revision_index(database))
@@ -293,7 +276,6 @@ impl VersionStore {
         self.open.as_ref().map_or(0, |open| open.write_behind.replaced_bytes())
     }
 
-    /// The disk usage of the history. Blocks on the disk.
     pub(crate) fn usage(&self) -> HistoryUsage {
         self.open.as_ref().map(|open| open.write_behind.usage()).unwrap_or_default()
     }
@@ -337,9 +319,6 @@ impl VersionStore {
     }
 
     /// One key as of `revision`, which must be written and not compacted. Blocks on the disk.
-    ///
-    /// # Errors
-    /// [`StorageError::Corrupt`] or [`StorageError::Io`].
     pub(crate) fn get(&self, key: &[u8], revision: Revision) -> Result<Option<KeyVersion>, StorageError> {
         history::read_visible_version(&self.open_store()?.database, key, revision)
     }

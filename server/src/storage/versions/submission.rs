@@ -80,8 +80,7 @@ pub struct StoreState {
     pub uses_etcd_commands: bool,
     /// Whether users or roles were ever changed. If so, every member supports them.
     pub uses_auth: bool,
-    /// Whether an `Increment` command, which atomically adds to a key's integer value (a *counter*), was ever applied.
-    /// If so, every member can apply increments.
+    /// Whether an `Increment` command was ever applied. If so, every member can apply increments.
     pub uses_counters: bool,
     /// Whether a change of the history rules was ever in the log. If so, every member supports them.
     pub uses_history: bool,
@@ -90,8 +89,7 @@ pub struct StoreState {
 }
 
 impl StoreState {
-    /// The highest feature level that was [recorded](Self::raise_feature_level). A feature level is a set of commands
-    /// that a release supports, and includes all lower levels.
+    /// The highest feature level that was [recorded](Self::raise_feature_level).
     pub(crate) fn feature_level(&self) -> FeatureLevel {
         match self {
             Self { uses_history: true, .. } => FeatureLevel::History,

@@ -14,7 +14,6 @@ use crate::storage::{rocksdb_options, rocksdb_records};
 /// cannot be read; opening it then reports the reason. Blocks.
 pub(crate) fn read_summary(path: &Path, key: RecordKey) -> Option<(StoreState, Option<(RecordKey, Bytes)>)> {
     let path = generations::current(path).ok().filter(|current| is_history_directory(current))?;
-    // RocksDB would hang on a corrupt record type in a manifest.
     rocksdb_records::check_record_types(&path).ok()?;
     let error_if_wal_exists = false;
     let rocks = DB::open_for_read_only(&rocksdb_options::defaults(), &path, error_if_wal_exists).ok()?;

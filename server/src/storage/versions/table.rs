@@ -28,9 +28,7 @@ pub(super) struct SstWriter<'a> {
     writer: SstFileWriter<'a>,
     /// A second handle to the file, to sync it and to compute its checksum. `None` if it could not be opened.
     file: Option<File>,
-    /// The size of the keys and values that were added so far.
     added_bytes: u64,
-    /// The value of `added_bytes` at which the file is synced next.
     next_sync: u64,
     throttle: ThrottleFn<'a>,
     /// The length and checksum of the part of `file` that was read so far.
@@ -62,7 +60,6 @@ impl<'a> SstWriter<'a> {
         Ok(())
     }
 
-    /// Counts added bytes. After each step, updates the checksum, syncs the file, and lets the throttle pause.
     fn count_and_sync(&mut self, bytes: usize) {
         self.added_bytes += bytes as u64;
         if self.added_bytes >= self.next_sync {

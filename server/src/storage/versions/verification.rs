@@ -19,11 +19,7 @@ pub(crate) fn is_history_directory(path: &Path) -> bool {
     directory::has_readable_format(path, HISTORY_FORMAT)
 }
 
-/// Reads all of `copy`, a checkpoint of the [`VersionStore`](super::VersionStore) in `source`. Does blocking I/O, and
-/// changes no file.
-///
-/// # Errors
-/// [`StorageError::Corrupt`] or [`StorageError::Io`], with the path of `source`.
+/// Reads all of `copy`, a checkpoint of the history in `source`, which errors name. Blocks, and changes no file.
 pub(crate) fn verify_checkpoint(copy: &Path, source: &Path) -> Result<(), StorageError> {
     // Errors name the file in `source`, because the copy is gone by the time an operator looks.
     let to_error = |error: rocksdb::Error| match open_error(source, &error) {
@@ -34,12 +30,10 @@ pub(crate) fn verify_checkpoint(copy: &Path, source: &Path) -> Result<(), Storag
         other => other,
     };
     let rocks = descriptors::retry_on_fd_exhaustion(|| {
-        // Before the open, because RocksDB would hang on a corrupt record type in a manifest or a write-ahead log.
         rocksdb_records::check_record_types(copy)?;
         let error_if_wal_exists = false;
         DB::open_for_read_only(&rocksdb_options::defaults(), copy, error_if_wal_exists).map_err(to_error)
     })?;
-    // The RocksDB key at which the revision index starts, and the start and end of the versions of all keys.
     let (index_start, all_versions) = (encoding::index_start_key(Revision(0)), encoding::version_key_range(&[], None));
     let mut options = ReadOptions::default();
     options.fill_cache(false);
@@ -47,8 +41,7 @@ pub(crate) fn verify_checkpoint(copy: &Path, source: &Path) -> Result<(), Storag
     records.seek_to_first();
     while let Some((key, record)) = records.item() {
         let is_in = |start: &[u8], end: &[u8]| start <= key && key < end;
-        // The key's range tells the kind of record: a key version, a part of the revision index, or a lease, session or
-        // user. Decoding a record verifies its checksum.
+        // Decoding a record verifies its checksum.
         let malformed = if is_in(&all_versions.0, &all_versions.1) {
             encoding::decode_version(key, record).err()
         } else if is_in(&index_start, INDEX_END_KEY) {

@@ -1,11 +1,4 @@
 //! Applies changes to users and roles, following etcd's rules.
-//!
-//! Every user, password and role has an ID (`number` in the storage format), which comes from one counter and is never
-//! reused. The auth revision (`revision`) counts changes to users and roles, and is unrelated to the keys' revision.
-//!
-//! A user or a role is stored on disk as a record under its ID. The record `MODE_RECORD` holds the authentication mode,
-//! the last assigned ID and the auth revision. `dirty` lists the records that the current log entry has changed, with
-//! `None` for a deleted one.
 
 use std::sync::{Arc, OnceLock};
 
@@ -126,8 +119,8 @@ impl AuthStore {
         self.mode == AccessMode::On
     }
 
-    /// Sets the authentication mode. Any mode but `Off` requires the user `root` with the role `root`. That includes
-    /// the dry run, which only logs and counts the requests that would be denied.
+    /// Sets the authentication mode. Any mode but `Off`, the dry run too, requires the user `root` with the role
+    /// `root`.
     fn set_mode(&mut self, mode: AccessMode) -> Result<(), AccessError> {
         if mode == self.mode {
             return Ok(());
@@ -250,7 +243,6 @@ impl AuthStore {
     fn grant(&mut self, name: &str, grant: Option<&v1::Grant>) -> Result<bool, AccessError> {
         let grant = grant.filter(|grant| grant.read || grant.write).ok_or(AccessError::NothingGranted)?;
         let range = grant.range.clone().unwrap_or_default();
-        // An empty `end` means that the range is unbounded.
         if !range.end.is_empty() && range.end <= range.start {
             return Err(AccessError::Invalid);
         }
@@ -285,7 +277,6 @@ impl AuthStore {
         self.roles.get(name).map(|role| Role::clone(role)).ok_or(AccessError::RoleNotFound)
     }
 
-    /// The users that have this role.
     fn users_with_role(&self, role: &str) -> Vec<Arc<User>> {
         let users = self.users.values().filter_map(|id| self.by_id.get(id));
         users.filter(|user| user.has_role(role)).cloned().collect()

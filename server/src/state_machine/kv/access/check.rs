@@ -1,5 +1,5 @@
-//! Authorization: checks whether the principal (the authenticated sender, which the log calls `author`) of a request
-//! has the permissions that the request requires.
+//! Authorization: checks whether the principal of a request, which the log calls `author`, has the required
+//! permissions.
 
 use d_engine_proto::v1::command::Command;
 use d_engine_proto::v1::{self, AccessMode, Denial};
@@ -16,14 +16,12 @@ use crate::state_machine::kv::store::Store;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Principal(pub(crate) u64);
 
-/// A permission on keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum KeyPermission {
     Read,
     Write,
 }
 
-/// A condition that the caller must meet for an operation to be authorized.
 #[derive(Clone, Copy)]
 pub(crate) enum RequiredPermission<'a> {
     /// Any authenticated caller.
@@ -61,7 +59,6 @@ impl Principal {
     /// User IDs and password IDs are greater than this.
     pub(super) const LAST_RESERVED: u64 = 1;
 
-    /// Whether this principal is a user, whose roles determine its permissions.
     pub(crate) fn is_user(self) -> bool {
         self.0 > Self::LAST_RESERVED
     }
@@ -105,7 +102,6 @@ impl Denied {
 }
 
 impl Store {
-    /// The replicated table of users and roles, with the authentication mode.
     pub(crate) fn auth_store(&self) -> &AuthStore {
         &self.auth_store
     }
@@ -133,7 +129,6 @@ impl Store {
             | None => Ok(()),
             Some(Command::LeaseRevoke(revoke)) => self
                 .authorize_requirement(author, RequiredPermission::Lease(KeyPermission::Write, LeaseId(revoke.lease))),
-            // `key_accesses_of` is `None` for an administrative command, such as a compaction or a change to users.
             Some(command) => match key_accesses_of(command) {
                 Some(operation) => self.authorize_key_accesses(author, operation),
                 None => self.authorize_requirement(author, RequiredPermission::Admin),
@@ -141,7 +136,6 @@ impl Store {
         }
     }
 
-    /// Denies an operation unless the user has permission for each of its key accesses.
     pub(crate) fn authorize_key_accesses(&self, author: Principal, operation: &dyn AccessesKeys) -> Result<(), Denied> {
         let user = self.user_of(author)?;
         let mut checked = Ok(());
@@ -156,7 +150,6 @@ impl Store {
         checked
     }
 
-    /// Denies a user who does not meet the requirement.
     pub(crate) fn authorize_requirement(
         &self,
         author: Principal,
@@ -214,7 +207,6 @@ fn requirements_of(access: KeyAccess<'_>) -> [Option<RequiredPermission<'_>>; 2]
             [Some(RequiredPermission::Keys(KeyPermission::Write, KeyOrRange::One(key))), None]
         }
         KeyAccess::Put { key, lease, .. } => {
-            // Lease ID 0 means that the put has no lease.
             let lease = (lease != 0).then_some(RequiredPermission::Lease(KeyPermission::Write, LeaseId(lease)));
             [Some(RequiredPermission::Keys(KeyPermission::Write, KeyOrRange::One(key))), lease]
         }

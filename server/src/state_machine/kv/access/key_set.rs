@@ -13,7 +13,6 @@ const FIRST_KEY: &[u8] = &[0];
 pub(super) struct KeySet(Vec<KeyInterval>);
 
 impl KeySet {
-    /// The union of the ranges.
     pub(super) fn union_of<'a>(ranges: impl Iterator<Item = &'a v1::KeyRange>) -> Self {
         let mut intervals: Vec<_> = ranges.cloned().map(KeyInterval::from).collect();
         intervals.sort_by(|a, b| a.start.cmp(&b.start));
@@ -35,15 +34,13 @@ impl KeySet {
         match keys {
             KeyOrRange::One(key) => self.interval_containing(key).is_some(),
             KeyOrRange::Range(v1::KeyRange { start, end }) => {
-                // No two intervals are adjacent, so a single interval must cover the whole range. In a `KeyRange`, an
-                // empty `start` means the smallest key, and an empty `end` means unbounded.
+                // No two intervals are adjacent, so a single interval must cover the whole range.
                 let first = self.interval_containing(FIRST_KEY.max(start));
                 first.is_some_and(|first| first.end.as_ref().is_none_or(|limit| !end.is_empty() && *end <= *limit))
             }
         }
     }
 
-    /// The interval that contains this key.
     pub(super) fn interval_containing(&self, key: &[u8]) -> Option<&KeyInterval> {
         let after = self.0.partition_point(|interval| *interval.start <= *key);
         self.0[..after].last().filter(|interval| interval.contains(key))

@@ -29,7 +29,6 @@ use key_set::KeySet;
 /// The name of the user and of the role that have every permission.
 pub(crate) const ROOT: &str = "root";
 
-/// Approximate memory use of a user or a role.
 const ENTRY_BYTES: usize = 500;
 
 /// The length of the salt in a legacy password hash.
@@ -45,9 +44,7 @@ pub(crate) struct AuthStore {
     /// The auth revision (`access_revision` in the API and on disk), which increases with every change to users or
     /// roles.
     revision: u64,
-    /// The greatest ID ever assigned to a user, a password or a role.
     last_number: u64,
-    /// The user ID for each user name.
     users: OrdMap<Arc<str>, u64>,
     /// Each user under its user ID, and under each of its password IDs.
     by_id: OrdMap<u64, Arc<User>>,
@@ -109,22 +106,18 @@ impl AuthStore {
         (self.mode, self.revision)
     }
 
-    /// Approximate memory use.
     pub(super) fn bytes(&self) -> usize {
         (self.users.len() + self.roles.len()) * ENTRY_BYTES
     }
 
-    /// The user with this name.
     pub(crate) fn user(&self, name: &str) -> Option<&Arc<User>> {
         self.by_id.get(self.users.get(name)?)
     }
 
-    /// All users, sorted by name.
     pub(crate) fn users(&self) -> impl Iterator<Item = &Arc<User>> {
         self.users.values().filter_map(|id| self.by_id.get(id))
     }
 
-    /// The user that has this user ID or password ID.
     pub(crate) fn user_by_id(&self, id: u64) -> Option<&Arc<User>> {
         self.by_id.get(&id)
     }
@@ -199,12 +192,10 @@ impl AuthStore {
         self.dirty.push((MODE_RECORD, Some(self.to_record())));
     }
 
-    /// Whether the current entry has changed any record.
     pub(super) fn has_changed(&self) -> bool {
         !self.dirty.is_empty()
     }
 
-    /// Takes the records that the current entry has changed.
     pub(super) fn take_dirty_records(&mut self) -> impl Iterator<Item = Record> + use<> {
         // Only the last value of each record is written.
         let dirty: std::collections::BTreeMap<_, _> = std::mem::take(&mut self.dirty).into_iter().collect();
@@ -227,7 +218,6 @@ impl AuthStore {
         records.into_iter().map(|(id, stored)| (id, LazyRecord(stored).encode())).collect()
     }
 
-    /// Restores the mode, a user or a role from its record.
     pub(super) fn restore(&mut self, id: u64, record: &Bytes) -> Result<(), InvariantViolation> {
         let violation = |message: String| InvariantViolation::Record { key: RecordKey::Access(id), message };
         let stored = v1::StoredAccess::decode(record.clone()).map_err(|error| violation(error.to_string()))?;
@@ -255,7 +245,6 @@ impl AuthStore {
         Ok(())
     }
 
-    /// Checks the invariants that hold between entries.
     pub(super) fn validate(&self) -> Result<(), InvariantViolation> {
         let ids = self.by_id.keys().copied().chain(self.roles.values().map(|role| role.id));
         let is_assigned = |id: u64| id > Principal::LAST_RESERVED && id <= self.last_number;
@@ -297,7 +286,6 @@ impl User {
         self.roles.binary_search_by(|role| (**role).cmp(name)).is_ok()
     }
 
-    /// The user ID and the user's password IDs.
     fn ids(&self) -> impl Iterator<Item = u64> + use<'_> {
         std::iter::once(self.id).chain(self.passwords.iter().map(|password| password.number))
     }

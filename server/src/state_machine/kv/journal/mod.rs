@@ -27,18 +27,15 @@ pub(crate) use read::HistoryQuery;
 const SPANS_PER_LIMIT: u64 = 64;
 
 impl Store {
-    /// The history rules, by prefix.
     #[inline]
     pub(crate) fn history_rules(&self) -> &[v1::StoredRule] {
         self.state.journal.as_ref().map_or(&[], |summary| &summary.rules)
     }
 
-    /// The size of the kept changes.
     pub(crate) fn history_bytes(&self) -> u64 {
         kept_bytes(self.history_rules())
     }
 
-    /// The size at which the oldest kept changes are dropped.
     pub(crate) fn history_bytes_max(&self) -> u64 {
         self.state.journal.as_ref().map_or(defaults::HISTORY_BYTES, |summary| summary.limit_bytes)
     }
@@ -53,7 +50,6 @@ impl Store {
         self.history_rules().iter().filter_map(next_expiry_ms).min()
     }
 
-    /// Whether a rule covers the key.
     #[inline]
     pub(super) fn keeps_history_of(&self, key: &[u8]) -> bool {
         // Most keys differ in their first byte, and `starts_with` calls `memcmp`, which costs 2 % of applying a put.
@@ -225,7 +221,6 @@ fn kept_bytes(rules: &[v1::StoredRule]) -> u64 {
     rules.iter().flat_map(|rule| &rule.spans).map(|span| span.bytes).sum()
 }
 
-/// Drops the oldest spans of all rules until the rest fits into the size limit.
 fn enforce_limit(summary: &mut v1::StoredJournal) {
     let mut bytes = kept_bytes(&summary.rules);
     while bytes > summary.limit_bytes {
@@ -240,7 +235,6 @@ fn enforce_limit(summary: &mut v1::StoredJournal) {
     forget_finished_erasures(summary);
 }
 
-/// Forgets the erasures whose changes have all been dropped.
 fn forget_finished_erasures(summary: &mut v1::StoredJournal) {
     let v1::StoredJournal { rules, erasures, .. } = summary;
     erasures.retain(|erasure| rules.iter().any(|rule| hides_changes_of(erasure, rule)));

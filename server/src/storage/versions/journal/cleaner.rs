@@ -16,7 +16,6 @@ use crate::storage::versions::{StoreState, encoding};
 /// The changes that one chunk visits, beyond twice as many as its batch adds.
 const CHUNK_CHANGES: usize = if cfg!(test) { 4 } else { 1000 };
 
-/// The progress of the removal.
 pub(in crate::storage::versions) struct JournalCleaner {
     /// The last summary that was written.
     summary: Option<Arc<v1::StoredJournal>>,
@@ -38,11 +37,9 @@ struct Sweep {
     is_last: bool,
 }
 
-/// The records that one chunk removes.
 #[derive(Default)]
 pub(in crate::storage::versions) struct JournalGarbage {
     pub(in crate::storage::versions) keys: Vec<Vec<u8>>,
-    /// The size of the records' values.
     pub(in crate::storage::versions) bytes: usize,
 }
 

@@ -4,9 +4,6 @@
 //! but only by writing deletion markers. The space is free once a *RocksDB compaction* merges the markers with the
 //! tables (SST files) that hold the versions, which happens after 16 new tables. A store with few writes may take days
 //! to write that many tables, so this thread defragments when a large share of them is garbage, or on request.
-//!
-//! The defragmenter shares `Progress`, under one lock, with the writer thread, which writes the history and does the
-//! GC, and with the flusher thread, which flushes memtables. A *submission* holds the effects of one log entry.
 
 use std::mem;
 use std::time::Duration;
@@ -19,13 +16,11 @@ use crate::storage::StorageError;
 use crate::storage::space::{HistoryUsage, defrag_budget_bytes};
 use crate::storage::{disk_bytes, disk_space};
 
-/// How often the thread decides whether a defragmentation is worth its cost.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// An automatic defragmentation requires a quarter of the tables' bytes to be garbage. It then writes at most three
 /// bytes for each byte that it frees.
 const GARBAGE_DIVISOR: u64 = 4;
 
-/// The state that the defragmenter shares with the writer and with callers.
 #[derive(Default)]
 pub(super) struct DefragState {
     /// Bytes removed since the last defragmentation began. RocksDB's own compactions may have freed some of them.
@@ -63,8 +58,7 @@ struct Request {
 }
 
 impl WriteBehind {
-    /// Asks the defragmenter to wait for GC, and then to defragment if there are at least `garbage_bytes_min` of
-    /// garbage, or if an earlier process may have left some. Returns the receiver of the result.
+    /// See [`VersionStore::reclaim`](crate::storage::versions::VersionStore::reclaim).
     pub(in super::super) fn reclaim(&self, garbage_bytes_min: u64) -> oneshot::Receiver<Result<(), StorageError>> {
         let (done, result) = oneshot::channel();
         if cfg!(simulation) {
@@ -81,14 +75,12 @@ impl WriteBehind {
 
     /// Has the values that the submissions so far have erased removed from the files, however little space that frees.
     pub(in super::super) fn purge_erased(&self) {
-        // A simulation has no defragmenter.
         if !cfg!(simulation) {
             self.shared.progress.lock().defrag.erasures += 1;
             self.shared.wake_defragmenter.notify_one();
         }
     }
 
-    /// Blocks until the work of all earlier calls of [`purge_erased`](Self::purge_erased) has ended.
     pub(in super::super) fn wait_purged(&self) {
         let mut progress = self.shared.progress.lock();
         let target = progress.defrag.erasures;
@@ -97,7 +89,6 @@ impl WriteBehind {
         });
     }
 
-    /// The disk usage of the history. Blocks on the disk.
     pub(in super::super) fn usage(&self) -> HistoryUsage {
         let database = &self.shared.database;
         // Data moves from the writer's buffers (`pending_bytes`) to tables, directly or through a memtable. The sizes
@@ -105,9 +96,7 @@ impl WriteBehind {
         let pending_bytes = self.shared.progress.lock().pending_bytes as u64;
         let unwritten_bytes = pending_bytes + database.memtable_bytes();
         let table_bytes = database.table_bytes();
-        // All files in the database's directory other than its current tables.
         let temporary_bytes = disk_bytes(database.path()).saturating_sub(table_bytes);
-        // `deletion_bytes`, the disk space needed to delete all keys, is 0 until a caller uses `with_deletion_cost`.
         HistoryUsage { table_bytes, unwritten_bytes, temporary_bytes, deletion_bytes: 0 }
     }
 }
@@ -136,7 +125,6 @@ impl Shared {
                 progress.defrag.purged_erasures = erasures;
                 self.progressed.notify_all();
                 for request in requests {
-                    // The caller may be gone.
                     let _ = request.done.send(result.clone());
                 }
             } else if self.is_worth_defragmenting(&mut progress)
@@ -148,8 +136,7 @@ impl Shared {
     }
 
     fn is_worth_defragmenting(&self, progress: &mut MutexGuard<'_, Progress>) -> bool {
-        // The garbage must reach both a quarter of one new table (`limits.table_bytes`) and a quarter of all tables
-        // (`database.table_bytes()`).
+        // The garbage must reach both a quarter of one new table and a quarter of all tables.
         let DefragState { garbage_bytes, is_gc_pending, .. } = progress.defrag;
         // With more than two new tables since the last check, RocksDB soon compacts by itself.
         let is_busy = mem::take(&mut progress.defrag.tables_since_check) > 2;
@@ -161,9 +148,7 @@ impl Shared {
 
     /// Waits for GC up to the last MVCC compaction that was submitted, and defragments if there is enough garbage then.
     fn reclaim(&self, progress: &mut MutexGuard<'_, Progress>, garbage_bytes_min: u64) -> Result<(), StorageError> {
-        // `submitted` counts the submissions so far. Raising `flush_target` to that count has them all written and
-        // flushed, which is needed because the writer collects garbage only up to a compacted revision that it has
-        // written.
+        // The writer collects garbage only up to a compacted revision that it has written, so have everything written.
         let target = progress.submitted;
         progress.flush_target = progress.flush_target.max(target);
         progress.defrag.awaits_gc = true;
@@ -186,7 +171,6 @@ impl Shared {
         let disk = disk?;
         // A file system that reports a size of 0 cannot be checked.
         if disk.size_bytes > 0 {
-            // The budget is the free space, less the memtables' flush and a margin for the log and for new writes.
             self.check_space(progress, defrag_budget_bytes(&disk, memtable_bytes))?;
         }
         self.check_failure(progress)?;
