@@ -279,31 +279,8 @@ async fn inflict(cluster: &mut Cluster, fault: Fault, victim: u32, lasting: Dura
             // There may be no leader at the moment.
             let _ = cluster.client(OPERATOR_TIMEOUT).transfer_leadership().timeout(lasting).await;
         }
-        Fault::Demote => {
-            let client = cluster.client(OPERATOR_TIMEOUT);
-            let demoting = tokio::spawn(client.demote_member(NodeId(victim)).timeout(lasting).into_future());
-            wait::pass(lasting / 8).await;
-            let leader = cluster.leader_now(&[]).await.unwrap_or(other);
-            cluster.node_mut(leader).kill();
-            cluster.node_mut(leader).start();
-            // The change may be interrupted at any point.
-            let _ = demoting.await;
-            promote(&client, victim).await;
-        }
-        Fault::Replace => {
-            let client = cluster.client(OPERATOR_TIMEOUT);
-            remove(&client, victim).await;
-            let node = cluster.node_mut(victim);
-            let (well, output) = node.exit().await;
-            assert!(
-                !well && output.contains("was removed from the cluster"),
-                "it stopped for another reason:\n{output}"
-            );
-            wait::pass(lasting).await;
-            node.lose_data();
-            node.start();
-            add(&client, victim, &cluster.member_address(victim)).await;
-        }
+        Fault::Demote => demote_while_leader_restarts(cluster, victim, other, lasting).await,
+        Fault::Replace => replace(cluster, victim, lasting).await,
         Fault::IsolateFromPeers | Fault::IsolateFromAll | Fault::DeafPeer | Fault::SeverPair => {
             let network = cluster.network().expect("link faults are only scheduled with a network");
             let (one, two) = (End::Node(victim), End::Node(other));
@@ -363,6 +340,30 @@ async fn inflict(cluster: &mut Cluster, fault: Fault, victim: u32, lasting: Dura
             wait::pass(lasting).await;
         }
     }
+}
+
+async fn demote_while_leader_restarts(cluster: &mut Cluster, victim: u32, other: u32, lasting: Duration) {
+    let client = cluster.client(OPERATOR_TIMEOUT);
+    let demoting = tokio::spawn(client.demote_member(NodeId(victim)).timeout(lasting).into_future());
+    wait::pass(lasting / 8).await;
+    let leader = cluster.leader_now(&[]).await.unwrap_or(other);
+    cluster.node_mut(leader).kill();
+    cluster.node_mut(leader).start();
+    // The change may be interrupted at any point.
+    let _ = demoting.await;
+    promote(&client, victim).await;
+}
+
+async fn replace(cluster: &mut Cluster, victim: u32, lasting: Duration) {
+    let client = cluster.client(OPERATOR_TIMEOUT);
+    remove(&client, victim).await;
+    let node = cluster.node_mut(victim);
+    let (well, output) = node.exit().await;
+    assert!(!well && output.contains("was removed from the cluster"), "it stopped for another reason:\n{output}");
+    wait::pass(lasting).await;
+    node.lose_data();
+    node.start();
+    add(&client, victim, &cluster.member_address(victim)).await;
 }
 
 /// Sends transactions that pass through the log but change no key, so that the checkers need not know of them. Never

@@ -136,6 +136,7 @@ fn allowed() -> Vec<(&'static str, Ask)> {
 }
 
 /// Requests just outside a limit, with the expected error code. `revision` is the store's.
+#[expect(clippy::too_many_lines, reason = "a table of requests")]
 fn forbidden(revision: u64) -> Vec<(&'static str, Ask, ErrorCode)> {
     let long = || vec![b'k'; KEY_MAX + 1];
     let read = ReadOptions::default();

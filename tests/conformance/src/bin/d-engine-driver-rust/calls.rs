@@ -58,6 +58,7 @@ macro_rules! served {
     }};
 }
 
+#[expect(clippy::too_many_lines, reason = "a table with one arm for each operation of the suite")]
 pub(crate) async fn call(
     driver: &Driver,
     client: Client,
