@@ -18,6 +18,7 @@ use tracing::field::Empty;
 use tracing::level_filters::LevelFilter;
 
 use crate::storage::LogPosition;
+pub(crate) use bridge::context;
 
 /// The target of the spans of requests with a sampled trace context.
 pub const TARGET: &str = "d_engine::trace";
@@ -126,7 +127,8 @@ mod bridge {
         span
     }
 
-    pub(super) fn context(span: &Span) -> Option<v1::TraceContext> {
+    /// The trace context of a span, for the command that is proposed under it. `None` unless the span is sampled.
+    pub(crate) fn context(span: &Span) -> Option<v1::TraceContext> {
         if span.is_disabled() {
             return None;
         }
@@ -147,15 +149,9 @@ mod bridge {
         span
     }
 
-    pub(super) fn context(_span: &Span) -> Option<v1::TraceContext> {
+    pub(crate) fn context(_span: &Span) -> Option<v1::TraceContext> {
         None
     }
 }
 
 use bridge::with_remote_parent;
-
-/// The trace context of a span, for the command that is proposed under it. `None` unless the span is sampled.
-#[must_use]
-pub(crate) fn context(span: &Span) -> Option<v1::TraceContext> {
-    bridge::context(span)
-}

@@ -17,6 +17,7 @@ use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader, BufWriter, ErrorKind, Read, Write};
 use std::path::{Path, PathBuf};
 
+use bytes::Buf as _;
 use d_engine_proto::v1;
 use prost::Message;
 
@@ -91,9 +92,7 @@ pub(super) fn write(
     if !chunk.is_empty() {
         writer.write_frame(KIND_CHUNK, &chunk).map_err(failed)?;
     }
-    let mut end = [0; END_BYTES];
-    end[..8].copy_from_slice(&writer.bytes.to_be_bytes());
-    end[8..].copy_from_slice(&writer.checksum.to_be_bytes());
+    let end = end_payload(writer.bytes, writer.checksum);
     writer.write_frame(KIND_END, &end).and_then(|()| writer.out.flush()).map_err(failed)
 }
 
@@ -131,6 +130,10 @@ impl<W: Write> FrameWriter<'_, W> {
         self.checksum = crc32c::crc32c_append(self.checksum, bytes);
         self.out.write_all(bytes)
     }
+}
+
+fn end_payload(bytes: u64, checksum: u32) -> Vec<u8> {
+    [&bytes.to_be_bytes()[..], &checksum.to_be_bytes()].concat()
 }
 
 fn frame_header(kind: u8, payload: &[u8]) -> [u8; FRAME_HEADER_BYTES] {
@@ -188,11 +191,11 @@ impl Archive {
             Err(error) => return Err(io_error("read", path)(error)),
         };
         if !has_magic {
-            return Err(archive.not_an_archive());
+            return Err(BackupError::Foreign { path: archive.path });
         }
         let mut header = [0; HEADER_BYTES];
         archive.read_checksummed(&mut header)?;
-        let version = header[MAGIC.len()..].iter().fold(0, |version, byte| (version << 8) | u32::from(*byte));
+        let version = (&header[MAGIC.len()..]).get_u32();
         if version > FORMAT_VERSION {
             return Err(BackupError::Newer { path: archive.path, found: version });
         }
@@ -287,10 +290,8 @@ impl Archive {
             }
             out.flush().map_err(failed)?;
         }
-        let (bytes, checksum) = (self.bytes, self.checksum);
+        let expected = end_payload(self.bytes, self.checksum);
         let (kind, end) = self.read_frame()?;
-        let mut expected = bytes.to_be_bytes().to_vec();
-        expected.extend_from_slice(&checksum.to_be_bytes());
         if chunk_offset != chunk.len() || kind != KIND_END || end != expected {
             return Err(self.corrupt("its trailer does not match its contents"));
         }
@@ -311,7 +312,7 @@ impl Archive {
         let at = self.bytes;
         let mut header = [0; FRAME_HEADER_BYTES];
         self.read_checksummed(&mut header)?;
-        let length = header[1..5].iter().fold(0, |length, byte| (length << 8) | usize::from(*byte));
+        let length = (&header[1..]).get_u32() as usize;
         if length > PAYLOAD_BYTES_MAX {
             return Err(self.corrupt(&format!("the length at byte {at} is invalid")));
         }
@@ -336,10 +337,6 @@ impl Archive {
             }
             Err(source) => Err(BackupError::Io { action: "read", path: self.path.clone(), source }),
         }
-    }
-
-    fn not_an_archive(&self) -> BackupError {
-        BackupError::Foreign { path: self.path.clone() }
     }
 
     fn corrupt(&self, what: &str) -> BackupError {

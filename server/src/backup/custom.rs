@@ -58,10 +58,8 @@ impl RestoreTarget<'_> {
     /// key-value store. If `log` is `None`, the log in the survivor's directory is used.
     pub(crate) fn recover(&self, survivor: &Path, log: Option<&dyn StorageEngine>) -> Result<(), BackupError> {
         if matches!(survivor.join(SNAPSHOT_DIRECTORY).try_exists(), Ok(false)) {
-            return Err(mismatch_error(
-                survivor,
-                "it has no directory `snapshots`: pass a member's cluster.db_root_dir",
-            ));
+            let problem = "it has no directory `snapshots`: pass a member's cluster.db_root_dir";
+            return Err(mismatch_error(survivor, problem));
         }
         let _survivor_lock = lock_directory(&survivor.join(SNAPSHOT_DIRECTORY))?;
         self.bootstrap(survivor, |scratch| {
@@ -69,10 +67,8 @@ impl RestoreTarget<'_> {
                 return self.replay_survivor(survivor, log);
             }
             if !survivor.join(LOG_DIRECTORY).is_dir() {
-                return Err(mismatch_error(
-                    survivor,
-                    "it has no directory `log`: pass its log to `Restore::survivor_log`",
-                ));
+                let problem = "it has no directory `log`: pass its log to `Restore::survivor_log`";
+                return Err(mismatch_error(survivor, problem));
             }
             let copy = WorkingCopy::copy_log(survivor, scratch)?;
             let log =
@@ -89,12 +85,8 @@ impl RestoreTarget<'_> {
         let identity = log.state()?.identity;
         let identity =
             identity.filter(|identity| owner.as_ref().is_none_or(|owner| owner.incarnation == identity.incarnation));
-        let identity = identity.ok_or_else(|| {
-            mismatch_error(
-                survivor,
-                "the log is empty or another node's: pass the survivor's to `Restore::survivor_log`",
-            )
-        })?;
+        let problem = "the log is empty or another node's: pass the survivor's to `Restore::survivor_log`";
+        let identity = identity.ok_or_else(|| mismatch_error(survivor, problem))?;
         owner.map_or(Ok(()), |owner| self.check_name(survivor, &owner.state_machine))?;
         let newer_than = None;
         if let Some(snapshot) = newest_intact_snapshot(&snapshots, newer_than)? {

@@ -115,8 +115,7 @@ impl EtcdAuth {
 
     /// A warning about the passwords that [`from_store_records`](Self::from_store_records) has left out.
     pub(super) fn passwords_not_exported_warning(&self) -> Option<String> {
-        let has_password = |user: &&User| user.options.as_ref().is_some_and(|options| !options.no_password);
-        let user_count = self.users.iter().filter(has_password).count();
+        let user_count = self.users_with_password().count();
         let login_hint = match self.is_enabled {
             true => "; authentication is enabled, so that needs a client certificate with the common name root",
             false => "",
@@ -132,8 +131,7 @@ impl EtcdAuth {
     /// A warning, during a restore from etcd, about users that should have a password and have none. That happens if
     /// the data was once exported from d-engine, which leaves the passwords out, and they were not set again in etcd.
     pub(super) fn missing_passwords_warning(&self) -> Option<String> {
-        let needs_password = |user: &&User| user.options.as_ref().is_some_and(|options| !options.no_password);
-        let lost: Vec<_> = self.users.iter().filter(needs_password).filter(|user| user.password.is_empty()).collect();
+        let lost: Vec<_> = self.users_with_password().filter(|user| user.password.is_empty()).collect();
         let remedy = match self.is_enabled && lost.iter().any(|user| user.name == ROOT) {
             true => {
                 "authentication is enabled and root has no password, so use a client certificate with the common name \
@@ -147,6 +145,10 @@ impl EtcdAuth {
                 "passwords are missing ({user_count} in all), as after etcd has run on a backup of d-engine: {remedy}"
             )
         })
+    }
+
+    fn users_with_password(&self) -> impl Iterator<Item = &User> {
+        self.users.iter().filter(|user| user.options.as_ref().is_some_and(|options| !options.no_password))
     }
 
     pub(super) fn user_count(&self) -> u64 {

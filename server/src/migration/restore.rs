@@ -161,7 +161,7 @@ impl EtcdData {
             }
             HistoryEvent::Delete(key) => {
                 check_key_length(&self.bolt, &key)?;
-                large_values.record(&key, 0); // A deleted key has a value length of 0.
+                large_values.record(&key, 0);
                 Ok(importer.delete(&key, revision)?)
             }
         })?;
@@ -218,13 +218,8 @@ impl EtcdData {
             };
             (*id, member)
         });
-        let default_log_position = None;
-        let bootstrap = initial_state_of_new_cluster(
-            derive("cluster ID"),
-            options.node_id,
-            members.collect(),
-            default_log_position,
-        );
+        let (cluster_id, earlier_position) = (derive("cluster ID"), None);
+        let bootstrap = initial_state_of_new_cluster(cluster_id, options.node_id, members.collect(), earlier_position);
         importer.finish(bootstrap.position, bootstrap.membership.clone())?;
         let warnings = self.warnings(options, renumbered.len());
         let mut migrated = Migrated { cluster_id: bootstrap.cluster_id, revision, compacted, epoch, warnings };

@@ -115,3 +115,27 @@ impl LogState {
         self.state.last = None;
     }
 }
+
+/// The position of the entry at `index`, if one of these operations has appended it.
+pub(super) fn appended_position(operations: &[StorageOperation], index: LogIndex) -> Option<LogPosition> {
+    operations.iter().rev().find_map(|operation| match operation {
+        StorageOperation::Append(record) if record.position.index == index => Some(record.position),
+        _ => None,
+    })
+}
+
+/// The error of a log's first failed write. From then on, the disk may hold more than the [`LogState`] says.
+#[derive(Debug, Default)]
+pub(super) struct FirstFailure(Option<String>);
+
+impl FirstFailure {
+    pub(super) fn record(&mut self, error: &StorageError) {
+        self.0.get_or_insert_with(|| error.to_string());
+    }
+
+    pub(super) fn check(&self, path: &Path) -> Result<(), StorageError> {
+        let Some(first_error) = &self.0 else { return Ok(()) };
+        let message = format!("an earlier write failed: {first_error}");
+        Err(StorageError::Io { action: "write log in", path: path.into(), message })
+    }
+}

@@ -13,6 +13,7 @@ mod directory;
 pub(crate) mod durable_file;
 pub(crate) mod file_checksum;
 mod file_io_gate;
+mod file_system;
 pub(crate) mod layout;
 pub(crate) mod log_engine;
 mod log_state;
@@ -37,11 +38,11 @@ use bytes::Bytes;
 use d_engine_common::text;
 use d_engine_proto::{LogIndex, NodeId, Term};
 
-pub(crate) use directory::{
-    DirectoryLock, DiskSpace, create_dir_durably, disk_bytes, disk_space, io_error, is_log_directory, lock_directory,
-    restrict_to_owner,
-};
+pub(crate) use directory::is_log_directory;
 pub(crate) use file_io_gate::FileIoGate;
+pub(crate) use file_system::{
+    DirectoryLock, DiskSpace, create_dir_durably, disk_bytes, disk_space, io_error, lock_directory, restrict_to_owner,
+};
 #[doc(hidden)]
 pub use layout::{allow_new_cluster, has_log, has_member_data};
 #[doc(hidden)]

@@ -9,14 +9,13 @@
 //! Everything is renamed within its own file system, and the data directory itself (`root`) stays, as it may be a mount
 //! point.
 
-use std::ffi::OsString;
-use std::fs::{self, File};
+use std::fs::{self, DirEntry, File};
 use std::io::{self, ErrorKind, Write};
 use std::path::Path;
 
 use d_engine_common::text;
 
-use super::directory::{DirectoryLock, create_dir_durably, io_error, lock_directory};
+use super::file_system::{DirectoryLock, create_dir_durably, io_error, list_entries, lock_directory};
 use super::layout::{
     CLUSTER_REPLACED_FILE, CORRUPT_FILE, DIVERGED_FILE, FORCED_NEW_CLUSTER_FILE, FORMER_INCARNATIONS_FILE,
     LEASE_EXTENSION_FILE, LOG_CONFLICT_FILE, LOG_DIRECTORY, NEW_CLUSTER_FILE, PEER_FEATURE_LEVELS_FILE,
@@ -89,7 +88,9 @@ fn lock(root: &Path) -> Result<Vec<DirectoryLock>, StorageError> {
 /// Moves whatever is left of the node's data into `quarantine.partial`, and renames that to `quarantine`.
 fn finish(root: &Path) -> Result<(), StorageError> {
     let partial = root.join(PARTIAL_DIRECTORY);
-    for name in list_names(root)?.into_iter().filter(|name| name.to_str().is_some_and(is_node_data_name)) {
+    for name in
+        list_entries(root)?.iter().map(DirEntry::file_name).filter(|name| name.to_str().is_some_and(is_node_data_name))
+    {
         crash_points::reach("quarantine/moving")?;
         let path = root.join(&name);
         // A `state.NUMBER` directory that the node did not create by installing a snapshot is an operator's copy, which
@@ -161,17 +162,16 @@ fn state_generation_number(name: &str) -> Option<u64> {
 fn move_contents(directory: &Path) -> Result<(), StorageError> {
     let aside = directory.join(QUARANTINE_DIRECTORY);
     create_directory(&aside)?;
-    for name in list_names(directory)?.into_iter().filter(|name| name != QUARANTINE_DIRECTORY && name != "lost+found") {
+    for name in list_entries(directory)?
+        .iter()
+        .map(DirEntry::file_name)
+        .filter(|name| name != QUARANTINE_DIRECTORY && name != "lost+found")
+    {
         crash_points::reach("quarantine/moving-contents")?;
         let path = directory.join(&name);
         fs::rename(&path, aside.join(&name)).map_err(|error| io_error("move aside", &path, &error))?;
     }
     sync_directory(&aside).and_then(|()| sync_directory(directory))
-}
-
-fn list_names(directory: &Path) -> Result<Vec<OsString>, StorageError> {
-    let names = fs::read_dir(directory).and_then(|entries| entries.map(|entry| Ok(entry?.file_name())).collect());
-    names.map_err(|error| io_error("list", directory, &error))
 }
 
 fn create_directory(directory: &Path) -> Result<(), StorageError> {

@@ -27,15 +27,17 @@
 //!
 //! The segment engine reuses the encodings of the state, the identity, the vote and a position in its own files.
 
+use std::path::Path;
+
 use bytes::{Buf, BufMut, Bytes, TryGetError};
 use d_engine_proto::{LogIndex, NodeId, Term};
 
 use super::log_state::LogState;
-use super::{Identity, LogPosition, LogRecord, StorageState, Vote};
+use super::{Identity, LogPosition, LogRecord, StorageError, StorageState, Vote};
 
 pub(super) const STATE_KEY: &[u8] = b"state";
 /// The record version that is written, and the newest that can be read.
-pub(super) const VERSION: u8 = 1;
+const VERSION: u8 = 1;
 const CHECKSUM_BYTES: usize = 4;
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -49,6 +51,14 @@ pub(super) enum RecordError {
     /// The checksum is valid, but the content is not what this version writes.
     #[error("malformed record")]
     Malformed,
+}
+
+impl RecordError {
+    /// The error for a record that a newer release has written; `None` if the record is corrupt.
+    pub(super) fn newer_format(&self, path: &Path) -> Option<StorageError> {
+        let Self::Version(found) = *self else { return None };
+        Some(StorageError::NewerFormat { path: path.into(), found: found.into(), supported: VERSION.into() })
+    }
 }
 
 impl From<TryGetError> for RecordError {

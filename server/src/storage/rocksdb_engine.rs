@@ -34,8 +34,9 @@ use rocksdb::{
     ReadOptions, WriteBatch, WriteOptions,
 };
 
-use super::directory::{DirectoryFormat, LockedDirectory, os_or_rocksdb_error};
-use super::log_state::LogState;
+use super::directory::{DirectoryFormat, LockedDirectory};
+use super::file_system::os_or_rocksdb_error;
+use super::log_state::{FirstFailure, LogState, appended_position};
 use super::record::{self, RecordError, STATE_KEY};
 use super::{
     Durability, LogPosition, LogRecord, StorageEngine, StorageError, StorageOperation, StorageState, rocksdb_options,
@@ -82,8 +83,7 @@ struct Writer {
     log: LogState,
     /// Whether the last record only repeats the state.
     is_sealed: bool,
-    /// The error of the first failed write. From then on, the disk may hold more than `log` says.
-    failure: Option<String>,
+    failure: FirstFailure,
     buffer: Vec<u8>,
 }
 
@@ -101,7 +101,7 @@ impl RocksDBStorageEngine {
     /// # Errors
     /// Any [`StorageError`]. The directory's content is preserved, so it can be examined or copied.
     pub fn open(path: impl AsRef<Path>) -> Result<Self, StorageError> {
-        Self::open_sized(&super::directory::absolute_path(path.as_ref())?, SIZES)
+        Self::open_sized(&super::file_system::absolute_path(path.as_ref())?, SIZES)
     }
 
     fn open_sized(path: &Path, sizes: Sizes) -> Result<Self, StorageError> {
@@ -123,7 +123,7 @@ impl RocksDBStorageEngine {
             .map_err(|error| open_error(directory.path(), &error))?;
 
         let log = if is_new { LogState::default() } else { load_state(&db, directory.path())? };
-        let writer = Writer { log: log.clone(), is_sealed: true, failure: None, buffer: Vec::new() };
+        let writer = Writer { log: log.clone(), is_sealed: true, failure: FirstFailure::default(), buffer: Vec::new() };
         // A new state must be durable before `mark_initialized`. An existing state is only rewritten, unchanged.
         let durability = if is_new { Durability::Fsync } else { Durability::OperatingSystem };
         let mut batch = WriteBatch::default();
@@ -187,23 +187,16 @@ impl StorageEngine for RocksDBStorageEngine {
     }
 
     fn sync(&self) -> Result<(), StorageError> {
-        self.writer.lock().check_no_failure(self.path())?;
+        self.writer.lock().failure.check(self.path())?;
         let fsync = true;
         let synced = self.db.flush_wal(fsync).map_err(|error| storage_error("sync log in", self.path(), &error));
-        if let Err(error) = &synced {
-            self.writer.lock().failure.get_or_insert_with(|| error.to_string());
-        }
-        synced
+        synced.inspect_err(|error| self.writer.lock().failure.record(error))
     }
 
     fn write(&self, operations: &[StorageOperation], durability: Durability) -> Result<(), StorageError> {
         let mut writer = self.writer.lock();
-        writer.check_no_failure(self.path())?;
-        let written = writer.write(&self.db, self.path(), operations, durability);
-        if let Err(error) = &written {
-            writer.failure = Some(error.to_string());
-        }
-        written
+        writer.failure.check(self.path())?;
+        writer.write(&self.db, self.path(), operations, durability).inspect_err(|error| writer.failure.record(error))
     }
 
     fn seal(&self) -> Result<(), StorageError> {
@@ -213,12 +206,6 @@ impl StorageEngine for RocksDBStorageEngine {
 }
 
 impl Writer {
-    fn check_no_failure(&self, path: &Path) -> Result<(), StorageError> {
-        let Some(first_error) = &self.failure else { return Ok(()) };
-        let message = format!("an earlier write failed: {first_error}");
-        Err(StorageError::Io { action: "write log in", path: path.into(), message })
-    }
-
     fn write(
         &mut self,
         db: &DB,
@@ -254,7 +241,6 @@ fn put_state(batch: &mut WriteBatch, log: &LogState, buffer: &mut Vec<u8>) {
     batch.put(STATE_KEY, buffer);
 }
 
-/// The position of an entry of the log, which an earlier operation of the same write may have appended.
 fn position_of(
     index: LogIndex,
     earlier: &[StorageOperation],
@@ -262,11 +248,7 @@ fn position_of(
     entries_family: &ColumnFamily,
     path: &Path,
 ) -> Result<LogPosition, StorageError> {
-    let appended = earlier.iter().rev().find_map(|operation| match operation {
-        StorageOperation::Append(record) if record.position.index == index => Some(record.position),
-        _ => None,
-    });
-    if let Some(position) = appended {
+    if let Some(position) = appended_position(earlier, index) {
         return Ok(position);
     }
     let key = record::entry_key(index.get());
@@ -383,16 +365,11 @@ fn corrupt(path: &Path, error: &rocksdb::Error) -> StorageError {
 }
 
 fn record_error(what: String, path: &Path, error: &RecordError) -> StorageError {
-    match error {
-        RecordError::Version(version) => StorageError::NewerFormat {
-            path: path.into(),
-            found: u32::from(*version),
-            supported: u32::from(record::VERSION),
-        },
-        RecordError::Checksum | RecordError::Malformed => {
-            StorageError::Corrupt { what, path: path.into(), message: error.to_string() }
-        }
-    }
+    error.newer_format(path).unwrap_or_else(|| StorageError::Corrupt {
+        what,
+        path: path.into(),
+        message: error.to_string(),
+    })
 }
 
 fn describe_entry(index: u64) -> String {

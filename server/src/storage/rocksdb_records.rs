@@ -27,7 +27,7 @@ use std::path::{Path, PathBuf};
 use rocksdb::{DB, Options, properties};
 
 use super::StorageError;
-use super::directory::io_error;
+use super::file_system::{io_error, list_entries};
 
 const BLOCK_BYTES: u64 = 32 << 10;
 const HEADER_BYTES: usize = 7;
@@ -130,11 +130,8 @@ fn corrupt(path: PathBuf, message: String) -> StorageError {
 }
 
 fn record_files(directory: &Path) -> Result<Vec<PathBuf>, StorageError> {
-    let names = fs::read_dir(directory).and_then(|entries| {
-        entries.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect::<io::Result<Vec<_>>>()
-    });
-    let names = names.map_err(|error| io_error("list", directory, &error))?;
-    let wanted = names.iter().filter(|name| name.ends_with(".log") || name.starts_with("MANIFEST-"));
+    let names = list_entries(directory)?.into_iter().map(|entry| entry.file_name().to_string_lossy().into_owned());
+    let wanted = names.filter(|name| name.ends_with(".log") || name.starts_with("MANIFEST-"));
     Ok(wanted.map(|name| directory.join(name)).collect())
 }
 

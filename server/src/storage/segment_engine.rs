@@ -55,8 +55,9 @@ use bytes::Bytes;
 use d_engine_proto::LogIndex;
 use parking_lot::{Mutex, RwLock};
 
-use super::directory::{DirectoryFormat, LockedDirectory, io_error};
-use super::log_state::LogState;
+use super::directory::{DirectoryFormat, LockedDirectory};
+use super::file_system::io_error;
+use super::log_state::{FirstFailure, LogState, appended_position};
 use super::{
     Durability, LogPosition, LogRecord, StorageEngine, StorageError, StorageOperation, StorageState, descriptors,
 };
@@ -130,8 +131,7 @@ struct Writer {
     synced_below: u64,
     /// Whether the last frame is a seal, or there is no frame that needs one.
     is_sealed: bool,
-    /// The error of the first failed write. From then on, the disk may hold more than this state says.
-    failure: Option<String>,
+    failure: FirstFailure,
     buffer: Vec<u8>,
     next: Option<NextSegment>,
     closing: Vec<JoinHandle<()>>,
@@ -159,7 +159,7 @@ impl SegmentStorageEngine {
     /// # Errors
     /// Any [`StorageError`]. The directory's content is preserved, so it can be examined or copied.
     pub fn open(path: impl AsRef<Path>) -> Result<Self, StorageError> {
-        Self::open_sized(&super::directory::absolute_path(path.as_ref())?, SIZES)
+        Self::open_sized(&super::file_system::absolute_path(path.as_ref())?, SIZES)
     }
 
     fn open_sized(path: &Path, sizes: Sizes) -> Result<Self, StorageError> {
@@ -206,7 +206,7 @@ impl SegmentStorageEngine {
             next_sequence,
             synced_below: next_sequence,
             is_sealed: end == FIRST_FRAME_OFFSET,
-            failure: None,
+            failure: FirstFailure::default(),
             buffer: Vec::new(),
             next: None,
             closing: Vec::new(),
@@ -358,13 +358,8 @@ impl SegmentStorageEngine {
         }
     }
 
-    /// The position of an entry of the log, which an earlier operation of the same write may have appended.
     fn position_of(&self, index: LogIndex, earlier: &[StorageOperation]) -> Result<LogPosition, StorageError> {
-        let appended = earlier.iter().rev().find_map(|operation| match operation {
-            StorageOperation::Append(record) if record.position.index == index => Some(record.position),
-            _ => None,
-        });
-        if let Some(position) = appended {
+        if let Some(position) = appended_position(earlier, index) {
             return Ok(position);
         }
         let after = LogIndex(index.get().saturating_add(1));
@@ -407,18 +402,14 @@ impl StorageEngine for SegmentStorageEngine {
 
     fn write(&self, operations: &[StorageOperation], durability: Durability) -> Result<(), StorageError> {
         let mut writer = self.writer.lock();
-        writer.check_no_failure(self.path())?;
-        let written = self.append(&mut writer, operations, durability);
-        if let Err(error) = &written {
-            writer.failure = Some(error.to_string());
-        }
-        written
+        writer.failure.check(self.path())?;
+        self.append(&mut writer, operations, durability).inspect_err(|error| writer.failure.record(error))
     }
 
     fn sync(&self) -> Result<(), StorageError> {
         let (segment, next_sequence) = {
             let writer = self.writer.lock();
-            writer.check_no_failure(self.path())?;
+            writer.failure.check(self.path())?;
             (writer.segment.clone(), writer.next_sequence)
         };
         // Only the active segment needs an fsync: each earlier one was synced when its successor began.
@@ -431,14 +422,14 @@ impl StorageEngine for SegmentStorageEngine {
                     self.remove_purged_segments(&mut writer);
                 }
             }
-            Err(error) => drop(writer.failure.get_or_insert_with(|| error.to_string())),
+            Err(error) => writer.failure.record(error),
         }
         synced
     }
 
     fn seal(&self) -> Result<(), StorageError> {
         let mut writer = self.writer.lock();
-        writer.check_no_failure(self.path())?;
+        writer.failure.check(self.path())?;
         // The seal can vouch only for frames that are synced.
         if writer.is_sealed || writer.synced_below < writer.next_sequence {
             return Ok(());
@@ -447,7 +438,7 @@ impl StorageEngine for SegmentStorageEngine {
         let written = self.append(&mut writer, &[StorageOperation::TruncateAfter(last)], Durability::Fsync);
         match &written {
             Ok(()) => writer.is_sealed = true,
-            Err(error) => writer.failure = Some(error.to_string()),
+            Err(error) => writer.failure.record(error),
         }
         written
     }
@@ -473,12 +464,6 @@ impl NextSegment {
 }
 
 impl Writer {
-    fn check_no_failure(&self, path: &Path) -> Result<(), StorageError> {
-        let Some(first_error) = &self.failure else { return Ok(()) };
-        let message = format!("an earlier write failed: {first_error}");
-        Err(StorageError::Io { action: "write log in", path: path.into(), message })
-    }
-
     /// Appends the buffer. Before a small write, the file is zero-filled one step ahead if necessary. Whole pages are
     /// written, because otherwise the kernel might have to read the rest of a page from disk first.
     fn write_buffer(&mut self, sizes: Sizes) -> Result<(), StorageError> {

@@ -13,7 +13,7 @@
 //! The reserve is an absolute amount on all but tiny disks, so a large disk that other applications have nearly filled
 //! does not count as low.
 
-use super::directory::DiskSpace;
+use super::file_system::DiskSpace;
 
 /// The bytes that stay free for deletes, lease renewals, the next log segment and writes in flight. On a small disk,
 /// the reserve is a quarter of its size instead.

@@ -1,5 +1,4 @@
-//! The conformance test suite for a [`StorageEngine`]: one function that panics if an engine violates the contract. An
-//! engine stores the Raft log, the vote, the committed position and the node's identity.
+//! The conformance test suite for a [`StorageEngine`]: one function that panics if an engine violates the contract.
 //!
 //! An application that provides its own engine calls [`run`] from a test. The suite cannot test what survives a kill or
 //! a power failure, which needs separate processes and disks.

@@ -14,8 +14,8 @@ use serde::Deserialize;
 use tokio::sync::watch;
 
 use super::connection::ConnectionInfo;
+use super::error::TlsError;
 use super::identity::CertificateIdentity;
-use super::material::TlsError;
 use crate::config::{TlsConfig, parse_toml};
 use crate::metrics::Metrics;
 use crate::state_machine::kv::{KeyOrRange, KeyPermission, RequiredPermission};

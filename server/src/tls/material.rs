@@ -1,12 +1,8 @@
 //! Loads a port's certificates, keys and CAs, and validates them together. A certificate without its key, or one that
 //! peers would reject, is never used.
-//!
-//! A separate peer port is passed here as a `TlsConfig` too, with `PortOptions::peer_port` set. Errors are built with
-//! the `tls.*` names, and then rewritten to the `peer.*` names for such a port.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
 
 use d_engine_common::text;
 use d_engine_common::tls::pem::{self, PemError};
@@ -21,157 +17,23 @@ use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::version::{TLS12, TLS13};
 use rustls::{CertificateError, ClientConfig, ServerConfig};
 use x509_cert::Certificate;
-use x509_cert::der::{DateTime, Decode};
+use x509_cert::der::Decode;
 use x509_cert::time::{Time, Validity};
 
 use super::PortOptions;
+use super::error::{
+    CERT_FILE, CLIENT_CA_FILE, CRL_FILE, KEY_FILE, PEER_CA_FILE, PEER_CLIENT_CERT_FILE, REMEDY_MATCHING_KEY,
+    REMEDY_NEW_CERTIFICATES, REMEDY_RENEW_CA, REMEDY_RENEW_OR_FIX_CLOCK, REMEDY_VALID_CRL, TlsError,
+    describe_certificate_error, tls_error,
+};
 use super::expiry::ChainExpiry;
+use super::files::{LoadPurpose, TlsFileContents, read, warn_if_key_is_readable};
 use super::identity::CertificateIdentity;
 use super::peer_port::PeerCertRules;
-use super::rejection::{CertificateRejection, RecordingVerifier};
+use super::rejection::CertificateRejection;
 use super::revocation::{RevocationLists, Verifier};
-use super::self_signed::{self, AcceptAnyServer, SelfSignedCert};
+use super::self_signed::AcceptAnyServer;
 use crate::config::{ClientAuth, TlsConfig};
-
-const CERT_FILE: &str = "tls.cert_file";
-const KEY_FILE: &str = "tls.key_file";
-const CLIENT_CA_FILE: &str = "tls.client_ca_file";
-const PEER_CA_FILE: &str = "tls.peer_ca_file";
-const CRL_FILE: &str = "tls.crl_file";
-const PEER_CLIENT_CERT_FILE: &str = "peer.client_cert_file";
-const PEER_CLIENT_KEY_FILE: &str = "peer.client_key_file";
-
-/// Why certificates cannot be used.
-#[derive(Debug, thiserror::Error)]
-#[error("{key} = {}: {problem}; {remedy}", text::path(path))]
-pub struct TlsError {
-    /// The setting that names the file.
-    pub key: &'static str,
-    /// The file.
-    pub path: PathBuf,
-    /// The cause.
-    pub problem: String,
-    /// How to fix it.
-    pub remedy: &'static str,
-}
-
-impl TlsError {
-    /// Rewrites the error to name the `peer.*` settings, if `options` belong to a separate peer port.
-    pub(super) fn with_setting_names_of_port(self, options: &PortOptions) -> Self {
-        let key = match self.key {
-            _ if options.peer_port.is_none() => return self,
-            CERT_FILE => "peer.cert_file",
-            KEY_FILE => "peer.key_file",
-            CRL_FILE => "peer.crl_file",
-            PEER_CLIENT_CERT_FILE | PEER_CLIENT_KEY_FILE => return self,
-            // Only the CA settings are left, and a separate peer port has just one.
-            _ => "peer.ca_file",
-        };
-        let remedy = match self.remedy {
-            REMEDY_MATCHING_KEY => "name the PEM file with the private key that belongs to peer.cert_file",
-            remedy => remedy,
-        };
-        Self { key, remedy, problem: self.problem.replace(CERT_FILE, "peer.cert_file"), ..self }
-    }
-
-    /// Rewrites the error to name the settings of the client certificate with which this node connects to peers.
-    fn for_peer_client(self) -> Self {
-        let (key, remedy) = match self.key {
-            KEY_FILE if self.remedy == REMEDY_MATCHING_KEY => {
-                (PEER_CLIENT_KEY_FILE, "name the PEM file with the private key of peer.client_cert_file")
-            }
-            KEY_FILE => (PEER_CLIENT_KEY_FILE, self.remedy),
-            _ => (PEER_CLIENT_CERT_FILE, self.remedy),
-        };
-        Self { key, remedy, problem: self.problem.replace(CERT_FILE, PEER_CLIENT_CERT_FILE), ..self }
-    }
-
-    /// Identifies a repeated failure: the message without the current time.
-    pub(super) fn dedup_key(&self) -> String {
-        let problem = self.problem.split(CLOCK_SEPARATOR).next().unwrap_or_default();
-        format!("{}: {problem}", self.path.display())
-    }
-}
-
-/// The raw contents of the files, compared on reload to detect changes.
-#[derive(PartialEq, Eq)]
-pub(super) struct TlsFileContents {
-    pub(super) certificate: Vec<u8>,
-    key: Vec<u8>,
-    client_ca: Option<Vec<u8>>,
-    peer_ca: Option<Vec<u8>>,
-    crl: Option<Vec<u8>>,
-    /// The certificate and the key with which this node connects to peers, if they are separate.
-    peer_client: Option<(Vec<u8>, Vec<u8>)>,
-}
-
-impl TlsFileContents {
-    pub(super) fn read(config: &TlsConfig, options: &PortOptions) -> Result<Self, TlsError> {
-        Ok(Self {
-            certificate: read(CERT_FILE, &config.cert_file)?.unwrap_or_default(),
-            key: read(KEY_FILE, &config.key_file)?.unwrap_or_default(),
-            client_ca: read(CLIENT_CA_FILE, &config.client_ca_file)?,
-            peer_ca: read(PEER_CA_FILE, &config.peer_ca_file)?,
-            crl: read(CRL_FILE, &config.crl_file)?,
-            peer_client: match &options.peer_port {
-                Some(peers) => read(PEER_CLIENT_CERT_FILE, &peers.client_cert_file)?
-                    .zip(read(PEER_CLIENT_KEY_FILE, &peers.client_key_file)?),
-                None => None,
-            },
-        })
-    }
-
-    /// The earlier expiry of the server certificate and of the separate client certificate for peers, including their
-    /// CAs. If the client certificate expires first, also returns the name of its setting.
-    fn earliest_expiry(&self) -> Option<(ChainExpiry, Option<&'static str>)> {
-        let expiry_of =
-            |chain| ChainExpiry::of_chain(chain, self.peer_ca.iter().chain(&self.client_ca).map(Vec::as_slice));
-        let peer_client =
-            self.peer_client.as_ref().and_then(|(chain, _)| Some((expiry_of(chain)?, Some(PEER_CLIENT_CERT_FILE))));
-        std::iter::once((expiry_of(&self.certificate)?, None))
-            .chain(peer_client)
-            .min_by_key(|(expiry, _)| expiry.unix_seconds())
-    }
-
-    /// As [`read`](Self::read), but if self-signed certificates are enabled, generates one when the file is missing. A
-    /// certificate that etcd generated is replaced too, because a node cannot sign with its P-521 key.
-    fn read_or_generate(config: &TlsConfig, options: &PortOptions, purpose: LoadPurpose) -> Result<Self, TlsError> {
-        let files = config.cert_file.as_ref().zip(config.key_file.as_ref()).filter(|_| config.self_signed);
-        let is_generated_by_etcd = files.is_some_and(|(file, _)| self_signed::is_generated_by_etcd(file));
-        let Some((cert_file, key_file)) = files.filter(|(file, _)| is_generated_by_etcd || !file.exists()) else {
-            return Self::read(config, options);
-        };
-        let failed = |error: std::io::Error| {
-            let remedy = "let this user write the directory, and delete a key file that has no certificate";
-            tls_error(CERT_FILE, &config.cert_file, format!("cannot be generated: {error}"), remedy)
-        };
-        let key_file_to_reuse = (!is_generated_by_etcd).then_some(key_file.as_path());
-        let generated = SelfSignedCert::new(&options.own_hosts, key_file_to_reuse).map_err(failed)?;
-        if purpose == LoadPurpose::Serve {
-            if is_generated_by_etcd {
-                self_signed::rename_etcd_files(cert_file, key_file).map_err(failed)?;
-            }
-            generated.save(cert_file, key_file).map_err(failed)?;
-        }
-        // Read only the remaining files: with `LoadPurpose::Check`, the generated certificate was not saved.
-        let others = Self::read(&TlsConfig { cert_file: None, key_file: None, ..config.clone() }, options)?;
-        Ok(Self { certificate: generated.certificate.into_bytes(), key: generated.key.into_bytes(), ..others })
-    }
-}
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum LoadPurpose {
-    Serve,
-    /// Only validation: no file may be created.
-    Check,
-}
-
-fn read(setting: &'static str, path: &Option<PathBuf>) -> Result<Option<Vec<u8>>, TlsError> {
-    let content = path.as_ref().map(std::fs::read).transpose();
-    content.map_err(|error| {
-        tls_error(setting, path, format!("cannot be read: {error}"), "name a PEM file that this user can read")
-    })
-}
 
 /// A port's validated certificates, and the rustls configurations built from them.
 pub(super) struct TlsMaterial {
@@ -268,7 +130,7 @@ impl TlsMaterial {
         let verifier = (!trusted_roots.is_empty())
             .then(|| -> Arc<dyn ClientCertVerifier> { Verifier::new(&trusted_roots, &lists, config.client_auth()) });
         let builder = match &verifier {
-            Some(verifier) => builder.with_client_cert_verifier(Arc::new(RecordingVerifier(Arc::clone(verifier)))),
+            Some(verifier) => builder.with_client_cert_verifier(Arc::clone(verifier)),
             None => builder.with_no_client_auth(),
         };
         let mut server = builder.with_cert_resolver(Arc::new(SingleCertAndKey::from(cert_and_key)));
@@ -337,42 +199,8 @@ impl TlsMaterial {
     }
 }
 
-const REMEDY_MATCHING_KEY: &str = "name the PEM file with the private key that belongs to tls.cert_file";
-const REMEDY_VALID_CRL: &str =
-    "name a version 2 CRL in DER or PEM, which `openssl ca -gencrl` writes if `crlnumber` is set";
-const REMEDY_NEW_CERTIFICATES: &str = "create new certificates, as docs/operating/tls.md shows";
-const REMEDY_RENEW_OR_FIX_CLOCK: &str =
-    "create new certificates, as docs/operating/tls.md shows, or correct this machine's clock";
-pub(super) const REMEDY_RENEW_CA: &str =
-    "renew or replace that CA, as docs/operating/tls.md shows, or correct this machine's clock";
-
 fn unix_time(time: Time) -> UnixTime {
     UnixTime::since_unix_epoch(time.to_unix_duration())
-}
-
-/// The text in an error message between a certificate's time and this machine's current time.
-const CLOCK_SEPARATOR: &str = ", and the clock of this machine says ";
-
-/// Describes a certificate error for an operator. Time errors include the current time, because this machine's clock
-/// may be wrong.
-pub(super) fn describe_certificate_error(error: &CertificateError) -> String {
-    let date = |time: &UnixTime| {
-        // A time beyond the range of X.509 is shown as the latest time in that range.
-        DateTime::from_unix_duration(Duration::from_secs(time.as_secs())).unwrap_or(DateTime::INFINITY)
-    };
-    match error {
-        CertificateError::ExpiredContext { time, not_after } => {
-            format!("it expired at {}{CLOCK_SEPARATOR}{}", date(not_after), date(time))
-        }
-        CertificateError::NotValidYetContext { time, not_before } => {
-            format!("it is not valid before {}{CLOCK_SEPARATOR}{}", date(not_before), date(time))
-        }
-        error => tls::describe_certificate(error),
-    }
-}
-
-fn tls_error(setting: &'static str, path: &Option<PathBuf>, problem: String, remedy: &'static str) -> TlsError {
-    TlsError { key: setting, path: path.clone().unwrap_or_default(), problem, remedy }
 }
 
 fn certificates(
@@ -418,12 +246,8 @@ fn certified_key(
 fn validity(cert_and_key: &CertifiedKey, config: &TlsConfig) -> Result<Validity, TlsError> {
     let leaf = cert_and_key.cert.first().and_then(|leaf| Certificate::from_der(leaf).ok());
     let Some(leaf) = leaf else {
-        return Err(tls_error(
-            CERT_FILE,
-            &config.cert_file,
-            "it is not an X.509 certificate".to_owned(),
-            REMEDY_NEW_CERTIFICATES,
-        ));
+        let problem = "it is not an X.509 certificate".to_owned();
+        return Err(tls_error(CERT_FILE, &config.cert_file, problem, REMEDY_NEW_CERTIFICATES));
     };
     let validity = leaf.tbs_certificate.validity;
     let (time, not_after) = (UnixTime::now(), unix_time(validity.not_after));
@@ -559,42 +383,4 @@ fn client_config(
     config.alpn_protocols = vec![b"h2".to_vec()];
     config.resumption = Resumption::disabled();
     Ok(Arc::new(config))
-}
-
-/// Warns if every user of this machine can read the private key.
-fn warn_if_key_is_readable(config: &TlsConfig, options: &PortOptions) {
-    use std::os::unix::fs::PermissionsExt;
-    const OTHERS_READ: u32 = 0o004;
-    let readable = |path: &Path| std::fs::metadata(path).is_ok_and(|file| file.permissions().mode() & OTHERS_READ != 0);
-    if let Some(path) = config.key_file.as_deref().filter(|path| readable(path)) {
-        let setting = if options.peer_port.is_some() { "peer.key_file" } else { KEY_FILE };
-        tracing::warn!(
-            "{setting} = {}: every user of this machine can read the private key; run chmod 600 on it",
-            text::path(path)
-        );
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// The error for an expired certificate, `seconds` after 2027-01-15T08:00:00Z.
-    fn expired(seconds: u64) -> TlsError {
-        let at = |seconds| UnixTime::since_unix_epoch(Duration::from_secs(seconds));
-        let error = CertificateError::ExpiredContext { time: at(1_800_000_000 + seconds), not_after: at(0) };
-        tls_error(CERT_FILE, &None, describe_certificate_error(&error), REMEDY_RENEW_OR_FIX_CLOCK)
-    }
-
-    #[test]
-    fn expired_certificate_error_includes_local_time() {
-        let times = "it expired at 1970-01-01T00:00:00Z, and the clock of this machine says 2027-01-15T08:00:07Z";
-        assert_eq!(expired(7).problem, times);
-    }
-
-    #[test]
-    fn dedup_key_ignores_current_time() {
-        assert_ne!(expired(7).to_string(), expired(8).to_string());
-        assert_eq!(expired(7).dedup_key(), expired(8).dedup_key());
-    }
 }

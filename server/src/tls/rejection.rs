@@ -3,20 +3,18 @@
 
 use std::cell::Cell;
 use std::ops::RangeInclusive;
-use std::sync::Arc;
 
 use d_engine_common::tls::{CRYPTO_PROVIDER, IssuerProblem};
-use rustls::client::danger::HandshakeSignatureValid;
 use rustls::pki_types::{CertificateDer, UnixTime, alg_id};
-use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
+use rustls::server::danger::ClientCertVerifier;
+use rustls::{CertificateError, Error};
 use x509_cert::der::Decode;
 use x509_cert::der::asn1::{Any, UintRef};
 use x509_cert::ext::pkix::BasicConstraints;
 use x509_cert::name::Name;
 use x509_cert::{Certificate, TbsCertificate, Version};
 
-use super::material::{REMEDY_RENEW_CA, describe_certificate_error};
+use super::error::{REMEDY_RENEW_CA, describe_certificate_error};
 
 /// The sizes of an RSA modulus that `ring` verifies.
 const RSA_BYTES: RangeInclusive<usize> = 256..=1024;
@@ -34,7 +32,12 @@ tokio::task_local! {
     static PRESENTED: Cell<Option<CertificateDer<'static>>>;
 }
 
-/// Runs a handshake, and also returns the certificate that a [`RecordingVerifier`] saw during the handshake.
+/// Records the certificate for [`capture_client_certificate`]. Does nothing outside a handshake.
+pub(super) fn record_client_certificate(leaf: &CertificateDer<'_>) {
+    let _ = PRESENTED.try_with(|presented| presented.set(Some(leaf.clone().into_owned())));
+}
+
+/// Runs a handshake, and also returns the certificate that the client has presented.
 pub(super) async fn capture_client_certificate<T>(
     handshake: impl Future<Output = T>,
 ) -> (T, Option<CertificateDer<'static>>) {
@@ -127,50 +130,4 @@ fn explain_unverified(leaf: &TbsCertificate, error: &Error) -> (String, &'static
 fn display_name(name: &Name) -> String {
     let name: String = name.to_string().chars().take(NAME_CHARACTERS_MAX).collect();
     format!("`{}`", d_engine_common::text::visible(&name))
-}
-
-/// Delegates every decision to another verifier, and records the certificate for [`capture_client_certificate`].
-#[derive(Debug)]
-pub(super) struct RecordingVerifier(pub(super) Arc<dyn ClientCertVerifier>);
-
-impl ClientCertVerifier for RecordingVerifier {
-    fn client_auth_mandatory(&self) -> bool {
-        self.0.client_auth_mandatory()
-    }
-
-    fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        self.0.root_hint_subjects()
-    }
-
-    fn verify_client_cert(
-        &self,
-        leaf: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        now: UnixTime,
-    ) -> Result<ClientCertVerified, Error> {
-        let _ = PRESENTED.try_with(|presented| presented.set(Some(leaf.clone().into_owned())));
-        self.0.verify_client_cert(leaf, intermediates, now)
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        self.0.verify_tls12_signature(message, certificate, signature)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        self.0.verify_tls13_signature(message, certificate, signature)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.0.supported_verify_schemes()
-    }
 }

@@ -11,7 +11,7 @@ use std::iter;
 use std::sync::Arc;
 
 use d_engine_common::tls::pem::{self, PemError};
-use d_engine_common::tls::{TrustStore, Usage};
+use d_engine_common::tls::{CRYPTO_PROVIDER, TrustStore, Usage};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
@@ -24,6 +24,7 @@ use x509_cert::ext::pkix::{AuthorityKeyIdentifier, SubjectKeyIdentifier};
 use x509_cert::name::Name;
 use x509_cert::{Certificate, TbsCertificate};
 
+use super::rejection::record_client_certificate;
 use crate::config::ClientAuth;
 
 /// A serial number of at least this length is taken to be random, and thus unique among all CAs. A shorter one may come
@@ -139,8 +140,8 @@ impl Verifier {
     }
 }
 
-/// Delegates the handshake signature methods, which client and server verifiers both have.
-macro_rules! delegate_signatures {
+/// Implements the methods for the handshake's signature, which client and server verifiers both have.
+macro_rules! verify_signatures {
     ($($method:ident),*) => {
         $(fn $method(
             &self,
@@ -148,14 +149,15 @@ macro_rules! delegate_signatures {
             certificate: &CertificateDer<'_>,
             signature: &DigitallySignedStruct,
         ) -> Result<HandshakeSignatureValid, Error> {
-            self.trusted.$method(message, certificate, signature)
+            rustls::crypto::$method(message, certificate, signature, &CRYPTO_PROVIDER.signature_verification_algorithms)
         })*
 
         fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-            self.trusted.supported_verify_schemes()
+            CRYPTO_PROVIDER.signature_verification_algorithms.supported_schemes()
         }
     };
 }
+pub(super) use verify_signatures;
 
 impl ClientCertVerifier for Verifier {
     fn verify_client_cert(
@@ -164,6 +166,7 @@ impl ClientCertVerifier for Verifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
+        record_client_certificate(leaf);
         self.trusted.verify(leaf, intermediates, Usage::Client, now)?;
         self.lists.check(leaf, intermediates)?;
         Ok(ClientCertVerified::assertion())
@@ -177,7 +180,7 @@ impl ClientCertVerifier for Verifier {
         &self.subjects
     }
 
-    delegate_signatures!(verify_tls12_signature, verify_tls13_signature);
+    verify_signatures!(verify_tls12_signature, verify_tls13_signature);
 }
 
 impl ServerCertVerifier for Verifier {
@@ -194,5 +197,5 @@ impl ServerCertVerifier for Verifier {
         Ok(verified)
     }
 
-    delegate_signatures!(verify_tls12_signature, verify_tls13_signature);
+    verify_signatures!(verify_tls12_signature, verify_tls13_signature);
 }

@@ -213,7 +213,7 @@ fn event_memory_bytes(change: &Change, options: WatchOptions) -> usize {
     let key_bytes = change.key().len();
     let previous_bytes =
         change.before.as_ref().filter(|_| options.previous).map_or(0, |before| key_bytes + before.value().len());
-    EVENT_OVERHEAD_BYTES + 2 * (key_bytes + change.left().value().len() + previous_bytes)
+    EVENT_OVERHEAD_BYTES + 2 * (key_bytes + change.written().value().len() + previous_bytes)
 }
 
 #[cfg(test)]

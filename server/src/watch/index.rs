@@ -62,7 +62,7 @@ impl GroupIndex {
     /// Appends to `found` the slots whose key or range contains `key`.
     pub(super) fn find_slots_containing(&self, key: &[u8], found: &mut Vec<usize>) {
         found.extend(self.keys.get(key));
-        self.intervals.collect_containing(key, found);
+        collect_containing(&self.intervals.root, key, found);
     }
 
     pub(super) fn groups_of(&self, slot: usize) -> &[Arc<Group>] {
@@ -124,10 +124,6 @@ impl Tree {
 
     fn remove(&mut self, interval: &KeyInterval) {
         self.root = remove_interval(self.root.take(), interval);
-    }
-
-    fn collect_containing(&self, key: &[u8], found: &mut Vec<usize>) {
-        collect_containing(&self.root, key, found);
     }
 }
 

@@ -16,7 +16,6 @@ const COPIES_MAX: usize = if cfg!(test) { 2 } else { 64 };
 #[derive(Debug)]
 pub(super) enum SelectedChanges {
     Copied(Vec<Change>),
-    // `entry` holds all changes of the log entry, and `runs` says which of them are selected.
     Shared { entry: Arc<Vec<Change>>, runs: Vec<Run> },
 }
 

@@ -116,10 +116,8 @@ impl<S: StateMachine> Check<'_, S> {
     fn observe(&self, machine: &S) -> Result<State, Violation> {
         let (durable, applied) = (machine.durable(), machine.applied());
         expect_equal("durable must not be ahead of applied", &durable.min(applied.position), &durable)?;
-        let results = expect_ok(
-            "query",
-            self.queries.iter().map(|query| machine.query(query.clone())).collect::<Result<_, _>>(),
-        )?;
+        let results: Result<_, _> = self.queries.iter().map(|query| machine.query(query.clone())).collect();
+        let results = expect_ok("query", results)?;
         Ok(State { applied, results, digest: machine.state_digest() })
     }
 
@@ -136,11 +134,8 @@ impl<S: StateMachine> Check<'_, S> {
         }
         let responses = expect_ok("apply", reference.apply(entry))?;
         expect_equal("apply must return one response for each command", &command_count, &responses.len())?;
-        expect_equal(
-            "applied must report the last position, store time and membership",
-            &expected,
-            &reference.applied(),
-        )?;
+        let found = reference.applied();
+        expect_equal("applied must report the last position, store time and membership", &expected, &found)?;
         self.responses.push(responses);
         self.states.push(self.observe(reference)?);
         Ok(())
@@ -165,11 +160,8 @@ impl<S: StateMachine> Check<'_, S> {
     /// Saves a snapshot of `reference`, restores it into `empty` and `lagging`, and checks their states.
     fn restore(&self, reference: &S, empty: &S, lagging: &S) -> Result<(), Violation> {
         let (snapshot, state) = (self.directory("snapshot")?, &self.states[self.responses.len()]);
-        expect_equal(
-            "save must return what it has saved",
-            &state.applied,
-            &expect_ok("save", reference.save(&snapshot))?,
-        )?;
+        let saved = expect_ok("save", reference.save(&snapshot))?;
+        expect_equal("save must return what it has saved", &state.applied, &saved)?;
         expect_ok("restore", empty.restore(&snapshot))?;
         expect_ok("a second restore of the same snapshot", lagging.restore(&snapshot))?;
         expect_ok("deleting the snapshot", fs::remove_dir_all(&snapshot))?;
@@ -183,11 +175,8 @@ impl<S: StateMachine> Check<'_, S> {
         let machine = self.open(name)?;
         let found = self.observe(&machine)?;
         expect_equal("what durable reports must survive a restart", &durable, &found.applied.position.min(durable))?;
-        expect_equal(
-            "the state and its position must be stored together",
-            &self.states[self.applied_count(&machine)],
-            &found,
-        )?;
+        let expected = &self.states[self.applied_count(&machine)];
+        expect_equal("the state and its position must be stored together", expected, &found)?;
         Ok(machine)
     }
 }

@@ -38,7 +38,6 @@ pub(super) struct ApplyOutput {
     /// The on-disk records of the leases, sessions, users and roles that changed, each once.
     pub(super) records: Vec<Record>,
     pub(super) kept: Vec<KeptChange>,
-    /// Whether the entry has erased history.
     pub(super) has_erased: bool,
     pub(super) expired: usize,
     /// The commands that belong to a sampled trace; usually none.
@@ -87,8 +86,7 @@ impl Store {
                 traced.push(Traced { context, revision: self.revision() });
             }
         }
-        // This vector stays in the change cache for a while, so free its unused capacity if most commands changed
-        // nothing.
+        // This vector stays in the change cache for a while, so free its capacity if most commands changed nothing.
         if changes.len() < changes.capacity() / 2 {
             changes.shrink_to_fit();
         }
@@ -298,7 +296,6 @@ impl Store {
         Ok(response)
     }
 
-    /// Whether the author's permissions have to be checked.
     fn needs_authorization(&self, author: Principal) -> bool {
         self.auth_store().mode() == AccessMode::On && author != Principal::TRUSTED
     }
@@ -417,8 +414,7 @@ impl Store {
                 Err(KvError::Compacted { requested: oldest, minimum: oldest })
             }
             Command::Compact(oldest) | Command::EtcdCompact(oldest) => {
-                // One flag covers etcd's compactions and transactions, because a member supports either both or
-                // neither.
+                // One flag covers etcd's compactions and transactions, because a member supports both or neither.
                 self.state.uses_etcd_commands |= matches!(command, Command::EtcdCompact(_));
                 self.compact(oldest)?;
                 Ok(self.compacted_reply())

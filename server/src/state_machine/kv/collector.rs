@@ -106,10 +106,7 @@ impl Entry {
 impl<'a> RangeCollector<'a> {
     pub(super) fn new(selection: &'a v1::Selection, read_budget: ReadMemoryBudget) -> Self {
         // As in etcd, a limit of 0 means no limit.
-        let limit = match selection.limit {
-            0 => usize::MAX,
-            limit => usize::try_from(limit).unwrap_or(usize::MAX),
-        };
+        let limit = usize::try_from(selection.limit).ok().filter(|limit| *limit > 0).unwrap_or(usize::MAX);
         let is_sorted = selection.order() == SelectionOrder::Key;
         Self {
             selection,

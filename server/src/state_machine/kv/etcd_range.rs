@@ -32,10 +32,8 @@ impl Store {
 impl PastStore {
     /// As [`Store::select`], at this revision.
     pub(crate) fn select(&self, selection: &v1::Selection) -> Result<v1::Selected, ReadError> {
-        Ok(self
-            .collect_range(selection, ReadMemoryBudget::with_bytes_max(usize::MAX))?
-            .into_selected(selection.keys_only, usize::MAX)?
-            .0)
+        let collected = self.collect_range(selection, ReadMemoryBudget::with_bytes_max(usize::MAX))?;
+        Ok(collected.into_selected(selection.keys_only, usize::MAX)?.0)
     }
 
     /// As [`Store::collect_range`], at this revision.

@@ -62,7 +62,8 @@ impl StoreImporter {
             self.submit(Vec::new())?;
         }
         self.store.state.revision = change.revision();
-        self.changes_bytes += change.left().memory_bytes() + change.before.as_ref().map_or(0, KeyVersion::memory_bytes);
+        self.changes_bytes +=
+            change.written().memory_bytes() + change.before.as_ref().map_or(0, KeyVersion::memory_bytes);
         self.changes.push(change);
         Ok(())
     }

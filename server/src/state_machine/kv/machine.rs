@@ -105,9 +105,7 @@ impl KvStateMachine {
     pub fn open(path: &Path) -> Result<Self, StorageError> {
         Self::load(VersionStore::open_newest(path)?)
     }
-}
 
-impl KvStateMachine {
     pub(crate) fn load(versions: VersionStore) -> Result<Self, StorageError> {
         Self::load_with_memory_limit(versions, MemoryLimit::OFF)
     }
@@ -115,39 +113,26 @@ impl KvStateMachine {
     /// As [`load`](Self::load), but fails before memory runs out.
     pub(crate) fn load_with_memory_limit(versions: VersionStore, memory: MemoryLimit) -> Result<Self, StorageError> {
         let store = load_store(&versions, memory)?;
-        let (revision, _) = watch::channel(store.revision());
-        let (next_deadline, _) = watch::channel(store.due());
-        let (auth_state, _) = watch::channel(store.auth_store().mode_and_revision());
-        let checks_permissions = AtomicBool::new(store.auth_store().mode() != AccessMode::Off);
-        let has_history_rules = AtomicBool::new(!store.history_rules().is_empty());
-        let change_cache = Arc::new(ChangeCache::empty_at(store.revision()));
-        let bytes = AtomicU64::new(store.bytes());
-        let current = Arc::new(RwLock::new(store));
-        let (applying, expired) = (Mutex::new(()), AtomicU64::new(0));
-        let path = versions.path().to_owned();
-        let corruption = Mutex::new(versions.corruption_flag());
-        let versions = ArcSwap::from_pointee(versions);
-        let (check, check_requested) = (Mutex::default(), Notify::new());
         Ok(Self {
-            current,
-            applying,
-            versions,
-            replaced_bytes: AtomicU64::new(0),
-            corruption,
-            path,
-            change_cache,
+            revision: watch::Sender::new(store.revision()),
+            next_deadline: watch::Sender::new(store.due()),
+            auth_state: watch::Sender::new(store.auth_store().mode_and_revision()),
+            checks_permissions: AtomicBool::new(store.auth_store().mode() != AccessMode::Off),
+            has_history_rules: AtomicBool::new(!store.history_rules().is_empty()),
+            change_cache: Arc::new(ChangeCache::empty_at(store.revision())),
+            bytes: AtomicU64::new(store.bytes()),
+            current: Arc::new(RwLock::new(store)),
+            path: versions.path().to_owned(),
+            corruption: Mutex::new(versions.corruption_flag()),
+            versions: ArcSwap::from_pointee(versions),
             memory,
-            revision,
-            next_deadline,
-            bytes,
-            auth_state,
-            checks_permissions,
-            has_history_rules,
-            expired,
+            applying: Mutex::default(),
+            replaced_bytes: AtomicU64::new(0),
+            expired: AtomicU64::new(0),
             puts: AtomicU64::new(0),
             deletes: AtomicU64::new(0),
-            check,
-            check_requested,
+            check: Mutex::default(),
+            check_requested: Notify::new(),
         })
     }
 
@@ -419,8 +404,7 @@ impl StateMachine for KvStateMachine {
         self.bytes.store(bytes, Ordering::Relaxed);
         let changes_permissions = *self.auth_state.borrow() != auth_state;
         self.publish_auth_state(auth_state);
-        // The spans end when this function returns, which is when the changes of their commands are readable on this
-        // node.
+        // The spans end when this function returns, which is when their commands' changes are readable on this node.
         let _spans: Vec<_> =
             traced.iter().map(|command| trace::apply(&command.context, entry.position, command.revision)).collect();
         // Publish the store first, then the changes, then the revision: a reader that sees a revision finds its

@@ -266,12 +266,8 @@ impl PastStore {
     }
 
     pub(super) fn scan(&self, interval: &KeyInterval) -> Result<Cursor<'_>, ReadError> {
-        Ok(self.wait_for_history(self.revision())?.scan(
-            &interval.start,
-            interval.end.as_deref(),
-            self.revision(),
-            ScanOrder::Ascending,
-        ))
+        let history = self.wait_for_history(self.revision())?;
+        Ok(history.scan(&interval.start, interval.end.as_deref(), self.revision(), ScanOrder::Ascending))
     }
 
     pub(super) fn next_scanned_version(&self, cursor: &mut Cursor<'_>) -> Result<Option<KeyVersion>, ReadError> {

@@ -24,13 +24,8 @@ impl PastStore {
     pub(super) fn page(&self, query: &RangeQuery, budget: &mut ResponseBudget) -> Result<RangePage, ReadError> {
         if query.projection == Projection::Count {
             let counting = v1::Selection { count_only: true, ..v1::Selection::default() };
-            return Ok(RangePage::count_only(
-                self.collect_interval(
-                    &query.interval,
-                    RangeCollector::new(&counting, ReadMemoryBudget::with_bytes_max(0)),
-                )?
-                .count,
-            ));
+            let collector = RangeCollector::new(&counting, ReadMemoryBudget::with_bytes_max(0));
+            return Ok(RangePage::count_only(self.collect_interval(&query.interval, collector)?.count));
         }
         let (page_keys, mut part_bytes) = budget.page_remaining();
         let selection = v1::Selection {

@@ -56,7 +56,7 @@ impl RevisionWriter<'_> {
             let numbers = VersionNumbers { create_revision, mod_revision: self.revision, version, lease };
             KeyVersion::new(key, value, numbers)
         });
-        let lease = change.left().lease;
+        let lease = change.written().lease;
         self.changes.push(change);
         Ok(lease)
     }

@@ -32,8 +32,7 @@ impl SessionTable {
         now: StoreTime,
         apply: impl FnOnce() -> Bytes,
     ) -> Result<Bytes, KvError> {
-        let v1::SessionCall { session, sequence, acknowledged_through } = session_call;
-        let request = SessionRequest { session: SessionId(session), sequence, acknowledged_through, payload_hash };
+        let request = SessionRequest::new(session_call, payload_hash);
         if let Some(cached) = self.0.admit_or_replay(&request, now, ANY_USER)? {
             return Ok(cached);
         }

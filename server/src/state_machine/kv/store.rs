@@ -34,7 +34,6 @@ pub struct Store {
     pub(super) state: StoreState,
     /// The last entry, since the node started, that requested a consistency check. Not part of the replicated state.
     pub(super) last_check_index: Option<LogIndex>,
-    /// What the etcd transactions of the current entry have left of their budget.
     pub(super) etcd_txn_budget: EtcdTxnBudget,
     /// Bytes of the current entry's responses that count toward `ENTRY_ANSWERS_BYTES_MAX`, which limits the memory for
     /// one entry's responses. Small responses and those to etcd transactions do not count.
@@ -155,7 +154,6 @@ impl Store {
         self.leases.leases_renewed_in_memory()
     }
 
-    /// The lease with this ID, whether granted or implicit.
     #[must_use]
     pub(crate) fn lease(&self, id: LeaseId) -> Option<LeaseView<'_>> {
         self.leases.view(id)

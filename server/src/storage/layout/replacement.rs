@@ -9,12 +9,13 @@
 //! ```
 
 use std::fs::{self, File};
-use std::io::{self, ErrorKind};
+use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use super::etcd_marker::ETCD_MEMBER_DIRECTORY;
 use super::{LOG_DIRECTORY, effective_data_directory, has_log};
+use crate::storage::file_system::list_entries;
 use crate::storage::quarantine::is_node_data_name;
 use crate::storage::{StorageError, crash_points, create_dir_durably, io_error, lock_directory};
 
@@ -103,8 +104,7 @@ fn is_data(name: &str) -> bool {
 }
 
 fn entries(directory: &Path, is_wanted: fn(&str) -> bool) -> Result<Vec<PathBuf>, StorageError> {
-    let all = fs::read_dir(directory).and_then(Iterator::collect::<io::Result<Vec<_>>>);
-    let all = all.map_err(|error| io_error("list", directory, &error))?.into_iter();
+    let all = list_entries(directory)?.into_iter();
     Ok(all.filter(|entry| is_wanted(&entry.file_name().to_string_lossy())).map(|entry| entry.path()).collect())
 }
 

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use super::{LOG_DIRECTORY, STATE_DIRECTORY, replacement};
 use crate::storage::StorageError;
-use crate::storage::directory::{DirectoryLock, copy_files, lock_directory};
+use crate::storage::file_system::{DirectoryLock, copy_files, lock_directory};
 use crate::storage::versions::copy_current_generation;
 
 /// A private copy of a data directory. No node can start on the original until this is dropped, and dropping it does

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use super::uncached;
 use crate::storage::StorageError;
-use crate::storage::directory::io_error;
+use crate::storage::file_system::io_error;
 
 /// The unit of the page cache. Direct I/O is aligned to it, which every disk accepts.
 pub(super) const PAGE_BYTES: usize = 4 << 10;

@@ -73,7 +73,6 @@ impl SegmentHeader {
         block
     }
 
-    /// Decodes the header from the beginning of a file.
     pub(super) fn decode(bytes: &[u8]) -> Result<Self, RecordError> {
         let mut rest = bytes.strip_prefix(MAGIC).ok_or(RecordError::Checksum)?;
         let (number, salt, previous_end) = (rest.try_get_u64_le()?, rest.try_get_u64_le()?, rest.try_get_u64_le()?);

@@ -2,7 +2,6 @@
 //! files are left unchanged, so that they can be examined.
 
 use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -16,8 +15,8 @@ use super::frame::{
 use super::scanner::SegmentScanner;
 use super::sparse_index::IndexPoint;
 use super::{LogContents, Segment, segment_path};
-use crate::storage::directory::io_error;
-use crate::storage::record::{self, RecordError};
+use crate::storage::file_system::list_entries;
+use crate::storage::record::RecordError;
 use crate::storage::{StorageError, StorageOperation};
 
 pub(super) const EXTENSION: &str = "segment";
@@ -197,9 +196,7 @@ fn read_header(file: &SegmentFile, number: u64) -> Result<SegmentHeader, Storage
 }
 
 pub(super) fn list_files(directory: &Path) -> Result<Vec<PathBuf>, StorageError> {
-    let list = fs::read_dir(directory)
-        .and_then(|entries| entries.map(|entry| entry.map(|entry| entry.path())).collect::<io::Result<Vec<PathBuf>>>());
-    list.map_err(|error| io_error("list", directory, &error))
+    Ok(list_entries(directory)?.iter().map(fs::DirEntry::path).collect())
 }
 
 fn segment_number(path: &Path) -> Option<u64> {
@@ -210,14 +207,7 @@ fn segment_number(path: &Path) -> Option<u64> {
 }
 
 fn unreadable(path: &Path, offset: usize, error: &RecordError) -> StorageError {
-    match error {
-        RecordError::Version(version) => StorageError::NewerFormat {
-            path: path.into(),
-            found: u32::from(*version),
-            supported: u32::from(record::VERSION),
-        },
-        RecordError::Checksum | RecordError::Malformed => corrupt(path, offset, &error.to_string()),
-    }
+    error.newer_format(path).unwrap_or_else(|| corrupt(path, offset, &error.to_string()))
 }
 
 fn corrupt(path: &Path, offset: usize, message: &str) -> StorageError {

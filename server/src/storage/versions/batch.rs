@@ -7,11 +7,12 @@ use std::hint::black_box;
 use std::ops::RangeBounds;
 use std::sync::Arc;
 
-use d_engine_proto::{Epoch, SessionId};
+use d_engine_proto::SessionId;
 use rocksdb::WriteBatch;
 
 use super::cleaner::GarbageChunk;
-use super::encoding::{self, EPOCH_KEY, ETCD_LEVEL_KEY, INDEX_RECORD_CHANGES_MAX, IndexEntry, STATE_KEY};
+use super::encoding::{self, INDEX_RECORD_CHANGES_MAX, IndexEntry};
+use super::state::write_state;
 use super::write_behind::Watermark;
 use super::{
     Change, KeptChange, KeyVersion, RecordKey, RecordValue, StoreState, Submission, journal, prefix, split_by_revision,
@@ -224,13 +225,13 @@ impl BatchEncoder {
                 while let Some(change) = next_deletion
                     && (change.key(), change.revision()) < (version.key(), version.mod_revision)
                 {
-                    write(change.key(), change.left())?;
+                    write(change.key(), change.written())?;
                     next_deletion = mass_deletions.next();
                 }
                 write(version.key(), version)?;
             }
         }
-        next_deletion.into_iter().chain(mass_deletions).try_for_each(|change| write(change.key(), change.left()))?;
+        next_deletion.into_iter().chain(mass_deletions).try_for_each(|change| write(change.key(), change.written()))?;
         removed.try_for_each(|key| sink.delete_single(key))
     }
 }
@@ -291,9 +292,8 @@ struct SortKey {
 impl SortKey {
     const HEAD_BYTES: usize = size_of::<u64>();
 
-    /// `suffix` is the key without the shared prefix.
-    fn of(suffix: &[u8], index: usize) -> Self {
-        Self { head: prefix(suffix), capped_len: suffix.len().min(Self::HEAD_BYTES + 1), index }
+    fn of(unshared: &[u8], index: usize) -> Self {
+        Self { head: prefix(unshared), capped_len: unshared.len().min(Self::HEAD_BYTES + 1), index }
     }
 
     /// Whether the abbreviated keys are equal, so that only the full keys decide the order.
@@ -317,29 +317,11 @@ fn write_records(
     Ok(())
 }
 
-fn write_state(state: &StoreState, sink: &mut impl BatchSink) -> Result<(), rocksdb::Error> {
-    sink.put(STATE_KEY, &encoding::encode_state(state))?;
-    // These fields were added to the format later, so each has its own key, which exists only once the field is set.
-    if state.epoch != Epoch(0) {
-        sink.put(EPOCH_KEY, &encoding::encode_epoch(state.epoch))?;
-    }
-    if state.uses_etcd_commands {
-        sink.put(ETCD_LEVEL_KEY, &encoding::encode_etcd_level_marker(state.uses_auth))?;
-    }
-    if state.uses_counters {
-        sink.put(encoding::INCREMENT_USED_KEY, &encoding::encode_increment_marker())?;
-    }
-    if state.uses_history {
-        sink.put(journal::SUMMARY_KEY, &journal::encode_summary(state.journal.as_deref()))?;
-    }
-    Ok(())
-}
-
 #[cfg(test)]
 mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
-    use d_engine_proto::{LeaseId, Revision};
+    use d_engine_proto::{Epoch, LeaseId, Revision};
 
     use super::super::Record;
     use super::*;

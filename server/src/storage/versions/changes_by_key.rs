@@ -7,9 +7,8 @@
 use std::collections::BTreeMap;
 
 use d_engine_proto::Revision;
-use rocksdb::ReadOptions;
 
-use super::database::Database;
+use super::database::{Database, bounded};
 use super::history::{ChangesPage, ChangesQuery, ENTRY_OVERHEAD_BYTES, read_error};
 use super::{Change, KeyVersion, encoding};
 use crate::storage::StorageError;
@@ -31,10 +30,7 @@ impl ChangesQuery<'_> {
         let mut scan_bytes_left = page_size.saturating_add(2 * disk_bytes);
 
         let (lower, upper) = encoding::version_key_range(self.start, self.end);
-        let mut options = ReadOptions::default();
-        options.set_iterate_lower_bound(lower);
-        options.set_iterate_upper_bound(upper);
-        let mut iterator = database.rocks().raw_iterator_opt(options);
+        let mut iterator = database.rocks().raw_iterator_opt(bounded(lower, upper));
         iterator.seek_to_first();
         let (mut page, mut filled_bytes) = (BTreeMap::<Revision, Vec<Change>>::new(), 0);
         // The version that was scanned last; `None` after a tombstone. The versions of a key are stored oldest first,

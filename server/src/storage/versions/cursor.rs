@@ -7,10 +7,10 @@
 use std::fmt;
 
 use d_engine_proto::Revision;
-use rocksdb::{DBRawIterator, ReadOptions};
+use rocksdb::DBRawIterator;
 
 use super::KeyVersion;
-use super::database::Database;
+use super::database::{Database, bounded};
 use super::encoding;
 use crate::storage::StorageError;
 
@@ -60,9 +60,6 @@ impl<'a> Cursor<'a> {
     }
 
     /// The next key that exists at the revision.
-    ///
-    /// # Errors
-    /// [`StorageError::Corrupt`] or [`StorageError::Io`].
     pub fn advance(&mut self) -> Result<Option<KeyVersion>, StorageError> {
         self.scan.as_mut().map_err(|closed| closed.clone())?.advance()
     }
@@ -91,10 +88,8 @@ impl<'a> Scan<'a> {
         fills_cache: bool,
     ) -> Self {
         let (lower, upper) = encoding::version_key_range(start, end);
-        let mut options = ReadOptions::default();
+        let mut options = bounded(lower, upper);
         options.fill_cache(fills_cache);
-        options.set_iterate_lower_bound(lower);
-        options.set_iterate_upper_bound(upper);
         Self {
             database,
             iterator: database.rocks().raw_iterator_opt(options),

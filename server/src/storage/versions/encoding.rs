@@ -24,27 +24,11 @@
 //!
 //! A zero byte inside a key becomes `00 ff`, and `00 01` ends the key. So no encoded key is a prefix of another, and
 //! the order `"a" < "a\0" < "ab"` is preserved.
-//!
-//! The markers `o` and `p` persist the cluster's feature level, which sets the directory's format version.
-
-use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes, TryGetError};
-use d_engine_proto::{Epoch, LeaseId, LogIndex, Revision, SessionId, Term};
+use d_engine_proto::{LeaseId, Revision, SessionId};
 
-use super::{Change, KeyVersion, RecordKey, StoreState, VersionNumbers};
-use crate::storage::LogPosition;
-
-pub(super) const STATE_KEY: &[u8] = b"m";
-
-/// Key of the record of the restore epoch.
-pub(super) const EPOCH_KEY: &[u8] = b"n";
-
-/// Key of the marker for the feature levels `Etcd` and `Users`.
-pub(super) const ETCD_LEVEL_KEY: &[u8] = b"o";
-
-/// Key of the marker for the feature level `Counters`.
-pub(super) const INCREMENT_USED_KEY: &[u8] = b"p";
+use super::{Change, KeyVersion, RecordKey, VersionNumbers};
 
 const INDEX_TAG: u8 = b'e';
 /// First byte string after every key of the index.
@@ -158,10 +142,8 @@ pub(super) fn encode_version(out: &mut Vec<u8>, version_key: &[u8], written: &Ke
 }
 
 /// Decodes a version record; `None` for a tombstone.
-pub(super) fn decode_version(version_key: &[u8], mut record: &[u8]) -> Result<Option<KeyVersion>, DecodeError> {
-    if record.try_get_u32()? != checksum(version_key, record) {
-        return Err(DecodeError::Checksum);
-    }
+pub(super) fn decode_version(version_key: &[u8], record: &[u8]) -> Result<Option<KeyVersion>, DecodeError> {
+    let mut record = verified_body(version_key, record)?;
     match record.try_get_u8()? {
         KIND_DELETE => return Ok(None),
         KIND_PUT => {}
@@ -224,11 +206,9 @@ pub(super) fn encode_index_record<'a>(
 /// Decodes a record from [`encode_index_record`], in revision order.
 pub(super) fn decode_index_record<'a>(
     index_key: &'a [u8],
-    mut record: &'a [u8],
+    record: &'a [u8],
 ) -> Result<Vec<IndexEntry<'a>>, DecodeError> {
-    if record.try_get_u32()? != checksum(index_key, record) {
-        return Err(DecodeError::Checksum);
-    }
+    let mut record = verified_body(index_key, record)?;
     let mut entries = Vec::new();
     // The last change is shorter than the others, because its revision and its key are in `index_key`.
     while record.len() > INDEX_CHANGE_BYTES {
@@ -343,104 +323,10 @@ fn put_checksum(record: &mut [u8], key: &[u8]) {
     checksum_field.copy_from_slice(&checksum(key, body).to_be_bytes());
 }
 
-pub(super) fn encode_state(state: &StoreState) -> Vec<u8> {
-    let mut out = Vec::with_capacity(128);
-    out.put_u32(0);
-    out.put_u64(state.revision.get());
-    out.put_u64(state.compacted.get());
-    out.put_u64(state.store_time.as_secs());
-    out.put_u32(state.store_time.subsec_nanos());
-    out.put_u64(state.last_lease.get());
-    out.put_u64(state.last_session.get());
-    put_position(&mut out, state.position);
-    put_position(&mut out, state.membership.as_ref().map(|(position, _)| *position));
-    if let Some((_, membership)) = &state.membership {
-        out.put_slice(membership);
-    }
-    put_checksum(&mut out, STATE_KEY);
-    out
-}
-
-/// Decodes a record from [`encode_state`]. The fields that have their own records get default values.
-pub(super) fn decode_state(mut record: &[u8]) -> Result<StoreState, DecodeError> {
-    if record.try_get_u32()? != checksum(STATE_KEY, record) {
-        return Err(DecodeError::Checksum);
-    }
-    let revision = Revision(record.try_get_u64()?);
-    let compacted = Revision(record.try_get_u64()?);
-    let seconds = record.try_get_u64()?;
-    let store_time = Duration::new(seconds, record.try_get_u32()?);
-    let last_lease = LeaseId(record.try_get_u64()?);
-    let last_session = SessionId(record.try_get_u64()?);
-    let position = get_position(&mut record)?;
-    let membership = get_position(&mut record)?.map(|position| (position, Bytes::copy_from_slice(record)));
-    Ok(StoreState {
-        position,
-        store_time,
-        membership,
-        revision,
-        compacted,
-        last_lease,
-        last_session,
-        // The caller fills these in from the epoch record and the feature level markers.
-        epoch: Epoch(0),
-        uses_etcd_commands: false,
-        uses_auth: false,
-        uses_counters: false,
-        uses_history: false,
-        journal: None,
-    })
-}
-
-pub(super) fn encode_epoch(epoch: Epoch) -> Vec<u8> {
-    let mut out = Vec::with_capacity(CHECKSUM_BYTES + 8);
-    out.put_u32(0);
-    out.put_u64(epoch.get());
-    put_checksum(&mut out, EPOCH_KEY);
-    out
-}
-
-pub(super) fn decode_epoch(mut record: &[u8]) -> Result<Epoch, DecodeError> {
-    if record.try_get_u32()? != checksum(EPOCH_KEY, record) {
-        return Err(DecodeError::Checksum);
-    }
-    Ok(Epoch(record.try_get_u64()?))
-}
-
-/// The marker under [`ETCD_LEVEL_KEY`].
-pub(super) fn encode_etcd_level_marker(auth_ever_changed: bool) -> Vec<u8> {
-    encode_record(ETCD_LEVEL_KEY, if auth_ever_changed { &[1] } else { &[] })
-}
-
-pub(super) fn decode_etcd_level_marker(record: &[u8]) -> Result<bool, DecodeError> {
-    // Only two records are valid, so comparing with both also verifies the checksum.
-    let mut matching = [false, true].into_iter().filter(|changed| record == encode_etcd_level_marker(*changed));
-    matching.next().ok_or(DecodeError::Checksum)
-}
-
-pub(super) fn encode_increment_marker() -> Vec<u8> {
-    encode_record(INCREMENT_USED_KEY, &[])
-}
-
-fn put_position(out: &mut Vec<u8>, position: Option<LogPosition>) {
-    out.put_u8(u8::from(position.is_some()));
-    if let Some(position) = position {
-        out.put_u64(position.term.get());
-        out.put_u64(position.index.get());
-    }
-}
-
-fn get_position(record: &mut &[u8]) -> Result<Option<LogPosition>, DecodeError> {
-    match record.try_get_u8()? {
-        0 => Ok(None),
-        1 => Ok(Some(LogPosition { term: Term(record.try_get_u64()?), index: LogIndex(record.try_get_u64()?) })),
-        unknown => Err(DecodeError::Kind(unknown)),
-    }
-}
-
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use super::*;
+    use crate::storage::versions::{StoreState, state};
 
     fn escaped(key: &[u8]) -> Vec<u8> {
         let mut out = Vec::new();
@@ -511,12 +397,11 @@ mod tests {
     fn changes_round_trip() {
         let (key, put) = sample_put();
         let mut record = Vec::new();
-        // `left` returns the version or tombstone that a change left behind.
-        encode_version(&mut record, &key, put.left());
+        encode_version(&mut record, &key, put.written());
         assert_eq!(decode_version(&key, &record), Ok(put.after().cloned()));
 
         let delete = Change::deletion(put.key(), put.revision(), None);
-        encode_version(&mut record, &key, delete.left());
+        encode_version(&mut record, &key, delete.written());
         assert_eq!(decode_version(&key, &record), Ok(None));
     }
 
@@ -524,12 +409,16 @@ mod tests {
     fn bit_flip_in_record_or_key_is_detected() {
         let (key, put) = sample_put();
         let mut record = Vec::new();
-        encode_version(&mut record, &key, put.left());
+        encode_version(&mut record, &key, put.written());
         assert_damage_is_detected(&key, &record, |key, record| decode_version(key, record).is_err());
     }
 
     /// Checks that every flipped bit of the key or the record, and every truncation of the record, is detected.
-    fn assert_damage_is_detected(key: &[u8], record: &[u8], is_detected: impl Fn(&[u8], &[u8]) -> bool) {
+    pub(in super::super) fn assert_damage_is_detected(
+        key: &[u8],
+        record: &[u8],
+        is_detected: impl Fn(&[u8], &[u8]) -> bool,
+    ) {
         let flipped = |bytes: &[u8], bit: usize| {
             let mut damaged = bytes.to_vec();
             damaged[bit / 8] ^= 1 << (bit % 8);
@@ -578,38 +467,6 @@ mod tests {
         assert_eq!(decode_record(b"x2345678", &stray), Err(DecodeError::Key));
     }
 
-    #[test]
-    fn state_round_trips_and_damage_is_detected() {
-        let position = |index| LogPosition { term: Term(4), index: LogIndex(index) };
-        assert_eq!(decode_epoch(&encode_epoch(Epoch(7))), Ok(Epoch(7)));
-        assert_damage_is_detected(&[], &encode_epoch(Epoch(7)), |_, record| decode_epoch(record).is_err());
-        for auth_ever_changed in [false, true] {
-            let record = encode_etcd_level_marker(auth_ever_changed);
-            assert_eq!(decode_etcd_level_marker(&record), Ok(auth_ever_changed));
-            assert_damage_is_detected(&[], &record, |_, record| decode_etcd_level_marker(record).is_err());
-        }
-        let full = StoreState {
-            epoch: Epoch(0),
-            uses_etcd_commands: false,
-            uses_auth: false,
-            uses_counters: false,
-            uses_history: false,
-            journal: None,
-            position: Some(position(17)),
-            store_time: Duration::new(5, 6),
-            membership: Some((position(3), Bytes::from_static(b"members"))),
-            revision: Revision(11),
-            compacted: Revision(2),
-            last_lease: LeaseId(8),
-            last_session: SessionId(9),
-        };
-        for state in [StoreState::default(), full] {
-            let record = encode_state(&state);
-            assert_eq!(decode_state(&record), Ok(state));
-            assert_damage_is_detected(&[], &record, |_, record| decode_state(record).is_err());
-        }
-    }
-
     /// The bytes that format 3 has on disk. If this fails, the format changed: give it a new number instead. Format 2
     /// had one index record for each change, which is a valid format 3 record with a single change.
     #[test]
@@ -617,7 +474,7 @@ mod tests {
         let (key, put) = sample_put();
         assert_eq!(key, b"vk\0\xff\xff\0\x01\0\0\0\0\0\0\0\x09");
         let mut record = Vec::new();
-        encode_version(&mut record, &key, put.left());
+        encode_version(&mut record, &key, put.written());
         assert_eq!(record[4..], *b"\x01\0\0\0\0\0\0\0\x03\0\0\0\0\0\0\0\x02\0\0\0\0\0\0\0\x07value");
         let (mut index_key, mut record) = (Vec::new(), Vec::new());
         let delete = Change::deletion(b"k", Revision(10), put.after().cloned());
@@ -628,6 +485,6 @@ mod tests {
         assert_eq!(record_key(RecordKey::Lease(LeaseId(7))), *b"l\0\0\0\0\0\0\0\x07");
         assert_eq!(record_key(RecordKey::Session(SessionId(7))), *b"s\0\0\0\0\0\0\0\x07");
         assert_eq!(encode_record(b"", b"body")[4..], *b"body");
-        assert_eq!(encode_state(&StoreState::default())[4..], [0; 46]);
+        assert_eq!(state::encode_state(&StoreState::default())[4..], [0; 46]);
     }
 }

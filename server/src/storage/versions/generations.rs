@@ -13,12 +13,14 @@
 //! another number, and is left alone.
 
 use std::fs;
-use std::io::{self, ErrorKind};
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use d_engine_common::text;
 
-use crate::storage::directory::{DirectoryLock, FORMAT_FILE, copy_files, io_error, lock_directory};
+use crate::storage::directory::FORMAT_FILE;
+use crate::storage::file_system::{DirectoryLock, copy_files, io_error, lock_directory};
+use crate::storage::layout::replacement::remove_directory_if_exists;
 use crate::storage::{
     StorageError, crash_points, descriptors,
     durable_file::{self, sync_parent},
@@ -45,9 +47,9 @@ pub(super) fn finish_install(path: &Path) -> Result<(), StorageError> {
         let _locks: Vec<DirectoryLock> = numbered.chain(plain).map(lock_directory).collect::<Result<_, _>>()?;
         remove_unfinished(path)?;
         for (_, older) in older {
-            remove(older)?;
+            remove_directory_if_exists(older)?;
         }
-        remove(path)?;
+        remove_directory_if_exists(path)?;
         crash_points::reach("settle/removed")?;
         let renamed = fs::rename(newest, path).and_then(|()| sync_parent(path));
         renamed.map_err(|error| io_error("rename", newest, &error))?;
@@ -108,7 +110,8 @@ pub(super) fn stage_copy(path: &Path, from: &Path) -> Result<PathBuf, StorageErr
     let number = generations(path)?.last().map_or(1, |(number, _)| number + 1);
     let unfinished = with_suffix(path, &format!("{number}.{UNFINISHED}"));
     copy_files(from, &unfinished)?;
-    write_installed_marker(&unfinished, number).map_err(|error| io_error("write to", &unfinished, &error))?;
+    durable_file::overwrite(&unfinished.join(INSTALLED), number.to_string())
+        .map_err(|error| io_error("write to", &unfinished, &error))?;
     crash_points::reach("install/copied")?;
     Ok(unfinished)
 }
@@ -130,17 +133,6 @@ pub(super) fn is_other_generation_open(path: &Path, current: &Path) -> bool {
     others.any(|other| matches!(lock_directory(&other), Err(StorageError::Locked { .. })))
 }
 
-fn remove(path: &Path) -> Result<(), StorageError> {
-    match fs::remove_dir_all(path) {
-        Err(error) if error.kind() != ErrorKind::NotFound => Err(io_error("remove", path, &error)),
-        _ => Ok(()),
-    }
-}
-
-fn write_installed_marker(directory: &Path, number: u64) -> io::Result<()> {
-    durable_file::overwrite(&directory.join(INSTALLED), number.to_string())
-}
-
 pub(crate) fn is_installed_generation(number: u64, directory: &Path) -> bool {
     fs::read_to_string(directory.join(INSTALLED)).is_ok_and(|marked| marked == number.to_string())
 }
@@ -156,15 +148,15 @@ fn generations(path: &Path) -> Result<Generations, StorageError> {
 /// Removes the siblings of `path` that are named `path.NUMBER.new`: copies that were never activated.
 fn remove_unfinished(path: &Path) -> Result<(), StorageError> {
     for (suffix, path) in suffixed_siblings(path)? {
-        if suffix.strip_suffix(UNFINISHED).and_then(|rest| rest.strip_suffix('.')).is_some_and(is_number) {
-            remove(&path)?;
+        if suffix
+            .strip_suffix(UNFINISHED)
+            .and_then(|rest| rest.strip_suffix('.'))
+            .is_some_and(|number| number.parse::<u64>().is_ok())
+        {
+            remove_directory_if_exists(&path)?;
         }
     }
     Ok(())
-}
-
-fn is_number(text: &str) -> bool {
-    text.parse::<u64>().is_ok()
 }
 
 /// The siblings of `path` that are named `path.SUFFIX`, each with its suffix.

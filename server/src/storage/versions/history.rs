@@ -9,8 +9,8 @@ use bytes::Bytes;
 use d_engine_proto::Revision;
 use rocksdb::{DBRawIterator, ReadOptions};
 
-use super::database::Database;
-use super::encoding::{self, INDEX_END_KEY, IndexEntry, RECORD_KEY_RANGES};
+use super::database::{Database, bounded};
+use super::encoding::{self, DecodeError, INDEX_END_KEY, IndexEntry, RECORD_KEY_RANGES};
 use super::{Change, KeyVersion, RecordKey};
 use crate::storage::StorageError;
 
@@ -92,9 +92,8 @@ impl ChangesQuery<'_> {
                         Change::put(version(entry.key, entry.revision)?, before)
                     };
                     scanned_bytes += change.value_bytes();
-                    let new_version = change.left();
                     kept_bytes +=
-                        new_version.memory_bytes() + change.before.as_ref().map_or(0, KeyVersion::memory_bytes);
+                        change.written().memory_bytes() + change.before.as_ref().map_or(0, KeyVersion::memory_bytes);
                     if kept_bytes > next_check_bytes {
                         if !(self.has_memory)() {
                             return Ok(ChangesPage::out_of_memory_at(entry.revision, changes));
@@ -120,10 +119,10 @@ pub(super) fn read_exact_version(
     let version_key = version_key(key, revision);
     let record =
         database.rocks().get_pinned_opt(&version_key, options).map_err(|error| read_error(database, &error))?;
-    let record = record.ok_or_else(|| missing_error(database, &version_key))?;
+    let record = record.ok_or_else(|| database.corrupt_version_error(&version_key, &DecodeError::Missing))?;
     let version = encoding::decode_version(&version_key, &record)
         .map_err(|malformed| database.corrupt_version_error(&version_key, &malformed))?;
-    version.ok_or_else(|| missing_error(database, &version_key))
+    version.ok_or_else(|| database.corrupt_version_error(&version_key, &DecodeError::Missing))
 }
 
 /// The version of `key` that is visible at `revision`, found with a single seek.
@@ -171,10 +170,7 @@ pub(super) fn for_each_index_entry<E: From<StorageError>>(
 pub(super) fn read_records(database: &Database) -> Result<Vec<(RecordKey, Bytes)>, StorageError> {
     let mut records = Vec::new();
     for (start, end) in RECORD_KEY_RANGES {
-        let mut options = ReadOptions::default();
-        options.set_iterate_lower_bound(start);
-        options.set_iterate_upper_bound(end);
-        let mut iterator = database.rocks().raw_iterator_opt(options);
+        let mut iterator = database.rocks().raw_iterator_opt(bounded(start, end));
         iterator.seek_to_first();
         while let Some((key, record)) = iterator.item() {
             let record = encoding::decode_record(key, record).map_err(|malformed| {
@@ -189,10 +185,7 @@ pub(super) fn read_records(database: &Database) -> Result<Vec<(RecordKey, Bytes)
 }
 
 pub(super) fn index_read_options(start: impl Into<Vec<u8>>) -> ReadOptions {
-    let mut options = ReadOptions::default();
-    options.set_iterate_lower_bound(start);
-    options.set_iterate_upper_bound(INDEX_END_KEY);
-    options
+    bounded(start, INDEX_END_KEY)
 }
 
 /// The changes in the index record at an iterator's position; `None` at the end.
@@ -210,8 +203,4 @@ pub(super) fn index_record_at<'a>(
 
 pub(super) fn read_error(database: &Database, error: &rocksdb::Error) -> StorageError {
     database.convert_error("read history in", error)
-}
-
-fn missing_error(database: &Database, version_key: &[u8]) -> StorageError {
-    database.corruption_error(&format!("version record {}", version_key.escape_ascii()), "it is missing".to_owned())
 }

@@ -219,7 +219,7 @@ impl Change {
 
     /// The version or tombstone that the change wrote. The tombstone of a shared deletion lacks the key.
     #[must_use]
-    pub(crate) fn left(&self) -> &KeyVersion {
+    pub(crate) fn written(&self) -> &KeyVersion {
         &self.written
     }
 

@@ -20,6 +20,7 @@ mod loader;
 mod newest_first;
 mod ordered;
 mod sorter;
+mod state;
 mod store;
 mod submission;
 mod summary;

@@ -7,9 +7,9 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use d_engine_proto::{Revision, limits, v1};
-use rocksdb::{DBRawIterator, ReadOptions, Snapshot};
+use rocksdb::{DBRawIterator, Snapshot};
 
-use super::database::Database;
+use super::database::{Database, bounded};
 use super::encoding::{self, DecodeError};
 use super::history::{index_read_options, index_record_at, read_error};
 use super::journal::{self, Origin};
@@ -200,10 +200,7 @@ impl ChangeReader<'_> {
     }
 
     fn records(&self, lower: Vec<u8>, upper: Vec<u8>) -> DBRawIterator<'_> {
-        let mut options = ReadOptions::default();
-        options.set_iterate_lower_bound(lower);
-        options.set_iterate_upper_bound(upper);
-        self.snapshot.raw_iterator_opt(options)
+        self.snapshot.raw_iterator_opt(bounded(lower, upper))
     }
 
     fn item<'b>(&self, records: &'b DBRawIterator<'_>) -> Result<Option<StoredRecord<'b>>, StorageError> {

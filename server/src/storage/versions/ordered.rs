@@ -14,9 +14,10 @@ use bytes::Bytes;
 use d_engine_proto::Revision;
 use rocksdb::{DB, ReadOptions};
 
-use super::database::{open_error, read_state, table_options};
+use super::database::{open_error, table_options};
 use super::encoding::{self, DecodeError, RECORD_KEY_RANGES};
 use super::sorter::{ExternalSorter, SortedRuns};
+use super::state::read_state;
 use super::{KeyVersion, RecordKey, StoreState};
 use crate::storage::{StorageError, rocksdb_options};
 
@@ -184,8 +185,7 @@ impl CheckpointReader {
     fn decode(&self, version_key: &[u8], encoded: &[u8]) -> Result<KeyVersion, StorageError> {
         let change =
             encoding::decode_change(version_key, encoded).map_err(|error| self.corrupt(version_key, &error))?;
-        let version_or_tombstone = change.left();
-        Ok(version_or_tombstone.clone())
+        Ok(change.written().clone())
     }
 
     fn corrupt(&self, key: &[u8], malformed: &DecodeError) -> StorageError {

@@ -12,7 +12,7 @@ use std::path::PathBuf;
 
 use d_engine_proto::Revision;
 
-use crate::storage::{StorageError, directory};
+use crate::storage::{StorageError, file_system};
 
 /// The size of a run, which is sorted in memory. Small in tests, so that they get many runs.
 const RUN_BYTES: usize = if cfg!(test) { 1 << 10 } else { 8 << 20 };
@@ -42,7 +42,7 @@ pub(crate) struct SortedRuns {
 impl ExternalSorter {
     /// Creates the file `path`, which the caller removes.
     pub(super) fn create(path: PathBuf) -> Result<Self, StorageError> {
-        let file = File::create_new(&path).map_err(|error| directory::io_error("create", &path, &error))?;
+        let file = File::create_new(&path).map_err(|error| file_system::io_error("create", &path, &error))?;
         let sorted = SortedRuns { file, path, runs: Vec::new(), file_bytes: 0 };
         Ok(Self { sorted, bytes: Vec::new(), spans: Vec::new() })
     }
@@ -78,7 +78,7 @@ impl ExternalSorter {
     }
 
     fn check_space(&self) -> Result<(), StorageError> {
-        match directory::disk_space(&self.sorted.path) {
+        match file_system::disk_space(&self.sorted.path) {
             // A file system that reports a size of 0 cannot be checked.
             Ok(disk) if disk.size_bytes > 0 && disk.free_bytes < DISK_RESERVE_BYTES => Err(StorageError::Io {
                 action: ACTION,
@@ -117,7 +117,7 @@ impl SortedRuns {
     }
 
     fn storage_error(&self, error: &io::Error) -> StorageError {
-        directory::io_error(ACTION, &self.path, error)
+        file_system::io_error(ACTION, &self.path, error)
     }
 }
 

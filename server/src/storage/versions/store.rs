@@ -42,13 +42,9 @@ impl fmt::Debug for VersionStore {
 }
 
 impl VersionStore {
-    /// Opens the directory, creating it if it does not exist.
-    ///
-    /// # Errors
-    /// [`StorageError::Foreign`] (not d-engine's directory), [`StorageError::NewerFormat`],
-    /// [`StorageError::OlderFormat`], [`StorageError::Corrupt`], [`StorageError::Locked`] or [`StorageError::Io`].
+    /// Opens the directory, creating it if it does not exist. Fails if it is foreign, of another format, corrupt or locked.
     pub fn open(path: &Path) -> Result<Self, StorageError> {
-        Self::open_with_limits(&crate::storage::directory::absolute_path(path)?, BufferLimits::default())
+        Self::open_with_limits(&crate::storage::file_system::absolute_path(path)?, BufferLimits::default())
     }
 
     pub(super) fn open_with_limits(path: &Path, limits: BufferLimits) -> Result<Self, StorageError> {
@@ -232,9 +228,6 @@ impl VersionStore {
     }
 
     /// Makes everything submitted before the call durable. Blocks.
-    ///
-    /// # Errors
-    /// [`StorageError::Io`] if a disk operation fails.
     pub fn flush(&self) -> Result<(), StorageError> {
         self.open_store()?.write_behind.flush()
     }
@@ -285,10 +278,7 @@ impl VersionStore {
     /// nothing of later ones. Large files are hard links, so the copy takes little disk space until this store has
     /// rewritten them. Durable on return. Blocks, but submissions continue.
     ///
-    /// After an error, the caller has to remove `into`.
-    ///
-    /// # Errors
-    /// [`StorageError::Io`], also when `into` exists.
+    /// Fails if `into` exists. After an error, the caller has to remove `into`.
     pub(crate) fn checkpoint(&self, into: &Path) -> Result<StoreState, StorageError> {
         // The checkpoint flushes only what is written, not what is still queued.
         self.flush()?;

@@ -292,7 +292,7 @@ fn version_key(key: &[u8], revision: u64) -> Vec<u8> {
 fn a_record_that_is_not_what_was_written_is_corruption() {
     let key = version_key(b"a", 2);
     let mut record = Vec::new();
-    encoding::encode_version(&mut record, &key, put(b"a", 2).left());
+    encoding::encode_version(&mut record, &key, put(b"a", 2).written());
     let (mut index_key, mut entry) = (Vec::new(), Vec::new());
     encoding::encode_index_record(
         &mut index_key,
@@ -311,7 +311,7 @@ fn a_record_that_is_not_what_was_written_is_corruption() {
         ("value", key, damaged(&record)),
         ("place", version_key(b"b", 2), record.clone()),
         ("key", b"v\0\x03".to_vec(), record),
-        ("state", encoding::STATE_KEY.to_vec(), b"nonsense".to_vec()),
+        ("state", super::state::STATE_KEY.to_vec(), b"nonsense".to_vec()),
         ("index", index_key, damaged(&entry)),
         ("place in the index", [&encoding::index_start_key(Revision(2)), &b"z"[..]].concat(), entry),
         ("lease", lease_key.clone(), damaged(&lease)),

@@ -7,12 +7,12 @@
 use std::path::Path;
 
 use d_engine_proto::Revision;
-use rocksdb::{DB, ReadOptions};
+use rocksdb::ReadOptions;
 
-use super::database::{HISTORY_FORMAT, open_error};
+use super::database::{HISTORY_FORMAT, open_error, open_read_only};
 use super::encoding::{self, INDEX_END_KEY, RECORD_KEY_RANGES};
 use super::journal;
-use crate::storage::{StorageError, descriptors, directory, rocksdb_options, rocksdb_records};
+use crate::storage::{StorageError, descriptors, directory};
 
 /// Whether `path` is a history directory in a format that this version reads. Does blocking I/O.
 pub(crate) fn is_history_directory(path: &Path) -> bool {
@@ -29,11 +29,7 @@ pub(crate) fn verify_checkpoint(copy: &Path, source: &Path) -> Result<(), Storag
         }
         other => other,
     };
-    let rocks = descriptors::retry_on_fd_exhaustion(|| {
-        rocksdb_records::check_record_types(copy)?;
-        let error_if_wal_exists = false;
-        DB::open_for_read_only(&rocksdb_options::defaults(), copy, error_if_wal_exists).map_err(to_error)
-    })?;
+    let rocks = descriptors::retry_on_fd_exhaustion(|| open_read_only(copy, to_error))?;
     let (index_start, all_versions) = (encoding::index_start_key(Revision(0)), encoding::version_key_range(&[], None));
     let mut options = ReadOptions::default();
     options.fill_cache(false);

@@ -278,8 +278,7 @@ impl AuthStore {
     }
 
     fn users_with_role(&self, role: &str) -> Vec<Arc<User>> {
-        let users = self.users.values().filter_map(|id| self.by_id.get(id));
-        users.filter(|user| user.has_role(role)).cloned().collect()
+        self.users().filter(|user| user.has_role(role)).cloned().collect()
     }
 
     /// Adds or replaces a role, and resets the cached permissions of its users.

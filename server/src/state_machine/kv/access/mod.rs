@@ -135,8 +135,7 @@ impl AuthStore {
         only: Option<&User>,
         range: Option<&v1::KeyRange>,
     ) -> v1::ShowAccessResponse {
-        let users = self.users.values().filter_map(|id| self.by_id.get(id));
-        let users = users.filter(|user| only.is_none_or(|only| only.id == user.id)).filter_map(|user| {
+        let users = self.users().filter(|user| only.is_none_or(|only| only.id == user.id)).filter_map(|user| {
             let may = |permission| range.is_some_and(|range| self.allows(user, permission, KeyOrRange::Range(range)));
             let (reads, writes) = (may(KeyPermission::Read), may(KeyPermission::Write));
             let roles = user.roles.iter().map(ToString::to_string).collect();
@@ -249,8 +248,7 @@ impl AuthStore {
         let ids = self.by_id.keys().copied().chain(self.roles.values().map(|role| role.id));
         let is_assigned = |id: u64| id > Principal::LAST_RESERVED && id <= self.last_number;
         // `by_id` must have exactly one entry for each user and one for each password.
-        let expected_id_count: usize =
-            self.users.values().filter_map(|id| self.by_id.get(id)).map(|user| 1 + user.passwords.len()).sum();
+        let expected_id_count: usize = self.users().map(|user| 1 + user.passwords.len()).sum();
         let is_valid =
             ids.into_iter().all(is_assigned) && expected_id_count == self.by_id.len() && self.dirty.is_empty();
         let message = "users, passwords and roles have numbers that were given, and each user is there once";

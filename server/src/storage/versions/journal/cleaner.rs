@@ -44,12 +44,11 @@ pub(in crate::storage::versions) struct JournalGarbage {
 }
 
 impl JournalCleaner {
-    /// `state` is the state that the directory had when it was opened.
-    pub(in crate::storage::versions) fn new(state: &StoreState) -> Self {
-        let slots = (0..).take_while(|slot| state.uses_history && u64::from(*slot) < limits::HISTORY_RULES_MAX);
+    pub(in crate::storage::versions) fn new(at_open: &StoreState) -> Self {
+        let slots = (0..).take_while(|slot| at_open.uses_history && u64::from(*slot) < limits::HISTORY_RULES_MAX);
         let expired = slots.map(|slot| (slot, Sweep::from_start(slot))).collect();
         let mut cleaner = Self { summary: None, expired, erased_through: 0, erasing: Vec::new() };
-        cleaner.note_written(state, &[]);
+        cleaner.note_written(at_open, &[]);
         cleaner
     }
 

@@ -7,6 +7,7 @@ use super::*;
 use crate::storage::disk_bytes;
 use crate::storage::versions::cleaner::GarbageCollector;
 use crate::storage::versions::database::Database;
+use crate::storage::versions::state::{STATE_KEY, decode_state};
 use crate::storage::versions::write_behind::BufferLimits;
 
 fn wait_written(store: &VersionStore, script: &Script) {
@@ -65,7 +66,7 @@ fn records_history_and_cleaning_go_on_after_reopening() {
         }
         drop(store);
         let rocks = DB::open_default(directory.path()).unwrap();
-        let state = encoding::decode_state(&rocks.get(encoding::STATE_KEY).unwrap().unwrap()).unwrap();
+        let state = decode_state(&rocks.get(STATE_KEY).unwrap().unwrap()).unwrap();
         unfinished += u32::from(Contents::of(&rocks).left(state.compacted) > 0);
     }
 }
