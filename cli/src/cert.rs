@@ -1,13 +1,12 @@
 //! `d-engine cert`: issues, renews, revokes and shows certificates.
 
-pub(crate) mod show;
-
 use std::path::PathBuf;
 
 use clap::Subcommand;
 use d_engine_common::text;
 
 use crate::args::{OutputFormat, path};
+use crate::certificate;
 use crate::cluster_directory::{
     ADMIN, CERTIFICATE, ClusterDirectory, DirectoryArgs, ENVIRONMENT, Host, IssueArgs, KEY, KeyChoice, REVOCATION_LIST,
     Scope, Step, member_id, member_name,
@@ -89,9 +88,9 @@ pub(crate) fn run(command: CertCommand, format: OutputFormat) -> Result<(), Fail
             revoke(&name, &directory, if old_keys { Scope::OldKeys } else { Scope::All }, format)
         }
         CertCommand::Show { files, directory } if files.is_empty() => {
-            show::run(&ClusterDirectory::at(&directory)?.certificates()?, format)
+            certificate::show(&ClusterDirectory::at(&directory)?.certificates()?, format)
         }
-        CertCommand::Show { files, .. } => show::run(&files, format),
+        CertCommand::Show { files, .. } => certificate::show(&files, format),
     }
 }
 
@@ -143,7 +142,7 @@ fn add_client(name: &str, issue: &IssueArgs, format: OutputFormat) -> Result<(),
 fn renew(name: &str, issue: &IssueArgs, key: KeyChoice, format: OutputFormat) -> Result<(), Failure> {
     let directory = ClusterDirectory::at(&issue.directory)?;
     let file = directory.renew(name, issue.valid_for, key)?;
-    let expiry = show::first_expiry(&file)?;
+    let expiry = certificate::first_expiry(&file)?;
     let mut files = vec![CERTIFICATE];
     if key == KeyChoice::New {
         files.insert(0, KEY);

@@ -6,7 +6,6 @@ use serde::Serialize;
 
 use crate::output::{KeyJson, KeyValueJson};
 
-/// The kind of a line of output.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Kind {

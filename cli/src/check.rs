@@ -6,9 +6,7 @@ use serde::Serialize;
 
 use crate::args::{ClientArgs, OutputFormat};
 use crate::failure::Failure;
-use crate::output;
-use crate::status;
-use crate::table;
+use crate::{output, status, table};
 
 #[derive(Serialize)]
 struct CheckJson {

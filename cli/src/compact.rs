@@ -7,9 +7,9 @@ use d_engine_client::Revision;
 use d_engine_common::text::parse_duration;
 use serde_json::json;
 
-use crate::args::{ClientArgs, OutputFormat, trimmed};
+use crate::args::{ClientArgs, trimmed};
 use crate::failure::Failure;
-use crate::output::{self, HeaderJson};
+use crate::output::HeaderJson;
 
 #[derive(Debug, Args)]
 #[command(group = ArgGroup::new("target").required(true).args(["revision", "older_than"]))]
@@ -29,11 +29,6 @@ pub(crate) async fn run(compact: CompactArgs, args: &ClientArgs) -> Result<(), F
         None => client.compact(Revision(compact.revision.unwrap_or_default())).await?,
     };
     let oldest = answer.compacted_revision;
-    match args.output {
-        OutputFormat::Json => output::json(&json!({
-            "header": HeaderJson::from(answer.header),
-            "compacted_revision": oldest.get(),
-        })),
-        OutputFormat::Table => output::line(&format!("compacted; the oldest revision is now {oldest}")),
-    }
+    let json = json!({ "header": HeaderJson::from(answer.header), "compacted_revision": oldest.get() });
+    args.output.print(&json, &format!("compacted; the oldest revision is now {oldest}"))
 }

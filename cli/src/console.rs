@@ -6,14 +6,15 @@ use std::process::ExitCode;
 
 use clap::{Args, value_parser};
 use d_engine_cli_common::credentials::UserArg;
+use d_engine_cli_common::signals::EndSignals;
 use d_engine_console::{Console, MessageTypes, Settings};
+use futures_util::FutureExt;
 use serde_json::json;
 use tempfile::NamedTempFile;
 
 use crate::args::{ClientArgs, OutputFormat, path, trimmed};
 use crate::failure::Failure;
 use crate::output;
-use crate::signals::EndSignals;
 
 #[derive(Debug, Args)]
 pub(crate) struct ConsoleArgs {
@@ -60,11 +61,7 @@ pub(crate) async fn run(console: ConsoleArgs, args: &ClientArgs) -> Result<ExitC
     }
     // If no browser starts, the user still has the printed URL.
     let _redirect_file = (!console.no_open).then(|| open_browser(&opened.address()));
-    let ended = opened
-        .serve(async {
-            signals.next().await;
-        })
-        .await;
+    let ended = opened.serve(signals.next().map(drop)).await;
     ended.map_err(Failure::io("the console stopped unexpectedly"))?;
     Ok(ExitCode::SUCCESS)
 }

@@ -36,7 +36,6 @@ Exit codes:
   126, 127  COMMAND could not be run, or was not found
 Other failures have the exit codes that `d-engine --help` lists.";
 
-/// The options that have a meaning only with `--restart`.
 const RESTART_OPTIONS: [&str; 3] = ["grace", "debounce", "follow_restore"];
 
 #[derive(Debug, Args)]

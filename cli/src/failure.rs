@@ -1,19 +1,15 @@
 //! How a command fails: what it prints, and its exit code.
 
+use std::io::Write;
 use std::process::ExitCode;
 
 use d_engine_cli_common::encoding::DecodeError;
+use d_engine_cli_common::signals::{EndSignals, ListenError};
 use d_engine_cli_common::supervisor::SuperviseError;
 use d_engine_client::{Error, ErrorKind, Outcome};
 use d_engine_common::program_log::last_message;
 use d_engine_common::text::visible;
-use d_engine_common::tls::CLIENT_CERTIFICATE_REVOKED;
-use d_engine_common::variables;
 use d_engine_server::backup::BackupError;
-
-use crate::args::ClientArgs;
-use crate::import::EtcdError;
-use crate::output;
 
 /// The exit codes, for `--help`.
 pub(crate) const EXIT_CODES: &str = "\
@@ -29,31 +25,15 @@ Exit codes:
   8  `kv import --check` found that the keys differ from the file
 `lock`, `elect`, `once`, `register` and `env` exit with the code of the command that they run; see their help.";
 
-/// A hint that names the variable with the endpoints that do not answer: it may be left over from another cluster.
-pub(crate) fn endpoint_hint(endpoints: &[&str]) -> String {
-    let variable = endpoints.first().and_then(|endpoint| variables::holding(endpoint));
-    variable.map_or_else(String::new, |name| {
-        format!(" The environment variable {name} is set to {}.", endpoints.join(", "))
-    })
-}
-
 /// Why a command did not succeed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Failure {
-    /// A call failed.
     #[error("{0}")]
     Call(#[from] Error),
-    /// A request was rejected, and the command knows the cause and the remedy better than the client.
+    /// A request was rejected, and the command knows the cause and the remedy better than the client. `kind` decides
+    /// the exit code.
     #[error("{cause}. Outcome: not applied. {remedy}")]
-    Rejected {
-        /// The problem, and the object that has it.
-        cause: String,
-        /// The remedy.
-        remedy: String,
-        /// The client's kind of error, which decides the exit code.
-        kind: ErrorKind,
-    },
-    /// The caller lacks the permission to see what it asked for.
+    Rejected { cause: String, remedy: String, kind: ErrorKind },
     #[error("permission denied: {0}")]
     Denied(String),
     /// A command that consists of several writes failed after the first.
@@ -65,7 +45,6 @@ pub(crate) enum Failure {
     /// The command line, or a file that it names, is invalid.
     #[error("{0}")]
     Usage(String),
-    /// An argument is not valid in the chosen encoding.
     #[error("{0}{hint}", hint = if matches!(.0, DecodeError::Ambiguous { .. }) { "" } else { "; see --encoding" })]
     Encoding(#[from] DecodeError),
     /// The requested object does not exist. With its description, such as "key a".
@@ -86,62 +65,52 @@ pub(crate) enum Failure {
          quorum is permanently lost, see `d-engine snapshot restore --help`"
     )]
     NotReady(String),
-    /// Standard output cannot be written.
     #[error("cannot write to standard output: {0}")]
     Output(std::io::Error),
-    /// Standard output cannot be written by a command that writes: the write may be applied.
     #[error("cannot write to standard output: {0}. Outcome: may be applied. Check the state before you retry")]
     OutputAfterWrite(std::io::Error),
     /// Another operation of the operating system failed.
     #[error("{what}: {source}")]
-    Io {
-        /// The operation that failed.
-        what: String,
-        /// The error of the operating system.
-        source: std::io::Error,
-    },
-    /// A backup is invalid, or cannot be restored.
+    Io { what: String, source: std::io::Error },
+    #[error("{0}")]
+    Listen(#[from] ListenError),
     #[error("{0}")]
     Backup(#[from] BackupError),
-    /// The etcd to import from rejects a read, or does not respond.
-    #[error("{0}")]
-    Etcd(#[from] EtcdError),
-    /// A key from etcd cannot be written.
     #[error("cannot write key {key}: {source}")]
-    Copy {
-        /// As text.
-        key: String,
-        /// The error of the write.
-        source: Error,
-    },
+    Copy { key: String, source: Error },
     /// The server could not start, or stopped because of a fault.
     #[error("{0}")]
     Server(String),
     /// The server stopped because its node was removed from the cluster.
     #[error("{0}")]
     Removed(String),
-    /// The command to run cannot be run.
     #[error("cannot run {program}: {source}")]
-    Command {
-        /// The name of the executable.
-        program: String,
-        /// The error of the operating system.
-        source: std::io::Error,
-    },
-    /// A signal ended the command before it was done.
+    Command { program: String, source: std::io::Error },
     #[error("terminated by signal {signal}")]
-    Interrupted {
-        /// Its number.
-        signal: u8,
-    },
+    Interrupted { signal: u8 },
     /// A lock or a leadership was lost; a command that ran under it was ended.
     #[error("{name} was lost: another client may hold it now. Its fencing token {token} is no longer valid")]
-    Lost {
-        /// The name of the lock or election.
-        name: String,
-        /// Its fencing token.
-        token: String,
-    },
+    Lost { name: String, token: String },
+}
+
+/// Lets a termination signal interrupt work.
+pub(crate) trait UnlessEnded {
+    async fn unless_ended<T, E: Into<Failure>>(
+        &mut self,
+        work: impl Future<Output = Result<T, E>>,
+    ) -> Result<T, Failure>;
+}
+
+impl UnlessEnded for EndSignals {
+    async fn unless_ended<T, E: Into<Failure>>(
+        &mut self,
+        work: impl Future<Output = Result<T, E>>,
+    ) -> Result<T, Failure> {
+        tokio::select! {
+            done = work => done.map_err(Into::into),
+            signal = self.next() => Err(Failure::Interrupted { signal }),
+        }
+    }
 }
 
 impl From<SuperviseError> for Failure {
@@ -149,12 +118,12 @@ impl From<SuperviseError> for Failure {
         match error {
             SuperviseError::Command { program, source } => Self::Command { program, source },
             SuperviseError::Io { what, source } => Self::io(what)(source),
+            SuperviseError::Listen(error) => error.into(),
         }
     }
 }
 
 impl Failure {
-    /// For `map_err` on input and output.
     pub(crate) fn io(what: impl Into<String>) -> impl FnOnce(std::io::Error) -> Self {
         let what = what.into();
         move |source| Self::Io { what, source }
@@ -168,7 +137,6 @@ impl Failure {
         }
     }
 
-    /// The code to exit with.
     pub(crate) fn exit_code(&self) -> u8 {
         match self {
             Self::NotFound(_) => 1,
@@ -188,8 +156,8 @@ impl Failure {
             | Self::NotReady(_)
             | Self::Output(_)
             | Self::Io { .. }
+            | Self::Listen(_)
             | Self::Backup(_)
-            | Self::Etcd(_)
             | Self::Copy { .. } => 5,
             Self::Server(_) | Self::Removed(_) => 6,
             Self::Lost { .. } => 7,
@@ -201,23 +169,7 @@ impl Failure {
         }
     }
 
-    /// Prints the reason and returns the exit code.
-    pub(crate) fn report(&self, args: &ClientArgs) -> ExitCode {
-        let hint = match self {
-            Self::Call(error) => match error.kind() {
-                ErrorKind::Unavailable | ErrorKind::DeadlineExceeded => endpoint_hint(&args.endpoints()),
-                // No password helps a client whose connection is rejected.
-                ErrorKind::Unauthenticated if error.to_string().contains(CLIENT_CERTIFICATE_REVOKED) => String::new(),
-                ErrorKind::Unauthenticated => format!(" {}", args.credentials_hint()),
-                _ => String::new(),
-            },
-            _ => String::new(),
-        };
-        self.report_with(&hint)
-    }
-
-    /// As [`report`](Self::report), with this text after the reason.
-    pub(crate) fn report_with(&self, hint: &str) -> ExitCode {
+    pub(crate) fn report(&self, hint: &str) -> ExitCode {
         // A reader that stops early, as `head` does, is no failure to report.
         let silent = match self {
             Self::Output(source) | Self::OutputAfterWrite(source) => source.kind() == std::io::ErrorKind::BrokenPipe,
@@ -231,7 +183,7 @@ impl Failure {
             match self {
                 // A supervisor waits for the server to exit, so the exit must not wait for the reader of the log.
                 Self::Server(_) | Self::Removed(_) => last_message(&message),
-                _ => output::message(&message),
+                _ => drop(std::io::stderr().write_all((message + "\n").as_bytes())),
             }
         }
         ExitCode::from(self.exit_code())

@@ -41,23 +41,20 @@ pub(crate) struct Snapshot {
     pub(crate) values: BTreeMap<Bytes, Bytes>,
 }
 
-/// A source of snapshots.
 pub(crate) struct Prefixes {
     client: Client,
-    /// Not empty.
     prefixes: Vec<Bytes>,
     min_revision: Revision,
     debounce: Duration,
 }
 
 impl Prefixes {
-    /// Must be called within a runtime, with at least one prefix.
+    /// `prefixes` must not be empty.
     pub(crate) fn new(prefixes: Vec<Bytes>, follow: &FollowArgs, args: &ClientArgs) -> Result<Self, Failure> {
         let client = args.builder()?.follow_restore(follow.follow_restore).build()?;
         Ok(Self { client, prefixes, min_revision: args.min_revision(), debounce: follow.debounce })
     }
 
-    /// Reads the keys once.
     pub(crate) async fn read(&self) -> Result<Snapshot, Error> {
         Ok(self.read_and_watch().await?.0)
     }

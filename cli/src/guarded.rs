@@ -13,24 +13,24 @@
 
 use std::ffi::OsString;
 use std::io::IsTerminal;
-use std::os::unix::process::{CommandExt, ExitStatusExt};
+use std::os::unix::process::CommandExt;
 use std::pin::pin;
-use std::process::{Child, ExitStatus};
 use std::time::Duration;
 
 use clap::Args;
-use d_engine_cli_common::supervisor::{self, adopt_orphans, deadline, end, kill_descendants};
+use d_engine_cli_common::signals::{EndSignals, KEYBOARD_SIGNALS, listen};
+use d_engine_cli_common::supervisor::{self, Mode, Supervisor, adopt_orphans};
 use d_engine_client::{Client, FencingToken};
 use d_engine_common::text::parse_duration;
 use d_engine_proto::limits::LEASE_TTL_MS_MIN;
 use futures_util::FutureExt;
+use futures_util::future::OptionFuture;
 use rustix::process::{Pid, Signal, getpid, kill_process, kill_process_group};
-use tokio::signal::unix::{SignalKind, signal};
+use tokio::signal::unix;
 use tokio::time::{sleep, timeout};
 
 use crate::args::ClientArgs;
 use crate::failure::Failure;
-use crate::signals::{EndSignals, KEYBOARD_SIGNALS};
 
 /// The end of `--help` for commands that run another one.
 pub(crate) const EXIT_CODES: &str = "\
@@ -76,7 +76,6 @@ pub(crate) struct WorkArgs {
     pub(crate) command: Vec<OsString>,
 }
 
-/// How the command ended.
 #[derive(Debug)]
 pub(crate) enum End {
     /// By itself, with this exit code.
@@ -128,80 +127,54 @@ impl WorkArgs {
             () = &mut lost => return Ok(End::Lost),
             signal = signals.next() => return Ok(End::Interrupted(128 + signal)),
         }
-        // Before there is a child, so that none of its changes is missed.
-        let mut changes = signal(SignalKind::child()).map_err(Failure::io("cannot listen for signals"))?;
         adopt_orphans()?;
         // A command that may read from the terminal must be in the process group of the shell's job, as this process
         // is.
         let shares_group = std::io::stdin().is_terminal();
         // Ctrl-Z stops only that group: a command in another one would go on while the TTL runs out.
-        let pause = SignalKind::from_raw(Signal::TSTP.as_raw());
-        let pauses = (!shares_group).then(|| signal(pause)).transpose();
-        let mut pauses = pauses.map_err(Failure::io("cannot listen for signals"))?;
-        let overtime = self.reserve().saturating_sub(KILL_MARGIN);
-        let mut supervisor = supervisor::command("d-engine", self.grace, Some(overtime), &self.command)
-            .map_err(Failure::io("cannot find the d-engine binary"))?;
-        let (mut deadline, channel) = deadline::Sender::open(std::io::stdin(), remaining)
-            .map_err(Failure::io("cannot pass the lock's deadline on"))?;
-        supervisor.envs(variables.iter().copied()).env("D_ENGINE_FENCING_TOKEN", token.to_string()).stdin(channel);
+        let mut pauses = (!shares_group).then(|| listen(Signal::TSTP)).transpose()?;
+        let exclusive = Mode::Exclusive(self.reserve().saturating_sub(KILL_MARGIN));
+        let mut command = supervisor::command("d-engine", self.grace, exclusive, &self.command)?;
+        command.envs(variables.iter().copied()).env("D_ENGINE_FENCING_TOKEN", token.to_string());
         if !shares_group {
-            supervisor.process_group(0);
+            command.process_group(0);
         }
-        let mut supervisor = supervisor.spawn().map_err(Failure::io("cannot start a process"))?;
+        let (mut supervisor, mut deadline) = Supervisor::start(command, std::io::stdin(), remaining)?;
         let (mut is_lost, mut is_interrupted) = (false, false);
-        let status = loop {
-            if let Some(status) = supervisor.try_wait().map_err(Failure::io("cannot wait for the command"))? {
-                break status;
-            }
+        loop {
             tokio::select! {
-                _ = changes.recv() => {}
+                biased;
+                _ = supervisor.exited() => break,
                 () = deadline.keep_current(remaining), if !is_lost => {
                     is_lost = true;
-                    end(&supervisor);
+                    supervisor.end();
                 }
                 () = &mut lost, if !is_lost => {
                     is_lost = true;
-                    end(&supervisor);
+                    supervisor.end();
                 }
-                () = next(&mut pauses) => pause_with(&supervisor),
+                Some(_) = OptionFuture::from(pauses.as_mut().map(unix::Signal::recv)) => pause_with(supervisor.id()),
                 signal = signals.next() => {
                     is_interrupted = true;
                     // Ctrl-C has reached the command too, which decides for itself what to do.
                     if !shares_group || !KEYBOARD_SIGNALS.contains(&signal) {
-                        end(&supervisor);
+                        supervisor.end();
                     }
                 }
             }
-        };
-        if status.code().is_none() {
-            // The supervisor was killed, which has made the command a child of this process.
-            kill_descendants().await?;
         }
+        let code = supervisor.finish().await?;
         // The lock may have been lost while this process was stopped, when its timers did not run.
         is_lost |= deadline.has_passed() || remaining().is_zero();
         // systemd signals all processes of a service at once, so the command may have been the first to react.
         is_interrupted |= signals.next().now_or_never().is_some();
         let ended = if is_interrupted { End::Interrupted } else { End::Finished };
-        Ok(if is_lost { End::Lost } else { ended(exit_code(status)) })
-    }
-}
-
-/// The exit code that a shell gives to this status.
-pub(crate) fn exit_code(status: ExitStatus) -> u8 {
-    let code = status.code().or_else(|| status.signal().map(|signal| 128 + signal));
-    code.and_then(|code| u8::try_from(code).ok()).unwrap_or(u8::MAX)
-}
-
-async fn next(signals: &mut Option<tokio::signal::unix::Signal>) {
-    match signals {
-        Some(signals) => signals.recv().await.unwrap_or_default(),
-        None => std::future::pending().await,
+        Ok(if is_lost { End::Lost } else { ended(code) })
     }
 }
 
 /// Stops the command's process group and this process, and continues the group when this process is continued.
-fn pause_with(supervisor: &Child) {
-    let group = Pid::from_child(supervisor);
+fn pause_with(group: Pid) {
     let _ = kill_process_group(group, Signal::STOP);
     // Descendants in other groups still run, and only the supervisor can end them at the deadline.
     let _ = kill_process(group, Signal::CONT);

@@ -7,15 +7,14 @@ use clap::Subcommand;
 use d_engine_cli_common::encoding::base64;
 use d_engine_cli_common::review::Scope;
 use d_engine_cli_common::units::{self, format_duration, format_size, format_time};
-use d_engine_client::{Client, ErrorKind, Header, HistoryBegin, HistoryRule};
+use d_engine_client::{Client, ErrorKind, Header, HistoryRule};
 use d_engine_common::text::parse_duration;
-use serde::Serialize;
 use serde_json::{Value, json};
 
 use crate::args::{ClientArgs, OutputFormat};
 use crate::failure::Failure;
 use crate::kv::{self, confirm};
-use crate::output::{self, HeaderJson};
+use crate::output::{self, BeginJson, HeaderJson};
 use crate::table;
 
 const ABOUT_ERASE: &str = "\
@@ -73,19 +72,6 @@ pub(crate) enum HistoryCommand {
     },
 }
 
-/// Where a history begins, as JSON.
-#[derive(Debug, Serialize)]
-pub(crate) struct BeginJson {
-    revision: u64,
-    time: Option<String>,
-}
-
-impl From<HistoryBegin> for BeginJson {
-    fn from(begin: HistoryBegin) -> Self {
-        Self { revision: begin.revision.get(), time: begin.time.map(format_time) }
-    }
-}
-
 fn size(typed: &str) -> Result<u64, &'static str> {
     typed.trim().parse().map(|size: ByteSize| size.as_u64()).map_err(|_| "expected a size such as 1GiB or 500MB")
 }
@@ -123,7 +109,7 @@ async fn list(args: &ClientArgs) -> Result<(), Failure> {
             json!({
                 "prefix": output::text(&rule.prefix),
                 "prefix_base64": base64(&rule.prefix),
-                "retention_ms": u64::try_from(rule.retention.as_millis()).unwrap_or(u64::MAX),
+                "retention_ms": output::milliseconds(rule.retention),
                 "begin": BeginJson::from(rule.begin),
             })
         });
@@ -202,11 +188,7 @@ async fn find_rule(client: &Client, prefix: &[u8]) -> Result<Option<HistoryRule>
     Ok(client.history_rules().await?.rules.into_iter().find(|rule| rule.prefix == prefix))
 }
 
-/// Prints the line, or the JSON object with the header added.
 fn print_done(header: Header, line: &str, mut object: Value, args: &ClientArgs) -> Result<(), Failure> {
     object["header"] = json!(HeaderJson::from(header));
-    match args.output {
-        OutputFormat::Table => output::line(line),
-        OutputFormat::Json => output::json(&object),
-    }
+    args.output.print(&object, line)
 }

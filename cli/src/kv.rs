@@ -14,9 +14,8 @@ mod range;
 mod review;
 mod rollback;
 mod ttl;
+mod txn;
 
-use std::fs::File;
-use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -25,17 +24,17 @@ use clap::{ArgGroup, Args, Subcommand, value_parser};
 use d_engine_cli_common::review::Scope;
 use d_engine_cli_common::units;
 use d_engine_client::{Client, KeyRange, KeyValue, LeaseId, Revision};
-use d_engine_common::text::{self, parse_duration};
+use d_engine_common::text::parse_duration;
 use d_engine_proto::limits;
 use serde_json::json;
 
 use self::range::RangeArgs;
-use crate::args::{ClientArgs, OutputFormat, path, trimmed};
+use crate::args::{BuilderExt, ClientArgs, OutputFormat, path, trimmed};
 use crate::failure::Failure;
+use crate::input::read_input;
 use crate::lease::lease_id;
 use crate::output::{self, HeaderJson, KeyValueJson};
 use crate::table;
-use crate::txn::{self, TxnArgs};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum KvCommand {
@@ -54,7 +53,7 @@ pub(crate) enum KvCommand {
     #[command(alias = "increment")]
     Incr(incr::IncrArgs),
     /// Run a transaction written in JSON; exits with 3 if a condition is false
-    Txn(TxnArgs),
+    Txn(txn::TxnArgs),
     /// List one level of keys, with `/` as the separator of directories
     Ls(list::LsArgs),
     /// Copy a key or a prefix; exits with 3 if a destination key exists
@@ -195,55 +194,12 @@ impl ValueArgs {
     }
 }
 
-/// The text of a file that a person may have edited; `-` is standard input.
-pub(crate) fn read_text(path: &Path) -> Result<String, Failure> {
-    read_text_within(path, u64::MAX)
-}
-
-/// As [`read_text`], for a file that describes one request.
-pub(crate) fn read_text_within(path: &Path, bytes_max: u64) -> Result<String, Failure> {
-    text::decode(&read_input(path, bytes_max)?)
-        .map_err(|error| Failure::Usage(format!("cannot read {}: {error}", input_name(path))))
-}
-
-/// The content of a file; `-` is standard input. It may be endless, so reading stops beyond `bytes_max`, which no
-/// request could carry.
-fn read_input(path: &Path, bytes_max: u64) -> Result<Vec<u8>, Failure> {
-    let (mut bytes, limit, name) = (Vec::new(), bytes_max.saturating_add(1), input_name(path));
-    if path == Path::new("-") {
-        std::io::stdin().take(limit).read_to_end(&mut bytes).map_err(Failure::io("cannot read standard input"))?;
-    } else {
-        let read = File::open(path).and_then(|file| file.take(limit).read_to_end(&mut bytes));
-        read.map_err(|error| Failure::Usage(format!("cannot read {name}: {error}")))?;
-    }
-    if bytes.len() as u64 > bytes_max {
-        return Err(Failure::Stopped(format!(
-            "{name} does not fit in a request of {} bytes (request_bytes_max). Outcome: not applied. Split it into \
-             several writes",
-            limits::REQUEST_BYTES_MAX
-        )));
-    }
-    Ok(bytes)
-}
-
-fn input_name(path: &Path) -> String {
-    if path == Path::new("-") { "standard input".to_owned() } else { text::path(path) }
-}
-
 async fn put(put: PutArgs, args: &ClientArgs) -> Result<(), Failure> {
     let key = args.encoding.decode(&put.key)?;
     let value = put.value.read(args)?;
-    let mut request = args.client()?.put(key, value);
-    if put.prev {
-        request = request.return_previous();
-    }
-    if let Some(ttl) = put.ttl {
-        request = request.ttl(ttl);
-    }
-    if let Some(lease) = put.lease {
-        request = request.lease(lease);
-    }
-    let answer = request.await?;
+    let request = args.client()?.put(key, value).set_if(put.prev, |put| put.return_previous());
+    let answer =
+        request.set_some(put.ttl, |put, ttl| put.ttl(ttl)).set_some(put.lease, |put, id| put.lease(id)).await?;
     match args.output {
         OutputFormat::Json => output::json(&json!({
             "header": HeaderJson::from(answer.header),
@@ -345,13 +301,11 @@ async fn del(del: DelArgs, args: &ClientArgs) -> Result<(), Failure> {
             if !del.yes {
                 confirm::delete_range(&client, &range).await?;
             }
-            let request = client.delete_range(range);
-            let answer = if del.prev { request.return_previous() } else { request }.await?;
+            let answer = client.delete_range(range).set_if(del.prev, |delete| delete.return_previous()).await?;
             (answer.header, answer.deleted, answer.previous)
         }
         None => {
-            let request = client.delete(key);
-            let answer = if del.prev { request.return_previous() } else { request }.await?;
+            let answer = client.delete(key).set_if(del.prev, |delete| delete.return_previous()).await?;
             (answer.header, u64::from(answer.deleted), answer.previous.into_iter().collect())
         }
     };
@@ -385,24 +339,19 @@ async fn cas(cas: CasArgs, args: &ClientArgs) -> Result<(), Failure> {
         OutputFormat::Table => print_kvs(answer.current.iter(), args)?,
     }
     let key = args.encoding.encode(&key);
-    match (answer.succeeded, answer.current) {
-        (true, _) => Ok(()),
-        (false, Some(_)) if cas.missing => Err(Failure::ConditionFailed(format!(
-            "key {key} already exists. Outcome: not applied. To overwrite it, pass its current value as --expected"
-        ))),
-        (false, Some(_)) => Err(Failure::ConditionFailed(format!(
-            "key {key} has a different value. Outcome: not applied. To overwrite it, pass its current value as --expected"
-        ))),
-        (false, None) => Err(Failure::ConditionFailed(format!(
-            "key {key} does not exist. Outcome: not applied. Use --missing to create it"
-        ))),
-    }
+    let overwrite = "To overwrite it, pass its current value as --expected";
+    let (found, remedy) = match answer.current {
+        _ if answer.succeeded => return Ok(()),
+        Some(_) if cas.missing => ("already exists", overwrite),
+        Some(_) => ("has a different value", overwrite),
+        None => ("does not exist", "Use --missing to create it"),
+    };
+    Err(Failure::ConditionFailed(format!("key {key} {found}. Outcome: not applied. {remedy}")))
 }
 
 const COLUMNS: [&str; 5] = ["KEY", "VALUE", "REVISION", "CREATED", "VERSION"];
 
-/// Prints keys and values as a table.
-pub(crate) fn print_kvs<'a>(kvs: impl IntoIterator<Item = &'a KeyValue>, args: &ClientArgs) -> Result<(), Failure> {
+fn print_kvs<'a>(kvs: impl IntoIterator<Item = &'a KeyValue>, args: &ClientArgs) -> Result<(), Failure> {
     table::print(COLUMNS, kvs.into_iter().map(|kv| row(kv, args)))
 }
 
@@ -421,7 +370,7 @@ mod tests {
     use clap::Parser;
 
     use super::*;
-    use crate::args::{Cli, Command};
+    use crate::commands::{Cli, Command};
 
     /// As docs/guides/command-line.md says.
     #[test]

@@ -9,9 +9,9 @@ use d_engine_common::text::parse_duration;
 use serde_json::json;
 use tokio::time::Instant;
 
-use crate::args::{ClientArgs, OutputFormat};
+use crate::args::{BuilderExt, ClientArgs, OutputFormat};
 use crate::failure::Failure;
-use crate::output::{self, HeaderJson, KeyJson};
+use crate::output::{self, HeaderJson, KeyJson, milliseconds};
 use crate::table;
 
 #[derive(Debug, Subcommand)]
@@ -78,36 +78,21 @@ pub(crate) async fn run(command: LeaseCommand, args: &ClientArgs) -> Result<(), 
 }
 
 async fn grant(ttl: Duration, id: Option<LeaseId>, args: &ClientArgs) -> Result<(), Failure> {
-    let mut request = args.client()?.grant_lease(ttl);
-    if let Some(id) = id {
-        request = request.id(id);
-    }
-    let answer = request.await?;
-    match args.output {
-        OutputFormat::Json => output::json(&json!({
-            "header": HeaderJson::from(answer.header),
-            "lease": answer.lease.get(),
-            "lease_id": answer.lease.to_string(),
-            "ttl_ms": milliseconds(answer.ttl),
-        })),
-        OutputFormat::Table => {
-            output::line(&format!("lease {} granted for {}", answer.lease, format_duration(answer.ttl)))
-        }
-    }
+    let answer = args.client()?.grant_lease(ttl).set_some(id, |grant, id| grant.id(id)).await?;
+    let json = json!({
+        "header": HeaderJson::from(answer.header),
+        "lease": answer.lease.get(),
+        "lease_id": answer.lease.to_string(),
+        "ttl_ms": milliseconds(answer.ttl),
+    });
+    args.output.print(&json, &format!("lease {} granted for {}", answer.lease, format_duration(answer.ttl)))
 }
 
 async fn revoke(id: LeaseId, args: &ClientArgs) -> Result<(), Failure> {
     let answer = args.client()?.revoke_lease(id).await?;
-    match args.output {
-        OutputFormat::Json => output::json(&json!({
-            "header": HeaderJson::from(answer.header),
-            "deleted": answer.deleted,
-        })),
-        OutputFormat::Table => {
-            let (deleted, revision) = (units::keys(answer.deleted), answer.header.revision);
-            output::line(&format!("lease {id} revoked, {deleted} deleted, revision {revision}"))
-        }
-    }
+    let (deleted, revision) = (units::keys(answer.deleted), answer.header.revision);
+    let json = json!({ "header": HeaderJson::from(answer.header), "deleted": answer.deleted });
+    args.output.print(&json, &format!("lease {id} revoked, {deleted} deleted, revision {revision}"))
 }
 
 async fn keep_alive(id: LeaseId, once: bool, args: &ClientArgs) -> Result<(), Failure> {
@@ -118,14 +103,8 @@ async fn keep_alive(id: LeaseId, once: bool, args: &ClientArgs) -> Result<(), Fa
         match client.renew_lease(id).await {
             Ok(answer) => {
                 (renewed, ttl) = (sent, answer.ttl);
-                match args.output {
-                    OutputFormat::Json => output::json_line(&json!({
-                        "lease": id.get(),
-                        "lease_id": id.to_string(),
-                        "ttl_ms": milliseconds(ttl),
-                    }))?,
-                    OutputFormat::Table => output::line(&format!("lease {id} renewed, TTL {}", format_duration(ttl)))?,
-                }
+                let json = json!({ "lease": id.get(), "lease_id": id.to_string(), "ttl_ms": milliseconds(ttl) });
+                args.output.print_event(&json, &format!("lease {id} renewed, TTL {}", format_duration(ttl)))?;
             }
             Err(error) if error.kind() == ErrorKind::LeaseNotFound || renewed.elapsed() >= ttl => {
                 return Err(error.into());
@@ -154,12 +133,7 @@ async fn time_to_live(id: LeaseId, keys: bool, args: &ClientArgs) -> Result<(), 
             "keys": keys.then(|| answer.keys.iter().map(|key| KeyJson::of(key)).collect::<Vec<_>>()),
         })),
         OutputFormat::Table => {
-            table([[
-                id.to_string(),
-                format_duration(answer.ttl),
-                left(answer.remaining),
-                answer.key_count.to_string(),
-            ]])?;
+            table::print(COLUMNS, [row(id, answer.ttl, answer.remaining, answer.key_count)])?;
             table::lines(answer.keys.iter().map(|key| args.encoding.encode(key)))
         }
     }
@@ -180,21 +154,16 @@ async fn list(args: &ClientArgs) -> Result<(), Failure> {
             };
             output::json(&leases.iter().map(lease).collect::<Vec<_>>())
         }
-        OutputFormat::Table => table(leases.iter().map(|lease| {
-            [lease.lease.to_string(), format_duration(lease.ttl), left(lease.remaining), lease.key_count.to_string()]
-        })),
+        OutputFormat::Table => {
+            table::print(COLUMNS, leases.iter().map(|it| row(it.lease, it.ttl, it.remaining, it.key_count)))
+        }
     }
 }
 
-fn table(rows: impl IntoIterator<Item = [String; 4]>) -> Result<(), Failure> {
-    table::print(["LEASE", "TTL", "LEFT", "KEYS"], rows)
-}
+const COLUMNS: [&str; 4] = ["LEASE", "TTL", "LEFT", "KEYS"];
 
-/// The time left, rounded: it changes while it is read.
-fn left(remaining: Duration) -> String {
-    if remaining < Duration::from_secs(60) { format!("{remaining:.1?}") } else { format_age(remaining) }
-}
-
-fn milliseconds(duration: Duration) -> u64 {
-    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+fn row(id: LeaseId, ttl: Duration, remaining: Duration, keys: u64) -> [String; 4] {
+    // Rounded, because it changes while it is read.
+    let left = if remaining < Duration::from_secs(60) { format!("{remaining:.1?}") } else { format_age(remaining) };
+    [id.to_string(), format_duration(ttl), left, keys.to_string()]
 }

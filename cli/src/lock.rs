@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use clap::{Args, value_parser};
 use d_engine_cli_common::encoding::base64;
+use d_engine_cli_common::signals::EndSignals;
 use d_engine_cli_common::units::format_duration;
 use d_engine_client::{
     Client, ElectionLeader, Error, ErrorKind, FencingToken, Leadership, Lock, LockClaimant, LockGuard, LockStatus,
@@ -15,11 +16,9 @@ use serde_json::json;
 use tokio::time::{Instant, timeout};
 
 use crate::args::{ClientArgs, OutputFormat, trimmed};
-use crate::failure::Failure;
+use crate::failure::{Failure, UnlessEnded};
 use crate::guarded::{self, End, WorkArgs};
-use crate::output;
-use crate::signals::EndSignals;
-use crate::table;
+use crate::{output, table};
 
 /// The default of --timeout.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -233,7 +232,6 @@ fn print_leader(leader: Option<&ElectionLeader>, args: &ClientArgs) -> Result<()
     }
 }
 
-/// A lock or a leadership.
 trait Held {
     fn token(&self) -> FencingToken;
     /// For how long it is certainly still held, by the clock.
@@ -286,10 +284,7 @@ impl<H: Held> Holding<'_, H> {
         let token = self.held.token();
         let mut release_timeout = args.timeout.unwrap_or(REQUEST_TIMEOUT);
         let code = if work.command.is_empty() {
-            match args.output {
-                OutputFormat::Json => output::json_line(&json!({ "name": self.name, "token": token.to_string() }))?,
-                OutputFormat::Table => output::line(&token.to_string())?,
-            }
+            args.output.print_event(&json!({ "name": self.name, "token": token.to_string() }), &token.to_string())?;
             tokio::select! {
                 () = self.held.lost() => return Err(self.lost()),
                 _ = signals.next() => Some(0),

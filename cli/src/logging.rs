@@ -4,6 +4,7 @@ use std::error::Error;
 use std::io::{self, ErrorKind, IsTerminal, Write};
 use std::path::{Path, PathBuf};
 
+use clap::ValueEnum;
 use d_engine_common::program_log::{self, LastLines, NonBlocking};
 use d_engine_common::text;
 use d_engine_server::clock::unix_time;
@@ -16,10 +17,19 @@ use tracing_subscriber::{EnvFilter, Layer, Registry, fmt};
 
 use crate::failure::Failure;
 use crate::otlp::OtlpExport;
-use crate::server::LogFormat;
 
 /// Days of log files that are kept.
 const FILES_MAX: usize = 14;
+
+/// How the server logs.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
+pub(crate) enum LogFormat {
+    /// Human-readable lines
+    #[default]
+    Text,
+    /// One JSON object per line
+    Json,
+}
 
 /// Writes the last lines when it is dropped.
 #[must_use]
@@ -159,7 +169,6 @@ fn prune(directory: &Path) -> io::Result<()> {
     removed.fold(Ok(()), Result::and)
 }
 
-/// Whether it is called `d-engine.YYYY-MM-DD.log`.
 fn is_log_file(name: &str) -> bool {
     let day = name.strip_prefix("d-engine.").and_then(|rest| rest.strip_suffix(".log"));
     day.is_some_and(|day| day.replace(|digit: char| digit.is_ascii_digit(), "0") == "0000-00-00")

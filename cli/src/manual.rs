@@ -1,12 +1,13 @@
-//! Documentation that is generated from the help texts: man pages, and `docs/reference/cli.md`.
+//! What is generated from the definition of the command line: shell completion, man pages, and `docs/reference/cli.md`.
 
 use std::path::PathBuf;
 
 use clap::builder::StyledStr;
-use clap::{Arg, Command, CommandFactory, Subcommand};
+use clap::{Arg, Command, Subcommand};
+use clap_complete::Shell;
 use d_engine_common::text;
 
-use crate::args::{Cli, path};
+use crate::args::path;
 use crate::failure::Failure;
 use crate::output;
 
@@ -33,18 +34,25 @@ pub(crate) enum ManualCommand {
     Reference,
 }
 
-pub(crate) fn run(command: &ManualCommand) -> Result<(), Failure> {
+pub(crate) fn run(command: &ManualCommand, root: Command) -> Result<(), Failure> {
     match command {
         ManualCommand::Man { directory } => std::fs::create_dir_all(directory)
-            .and_then(|()| clap_mangen::generate_to(Cli::command(), directory))
+            .and_then(|()| clap_mangen::generate_to(root, directory))
             .map_err(Failure::io(format!("cannot write man pages to {}", text::path(directory)))),
-        ManualCommand::Reference => output::bytes(markdown().as_bytes()),
+        ManualCommand::Reference => output::bytes(markdown(root).as_bytes()),
     }
 }
 
-/// The reference of all commands, as Markdown.
-fn markdown() -> String {
-    let mut root = Cli::command().disable_help_subcommand(true);
+pub(crate) fn print_completion(shell: Shell, mut root: Command) -> Result<(), Failure> {
+    // For bash, clap_complete 4.6 spells a hyphen in the binary's name in two ways, so that no subcommand matches. The
+    // script is generated for a name without one, and then registered for the real name.
+    let mut script = Vec::new();
+    clap_complete::generate(shell, &mut root, if shell == Shell::Bash { "d_engine" } else { "d-engine" }, &mut script);
+    output::bytes(String::from_utf8_lossy(&script).replace("-o default d_engine", "-o default d-engine").as_bytes())
+}
+
+fn markdown(root: Command) -> String {
+    let mut root = root.disable_help_subcommand(true);
     root.build();
     let mut blocks = vec![INTRODUCTION.trim_end().to_owned()];
     describe(&root, "d-engine", &mut blocks);
@@ -81,7 +89,6 @@ fn describe(command: &Command, path: &str, blocks: &mut Vec<String>) {
     }
 }
 
-/// The name and the description of an argument.
 fn argument(arg: &Arg) -> (String, String) {
     let mut sentences = paragraphs(arg.get_long_help().or(arg.get_help()));
     if arg.get_action().takes_values() {

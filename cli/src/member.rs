@@ -12,15 +12,14 @@ use d_engine_client::{
 use d_engine_common::text;
 use d_engine_server::storage::{allow_new_cluster, has_log};
 use serde::Serialize;
+use serde_json::json;
 use tonic::codegen::http::uri::Authority;
 
-use crate::args::{ClientArgs, OutputFormat, path, trimmed};
+use crate::args::{BuilderExt, ClientArgs, OutputFormat, path, trimmed};
 use crate::failure::Failure;
-use crate::output;
 use crate::status::has_data;
-use crate::table;
+use crate::{output, table};
 
-/// Pause between two attempts to add a node that does not run yet.
 const PAUSE: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Subcommand)]
@@ -135,19 +134,14 @@ fn new_cluster(data_dir: &Path, args: &ClientArgs) -> Result<(), Failure> {
         }
         _ => Failure::io(format!("cannot write to {shown}"))(error),
     })?;
-    match args.output {
-        OutputFormat::Json => output::json(&serde_json::json!({ "data_dir": data_dir.to_string_lossy() })),
-        OutputFormat::Table => {
-            output::line("bootstrap allowed: unless it exists, the cluster forms once all members run")
-        }
-    }
+    let line = "bootstrap allowed: unless it exists, the cluster forms once all members run";
+    args.output.print(&json!({ "data_dir": data_dir.to_string_lossy() }), line)
 }
 
 pub(crate) async fn run(command: MemberCommand, args: &ClientArgs) -> Result<(), Failure> {
     let client = args.client()?;
     let change = |of: fn(&Client, NodeId) -> ChangeMember, change: &ChangeArgs| {
-        let request = of(&client, NodeId(change.id));
-        if change.force { request.force() } else { request }
+        of(&client, NodeId(change.id)).set_if(change.force, ChangeMember::force)
     };
     let (request, done) = match &command {
         MemberCommand::NewCluster { data_dir } => return new_cluster(data_dir, args),
@@ -176,13 +170,10 @@ async fn print_change(
 ) -> Result<(), Failure> {
     // The change is made, even if the leader is unknown now.
     let leader = client.members().await.ok().and_then(|members| members.leader);
-    let begun = match args.output {
-        OutputFormat::Json => Ok(()),
-        OutputFormat::Table => output::line(&format!("{done}; the members are now")),
-    };
-    begun
-        .and_then(|()| print(changed.header.into(), leader.as_ref(), &changed.members, args))
-        .map_err(Failure::after_write)
+    if args.output == OutputFormat::Table {
+        output::line(&format!("{done}; the members are now")).map_err(Failure::after_write)?;
+    }
+    print(changed.header.into(), leader.as_ref(), &changed.members, args).map_err(Failure::after_write)
 }
 
 /// Removes the member before it adds the node. In the other order, one more voter would have to run, although one is
@@ -254,27 +245,18 @@ async fn add_once_it_runs(client: &Client, address: &str, stays_learner: bool) -
     }
 }
 
-/// Addresses and errors come from others: escapes what a terminal would interpret.
 fn report_progress(progress: &str) {
     output::message(&text::visible(progress));
 }
 
 async fn transfer(client: &Client, to: Option<u32>, args: &ClientArgs) -> Result<(), Failure> {
-    let request = client.transfer_leadership();
-    let answer = match to {
-        Some(id) => request.to(NodeId(id)).await?,
-        None => request.await?,
+    let answer = client.transfer_leadership().set_some(to, |transfer, id| transfer.to(NodeId(id))).await?;
+    let line = match &answer.leader {
+        Some(leader) => format!("node {} is the leader in term {}", leader.id, leader.term),
+        None => "leadership was transferred".to_owned(),
     };
-    match (args.output, answer.leader) {
-        (OutputFormat::Json, leader) => output::json(&serde_json::json!({
-            "header": output::HeaderJson::from(answer.header),
-            "leader": leader.as_ref().map(LeaderJson::from),
-        })),
-        (OutputFormat::Table, Some(leader)) => {
-            output::line(&format!("node {} is the leader in term {}", leader.id, leader.term))
-        }
-        (OutputFormat::Table, None) => output::line("leadership was transferred"),
-    }
+    let leader = answer.leader.as_ref().map(LeaderJson::from);
+    args.output.print(&json!({ "header": output::HeaderJson::from(answer.header), "leader": leader }), &line)
 }
 
 impl From<&Leader> for LeaderJson {
@@ -289,38 +271,24 @@ fn print(
     members: &[Member],
     args: &ClientArgs,
 ) -> Result<(), Failure> {
-    match args.output {
-        OutputFormat::Json => output::json(&MembersJson {
-            header,
-            leader: leader.map(LeaderJson::from),
-            members: members
-                .iter()
-                .map(|member| MemberJson {
-                    id: member.id.get(),
-                    role: member_role(member.role),
-                    promotable: member.promotable,
-                    peer_address: member.peer_address.clone(),
-                    client_address: member.client_address.clone(),
-                    application_address: member.application_address.clone(),
-                })
-                .collect(),
-        }),
-        OutputFormat::Table => table::print(
-            ["", "ID", "ROLE", "CLIENT ADDRESS", "PEER ADDRESS", "APPLICATION ADDRESS"],
-            members.iter().map(|member| {
-                let leads = leader.is_some_and(|leader| leader.id == member.id);
-                let catches_up = if member.promotable { ", catching up" } else { "" };
-                [
-                    if leads { "*" } else { "" }.to_owned(),
-                    member.id.to_string(),
-                    format!("{}{catches_up}", member_role(member.role)),
-                    member.client_address.clone(),
-                    member.peer_address.clone(),
-                    member.application_address.clone(),
-                ]
-            }),
-        ),
+    if args.output == OutputFormat::Json {
+        let members = members.iter().map(|member| MemberJson {
+            id: member.id.get(),
+            role: member_role(member.role),
+            promotable: member.promotable,
+            peer_address: member.peer_address.clone(),
+            client_address: member.client_address.clone(),
+            application_address: member.application_address.clone(),
+        });
+        return output::json(&MembersJson { header, leader: leader.map(LeaderJson::from), members: members.collect() });
     }
+    let rows = members.iter().cloned().map(|member| {
+        let mark = if leader.is_some_and(|leader| leader.id == member.id) { "*" } else { "" };
+        let role = format!("{}{}", member_role(member.role), if member.promotable { ", catching up" } else { "" });
+        let Member { id, client_address, peer_address, application_address, .. } = member;
+        [mark.to_owned(), id.to_string(), role, client_address, peer_address, application_address]
+    });
+    table::print(["", "ID", "ROLE", "CLIENT ADDRESS", "PEER ADDRESS", "APPLICATION ADDRESS"], rows)
 }
 
 #[cfg(test)]

@@ -5,6 +5,8 @@ use std::process::ExitCode;
 use std::time::{Duration, SystemTime};
 
 use clap::{ArgGroup, Args};
+use d_engine_cli_common::signals::EndSignals;
+use d_engine_cli_common::supervisor::TERMINATED;
 use d_engine_cli_common::units::format_duration;
 use d_engine_client::{Client, Error, ErrorKind, JobRun, Once, OnceResult, RunRecord};
 use d_engine_common::text::{parse_duration, visible};
@@ -12,18 +14,15 @@ use futures_util::FutureExt;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-use crate::args::{ClientArgs, OutputFormat};
-use crate::failure::Failure;
+use crate::args::{BuilderExt, ClientArgs, OutputFormat};
+use crate::failure::{Failure, UnlessEnded};
 use crate::guarded::{self, End, WorkArgs};
-use crate::signals::EndSignals;
 use crate::{output, table};
 
 /// The default of --retry-for with --at and --takeover.
 const TAKEOVER_RETRY: Duration = Duration::from_secs(3600);
 /// How long a claim may take before the command checks whether the cluster responds.
 const PROBE_DELAY: Duration = Duration::from_secs(1);
-/// The exit code that a shell gives to SIGTERM.
-const TERMINATED: u8 = 128 + 15;
 
 const EXIT_CODES: &str = "\
 Exit codes:
@@ -102,15 +101,10 @@ pub(crate) async fn once(once: OnceArgs, args: &ClientArgs) -> Result<ExitCode, 
     let scheduled = scheduled.ok_or_else(|| Failure::Usage("--every must be at least 1ms".to_owned()))?;
     let (client, lease_ttl) = once.work.client(once.ttl, args)?;
     let request = client.once(&once.name, scheduled.into()).overlap(once.overlap).takeover(once.takeover);
-    let mut request = request.ttl(lease_ttl).label(once.label.as_deref().unwrap_or_default());
+    let request = request.ttl(lease_ttl).label(once.label.as_deref().unwrap_or_default());
     // With --at, the next time is unknown, so another run can start as soon as the lease has ended.
-    request = request.period(once.every.unwrap_or_default());
-    if let Some(duration) = once.retry_for() {
-        request = request.retry_for(duration);
-    }
-    if let Some(retention) = once.retention {
-        request = request.retention(retention);
-    }
+    let request = request.period(once.every.unwrap_or_default());
+    let request = request.set_some(once.retry_for(), Once::retry_for).set_some(once.retention, Once::retention);
     let mut signals = EndSignals::listen()?;
     let result = signals.unless_ended(claim(request, &client, &once.name)).await?;
     let (name, warning) = (visible(&once.name), result.warning());
@@ -253,7 +247,6 @@ fn document(name: &str, last: &RunRecord) -> Value {
     })
 }
 
-/// In the format of RFC 3339, in UTC.
 fn time(time: SystemTime) -> String {
     Timestamp::try_from(time).unwrap_or(Timestamp::MAX).to_string()
 }

@@ -23,9 +23,7 @@ use tracing_subscriber::registry::LookupSpan;
 
 use crate::failure::Failure;
 
-/// Spans that wait to be sent.
 const QUEUE_SPANS_MAX: usize = 8192;
-/// Spans sent at once.
 const BATCH_SPANS_MAX: usize = 512;
 /// How long a span waits for others.
 const SEND_PERIOD: Duration = Duration::from_secs(1);

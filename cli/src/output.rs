@@ -1,10 +1,13 @@
 //! Standard output: human-readable lines, or JSON. Messages go to standard error.
 
 use std::io::{self, BufWriter, Stdout, Write};
+use std::time::Duration;
 
 use d_engine_cli_common::encoding::base64;
-use d_engine_client::{Header, KeyValue};
+use d_engine_cli_common::units::format_time;
+use d_engine_client::{Header, HistoryBegin, KeyValue};
 use d_engine_common::text::{is_unseen, visible};
+use indicatif::ProgressStyle;
 use serde::Serialize;
 use serde_json::Serializer;
 use serde_json::ser::{CompactFormatter, Formatter, PrettyFormatter};
@@ -30,6 +33,12 @@ pub(crate) fn message(text: &str) {
     let _ = io::stderr().write_all(format!("{text}\n").as_bytes());
 }
 
+/// The style of a progress bar. A bar is on standard error, hidden unless that is a terminal, and disappears when it is
+/// dropped.
+pub(crate) fn progress_style(template: &str) -> ProgressStyle {
+    ProgressStyle::with_template(template).unwrap_or_else(|_| ProgressStyle::default_bar())
+}
+
 /// Quotes a word if a shell would change it.
 pub(crate) fn quoted(word: &str) -> String {
     let is_plain = |character: char| character.is_alphanumeric() || "/.,:=_-+@%".contains(character);
@@ -45,7 +54,6 @@ pub(crate) fn bytes(bytes: &[u8]) -> Result<(), Failure> {
     out.write_all(bytes).and_then(|()| out.flush()).map_err(Failure::Output)
 }
 
-/// Prints one JSON document.
 pub(crate) fn json(document: &impl Serialize) -> Result<(), Failure> {
     bytes((json_part(document, 0)? + "\n").as_bytes())
 }
@@ -102,17 +110,14 @@ impl Buffered {
         Self(BufWriter::with_capacity(DOCUMENT_BUFFER_BYTES, io::stdout()))
     }
 
-    /// As [`line()`].
     pub(crate) fn line(&mut self, text: &str) -> Result<(), Failure> {
         self.text(&(visible(text) + "\n"))
     }
 
-    /// As [`json_line`].
     pub(crate) fn json_line(&mut self, document: &impl Serialize) -> Result<(), Failure> {
         self.text(&(json_text(document, CompactFormatter)? + "\n"))
     }
 
-    /// Prints text as it is.
     pub(crate) fn text(&mut self, text: &str) -> Result<(), Failure> {
         self.0.write_all(text.as_bytes()).map_err(Failure::Output)
     }
@@ -122,7 +127,6 @@ impl Buffered {
     }
 }
 
-/// A header as JSON.
 #[derive(Debug, Serialize)]
 pub(crate) struct HeaderJson {
     cluster_id: String,
@@ -145,12 +149,27 @@ impl From<Header> for HeaderJson {
     }
 }
 
+#[derive(Debug, Serialize)]
+pub(crate) struct BeginJson {
+    revision: u64,
+    time: Option<String>,
+}
+
+impl From<HistoryBegin> for BeginJson {
+    fn from(begin: HistoryBegin) -> Self {
+        Self { revision: begin.revision.get(), time: begin.time.map(format_time) }
+    }
+}
+
+pub(crate) fn milliseconds(time: Duration) -> u64 {
+    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
+}
+
 /// Bytes as JSON text, if they are UTF-8.
 pub(crate) fn text(bytes: &[u8]) -> Option<String> {
     std::str::from_utf8(bytes).ok().map(str::to_owned)
 }
 
-/// A key as JSON.
 #[derive(Debug, Serialize)]
 pub(crate) struct KeyJson {
     /// Left out if the key is not UTF-8.
@@ -165,7 +184,6 @@ impl KeyJson {
     }
 }
 
-/// A key and its value as JSON.
 #[derive(Debug, Serialize)]
 pub(crate) struct KeyValueJson {
     #[serde(flatten)]

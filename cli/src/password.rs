@@ -7,7 +7,7 @@ use d_engine_common::text;
 use d_engine_proto::limits;
 
 use crate::failure::Failure;
-use crate::kv::read_text;
+use crate::input::{input_name, read_text};
 
 /// Prompts for a password without echoing it. `option` is the flag to suggest if there is no terminal.
 pub(crate) fn ask(prompt: &str, option: &str) -> Result<String, Failure> {
@@ -26,7 +26,7 @@ pub(crate) fn read_file(path: &Path) -> Result<String, Failure> {
     let content = read_text(path)?;
     let password = content.trim_end_matches(['\r', '\n']);
     if password.contains(['\r', '\n']) {
-        let source = if path == Path::new("-") { "standard input".to_owned() } else { text::path(path) };
+        let source = input_name(path);
         return Err(Failure::Usage(format!(
             "{source} has more than one line, but must contain only the password. Remove the other lines"
         )));

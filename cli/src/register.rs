@@ -4,8 +4,6 @@
 
 mod instance;
 mod service;
-mod signals;
-pub(crate) mod watchdog;
 
 use std::ffi::OsString;
 use std::pin::pin;
@@ -14,7 +12,8 @@ use std::time::Duration;
 
 use clap::Args;
 use d_engine_cli_common::health::{self, CheckArguments, Health, PaceArguments};
-use d_engine_cli_common::signals::has_terminal;
+use d_engine_cli_common::signals::relay::{Received, SignalName, Signals};
+use d_engine_cli_common::signals::{EndSignals, has_terminal};
 use d_engine_common::text::parse_duration;
 use rustix::process::Signal;
 use tokio::sync::watch;
@@ -22,10 +21,8 @@ use tokio::time::timeout;
 
 use crate::args::ClientArgs;
 use crate::failure::Failure;
-use crate::signals::EndSignals;
 use instance::Instance;
 use service::Service;
-use signals::{Received, SignalName, Signals};
 
 const EXIT_CODES: &str = "\
 Exit codes:
@@ -81,9 +78,9 @@ pub(crate) async fn run(register: RegisterArgs, args: &ClientArgs) -> Result<Exi
     let health = health::follow("d-engine", check, pace.with_default_timeout(CHECK_TIMEOUT));
     let result = if let Some((program, arguments)) = command.split_first() {
         let at_terminal = has_terminal();
-        let signals = Signals::listen(&stop_signals, at_terminal).map_err(Failure::io("cannot listen for signals"))?;
+        let signals = Signals::listen(&stop_signals, at_terminal)?;
         let service = Service::start(program, arguments, grace, at_terminal)?;
-        signals.include_ignored().map_err(Failure::io("cannot listen for signals"))?;
+        signals.include_ignored()?;
         serve(&mut instance, health, service, signals, args.timeout.unwrap_or(DEREGISTER_TIMEOUT)).await
     } else {
         let mut signals = EndSignals::listen()?;

@@ -14,6 +14,7 @@ use bytes::Bytes;
 use clap::Args;
 use d_engine_cli_common::arguments::not_blank;
 use d_engine_cli_common::shell_command::{GRACE, RunError, ShellCommand};
+use d_engine_cli_common::signals::{EndSignals, Hangup};
 use d_engine_client::Revision;
 use d_engine_common::text::{self, parse_duration, visible};
 use futures_util::StreamExt;
@@ -22,11 +23,10 @@ use serde_json::json;
 use tokio::time::{sleep, timeout};
 
 use crate::args::{ClientArgs, OutputFormat, path};
-use crate::failure::Failure;
+use crate::failure::{Failure, UnlessEnded};
 use crate::follow::{FollowArgs, Prefixes, Snapshot};
 use crate::kv::non_empty;
 use crate::output;
-use crate::signals::{EndSignals, Hangup};
 use destination::Destination;
 use template::Template;
 
@@ -130,7 +130,6 @@ pub(crate) async fn run(render: RenderArgs, args: &ClientArgs) -> Result<ExitCod
 struct Renderer {
     template: Template,
     destination: Destination,
-    /// The file as the user has named it.
     name: String,
     check: Option<ShellCommand>,
     reload: Option<ShellCommand>,
@@ -245,13 +244,9 @@ impl Renderer {
     }
 
     fn print(&self, event: &str, revision: Option<Revision>, line: &str) {
+        let json = json!({ "event": event, "file": self.name, "revision": revision.map(|revision| revision.get()) });
         // The file is kept current even if the output is closed.
-        let _ = match self.format {
-            OutputFormat::Table => output::line(line),
-            OutputFormat::Json => output::json_line(
-                &json!({ "event": event, "file": self.name, "revision": revision.map(|revision| revision.get()) }),
-            ),
-        };
+        let _ = self.format.print_event(&json, line);
     }
 }
 

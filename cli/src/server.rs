@@ -8,7 +8,8 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use clap::{Args, ValueEnum, value_parser};
+use clap::{Args, value_parser};
+use d_engine_cli_common::signals::{Hangup, ListenError, STOP_REQUEST_WINDOW, listen};
 use d_engine_server::config::{ConfigError, InitialMember, RaftNodeConfig};
 use d_engine_server::consensus::{MembershipRefused, StartError};
 use d_engine_server::engine::Engine;
@@ -16,13 +17,13 @@ use d_engine_server::limits::ABANDON_TIMEOUT;
 use d_engine_server::node::{self, Node, NodeError};
 use d_engine_server::services::raise_open_files_limit;
 use d_engine_server::tls::Tls;
-use tokio::signal::unix::{SignalKind, signal};
+use rustix::process::Signal;
 
 use self::dev_cluster::{DevCluster, LauncherWatch, NODES_MAX};
 use crate::args::{OutputFormat, trimmed};
 use crate::failure::Failure;
+use crate::logging::LogFormat;
 use crate::otlp::OtlpExport;
-use crate::signals::{Hangup, STOP_REQUEST_WINDOW};
 use crate::umask::deny_other_users;
 use crate::{logging, settings, systemd};
 
@@ -30,10 +31,8 @@ use crate::{logging, settings, systemd};
 /// graceful stop. The node logs the failures that matter itself.
 const QUIET_MODULES: &str = "openraft=off";
 
-/// How the name of the temporary directory of `--dev` begins.
 const DEV_DIRECTORY_PREFIX: &str = "d-engine-dev-";
 
-/// The time between two checks whether the node has become ready.
 const READY_PERIOD: Duration = Duration::from_millis(20);
 
 /// How long threads may take to end after the node.
@@ -41,23 +40,11 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a node may take to close its data after it was told to stop.
 const CLOSING_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// How the server logs.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
-pub(crate) enum LogFormat {
-    /// Human-readable lines
-    #[default]
-    Text,
-    /// One JSON object per line
-    Json,
-}
-
-/// How a server starts, besides its configuration.
 #[derive(Debug)]
 pub(crate) struct Startup {
     pub(crate) log_format: LogFormat,
     /// Unless the environment sets another.
     pub(crate) log_level: &'static str,
-    /// Whether to print the configuration and exit.
     pub(crate) only_checks: bool,
     /// Whether the server stands in for etcd.
     pub(crate) is_etcd: bool,
@@ -127,7 +114,6 @@ pub(crate) struct ServerArgs {
 }
 
 impl ServerArgs {
-    /// The configuration that results from the flags and everything they override.
     fn configuration(&self, dev_directory: Option<&Path>) -> Result<RaftNodeConfig, ConfigError> {
         let mut config = match (dev_directory, &self.config) {
             (Some(directory), _) => {
@@ -183,7 +169,6 @@ fn member_on(host: &str, members: &[InitialMember]) -> Option<u32> {
     found.next().filter(|_| found.next().is_none()).map(|member| member.id)
 }
 
-/// Runs a server until it is told to stop.
 pub(crate) fn run(args: &ServerArgs, format: OutputFormat) -> Result<(), Failure> {
     let dev_directory = if args.dev {
         let created = tempfile::Builder::new().prefix(DEV_DIRECTORY_PREFIX).tempdir();
@@ -227,55 +212,7 @@ pub(crate) fn serve(config: &RaftNodeConfig, startup: &Startup, format: OutputFo
     let logging = logging::start(startup.log_format, &filter, config.cluster.log_dir.as_deref(), export.as_ref())
         .map_err(|error| Failure::Server(format!("{}: {error}", config.origin("cluster.log_dir"))))?;
     let mut started = false;
-    let ended = runtime.block_on(async {
-        // Before anything slow: from here on a signal means a graceful stop.
-        let no_signals = || Failure::io("cannot listen for signals");
-        let mut stop_requested = pin!(stop_signal().map_err(no_signals())?);
-        let reloads = Hangup::listen().map_err(no_signals())?;
-        let node = tokio::select! {
-            node = Node::start(config.clone()) => node,
-            // Starting may take minutes more, and a node that has not started has no leadership to transfer.
-            () = &mut stop_requested => return Ok(()),
-        };
-        let node = node.map_err(|error| {
-if matches!(error, NodeError::Consensus(StartError::Refused(MembershipRefused::Removed { .. }))) {
-return Failure::Removed(error.to_string());
-}
-            let failure = cannot_start(&error, config);
-            // The failure is printed on standard error anyway, but not as JSON, and not into the log files.
-            if startup.log_format == LogFormat::Json || config.cluster.log_dir.is_some() {
-                tracing::error!("{failure}");
-            }
-            failure
-        })?;
-        started = true;
-        if let Some(engine) = node.engine() {
-            tokio::spawn(systemd::report_start(engine.clone()));
-            if startup.is_etcd {
-                tokio::spawn(log_when_ready(engine.clone()));
-            }
-        }
-        tokio::spawn(reload_on_sighup(reloads, node.all_tls().cloned().collect(), node.engine().cloned()));
-        let ended = run_bounded(node, stop_requested).await.ok_or_else(|| {
-            Failure::Server(format!(
-                "the node did not stop within {CLOSING_TIMEOUT:?}: check its disk; the next start replays the log"
-            ))
-        })?;
-        ended.map_err(|error| match error {
-            NodeError::Consensus(StartError::Refused(MembershipRefused::LostDirectory { node_id, .. })) if startup.is_etcd => {
-                Failure::Server(format!(
-                    "stopped: the cluster knows member {node_id:x} by a data directory that this node does not have, and a \
-                     member must not vote without its data; mount its volume, or run `etcdctl member remove {node_id:x}` \
-                     and `etcdctl member add`, and start this node with the flags that the latter prints"
-                ))
-            }
-            NodeError::Consensus(StartError::Refused(MembershipRefused::Removed { .. })) => {
-                Failure::Removed(format!("stopped after a fatal error: {error}"))
-            }
-            error => Failure::Server(format!("stopped after a fatal error: {error}")),
-        })
-    });
-    let ended = match ended {
+    let ended = match runtime.block_on(run_node(config, startup, &mut started)) {
         // As etcd does, so that a supervisor does not restart the member, and with the words that scripts look for.
         Err(Failure::Removed(reason)) if startup.is_etcd => {
             tracing::warn!(reason, "the member has been permanently removed from the cluster");
@@ -294,6 +231,55 @@ return Failure::Removed(error.to_string());
         restart();
     }
     ended
+}
+
+/// Starts a node, sets `started`, and runs the node until it fails or a signal stops it.
+async fn run_node(config: &RaftNodeConfig, startup: &Startup, started: &mut bool) -> Result<(), Failure> {
+    // Before anything slow: from here on a signal means a graceful stop.
+    let mut stop_requested = pin!(stop_signal()?);
+    let reloads = Hangup::listen()?;
+    let node = tokio::select! {
+        node = Node::start(config.clone()) => node,
+        // Starting may take minutes more, and a node that has not started has no leadership to transfer.
+        () = &mut stop_requested => return Ok(()),
+    };
+    let node = node.map_err(|error| {
+        if matches!(membership_refusal(&error), Some(MembershipRefused::Removed { .. })) {
+            return Failure::Removed(error.to_string());
+        }
+        let failure = cannot_start(&error, config);
+        // The failure is printed on standard error anyway, but not as JSON, and not into the log files.
+        if startup.log_format == LogFormat::Json || config.cluster.log_dir.is_some() {
+            tracing::error!("{failure}");
+        }
+        failure
+    })?;
+    *started = true;
+    if let Some(engine) = node.engine() {
+        tokio::spawn(systemd::report_start(engine.clone()));
+        if startup.is_etcd {
+            tokio::spawn(log_when_ready(engine.clone()));
+        }
+    }
+    tokio::spawn(reload_on_sighup(reloads, node.all_tls().cloned().collect(), node.engine().cloned()));
+    let ended = run_bounded(node, stop_requested).await.ok_or_else(|| {
+        Failure::Server(format!(
+            "the node did not stop within {CLOSING_TIMEOUT:?}: check its disk; the next start replays the log"
+        ))
+    })?;
+    ended.map_err(|error| match membership_refusal(&error) {
+        Some(MembershipRefused::LostDirectory { node_id, .. }) if startup.is_etcd => Failure::Server(format!(
+            "stopped: the cluster knows member {node_id:x} by a data directory that this node does not have, and a \
+             member must not vote without its data; mount its volume, or run `etcdctl member remove {node_id:x}` and \
+             `etcdctl member add`, and start this node with the flags that the latter prints"
+        )),
+        Some(MembershipRefused::Removed { .. }) => Failure::Removed(format!("stopped after a fatal error: {error}")),
+        _ => Failure::Server(format!("stopped after a fatal error: {error}")),
+    })
+}
+
+fn membership_refusal(error: &NodeError) -> Option<&MembershipRefused> {
+    if let NodeError::Consensus(StartError::Refused(refusal)) = error { Some(refusal) } else { None }
 }
 
 /// As [`Node::run_until`], but does not wait for a hung disk. `None` if the node was told to stop and did not in time.
@@ -345,9 +331,8 @@ fn cannot_start(error: &NodeError, config: &RaftNodeConfig) -> Failure {
 
 /// Ready at the first SIGTERM or SIGINT, or when the terminal is closed. A later SIGTERM or SIGINT ends the process at
 /// once.
-fn stop_signal() -> std::io::Result<impl Future<Output = ()>> {
-    let mut terminate = signal(SignalKind::terminate())?;
-    let mut interrupt = signal(SignalKind::interrupt())?;
+fn stop_signal() -> Result<impl Future<Output = ()>, ListenError> {
+    let (mut terminate, mut interrupt) = (listen(Signal::TERM)?, listen(Signal::INT)?);
     let mut hangup = Hangup::listen()?;
     let (stop, stopped) = tokio::sync::oneshot::channel();
     tokio::spawn(async move {
@@ -360,8 +345,7 @@ fn stop_signal() -> std::io::Result<impl Future<Output = ()>> {
         let _ = stop.send(());
         tokio::time::sleep(STOP_REQUEST_WINDOW).await;
         // New streams see only signals that arrive from now on.
-        let (Ok(mut terminate), Ok(mut interrupt)) = (signal(SignalKind::terminate()), signal(SignalKind::interrupt()))
-        else {
+        let (Ok(mut terminate), Ok(mut interrupt)) = (listen(Signal::TERM), listen(Signal::INT)) else {
             return;
         };
         tokio::select! {
@@ -392,7 +376,7 @@ mod tests {
     use clap::Parser;
 
     use super::*;
-    use crate::args::{Cli, Command};
+    use crate::commands::{Cli, Command};
 
     fn configuration(line: &str) -> Result<RaftNodeConfig, ConfigError> {
         let Command::Server(mut args) = Cli::parse_from(line.split(' ')).command else { panic!("{line}") };

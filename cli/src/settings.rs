@@ -20,7 +20,6 @@ pub(crate) fn print(config: &RaftNodeConfig, more_warnings: &[String], format: O
     }
 }
 
-/// Prints warnings about a configuration on standard error.
 pub(crate) fn print_warnings(warnings: &[String]) {
     for warning in warnings {
         output::message(&format!("d-engine: warning: {}", visible(warning)));

@@ -8,15 +8,14 @@ use clap::Args;
 use d_engine_cli_common::expiry::Expiry;
 use d_engine_cli_common::members::{self, NoStatus, Node, node_role};
 use d_engine_cli_common::units::{format_age, format_size};
-use d_engine_client::{Client, LogIndex, NodeId, NodeRole, NodeStatus};
+use d_engine_client::{Client, NodeId, NodeRole, NodeStatus};
 use d_engine_common::text::{self, visible};
 use serde::Serialize;
 
-use crate::args::{ClientArgs, OutputFormat};
-use crate::cert::show::first_expiry;
-use crate::failure::{Failure, endpoint_hint};
-use crate::output;
-use crate::table;
+use crate::args::{ClientArgs, OutputFormat, endpoint_hint};
+use crate::certificate::first_expiry;
+use crate::failure::Failure;
+use crate::{output, table};
 
 /// A node that is silent should not hold up the table of the others for long. But a member without a quorum waits a
 /// second for one before it checks a password.
@@ -90,7 +89,7 @@ pub(crate) async fn run(status: StatusArgs, args: &ClientArgs) -> Result<(), Fai
             print_expiries(&rows, args)?;
             for row in &rows {
                 for alarm in row.alarms() {
-                    output::line(&visible(&format!("alarm of {}: {alarm}", row.address)))?;
+                    output::line(&format!("alarm of {}: {alarm}", row.address))?;
                 }
             }
         }
@@ -169,48 +168,43 @@ fn print_table(rows: &[Node]) -> Result<(), Failure> {
         "", "ID", "ADDRESS", "ROLE", "STATE", "TERM", "REVISION", "APPLIED", "LOG", "KEYS", "DISK", "UPTIME",
         "VERSION", "LEVEL", "QUOTA", "PRIORITY",
     ];
-    table::print(
-        names,
-        rows.iter().map(|row| {
-            let id = row.id.map_or_else(|| "?".to_owned(), |id| id.to_string());
-            let load = row.load.as_deref();
-            let with_levels = load.filter(|load| load.supported_feature_level != 0);
-            let cell = |value: Option<String>| value.unwrap_or_else(|| "-".to_owned());
-            match &row.status {
-                Ok(status) => [
-                    if status.role == NodeRole::Leader { "*" } else { "" }.to_owned(),
-                    id,
-                    row.address.clone(),
-                    node_role(status.role).to_owned(),
-                    if status.ready { "ready" } else { "not ready" }.to_owned(),
-                    status.header.term.to_string(),
-                    status.header.revision.to_string(),
-                    applied(status),
-                    status.last_log_index.to_string(),
-                    status.keys.to_string(),
-                    format_size(status.disk_bytes),
-                    format_age(status.uptime),
-                    status.version.clone(),
-                    cell(with_levels.map(|load| format!("{}/{}", load.feature_level, load.supported_feature_level))),
-                    cell(row.quota_percent().map(|percent| format!("{percent}%"))),
-                    cell(load.and_then(|load| load.leader_priority).map(|priority| priority.to_string())),
-                ],
-                Err(error) => {
-                    let mut cells = [const { String::new() }; 16];
-                    cells[1] = id;
-                    cells[2] = row.address.clone();
-                    cells[3] = "-".to_owned();
-                    cells[4] = NoStatus::of(error).name().to_owned();
-                    cells
-                }
-            }
-        }),
-    )
+    table::print(names, rows.iter().map(cells))
 }
 
-/// The applied index, with how far it lags behind what is committed.
+fn cells(row: &Node) -> [String; 16] {
+    let id = row.id.map_or_else(|| "?".to_owned(), |id| id.to_string());
+    let status = match &row.status {
+        Ok(status) => status,
+        Err(error) => {
+            let known = ["", &id, &row.address, "-", NoStatus::of(error).name()];
+            return std::array::from_fn(|column| known.get(column).copied().unwrap_or_default().to_owned());
+        }
+    };
+    let load = row.load.as_deref();
+    let with_levels = load.filter(|load| load.supported_feature_level != 0);
+    let cell = |value: Option<String>| value.unwrap_or_else(|| "-".to_owned());
+    [
+        if status.role == NodeRole::Leader { "*" } else { "" }.to_owned(),
+        id,
+        row.address.clone(),
+        node_role(status.role).to_owned(),
+        if status.ready { "ready" } else { "not ready" }.to_owned(),
+        status.header.term.to_string(),
+        status.header.revision.to_string(),
+        applied(status),
+        status.last_log_index.to_string(),
+        status.keys.to_string(),
+        format_size(status.disk_bytes),
+        format_age(status.uptime),
+        status.version.clone(),
+        cell(with_levels.map(|load| format!("{}/{}", load.feature_level, load.supported_feature_level))),
+        cell(row.quota_percent().map(|percent| format!("{percent}%"))),
+        cell(load.and_then(|load| load.leader_priority).map(|priority| priority.to_string())),
+    ]
+}
+
 fn applied(status: &NodeStatus) -> String {
-    let LogIndex(lag) = LogIndex(status.committed_index.get().saturating_sub(status.applied_index.get()));
+    let lag = status.committed_index.get().saturating_sub(status.applied_index.get());
     if lag == 0 { status.applied_index.to_string() } else { format!("{} (-{lag})", status.applied_index) }
 }
 
@@ -238,7 +232,7 @@ impl From<&Node> for NodeJson {
                 keys: status.keys,
                 disk_bytes: status.disk_bytes,
                 version: status.version.clone(),
-                uptime_ms: u64::try_from(status.uptime.as_millis()).unwrap_or(u64::MAX),
+                uptime_ms: output::milliseconds(status.uptime),
                 alarms: alarms.collect(),
                 store_bytes: load.map(|load| load.store_bytes),
                 store_max_bytes: load.map(|load| load.store_bytes_max),

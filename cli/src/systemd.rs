@@ -14,7 +14,6 @@ use tokio::time::Instant;
 /// stopped as a whole would hold up the script that starts the others.
 const LEADERLESS_MAX: Duration = Duration::from_secs(10);
 
-/// The time between two checks whether the node serves.
 const PERIOD: Duration = Duration::from_millis(50);
 
 /// Waits until the node serves, and reports that to the service manager, if there is one that wants to know.

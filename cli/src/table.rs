@@ -1,7 +1,8 @@
 //! Tables.
 //!
 //! On a terminal a row takes one line: the widest cells are cut, then the last columns left out, and a message says so.
-//! Elsewhere a program may read the table, so nothing is cut; a very wide cell shifts only its own row.
+//! Elsewhere a program may read the table, so nothing is cut; a very wide cell shifts only its own row. comfy-table
+//! can do neither, and needs time for a cell that grows with the square of its length.
 
 use std::io::IsTerminal;
 use std::sync::{LazyLock, Once};
@@ -29,13 +30,16 @@ pub(crate) fn print<const N: usize>(
     Ok(())
 }
 
+pub(crate) fn fields<'a>(rows: impl IntoIterator<Item = (&'a str, String)>) -> Result<(), Failure> {
+    print(["FIELD", "VALUE"], rows.into_iter().map(|(field, value)| [field.to_owned(), value]))
+}
+
 /// A table that is printed in parts, so that it need not fit in memory. A later part can widen a column.
 pub(crate) struct Table<'a, const N: usize> {
     names: [&'a str; N],
     has_begun: bool,
     /// The widest cell of each column so far.
     widest: [usize; N],
-    /// Cells that were cut.
     cut: usize,
     /// How many columns every part has shown.
     columns: usize,
@@ -81,7 +85,6 @@ pub(crate) fn lines(lines: impl IntoIterator<Item = String>) -> Result<(), Failu
     out.flush()
 }
 
-/// Prints one of the [`lines`].
 pub(crate) fn line(out: &mut Buffered, text: &str) -> Result<(), Failure> {
     static HINT: Once = Once::new();
     let Some(width) = terminal() else { return out.line(text) };
@@ -105,7 +108,6 @@ fn terminal() -> Option<usize> {
 
 struct Shown {
     lines: Vec<String>,
-    /// Cells that were cut.
     cut: usize,
     /// How many columns are shown, from the first on.
     columns: usize,

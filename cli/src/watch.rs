@@ -5,7 +5,7 @@ use d_engine_cli_common::request_size::check_key;
 use d_engine_client::{KeyRange, Revision};
 use futures_util::FutureExt;
 
-use crate::args::{ClientArgs, OutputFormat, trimmed};
+use crate::args::{BuilderExt, ClientArgs, OutputFormat, trimmed};
 use crate::change::Change;
 use crate::failure::Failure;
 use crate::output::Buffered;
@@ -60,40 +60,24 @@ pub(crate) async fn run(watch: WatchArgs, args: &ClientArgs) -> Result<(), Failu
         OutputFormat::Table => table::line(out, &change.text(args.encoding.get(), !watch.keys_only)),
     };
     let mut stream = if watch.snapshot {
-        let mut request = client.watch_from_snapshot(range).min_revision(args.min_revision());
-        if watch.prev {
-            request = request.previous();
-        }
-        if watch.bookmarks {
-            request = request.progress();
-        }
-        let snapshot = request.await?;
+        let request = client.watch_from_snapshot(range).min_revision(args.min_revision());
+        let request = request.set_if(watch.prev, |watch| watch.previous());
+        let snapshot = request.set_if(watch.bookmarks, |watch| watch.progress()).await?;
         snapshot.kvs.iter().try_for_each(|kv| print(&mut out, Change::key(kv)))?;
         if watch.bookmarks {
             print(&mut out, Change::bookmark(snapshot.revision))?;
         }
         snapshot.watch
     } else {
-        let mut request = client.watch_range(range);
-        if let Some(revision) = watch.from {
-            request = request.from(Revision(revision));
-        }
-        if watch.prev {
-            request = request.previous();
-        }
-        if watch.puts {
-            request = request.puts_only();
-        }
-        if watch.deletes {
-            request = request.deletes_only();
-        }
-        if watch.keys_only {
-            request = request.keys_only();
-        }
-        if watch.bookmarks {
-            request = request.progress();
-        }
-        request.await?
+        client
+            .watch_range(range)
+            .set_some(watch.from, |watch, revision| watch.from(Revision(revision)))
+            .set_if(watch.prev, |watch| watch.previous())
+            .set_if(watch.puts, |watch| watch.puts_only())
+            .set_if(watch.deletes, |watch| watch.deletes_only())
+            .set_if(watch.keys_only, |watch| watch.keys_only())
+            .set_if(watch.bookmarks, |watch| watch.progress())
+            .await?
     };
     let mut left = watch.count.unwrap_or(u64::MAX);
     loop {

@@ -3,11 +3,11 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use d_engine_cli_common::credentials::UserArg;
+use d_engine_cli_common::credentials::{self, UserArg};
 use d_engine_client::{Client, Consistency, TlsOptions};
 use d_engine_common::{text, variables};
 
-use crate::Failure;
+use crate::failure::Failure;
 
 /// The same options and variables as those of `d-engine`.
 #[derive(Clone, Debug, Args)]
@@ -42,7 +42,7 @@ impl Arguments {
         self.endpoints.iter().flat_map(|endpoints| text::list(endpoints)).collect()
     }
 
-    /// Builds the client that these arguments describe, without waiting for a node. Must be called within a runtime.
+    /// Builds the client that these arguments describe, without waiting for a node.
     ///
     /// Its reads are linearizable, whatever the servers' default: a stale answer could name a replica that is no longer
     /// active.
@@ -52,20 +52,13 @@ impl Arguments {
             return Err("no d-engine endpoints are configured: set --endpoints or D_ENGINE_ENDPOINTS".into());
         }
         let mut builder = Client::builder().endpoints(endpoints).default_consistency(Consistency::Linearizable);
-        if let Some(user) = self.user.as_ref().map(UserArg::as_str).filter(|user| !user.is_empty()) {
-            builder = builder.user(user);
-        }
-        if let Some(file) = &self.password_file {
-            builder = builder.password_file(file);
-        }
-        builder = builder.environment_user();
+        builder = credentials::apply(builder, self.user.as_ref(), self.password_file.as_deref());
         if let Some(tls) = self.tls()? {
             builder = builder.tls(tls);
         }
         Ok(builder.build()?)
     }
 
-    /// The TLS options; `None` if none was given.
     fn tls(&self) -> Result<Option<TlsOptions>, Failure> {
         let file = |path: &Option<PathBuf>| path.clone().filter(|path| !path.as_os_str().is_empty());
         let name = self.tls_server_name.as_deref().map(str::trim).filter(|name| !name.is_empty());

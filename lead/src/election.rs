@@ -9,15 +9,12 @@ use tokio::sync::watch;
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
 
-/// The result of an election.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Elected {
     /// Nothing is known yet: the replica that was active before stays so.
     #[default]
     Unknown,
-    /// No replica is active.
     NoLeader,
-    /// One candidate is active.
     Active {
         /// The value of the election, such as the address of the replica or the name of its pod.
         value: String,
@@ -35,7 +32,7 @@ impl Elected {
     }
 }
 
-/// Follows the election `name` until the receiver is dropped. Must be called within a runtime.
+/// Follows the election `name` until the receiver is dropped.
 ///
 /// It goes on when nodes are lost and when their leader changes. While the cluster cannot be reached, the last result
 /// stays. A slow receiver may miss earlier results, never the latest. Following ends if another cluster has replaced

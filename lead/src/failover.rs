@@ -8,11 +8,14 @@ use std::io::Write;
 use std::time::Duration;
 
 use clap::Args;
+use d_engine_cli_common::arguments::not_blank;
+use d_engine_cli_common::signals;
 use d_engine_client::{Client, FencingToken};
 use d_engine_common::text::{parse_duration, visible};
 
+use crate::client;
 use crate::election::{self, Elected};
-use crate::{Failure, client, not_blank, signals};
+use crate::failure::Failure;
 
 /// How long the request outlives a command that was killed.
 const REQUEST_TTL: Duration = Duration::from_secs(10);

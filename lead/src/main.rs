@@ -9,23 +9,23 @@ mod controller;
 mod decision;
 mod election;
 mod failover;
+mod failure;
 mod http;
 mod plan;
 mod port;
 mod proxy;
-mod signals;
 
-use std::error::Error;
 use std::io::IsTerminal;
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
-use d_engine_cli_common::arguments::not_blank;
 use d_engine_cli_common::causes::with_causes;
 use d_engine_cli_common::supervisor::{self, SuperviseArgs};
 use d_engine_common::program_log::{self, LastLines};
 use tokio::runtime::{Builder, Runtime};
 use tracing_subscriber::EnvFilter;
+
+use crate::failure::Failure;
 
 /// Routes traffic to the one active replica, with or without Kubernetes.
 #[derive(Debug, Parser)]
@@ -51,12 +51,6 @@ enum Command {
     #[command(hide = true)]
     Supervise(SuperviseArgs),
 }
-
-/// The name under which the supervisors of hooks and health checks run.
-const BINARY: &str = "d-engine-lead";
-
-/// The error that ended a subcommand, with its causes.
-type Failure = Box<dyn Error + Send + Sync>;
 
 fn main() -> ExitCode {
     let done = match Cli::parse().command {

@@ -2,15 +2,16 @@
 
 use clap::Args;
 use comfy_table::{Table, presets};
+use d_engine_cli_common::causes::with_causes;
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::jiff::Timestamp;
 use kube::ResourceExt;
 use kube::api::ListParams;
 use tokio::sync::mpsc;
 
-use crate::Failure;
 use crate::controller::{Reconciler, ReconcilerArguments, Resources, Settings, companions, desired, read_claims};
 use crate::decision::{Claims, Phase, Reason, simulate};
+use crate::failure::Failure;
 
 #[derive(Debug, Args)]
 pub(crate) struct Arguments {
@@ -27,7 +28,6 @@ pub(crate) async fn run(arguments: Arguments) -> Result<(), Failure> {
     Ok(())
 }
 
-/// A row for each Service that takes part.
 pub(crate) async fn table(reconciler: &Reconciler, services: Vec<Service>) -> Table {
     let mut table = Table::new();
     table.load_style(presets::NOTHING);
@@ -36,7 +36,7 @@ pub(crate) async fn table(reconciler: &Reconciler, services: Vec<Service>) -> Ta
         if let Some(settings) = Settings::of(&service, &[]) {
             let [now, next, why] = forecast(reconciler, &service)
                 .await
-                .unwrap_or_else(|failure| ["?".to_owned(), "?".to_owned(), crate::with_causes(&*failure)]);
+                .unwrap_or_else(|failure| ["?".to_owned(), "?".to_owned(), with_causes(&*failure)]);
             let namespace = service.namespace().unwrap_or_default();
             table.add_row([namespace, service.name_any(), settings.companion, now, next, why]);
         }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use socket2::SockRef;
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 
-use crate::Failure;
+use crate::failure::Failure;
 
 /// The pause after `accept` has failed, so that a lack of file descriptors does not become a busy loop.
 const PAUSE: Duration = Duration::from_millis(100);

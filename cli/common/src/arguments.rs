@@ -1,13 +1,10 @@
-//! Parsers of arguments that both binaries have.
+//! Parsers of arguments that both binaries have. An error says why the text is invalid.
 
 use std::net::{IpAddr, SocketAddr};
 
 use http::{Uri, uri};
 
 /// Parses `HOST:PORT`, an address to connect to.
-///
-/// # Errors
-/// A message that says why the text is invalid.
 pub fn address(typed: &str) -> Result<String, String> {
     let address = typed.trim();
     let port = match address.parse::<SocketAddr>() {
@@ -27,9 +24,6 @@ pub fn is_host(text: &str) -> bool {
 }
 
 /// Parses a URL of plain HTTP.
-///
-/// # Errors
-/// A message that says why the text is invalid.
 pub fn url(typed: &str) -> Result<Uri, String> {
     let url: Uri = typed.trim().parse().map_err(|error: uri::InvalidUri| error.to_string())?;
     match (url.scheme_str(), url.authority()) {
@@ -39,9 +33,6 @@ pub fn url(typed: &str) -> Result<Uri, String> {
 }
 
 /// Parses an argument that means nothing if it is empty, as after an unset shell variable.
-///
-/// # Errors
-/// A message that says why the text is invalid.
 pub fn not_blank(typed: &str) -> Result<String, &'static str> {
     if typed.trim().is_empty() { Err("the value must not be empty") } else { Ok(typed.to_owned()) }
 }

@@ -44,17 +44,11 @@ impl fmt::Debug for UserArg {
 /// Gives `builder` the credentials of `--user`, `--password-file` and the environment. The user may still lack a
 /// password afterwards.
 pub fn apply(mut builder: ClientBuilder, user: Option<&UserArg>, password_file: Option<&Path>) -> ClientBuilder {
-    let user = user.filter(|user| !user.0.is_empty());
-    if let Some(user) = user {
+    if let Some(user) = user.filter(|user| !user.0.is_empty()) {
         builder = builder.user(user.as_str());
     }
     if let Some(file) = password_file {
         builder = builder.password_file(file);
     }
-    builder = builder.environment_user();
-    match user.filter(|_| builder.without_password().is_some()).map(UserArg::split) {
-        Some((name, Some(password))) => builder.user(name).password(password),
-        Some((name, None)) => builder.user(name),
-        None => builder,
-    }
+    builder.environment_user()
 }

@@ -7,12 +7,12 @@
 //! escape, and a key only those that d-engine prints.
 
 use std::collections::BTreeSet;
-use std::fmt::Write;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use clap::ValueEnum;
 use d_engine_common::text::{is_printable_ascii, is_unseen};
+use data_encoding::{HEXLOWER, HEXLOWER_PERMISSIVE};
 
 /// How keys and values are written on the command line and in tables.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
@@ -30,22 +30,12 @@ pub enum Encoding {
 
 /// Text that is not valid in its encoding.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages describe the variants")]
 pub enum DecodeError {
-    /// It is not hexadecimal.
     #[error("`{text}` is not hexadecimal: two digits per byte are expected")]
-    Hex {
-        /// The input.
-        text: String,
-    },
-    /// It is not base64.
+    Hex { text: String },
     #[error("`{text}` is not base64: {reason}")]
-    Base64 {
-        /// The input.
-        text: String,
-        /// The decoder's error.
-        reason: base64::DecodeError,
-    },
-    /// It may or may not contain an escape.
+    Base64 { text: String, reason: base64::DecodeError },
     #[error(
         "`{escape}` in the {part} is ambiguous. Pass `--encoding literal` if it is these four characters, or \
          `--encoding text` if it is one byte"
@@ -64,32 +54,25 @@ impl Encoding {
     pub fn encode(self, bytes: &[u8]) -> String {
         match self {
             Self::Text | Self::Literal => encode_text(bytes, self == Self::Text),
-            Self::Hex => bytes.iter().fold(String::with_capacity(bytes.len() * 2), |mut text, byte| {
-                push_hex(&mut text, *byte);
-                text
-            }),
+            Self::Hex => HEXLOWER.encode(bytes),
             Self::Base64 => base64(bytes),
         }
     }
 
-    /// Decodes the output of [`encode`](Self::encode).
-    ///
-    /// # Errors
-    /// If the text is not valid in this encoding. With `Text` and `Literal`, decoding cannot fail.
+    /// Decodes the output of [`encode`](Self::encode). Only `Hex` and `Base64` can fail.
     pub fn decode(self, text: &str) -> Result<Vec<u8>, DecodeError> {
         match self {
             Self::Text => Ok(decode_text(text)),
             Self::Literal => Ok(text.into()),
-            Self::Hex => decode_hex(&without_spaces(text)).ok_or_else(|| DecodeError::Hex { text: text.to_owned() }),
+            Self::Hex => HEXLOWER_PERMISSIVE
+                .decode(&without_spaces(text))
+                .map_err(|_| DecodeError::Hex { text: text.to_owned() }),
             Self::Base64 => from_base64(text),
         }
     }
 }
 
-/// Decodes a key for which no encoding was named.
-///
-/// # Errors
-/// If it has an escape that neither a table, an export nor the console would print.
+/// Decodes a key for which no encoding was named. Fails at an escape that d-engine would not print.
 pub fn decode_key(text: &str) -> Result<Vec<u8>, DecodeError> {
     let key = decode_text(text);
     let printed = Encoding::Text.encode(&key);
@@ -100,10 +83,7 @@ pub fn decode_key(text: &str) -> Result<Vec<u8>, DecodeError> {
     }
 }
 
-/// Decodes a value for which no encoding was named.
-///
-/// # Errors
-/// If it has an escape.
+/// Decodes a value for which no encoding was named. Fails at any escape.
 pub fn decode_value(text: &str) -> Result<Vec<u8>, DecodeError> {
     match escapes(text).next() {
         Some((_, escape)) => Err(DecodeError::Ambiguous { part: "value", escape: escape.to_owned() }),
@@ -124,10 +104,7 @@ pub fn base64(bytes: &[u8]) -> String {
     STANDARD.encode(bytes)
 }
 
-/// Bytes of base64, which may be broken into lines.
-///
-/// # Errors
-/// If it is not base64.
+/// Bytes of base64, which may be broken into lines. Fails if the text is not base64.
 pub fn from_base64(text: &str) -> Result<Vec<u8>, DecodeError> {
     STANDARD.decode(without_spaces(text)).map_err(|reason| DecodeError::Base64 { text: text.to_owned(), reason })
 }
@@ -135,11 +112,6 @@ pub fn from_base64(text: &str) -> Result<Vec<u8>, DecodeError> {
 /// Tools break long lines, and copied output contains the line ends.
 fn without_spaces(digits: &str) -> Vec<u8> {
     digits.bytes().filter(|byte| !byte.is_ascii_whitespace()).collect()
-}
-
-fn push_hex(text: &mut String, byte: u8) {
-    // Writing to a string cannot fail.
-    let _ = write!(text, "{byte:02x}");
 }
 
 /// With `is_reversible`, the backslash of text that looks like an escape is escaped too.
@@ -152,9 +124,9 @@ fn encode_text(bytes: &[u8], is_reversible: bool) -> String {
     }
     let mut text = String::with_capacity(bytes.len());
     let escape = |text: &mut String, bytes: &[u8]| {
-        for byte in bytes {
+        for byte in bytes.chunks(1) {
             text.push_str("\\x");
-            push_hex(text, *byte);
+            HEXLOWER.encode_append(byte, text);
         }
     };
     for chunk in bytes.utf8_chunks() {
@@ -171,7 +143,8 @@ fn encode_text(bytes: &[u8], is_reversible: bool) -> String {
     text
 }
 
-pub(crate) fn decode_text(text: &str) -> Vec<u8> {
+/// Decodes as [`Encoding::Text`], in which any text is valid.
+pub fn decode_text(text: &str) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(text.len());
     let mut rest = text.as_bytes();
     while let Some((&byte, after)) = rest.split_first() {
@@ -184,20 +157,8 @@ pub(crate) fn decode_text(text: &str) -> Vec<u8> {
 
 /// The byte that a text begins with in the form `\xNN`.
 fn escaped_byte(text: &[u8]) -> Option<u8> {
-    match text {
-        [b'\\', b'x', high, low, ..] => hex_byte(*high, *low),
-        _ => None,
-    }
-}
-
-fn decode_hex(digits: &[u8]) -> Option<Vec<u8>> {
-    let (pairs, []) = digits.as_chunks::<2>() else { return None };
-    pairs.iter().map(|[high, low]| hex_byte(*high, *low)).collect()
-}
-
-fn hex_byte(high: u8, low: u8) -> Option<u8> {
-    let digit = |digit: u8| char::from(digit).to_digit(16);
-    u8::try_from(digit(high)? * 16 + digit(low)?).ok()
+    let mut byte = [0];
+    HEXLOWER_PERMISSIVE.decode_mut(text.strip_prefix(b"\\x")?.get(..2)?, &mut byte).ok().map(|_| byte[0])
 }
 
 #[cfg(test)]

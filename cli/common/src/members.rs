@@ -157,7 +157,6 @@ pub async fn query_members(client: &Client, endpoints: &[&str], only_endpoints: 
     nodes
 }
 
-/// Queries these nodes concurrently. Each is given by its ID, if that is known, and its address.
 async fn query_nodes(client: &Client, nodes: Vec<(Option<NodeId>, String)>) -> Vec<Node> {
     join_all(nodes.into_iter().map(|(id, address)| query_node(client, id, address))).await
 }

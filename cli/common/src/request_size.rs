@@ -1,4 +1,4 @@
-//! Tells before the first write whether a put fits into a request.
+//! Tells before the first write whether a put fits into a request. An error names the limit that is exceeded.
 
 use d_engine_proto::limits;
 
@@ -8,9 +8,6 @@ pub const OPERATION_OVERHEAD_BYTES: u64 = 32;
 pub const REQUEST_OVERHEAD_BYTES: u64 = 48;
 
 /// Checks a put in a request whose operations, including that put, take `operations_bytes`.
-///
-/// # Errors
-/// The limit that is exceeded, for the user.
 pub fn check_put(key: &[u8], value: &[u8], operations_bytes: u64) -> Result<(), String> {
     let excess = (operations_bytes + REQUEST_OVERHEAD_BYTES).saturating_sub(limits::REQUEST_BYTES_MAX);
     check_key(key)?;
@@ -25,9 +22,6 @@ pub fn check_put(key: &[u8], value: &[u8], operations_bytes: u64) -> Result<(), 
 }
 
 /// Checks that a key can exist.
-///
-/// # Errors
-/// The limit that is exceeded, for the user.
 pub fn check_key(key: &[u8]) -> Result<(), String> {
     match key.len() as u64 {
         0 => Err("the key is empty".to_owned()),

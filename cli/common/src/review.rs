@@ -8,10 +8,9 @@ use d_engine_client::{Client, Consistency, Error, ErrorKind, KeyChange, KeyRange
 use d_engine_proto::limits;
 use futures_util::future::try_join_all;
 
-use crate::kv_file::format::escape_key;
+use crate::kv_file::escape_key;
 use crate::transactions::{Change, first_batch};
 
-/// The number of scopes that are read at the same time.
 const READS_MAX: usize = 64;
 
 /// The keys that a command is about.
@@ -92,67 +91,34 @@ pub struct Plan {
 /// Why a plan may not be what was reviewed, or cannot be written. Nothing was written, except after
 /// `Overlapped`, `Unconfirmed` and possibly `Call`.
 #[derive(Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages describe the variants")]
 pub enum ReviewError {
     /// A key has changed since the review.
     #[error("{}", describe(.0))]
     Changed(Box<KeyChange>),
-    /// A key changed between the check and the write.
     #[error("another client changed a key just before the write")]
     Conflict,
     /// The plan was written, although a key that it leaves alone changed between the check and the write.
     #[error("the changes were written at revision {written}, but {}, and stays so", describe(change))]
-    Overlapped {
-        /// The revision of the last write.
-        written: Revision,
-        /// The other client's change.
-        change: Box<KeyChange>,
-    },
+    Overlapped { written: Revision, change: Box<KeyChange> },
     /// The plan was written, but the history could not be read afterwards.
     #[error(
         "the changes were written at revision {written}, but the check for concurrent changes then failed: {}",
         source.message()
     )]
-    Unconfirmed {
-        /// The revision of the last write.
-        written: Revision,
-        /// The error of the read.
-        source: Error,
-    },
-    /// The revision of the review lies between a backup and its restore.
+    Unconfirmed { written: Revision, source: Error },
     #[error("revision {reviewed} was lost when the cluster was restored from a backup of revision {backup}")]
-    LostRevision {
-        /// The revision of the review.
-        reviewed: Revision,
-        /// The revision of the backup.
-        backup: Revision,
-    },
+    LostRevision { reviewed: Revision, backup: Revision },
     /// Changes since the review may be missing from the history.
     #[error(
         "cannot tell what has changed since revision {reviewed}, because the history begins after revision {begin}"
     )]
-    HistoryTooShort {
-        /// The revision of the review.
-        reviewed: Revision,
-        /// The revision after which the history is complete.
-        begin: Revision,
-    },
-    /// The cluster has not reached a revision.
+    HistoryTooShort { reviewed: Revision, begin: Revision },
     #[error("revision {revision} is in the future: the cluster is at revision {current}")]
-    FutureRevision {
-        /// The revision that was named.
-        revision: Revision,
-        /// The cluster's revision.
-        current: Revision,
-    },
+    FutureRevision { revision: Revision, current: Revision },
     /// A put does not fit into a request together with its condition.
     #[error("cannot write key {} conditionally: {problem}", escape_key(key))]
-    ValueTooLarge {
-        /// The key.
-        key: Bytes,
-        /// The limit that is exceeded.
-        problem: String,
-    },
-    /// A request failed.
+    ValueTooLarge { key: Bytes, problem: String },
     #[error(transparent)]
     Call(#[from] Error),
 }

@@ -22,27 +22,18 @@ const CLOCK_SKEW_MAX: Duration = Duration::from_secs(60);
 
 /// Why keys cannot be rolled back. Nothing was written, unless a [`ReviewError`] says otherwise.
 #[derive(Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages describe the variants")]
 pub enum RollbackError {
     /// Changes after the target may be missing from the history.
     #[error("the history does not reach back to {target}: {}", describe_begin(*target, *begin))]
-    HistoryTooShort {
-        /// The target.
-        target: Target,
-        /// Where the history begins.
-        begin: HistoryBegin,
-    },
+    HistoryTooShort { target: Target, begin: HistoryBegin },
     /// The target lies between a backup and its restore.
     #[error(
         "the state at {target} is unknown, because the cluster was restored at {} from a backup of revision {}",
         format_time(gap.before_time),
         gap.after_revision
     )]
-    Lost {
-        /// The target.
-        target: Target,
-        /// The gap that contains it.
-        gap: HistoryGap,
-    },
+    Lost { target: Target, gap: HistoryGap },
     /// A change has this time, which is in the future, so it may have been made before the target's time.
     #[error(
         "a change has the time {}, which is in the future: the cluster's clock is or was ahead, or this machine's is \
@@ -50,12 +41,8 @@ pub enum RollbackError {
         format_time(*.0)
     )]
     FutureChange(SystemTime),
-    /// The writes exceed the limits of a transaction.
     #[error("the rollback of {} does not fit into one transaction", units::keys(*keys))]
-    TooLarge {
-        /// The number of keys to write.
-        keys: u64,
-    },
+    TooLarge { keys: u64 },
     /// The keys have changed, or a request failed.
     #[error(transparent)]
     Review(#[from] ReviewError),
@@ -77,10 +64,7 @@ fn describe_begin(target: Target, begin: HistoryBegin) -> String {
     }
 }
 
-/// Checks that the target lies in none of the gaps of a history.
-///
-/// # Errors
-/// [`RollbackError::Lost`].
+/// Fails with [`RollbackError::Lost`] if the target lies in a gap of the history.
 pub fn check_gaps(target: Target, gaps: &[HistoryGap]) -> Result<(), RollbackError> {
     let gap = gaps.iter().find(|gap| match target {
         Target::Revision(revision) => gap.contains(revision),
@@ -173,9 +157,6 @@ impl Rollback {
     }
 
     /// Fails unless the rollback fits into one transaction: 64 keys and 1 MiB, or a single larger value.
-    ///
-    /// # Errors
-    /// [`RollbackError::TooLarge`].
     pub fn check_size(&self) -> Result<(), RollbackError> {
         match self.plan.is_one_transaction() {
             true => Ok(()),

@@ -3,13 +3,12 @@
 use std::fs::File;
 use std::io;
 use std::os::unix::process::CommandExt;
-use std::process::{Child, ExitStatus};
+use std::process::ExitStatus;
 use std::time::Duration;
 
-use rustix::process::{Pid, kill_process_group};
-use tokio::signal::unix::{Signal, SignalKind, signal};
+use rustix::process::{Signal, kill_process_group};
 
-use crate::supervisor::{self, deadline};
+use crate::supervisor::{self, Mode, SuperviseError, Supervisor, deadline};
 
 /// The longest time between SIGTERM and SIGKILL.
 pub const GRACE: Duration = Duration::from_millis(200);
@@ -28,8 +27,7 @@ pub struct ShellCommand {
 
 #[derive(Debug)]
 struct Run {
-    supervisor: Child,
-    changes: Signal,
+    supervisor: Supervisor,
     is_stopped: bool,
 }
 
@@ -49,6 +47,8 @@ pub enum RunError {
     StillRunning,
     #[error("cannot be run: {0}")]
     Io(#[from] io::Error),
+    #[error("cannot be run: {0}")]
+    Supervisor(#[from] SuperviseError),
 }
 
 impl ShellCommand {
@@ -61,10 +61,7 @@ impl ShellCommand {
     /// within `timeout`. Dropping the future leaves the run to the next call.
     ///
     /// `remaining` is the time for which the command may certainly run. The supervisor enforces its latest value even
-    /// while this process is paused.
-    ///
-    /// # Errors
-    /// Unless the command exits with 0 in time.
+    /// while this process is paused. The run fails unless the command exits with 0 in time.
     pub async fn run(
         &mut self,
         variables: &[(&str, &str)],
@@ -99,14 +96,16 @@ impl ShellCommand {
         matches!(tokio::time::timeout(timeout, self.ended()).await, Ok(Ok(_)))
     }
 
-    fn start(&mut self, variables: &[(&str, &str)], remaining: impl Fn() -> Duration) -> io::Result<deadline::Sender> {
-        // Before there is a child, so that none of its changes is missed.
-        let changes = signal(SignalKind::child())?;
-        let (deadline, channel) = deadline::Sender::open(File::open("/dev/null")?, remaining)?;
-        let mut command = supervisor::command(self.binary, self.grace, None, &["sh", "-c", &self.text])?;
+    fn start(
+        &mut self,
+        variables: &[(&str, &str)],
+        remaining: impl Fn() -> Duration,
+    ) -> Result<deadline::Sender, RunError> {
+        let mut command = supervisor::command(self.binary, self.grace, Mode::Plain, &["sh", "-c", &self.text])?;
         // In a process group of its own, Ctrl-C does not interrupt a demotion.
-        let supervisor = command.envs(variables.iter().copied()).stdin(channel).process_group(0).spawn()?;
-        self.running = Some(Run { supervisor, changes, is_stopped: false });
+        command.envs(variables.iter().copied()).process_group(0);
+        let (supervisor, deadline) = Supervisor::start(command, File::open("/dev/null")?, remaining)?;
+        self.running = Some(Run { supervisor, is_stopped: false });
         Ok(deadline)
     }
 
@@ -114,23 +113,18 @@ impl ShellCommand {
         if let Some(run) = &mut self.running
             && !std::mem::replace(&mut run.is_stopped, true)
         {
-            supervisor::end(&run.supervisor);
+            run.supervisor.end();
         }
     }
 
     /// Waits for the end of the last run, if there is one. Dropping the future changes nothing.
-    async fn ended(&mut self) -> io::Result<Option<ExitStatus>> {
+    async fn ended(&mut self) -> Result<Option<ExitStatus>, SuperviseError> {
         let Some(run) = &mut self.running else { return Ok(None) };
-        let status = loop {
-            if let Some(status) = run.supervisor.try_wait()? {
-                break status;
-            }
-            run.changes.recv().await;
-        };
+        let status = run.supervisor.exited().await?;
         if status.code().is_none() {
             // The supervisor itself was killed. Unlike `d-engine lock`, the agent cannot adopt and kill all orphans:
             // one of them may be the application, which an earlier hook has started.
-            let _ = kill_process_group(Pid::from_child(&run.supervisor), rustix::process::Signal::KILL);
+            let _ = kill_process_group(run.supervisor.id(), Signal::KILL);
         }
         self.running = None;
         Ok(Some(status))
@@ -145,14 +139,14 @@ mod tests {
 
     #[tokio::test]
     async fn no_run_starts_beside_one_that_does_not_exit() {
-        let changes = signal(SignalKind::child()).unwrap();
+        let changes = crate::signals::listen(Signal::CHILD).unwrap();
         let mut command = ShellCommand::new("test", "true".to_owned(), GRACE);
         // Like a process that is stuck in a system call, until its input is closed.
         let stuck = Command::new("cat").stdin(Stdio::piped()).spawn();
-        command.running = Some(Run { supervisor: stuck.unwrap(), changes, is_stopped: true });
+        command.running = Some(Run { supervisor: Supervisor { process: stuck.unwrap(), changes }, is_stopped: true });
         let result = command.run(&[], Duration::from_millis(1), || Duration::MAX).await;
         assert!(matches!(result, Err(RunError::StillRunning)), "{result:?}");
-        command.running.as_mut().unwrap().supervisor.stdin = None;
+        command.running.as_mut().unwrap().supervisor.process.stdin = None;
         assert!(command.ended().await.unwrap().unwrap().success());
         assert!(command.running.is_none());
     }

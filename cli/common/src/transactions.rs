@@ -34,10 +34,7 @@ impl Change {
         Self { put: Some((key, value)), lease, ..Self::default() }
     }
 
-    /// Checks that a request can carry this change.
-    ///
-    /// # Errors
-    /// The limit that is exceeded, for the user.
+    /// Checks that a request can carry this change. The error names the limit that is exceeded.
     pub fn check(&self) -> Result<(), String> {
         let Some((key, value)) = &self.put else { return Ok(()) };
         check_put(key, value, self.bytes())

@@ -2,26 +2,32 @@
 
 use std::time::{Duration, SystemTime};
 
-use jiff::Timestamp;
-
-/// Those that [`format_duration`] uses, with their milliseconds, the longest first.
-const UNITS: [(&str, u64); 4] = [("d", 86_400_000), ("h", 3_600_000), ("m", 60_000), ("s", 1000)];
+use jiff::fmt::friendly::{Designator, Spacing, SpanPrinter};
+use jiff::{RoundMode, Span, SpanRound, Timestamp, Unit};
 
 /// Formats a duration as [`parse_duration`](d_engine_common::text::parse_duration) reads it.
-#[must_use]
 pub fn format_duration(time: Duration) -> String {
-    let mut left = u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
-    if left % 1000 != 0 {
-        return format!("{left}ms");
+    match truncated(time, Unit::Second).filter(|_| time.subsec_millis() == 0) {
+        Some(span) => SpanPrinter::new().spacing(Spacing::None).span_to_string(&span),
+        None => format!("{}ms", time.as_millis()),
     }
-    let mut text = String::new();
-    for (name, unit) in UNITS {
-        if left >= unit {
-            text += &format!("{}{name}", left / unit);
-            left %= unit;
-        }
-    }
-    if text.is_empty() { "0s".to_owned() } else { text }
+}
+
+/// The longest unit of a duration in words, and from an hour on also the next one.
+pub fn duration_words(time: Duration) -> String {
+    let smallest = match time.as_secs() {
+        0..60 => Unit::Second,
+        60..86_400 => Unit::Minute,
+        _ => Unit::Hour,
+    };
+    let printer = SpanPrinter::new().designator(Designator::Verbose).spacing(Spacing::BetweenUnitsAndDesignators);
+    truncated(time, smallest).map_or_else(|| format_age(time), |span| printer.span_to_string(&span))
+}
+
+/// A duration in days and shorter units; `None` above about 20 000 years.
+fn truncated(time: Duration, smallest: Unit) -> Option<Span> {
+    let rounding = SpanRound::new().largest(Unit::Day).smallest(smallest).mode(RoundMode::Trunc).days_are_24_hours();
+    Span::try_from(time).ok()?.round(rounding).ok()
 }
 
 /// Formats an age or a time left by its two longest units: it changes while it is read.
@@ -79,6 +85,26 @@ mod tests {
     fn a_time_that_goes_on_is_short() {
         let times = [59, 61, 3600, 90_000].map(|seconds| format_age(Duration::from_secs(seconds)));
         assert_eq!(times, ["59s", "1m01s", "1h00m", "1d01h"]);
+    }
+
+    #[test]
+    fn times_are_in_words() {
+        let said = [0, 1, 59, 60, 3599, 3600, 3660, 90_000, 172_800]
+            .map(|seconds| duration_words(Duration::from_secs(seconds)));
+        assert_eq!(
+            said,
+            [
+                "0 seconds",
+                "1 second",
+                "59 seconds",
+                "1 minute",
+                "59 minutes",
+                "1 hour",
+                "1 hour 1 minute",
+                "1 day 1 hour",
+                "2 days"
+            ]
+        );
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Human-readable times and durations.
+//! Human-readable times.
 
 use std::time::{Duration, SystemTime};
 
@@ -22,44 +22,5 @@ pub(crate) fn date_and_time(time: SystemTime) -> Markup {
                 span { (time.strftime("%Y-%m-%d")) } " " span { (time.strftime("%H:%M:%S")) }
             }
         }
-    }
-}
-
-/// The longest unit of a duration, and the next one where it matters.
-pub(crate) fn duration_words(time: Duration) -> String {
-    let seconds = time.as_secs();
-    let unit = |count: u64, name: &str| if count == 1 { format!("1 {name}") } else { format!("{count} {name}s") };
-    let two =
-        |first: String, rest: u64, name: &str| if rest == 0 { first } else { format!("{first} {}", unit(rest, name)) };
-    match seconds {
-        0..60 => unit(seconds, "second"),
-        60..3600 => unit(seconds / 60, "minute"),
-        3600..86_400 => two(unit(seconds / 3600, "hour"), seconds / 60 % 60, "minute"),
-        _ => two(unit(seconds / 86_400, "day"), seconds / 3600 % 24, "hour"),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn times_are_in_words() {
-        let said = [0, 1, 59, 60, 3599, 3600, 3660, 90_000, 172_800]
-            .map(|seconds| duration_words(Duration::from_secs(seconds)));
-        assert_eq!(
-            said,
-            [
-                "0 seconds",
-                "1 second",
-                "59 seconds",
-                "1 minute",
-                "59 minutes",
-                "1 hour",
-                "1 hour 1 minute",
-                "1 day 1 hour",
-                "2 days"
-            ]
-        );
     }
 }

@@ -1,8 +1,9 @@
 //! Errors, written for a page: what failed, why, and what the user can do about it here.
 
+use axum::Extension;
 use axum::body::to_bytes;
 use axum::extract::State;
-use axum::http::{StatusCode, header};
+use axum::http::{StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
 use d_engine_cli_common::review::ReviewError;
 use d_engine_cli_common::rollback::{RollbackError, Target};
@@ -16,22 +17,16 @@ use crate::page::{self, Section, plain, sentence};
 /// Bytes of the reason that the web framework gives for rejecting a request.
 const REJECTION_BYTES_MAX: usize = 4096;
 
-/// Why a page cannot be shown.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Failure {
-    /// A request to the cluster failed.
     #[error("{0}")]
     Call(#[from] Error),
-    /// The user's input is not valid.
     #[error("{0}")]
     Request(String),
-    /// A past state cannot be read or restored.
     #[error("{0}")]
     Past(RollbackError),
-    /// The key does not exist.
     #[error("the key does not exist; another client may have deleted it")]
     NoKey,
-    /// The console may not change anything.
     #[error("to change keys, stop the console and start it with --write")]
     ReadOnly,
 }
@@ -142,20 +137,22 @@ fn error_page(app: &App, section: Section, status: StatusCode, title: &str, text
     (status, page::layout(app, title, section, None, &body)).into_response()
 }
 
-/// Responds with the page, or with an error page that explains the failure.
-pub(crate) fn page_or_error(app: &App, section: Section, page: Result<impl IntoResponse, Failure>) -> Response {
-    match page {
-        Ok(page) => page.into_response(),
-        Err(failure) => {
-            let (title, text) = failure.explain();
-            error_page(app, section, failure.status(), title, &text)
-        }
+/// The title and the text of an error page, on their way from a handler to [`error_as_page`].
+#[derive(Clone)]
+struct Explanation((&'static str, Markup));
+
+impl IntoResponse for Failure {
+    fn into_response(self) -> Response {
+        (self.status(), Extension(Explanation(self.explain()))).into_response()
     }
 }
 
-/// Turns the bare responses with which the web framework rejects a request into pages.
-pub(crate) async fn rejection_as_page(State(app): State<App>, response: Response) -> Response {
+/// Turns a [`Failure`], or a bare response with which the web framework rejects a request, into a page.
+pub(crate) async fn error_as_page(State(app): State<App>, uri: Uri, response: Response) -> Response {
     let status = response.status();
+    if let Some(Explanation((title, text))) = response.extensions().get() {
+        return error_page(&app, Section::of(uri.path()), status, title, text);
+    }
     let kind = response.headers().get(header::CONTENT_TYPE);
     if !status.is_client_error() || kind.is_some_and(|kind| kind.as_bytes().starts_with(b"text/html")) {
         return response;
@@ -177,7 +174,6 @@ pub(crate) async fn rejection_as_page(State(app): State<App>, response: Response
     error_page(&app, Section::Cluster, status, title, &html! { p { (plain(&text)) } })
 }
 
-/// A problem where the rest of the page is still useful.
 pub(crate) fn notice(text: &str) -> Markup {
     html! { p.notice.bad role="alert" { (text) } }
 }

@@ -36,7 +36,6 @@ const HEADERS: [(HeaderName, &str); 6] = [
     (HeaderName::from_static("cross-origin-resource-policy"), "same-origin"),
 ];
 
-/// Holds the secret. Clones share it.
 #[derive(Clone)]
 pub(crate) struct Guard {
     port: u16,
@@ -54,7 +53,6 @@ impl Guard {
         Ok(Self { port, secret: random()?.into() })
     }
 
-    /// The URL of the first page.
     pub(crate) fn address(&self) -> String {
         format!("http://127.0.0.1:{}/{}/", self.port, self.secret)
     }

@@ -14,7 +14,7 @@ use crate::app::App;
 use crate::clock::date_and_time;
 use crate::failure::Failure;
 use crate::live::Live;
-use crate::page::{Section, key_bytes, layout, link, name};
+use crate::page::{Section, columns, key_bytes, layout, link, name};
 
 const SHOWN_MAX: usize = 500;
 const UPDATE_INTERVAL: Duration = Duration::from_secs(2);
@@ -30,7 +30,6 @@ struct Params {
     namespace: String,
 }
 
-/// `GET /jobs`
 async fn page(State(app): State<App>, Query(params): Query<Params>) -> Response {
     let jobs = list(&app, &params).await;
     let body = html! {
@@ -50,7 +49,6 @@ async fn page(State(app): State<App>, Query(params): Query<Params>) -> Response 
     layout(&app, "Jobs", Section::Jobs, Some(&live), &body).into_response()
 }
 
-/// `GET /jobs-live`
 async fn live(State(app): State<App>, Query(params): Query<Params>) -> Response {
     app.streams.serve(Updates { app: app.clone(), params })
 }
@@ -76,9 +74,7 @@ async fn list(app: &App, params: &Params) -> Markup {
                 Ok(jobs) if jobs.is_empty() => { p.empty { "No job found. If its clients use a namespace, enter it above." } }
                 Ok(jobs) => {
                     table.locks {
-                        thead { tr {
-                            @for title in ["Name", "Scheduled", "Result", "Started", "Ended", "Holder"] { th scope="col" { (title) } }
-                        } }
+                        (columns(&["Name", "Scheduled", "Result", "Started", "Ended", "Holder"]))
                         tbody { @for (job, last) in jobs.iter().take(SHOWN_MAX) { (row(job, last)) } }
                     }
                     @if jobs.len() > SHOWN_MAX { p.hint { "Only the first " (SHOWN_MAX) " jobs are shown. Search for a prefix." } }

@@ -10,10 +10,12 @@
 //!   claims     leases, and the locks and elections built on them
 //!   jobs       scheduled jobs with their last runs
 //!   access     users and roles, and which keys the user may read
-//!   live       streams of parts of a page, each with bounded memory
 //!   search     substrings of names
 //!   failure    errors, written for a page
-//!   page       what all pages share
+//!   page       the layout, and the links between pages
+//!   app        the state that all pages share
+//!   observer   polls the members
+//!   live       streams of parts of a page, each with bounded memory
 //! ```
 //!
 //! Whatever a key or a value contains, it reaches a page as text: templates escape it, and the browser runs nothing that
@@ -29,6 +31,8 @@ mod guard;
 mod jobs;
 mod keys;
 mod live;
+mod message_types;
+mod observer;
 mod page;
 mod search;
 
@@ -38,29 +42,12 @@ use std::net::Ipv4Addr;
 
 use axum::Router;
 use axum::middleware::{from_fn_with_state, map_response_with_state};
-use d_engine_client::Client;
 use tokio::net::TcpListener;
 
 use app::App;
+pub use app::Settings;
 use guard::Guard;
-pub use keys::{MessageTypes, MessageTypesError};
-
-/// The configuration of a console.
-#[derive(Debug)]
-pub struct Settings {
-    /// The client for everything that the console reads and writes.
-    pub client: Client,
-    /// The nodes that the client started from.
-    pub endpoints: Vec<String>,
-    /// Whether members are queried at these endpoints only, and not at the addresses that they advertise.
-    pub only_endpoints: bool,
-    /// The name of the user that the client authenticates as. It is shown unless the cluster reveals the name.
-    pub user: Option<String>,
-    /// Whether keys can be changed.
-    pub writable: bool,
-    /// The descriptors for decoding Protobuf values.
-    pub message_types: MessageTypes,
-}
+pub use message_types::{MessageTypes, MessageTypesError};
 
 /// A console that has its port and is ready to serve.
 #[derive(Debug)]
@@ -89,10 +76,7 @@ impl Console {
         self.guard.address()
     }
 
-    /// Serves until `shutdown` is ready. Streams that are still open are aborted.
-    ///
-    /// # Errors
-    /// If the port can no longer be served.
+    /// Serves until `shutdown` is ready. Streams that are still open are aborted. Fails if the listener fails.
     pub async fn serve(self, shutdown: impl Future<Output = ()>) -> io::Result<()> {
         let pages = Router::new()
             .merge(page::routes())
@@ -101,7 +85,7 @@ impl Console {
             .merge(claims::routes())
             .merge(jobs::routes())
             .merge(access::routes())
-            .layer(map_response_with_state(self.app.clone(), failure::rejection_as_page))
+            .layer(map_response_with_state(self.app.clone(), failure::error_as_page))
             .with_state(self.app);
         // The guard removes the secret from the path, so it has to run before a route is chosen.
         let router = Router::new().fallback_service(pages).layer(from_fn_with_state(self.guard, guard::admit));

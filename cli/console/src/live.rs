@@ -23,7 +23,6 @@ const STREAMS_MAX: usize = 5;
 /// Shortest time between two events of a stream.
 const UPDATE_INTERVAL: Duration = Duration::from_millis(400);
 
-/// Limits the number of open streams.
 #[derive(Clone, Debug)]
 pub(crate) struct Streams(Arc<Semaphore>);
 
@@ -33,7 +32,6 @@ impl Default for Streams {
     }
 }
 
-/// A part of a page that is updated live.
 pub(crate) trait Live: Send + 'static {
     /// Waits for the next change and returns the elements that show it; `None` once there can be no more. Is never
     /// dropped halfway, except with the whole stream.
@@ -41,7 +39,6 @@ pub(crate) trait Live: Send + 'static {
 }
 
 impl Streams {
-    /// Responds with a stream of server-sent events.
     pub(crate) fn serve(&self, live: impl Live) -> Response {
         let Ok(permit) = Arc::clone(&self.0).try_acquire_owned() else {
             return (StatusCode::SERVICE_UNAVAILABLE, "too many pages are open").into_response();

@@ -5,13 +5,13 @@ use std::ops::Range;
 use axum::Router;
 use axum::http::header;
 use axum::routing::get;
-use d_engine_cli_common::encoding::Encoding;
+use d_engine_cli_common::encoding::{Encoding, decode_text};
+use d_engine_client::Revision;
 use d_engine_common::text::is_unseen;
 use maud::{DOCTYPE, Markup, html};
 
 use crate::app::App;
 
-/// The sections of the console, as its navigation lists them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Section {
     Cluster,
@@ -24,6 +24,13 @@ pub(crate) enum Section {
 
 impl Section {
     const ALL: [Self; 6] = [Self::Cluster, Self::Keys, Self::Locks, Self::Jobs, Self::Leases, Self::Users];
+
+    /// The section of the page at this path, such as `/key-edit`.
+    pub(crate) fn of(path: &str) -> Self {
+        let has_page =
+            |section: &Self| path.trim_start_matches('/').starts_with(section.address().trim_end_matches('s'));
+        Self::ALL.into_iter().find(has_page).unwrap_or(Self::Cluster)
+    }
 
     pub(crate) fn address(self) -> &'static str {
         match self {
@@ -136,8 +143,7 @@ pub(crate) fn key_text(key: &[u8]) -> String {
 
 /// The reverse of [`key_text`].
 pub(crate) fn key_bytes(text: &str) -> Vec<u8> {
-    // Decoding as `Text` cannot fail.
-    Encoding::Text.decode(text).unwrap_or_default()
+    decode_text(text)
 }
 
 /// The name of a key, a lock or a user, with every character visible.
@@ -146,9 +152,26 @@ pub(crate) fn name(name: &[u8]) -> Markup {
     spaced(&text, 0..text.len())
 }
 
-/// A link to the page of a key.
 pub(crate) fn key_link(key: &[u8]) -> Markup {
     html! { a href=(link("key", &[("key", &key_text(key))])) { (name(key)) } }
+}
+
+/// The URL of the comparison of a folder with a revision.
+pub(crate) fn rollback_link(prefix: &str, to: Revision) -> String {
+    link("keys-rollback", &[("prefix", prefix), ("to", &to.to_string())])
+}
+
+pub(crate) fn columns(titles: &[&str]) -> Markup {
+    html! { thead { tr { @for title in titles { th scope="col" { (title) } } } } }
+}
+
+pub(crate) fn preview(value: &[u8]) -> Markup {
+    const LENGTH: usize = 120;
+    let beginning = &value[..value.len().min(LENGTH * 4)];
+    let text = key_text(beginning).replace("\\x0a", " ");
+    let shown: String = text.chars().take(LENGTH).collect();
+    let is_truncated = shown.len() < text.len() || beginning.len() < value.len();
+    html! { (shown) @if is_truncated { "…" } }
 }
 
 /// A part of a name. A space is written as its escape unless it stands between two words: a browser would drop it, or
@@ -185,6 +208,12 @@ pub(crate) fn plain(text: &str) -> Markup {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_preview_is_one_line_of_bounded_length() {
+        assert_eq!(preview("a\nb<".as_bytes()).into_string(), "a b&lt;");
+        assert!(preview(&vec![b'v'; 1 << 20]).into_string().len() < 200);
+    }
 
     #[test]
     fn markup_stays_text_and_what_is_hidden_is_named() {

@@ -34,7 +34,6 @@ impl Search {
         self.is_empty() || self.find(&key_text(name)).is_some()
     }
 
-    /// The name with its first match highlighted.
     pub(crate) fn highlight(&self, name: &[u8]) -> Markup {
         let text = key_text(name);
         let found = self.find(&text).unwrap_or_default();

@@ -79,18 +79,13 @@ fn mode_text(mode: AccessMode) -> &'static str {
 
 async fn status(args: &ClientArgs) -> Result<(), Failure> {
     let shown = args.client()?.access(None).await?;
-    match args.output {
-        OutputFormat::Json => output::json(&json!({
-            "header": header(&shown),
-            "mode": match shown.mode() {
-                AccessMode::Off => "off",
-                AccessMode::Rehearsal => "rehearsal",
-                AccessMode::On => "on",
-            },
-            "access_revision": shown.access_revision,
-        })),
-        OutputFormat::Table => output::line(mode_text(shown.mode())),
-    }
+    let mode = match shown.mode() {
+        AccessMode::Off => "off",
+        AccessMode::Rehearsal => "rehearsal",
+        AccessMode::On => "on",
+    };
+    let json = json!({ "header": header(&shown), "mode": mode, "access_revision": shown.access_revision });
+    args.output.print(&json, mode_text(shown.mode()))
 }
 
 async fn who(keys: &KeysArgs, args: &ClientArgs) -> Result<(), Failure> {

@@ -13,14 +13,13 @@ use d_engine_proto::v1;
 use d_engine_proto::v1::access_change::Change;
 use serde_json::json;
 
-use crate::args::{ClientArgs, EncodingArg, OutputFormat};
+use crate::args::{ClientArgs, EncodingArg};
 use crate::failure::Failure;
 use crate::output::{self, HeaderJson};
 
 /// The name of the user and of the role that may do everything.
 pub(crate) const ROOT: &str = "root";
 
-/// The columns of a table of [`role_rows`].
 const ROLE_COLUMNS: [&str; 3] = ["ROLE", "PERMISSION", "KEYS"];
 
 /// The keys that a permission is for, or a question is about.
@@ -65,7 +64,6 @@ impl KeysArgs {
     }
 }
 
-/// Makes a change, and says that it is `done`.
 async fn change(client: &Client, change: Change, done: &str, args: &ClientArgs) -> Result<(), Failure> {
     let header = apply(client, change).await?;
     print_done(header, done, args)
@@ -76,11 +74,7 @@ async fn apply(client: &Client, change: Change) -> Result<Header, Failure> {
 }
 
 fn print_done(header: Header, done: &str, args: &ClientArgs) -> Result<(), Failure> {
-    let told = match args.output {
-        OutputFormat::Json => output::json(&json!({ "header": HeaderJson::from(header) })),
-        OutputFormat::Table => output::line(done),
-    };
-    told.map_err(Failure::after_write)
+    args.output.print(&json!({ "header": HeaderJson::from(header) }), done).map_err(Failure::after_write)
 }
 
 /// The caller's name, if the server showed it only itself and its own roles. `shown` must be a response without a range.
@@ -96,7 +90,6 @@ fn restricted_to(shown: &v1::ShowAccessResponse) -> Option<&str> {
     }
 }
 
-/// A message that says which users and roles a caller without the role `root` can see.
 fn restriction(caller: &str) -> String {
     format!(
         "user {caller} can see only itself and its own roles. To see all, authenticate as a user with the role root"
@@ -111,14 +104,12 @@ fn not_shown(what: String, shown: &v1::ShowAccessResponse) -> Failure {
     }
 }
 
-/// Warns if a list of users or roles is incomplete.
 fn warn_if_restricted(shown: &v1::ShowAccessResponse) {
     if let Some(caller) = restricted_to(shown) {
         output::message(&visible(&format!("d-engine: the list is incomplete: {}", restriction(caller))));
     }
 }
 
-/// The permissions of a grant, in words.
 fn rights(grant: &v1::Grant) -> &'static str {
     match (grant.read, grant.write) {
         (true, true) => "read and write",
@@ -127,7 +118,6 @@ fn rights(grant: &v1::Grant) -> &'static str {
     }
 }
 
-/// Keys in words.
 fn keys(range: &v1::KeyRange, encoding: EncodingArg) -> String {
     let v1::KeyRange { start, end } = range;
     let shown = |key: &[u8]| encoding.encode(key);
@@ -140,7 +130,6 @@ fn keys(range: &v1::KeyRange, encoding: EncodingArg) -> String {
     }
 }
 
-/// The rows of a table that shows what a role allows.
 fn role_rows(role: &v1::RoleAccess, encoding: EncodingArg) -> Vec<[String; 3]> {
     let row = |rights: &str, keys: String| [role.name.clone(), rights.to_owned(), keys];
     if role.name == ROOT {
@@ -175,7 +164,7 @@ mod tests {
     use clap::Parser;
 
     use super::*;
-    use crate::args::Cli;
+    use crate::commands::Cli;
 
     #[test]
     fn keys_are_told_as_they_were_typed() {

@@ -56,7 +56,6 @@ pub(super) fn explain(change: &Change, error: Error) -> Failure {
     Failure::Rejected { cause, remedy: remedy.to_owned(), kind: error.kind() }
 }
 
-/// The failure for a change that names a role which does not exist.
 pub(super) fn no_such_role(role: &str) -> Failure {
     Failure::Rejected {
         cause: format!("role {role} does not exist"),

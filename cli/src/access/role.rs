@@ -66,14 +66,8 @@ pub(crate) async fn run(command: RoleCommand, args: &ClientArgs) -> Result<(), F
         v1::Grant { range: Some(range.into()), read, write }
     };
     let (request, done) = match command {
-        RoleCommand::Add { role } => {
-            let done = format!("role {role} added");
-            (Change::AddRole(role), done)
-        }
-        RoleCommand::Delete { role } => {
-            let done = format!("role {role} deleted");
-            (Change::DeleteRole(role), done)
-        }
+        RoleCommand::Add { role } => (Change::AddRole(role.clone()), format!("role {role} added")),
+        RoleCommand::Delete { role } => (Change::DeleteRole(role.clone()), format!("role {role} deleted")),
         RoleCommand::Get { role } => return show(Some(&role), args).await,
         RoleCommand::List => return show(None, args).await,
         RoleCommand::GrantPermission { role, permission, keys: typed } => {
@@ -92,7 +86,6 @@ pub(crate) async fn run(command: RoleCommand, args: &ClientArgs) -> Result<(), F
     change(&args.client()?, request, &done, args).await
 }
 
-/// Shows one role or all.
 async fn show(name: Option<&str>, args: &ClientArgs) -> Result<(), Failure> {
     let mut shown = args.client()?.access(None).await?;
     if let Some(name) = name {

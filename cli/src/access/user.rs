@@ -112,10 +112,7 @@ pub(crate) async fn run(command: UserCommand, args: &ClientArgs) -> Result<(), F
             let password = if no_password { None } else { Some(password.read(&user)?) };
             return add(&client, &user, password, &role, args).await;
         }
-        UserCommand::Delete { user } => {
-            let done = format!("user {user} deleted");
-            (Change::DeleteUser(user), done)
-        }
+        UserCommand::Delete { user } => (Change::DeleteUser(user.clone()), format!("user {user} deleted")),
         UserCommand::Passwd { user, password, keep_old } => {
             let password = Some(password.read(&user)?);
             let kept = if keep_old { "; the previous password stays valid until the next change" } else { "" };
@@ -207,27 +204,21 @@ async fn get(client: &Client, name: &str, args: &ClientArgs) -> Result<(), Failu
 async fn list(client: &Client, args: &ClientArgs) -> Result<(), Failure> {
     let shown = client.access(None).await?;
     warn_if_restricted(&shown);
-    if args.output == OutputFormat::Table {
-        warn_of_legacy_hash(&shown.users);
+    if args.output == OutputFormat::Json {
+        let (complete, users) =
+            (restricted_to(&shown).is_none(), shown.users.iter().map(user_json).collect::<Vec<_>>());
+        return output::json(&json!({ "complete": complete, "header": header(&shown), "users": users }));
     }
-    match args.output {
-        OutputFormat::Json => output::json(&json!({
-            "complete": restricted_to(&shown).is_none(),
-            "header": header(&shown),
-            "users": shown.users.iter().map(user_json).collect::<Vec<_>>(),
-        })),
-        OutputFormat::Table => table::print(
-            ["USER", "PASSWORD", "ROLES"],
-            shown.users.iter().map(|user| {
-                let password = match user {
-                    v1::UserAccess { legacy_password_hash: true, .. } => "yes (legacy hash)",
-                    v1::UserAccess { has_password: true, .. } => "yes",
-                    _ => "no",
-                };
-                [user.name.clone(), password.to_owned(), user.roles.join(", ")]
-            }),
-        ),
-    }
+    warn_of_legacy_hash(&shown.users);
+    let rows = shown.users.iter().map(|user| {
+        let password = match user {
+            v1::UserAccess { legacy_password_hash: true, .. } => "yes (legacy hash)",
+            v1::UserAccess { has_password: true, .. } => "yes",
+            _ => "no",
+        };
+        [user.name.clone(), password.to_owned(), user.roles.join(", ")]
+    });
+    table::print(["USER", "PASSWORD", "ROLES"], rows)
 }
 
 fn warn_of_legacy_hash(users: &[v1::UserAccess]) {

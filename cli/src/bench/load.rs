@@ -13,7 +13,6 @@ use tokio::time::Instant;
 
 use crate::failure::Failure;
 
-/// The number of keys that the requests are spread over.
 const KEYS: usize = 128;
 /// A write test ends early after this much, because every write stays in the history until it is compacted.
 const WRITTEN_BYTES_MAX: usize = 64 << 20;

@@ -6,6 +6,7 @@ mod verdict;
 use std::time::Duration;
 
 use clap::{Args, value_parser};
+use d_engine_cli_common::signals::EndSignals;
 use d_engine_cli_common::units::format_duration;
 use d_engine_client::{Client, Consistency, ErrorKind, KeyRange, LeaseId, MemberRole};
 use d_engine_common::text::{parse_duration, visible};
@@ -16,8 +17,7 @@ use tokio::time::Instant;
 use self::load::{Measurement, Operation, Workload, microseconds};
 use self::verdict::{Check, Verdict, milliseconds};
 use crate::args::{ClientArgs, OutputFormat, trimmed};
-use crate::failure::Failure;
-use crate::signals::EndSignals;
+use crate::failure::{Failure, UnlessEnded};
 use crate::{output, table};
 
 pub(crate) const ABOUT: &str = "\

@@ -18,7 +18,6 @@ pub(super) enum Fit {
     TooSlow,
 }
 
-/// A latency inside the cluster, and how it compares with the lease.
 #[derive(Clone, Copy, Debug, Serialize)]
 pub(super) struct Check {
     p99_us: u64,

@@ -20,7 +20,7 @@ use x509_cert::name::Name;
 
 use super::hosts::Members;
 use super::{NewFile, member_id, read};
-use crate::cert::show::Summary;
+use crate::certificate::Summary;
 use crate::failure::Failure;
 
 /// The name by which members know each other.
@@ -59,10 +59,8 @@ impl Role {
     }
 }
 
-/// Whom a certificate identifies.
 pub(super) struct Holder {
     common_name: String,
-    /// Host names and IP addresses.
     names: Vec<String>,
     key: KeyPair,
 }

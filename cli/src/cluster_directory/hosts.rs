@@ -16,7 +16,6 @@ const DEFAULT_PORT: u16 = 9081;
 /// A member's monitoring port is this much above its port.
 const MONITORING_OFFSET: u16 = 100;
 
-/// Where a member is reached.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Host {
     /// A host name in lowercase, or an IP address without brackets.
@@ -77,7 +76,6 @@ impl Host {
         self.name == "localhost" || self.ip().is_some_and(|ip| ip.is_loopback())
     }
 
-    /// The address of its monitoring port.
     pub(crate) fn monitoring(&self) -> Self {
         Self { name: self.name.clone(), port: self.port + MONITORING_OFFSET }
     }
@@ -105,7 +103,6 @@ impl Members {
         members.check(members.share_a_machine()).map(|()| members)
     }
 
-    /// The members of an existing configuration.
     pub(super) fn listed(hosts: BTreeMap<u32, Host>) -> Self {
         Self(hosts)
     }

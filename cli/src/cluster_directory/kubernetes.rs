@@ -33,7 +33,6 @@ pub(crate) fn client_service(typed: &str) -> Result<Host, String> {
     }
 }
 
-/// The StatefulSet of a cluster.
 pub(crate) struct StatefulSet<'a> {
     name: &'a str,
     namespace: &'a str,
@@ -99,7 +98,6 @@ config:
         [("kustomization.yaml".to_owned(), kustomization), (VALUES.to_owned(), values)]
     }
 
-    /// The steps that remain after `d-engine init`.
     pub(crate) fn steps(&self, directory: &ClusterDirectory) -> [Step; 3] {
         let Self { name, namespace } = self;
         let values = directory.word(&format!("{}/{VALUES}", member_name(1)));

@@ -70,7 +70,6 @@ pub(crate) struct IssueArgs {
 /// A file that is yet to be written: its name and its content.
 type NewFile = (String, String);
 
-/// The directory with a cluster's CAs, certificates and configuration files; see the module documentation.
 pub(crate) struct ClusterDirectory {
     /// As it was typed, for commands that the user runs from the same working directory.
     typed: String,
@@ -197,7 +196,6 @@ impl ClusterDirectory {
         Ok(has_changed)
     }
 
-    /// The certificates of the CAs, the members and the clients.
     pub(crate) fn certificates(&self) -> Result<Vec<PathBuf>, Failure> {
         self.check_exists()?;
         let issued = self.names()?.into_iter().map(|name| self.path(&name).join(CERTIFICATE));
@@ -337,7 +335,6 @@ impl ClusterDirectory {
         Ok((Authority::read(&self.path(CA), Role::Member)?, Authority::read(&self.path(CA), Role::Client)?))
     }
 
-    /// The names of the members' directories.
     pub(crate) fn member_names(&self) -> Result<Vec<String>, Failure> {
         Ok(self.names()?.into_iter().filter(|name| member_id(name).is_some()).collect())
     }
@@ -422,13 +419,11 @@ fn replace(path: &Path, content: &str) -> Result<(), Failure> {
     write().map_err(Failure::io(format!("cannot replace {}", text::path(path))))
 }
 
-/// Reads a text file, however an editor has saved it.
 fn read(path: &Path) -> Result<String, Failure> {
     let bytes = fs::read(path).map_err(Failure::io(format!("cannot read {}", text::path(path))))?;
     text::decode(&bytes).map_err(|error| Failure::Usage(format!("cannot read {}: {error}", text::path(path))))
 }
 
-/// A step that is left for the user, and the commands for it.
 #[derive(serde::Serialize)]
 pub(crate) struct Step {
     pub(crate) what: String,
@@ -440,7 +435,6 @@ impl Step {
         Self { what: what.into(), commands: commands.into_iter().collect() }
     }
 
-    /// Prints what was `done`, and then the `steps`.
     pub(crate) fn print(done: &str, steps: &[Self], format: OutputFormat) -> Result<(), Failure> {
         if format == OutputFormat::Json {
             return output::json(&serde_json::json!({ "done": done, "steps": steps }));

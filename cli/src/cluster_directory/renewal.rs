@@ -11,7 +11,6 @@ use super::authority::{Holder, Role, public_key, read_certificates, unusable, ve
 use super::{CA, CERTIFICATE, ClusterDirectory, KEY, read, replace};
 use crate::failure::Failure;
 
-/// Which private key a renewed certificate is for.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum KeyChoice {
     Keep,

@@ -16,7 +16,6 @@ use crate::failure::Failure;
 
 const ISSUED: &str = "issued";
 
-/// Which certificates of a name are revoked.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Scope {
     All,

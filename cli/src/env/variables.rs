@@ -36,7 +36,6 @@ const PROTECTED: &str = "\
     BUNDLE_GEMFILE PHPRC PHP_INI_SCAN_DIR LUA_* ERL_* ELIXIR_ERL_OPTIONS DOTNET_STARTUP_HOOKS CORECLR_* \
     D_ENGINE_*";
 
-/// Values by name.
 pub(super) type Variables = BTreeMap<String, Bytes>;
 
 pub(super) struct Mapping {
@@ -96,7 +95,6 @@ impl Mapping {
         Ok(found.into_iter().map(|(name, (_, value))| (name, value.clone())).collect())
     }
 
-    /// Sets the environment of `command`.
     pub(super) fn apply(&self, variables: &Variables, command: &mut Command) {
         if !self.keeps_credentials {
             for name in CREDENTIALS {

@@ -1,6 +1,5 @@
 //! The flags of etcd 3.4 to 3.7, and how each is treated.
 
-/// The treatment of a flag.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Treatment {
     /// `translate` reads it.
@@ -14,7 +13,6 @@ pub(super) enum Treatment {
 
 use Treatment::{Ignored, Translated, Unsupported};
 
-/// A flag of etcd.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Flag {
     /// Without dashes in front.

@@ -9,7 +9,6 @@ mod flags;
 mod sources;
 #[cfg(test)]
 mod tests;
-mod tokens;
 mod translate;
 
 use std::ffi::OsString;
@@ -23,8 +22,9 @@ use d_engine_server::tls::check_client_certificate;
 
 use crate::args::OutputFormat;
 use crate::failure::Failure;
+use crate::logging::LogFormat;
 use crate::output;
-use crate::server::{self, LogFormat, Startup};
+use crate::server::{self, Startup};
 use flags::Treatment;
 use sources::{Settings, Task};
 

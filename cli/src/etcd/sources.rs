@@ -18,7 +18,6 @@ use crate::failure::Failure;
 /// The sections of the file with TLS settings, and the prefix of their flags.
 const TLS_SECTIONS: [(&str, &str); 2] = [("client-transport-security", ""), ("peer-transport-security", "peer-")];
 
-/// A value of a flag, and where it was set.
 #[derive(Clone, Debug)]
 pub(super) struct Given {
     pub(super) flag: Flag,
@@ -29,12 +28,10 @@ pub(super) struct Given {
 }
 
 impl Given {
-    /// An error about this setting.
     pub(super) fn error(&self, problem: impl Display) -> Failure {
         Failure::Usage(format!("{}: {problem}", self.origin))
     }
 
-    /// An error about a value that is not `expected`.
     pub(super) fn invalid(&self, expected: &str) -> Failure {
         self.error(format!("`{}` is not {expected}", secret::hidden(&self.value)))
     }
@@ -70,7 +67,6 @@ impl Given {
     }
 }
 
-/// Everything that was set.
 #[derive(Debug, Default)]
 pub(super) struct Settings {
     given: BTreeMap<&'static str, Given>,
@@ -80,7 +76,6 @@ pub(super) struct Settings {
     pub(super) client_certificates: Vec<PathBuf>,
 }
 
-/// The action that the command line requests besides its settings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Task {
     Serve,
@@ -119,7 +114,6 @@ impl Settings {
         self.given.values()
     }
 
-    /// The setting, if it is a boolean that is true.
     pub(super) fn enabled(&self, name: &str) -> Result<Option<&Given>, Failure> {
         let Some(given) = self.get(name) else { return Ok(None) };
         Ok(given.switch()?.then_some(given))
@@ -234,30 +228,11 @@ impl Settings {
     }
 }
 
-/// A duration in Go's syntax: numbers, which may have a fraction, each with its unit.
+/// A duration in Go's syntax, in any letter case.
 fn go_duration(text: &str) -> Option<Duration> {
-    let is_numeric = |character: char| character.is_ascii_digit() || character == '.';
-    let (mut rest, mut total) = (text.strip_prefix('+').unwrap_or(text), Duration::ZERO);
-    loop {
-        let (number, after) = rest.split_at(rest.find(|character| !is_numeric(character))?);
-        let (unit, after) = after.split_at(after.find(is_numeric).unwrap_or(after.len()));
-        let seconds = match unit.trim().to_lowercase().as_str() {
-            "ns" => 1e-9,
-            "us" | "\u{b5}s" | "\u{3bc}s" => 1e-6,
-            "ms" => 1e-3,
-            "s" => 1.0,
-            "m" => 60.0,
-            "h" => 3600.0,
-            // Not in Go, but in d-engine's own durations.
-            "d" => 86_400.0,
-            _ => return None,
-        };
-        total = total.checked_add(Duration::try_from_secs_f64(number.parse::<f64>().ok()? * seconds).ok()?)?;
-        if after.is_empty() {
-            return Some(total);
-        }
-        rest = after;
-    }
+    let time: kube::core::Duration = text.to_lowercase().parse().ok()?;
+    // The library reads a lone sign as zero.
+    (!time.is_negative() && text.ends_with(char::is_alphabetic)).then(|| time.into())
 }
 
 /// The entries of the file: each with its dotted key, and the name of its flag.

@@ -1,25 +1,24 @@
 //! Translates etcd's settings into the keys of the configuration. Each key is set with its flag as the source, so that
 //! `--check-config` and errors name the flag.
 
+mod ports;
+
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{Ipv6Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 
-use d_engine_server::config::{
-    ConfigError, ETCD_PEER_ADDRESS_DEFAULT, MemberUrl, RaftNodeConfig, Setting, TLS12_CIPHER_SUITES,
-};
+use d_engine_server::config::{ConfigError, ETCD_PEER_ADDRESS_DEFAULT, MemberUrl, RaftNodeConfig, Setting};
 use d_engine_server::limits::{self, HEARTBEAT_MS_MIN, HEARTBEATS_PER_ELECTION_MIN, LEASE_MS_MIN};
 use d_engine_server::storage::has_member_data;
 use d_engine_server::tls::peer_port_trusts_client_ca;
-use serde_json::{Value, json};
-use socket2::{Domain, Socket, Type};
+use serde_json::Value;
 
+use self::ports::listen_addresses;
 use super::flags::Treatment;
 use super::sources::{Given, Settings};
 use crate::failure::Failure;
 
-/// The source of a value for which no flag was given.
 const DEFAULT: &str = "etcd's default";
 
 const QUOTA_BYTES_DEFAULT: i64 = 2 << 30;
@@ -29,34 +28,10 @@ const REVISION_COMPACTION_PERIOD: Duration = Duration::from_secs(300);
 const HEALTH_INTERVAL_MS: u64 = 5000;
 /// The cost of d-engine's password hashes, which is etcd's default.
 const BCRYPT_COST: u32 = 10;
-
-/// The flags for the certificate of a port, each with its key in the configuration.
-struct CertificateFlags {
-    auto_tls: (&'static str, &'static str),
-    /// Also with the path in the data directory at which etcd generates the file, and scripts look for it.
-    files: [(&'static str, &'static str, &'static str); 2],
-}
-
-const CLIENT_CERTIFICATE: CertificateFlags = CertificateFlags {
-    auto_tls: ("auto-tls", "tls.self_signed"),
-    files: [
-        ("cert-file", "tls.cert_file", "fixtures/client/cert.pem"),
-        ("key-file", "tls.key_file", "fixtures/client/key.pem"),
-    ],
-};
-const PEER_CERTIFICATE: CertificateFlags = CertificateFlags {
-    auto_tls: ("peer-auto-tls", "peer.self_signed"),
-    files: [
-        ("peer-cert-file", "peer.cert_file", "fixtures/peer/cert.pem"),
-        ("peer-key-file", "peer.key_file", "fixtures/peer/key.pem"),
-    ],
-};
-
-#[derive(PartialEq, Eq)]
-enum Certificate {
-    Given,
-    SelfSigned,
-}
+/// The TTL of tokens that etcd uses by default, and in place of 0.
+const TOKEN_TTL_DEFAULT: Duration = Duration::from_secs(300);
+const SINCE_LOGIN: &str = "access.token_ttl_ms";
+const SINCE_LAST_USE: &str = "access.token_idle_timeout_ms";
 
 /// The validated configuration: `base` with etcd's settings on top. etcd's defaults replace only d-engine's defaults.
 pub(super) fn translate(settings: &Settings, base: RaftNodeConfig) -> Result<RaftNodeConfig, Failure> {
@@ -139,7 +114,6 @@ impl<'a> Translation<'a> {
         self.get(flag).map_or_else(|| Failure::Usage(format!("--{flag}: {problem}")), |given| given.error(problem))
     }
 
-    /// Notes the flags that are ignored, and rejects those that are not supported.
     fn check_treatments(&mut self) -> Result<(), Failure> {
         for given in self.settings.all() {
             let is_off = match given.flag.is_switch {
@@ -273,183 +247,6 @@ impl<'a> Translation<'a> {
         Ok(urls.into_iter().filter_map(|(name, mut urls)| Some((name, urls.pop_first()?))).collect())
     }
 
-    fn peer_port(&mut self, own: &MemberUrl) -> Result<(), Failure> {
-        const LISTEN: &str = "listen-peer-urls";
-        let urls = self.urls(LISTEN)?.unwrap_or_else(|| vec![plain_url(ETCD_PEER_ADDRESS_DEFAULT)]);
-        let is_tls = urls.iter().any(|url| url.is_tls);
-        let is_advertised =
-            ["initial-cluster", "initial-advertise-peer-urls"].iter().any(|flag| self.get(flag).is_some());
-        if let Some(other) = urls.iter().chain(is_advertised.then_some(own)).find(|url| url.is_tls != is_tls) {
-            let problem =
-                format!("{other} has another scheme than the other peer URLs; use TLS for all of them or for none");
-            return Err(self.error(LISTEN, &problem));
-        }
-        self.set(LISTEN, "peer.listen_addresses", listen_addresses(&urls));
-        if !is_tls {
-            self.ignore_without_https(
-                &[
-                    "peer-cert-file",
-                    "peer-trusted-ca-file",
-                    "peer-client-cert-auth",
-                    "peer-auto-tls",
-                    "peer-client-cert-file",
-                    "peer-crl-file",
-                ],
-                LISTEN,
-            )?;
-            let is_local =
-                |address: &String| address.parse::<SocketAddr>().is_ok_and(|address| address.ip().is_loopback());
-            if !listen_addresses(&urls).iter().all(is_local) {
-                self.warnings.push(
-                    "the peer port has no TLS, so any host that reaches it can read and write all keys".to_owned(),
-                );
-            }
-            return Ok(());
-        }
-        if self.certificate(LISTEN, &PEER_CERTIFICATE)? == Certificate::Given {
-            self.require_file(LISTEN, "peer-trusted-ca-file")?;
-        } else if let Some(given) = self.settings.enabled("peer-client-cert-auth")? {
-            return Err(given.error("--peer-auto-tls cannot authenticate peers; remove one of the two"));
-        }
-        self.copy("peer-client-cert-file", "peer.client_cert_file");
-        self.copy("peer-client-key-file", "peer.client_key_file");
-        self.copy("peer-crl-file", "peer.crl_file");
-        self.copy("peer-trusted-ca-file", "peer.ca_file");
-        for (flag, key) in [
-            ("peer-cert-allowed-cn", "peer.allowed_common_names"),
-            ("peer-cert-allowed-hostname", "peer.allowed_hosts"),
-        ] {
-            if let Some(given) = self.get(flag) {
-                self.set(flag, key, given.list().collect::<Vec<_>>());
-            }
-        }
-        if self.settings.enabled("peer-skip-client-san-verification")?.is_some() {
-            self.set("peer-skip-client-san-verification", "peer.verify_source", false);
-        }
-        Ok(())
-    }
-
-    fn client_port(&mut self) -> Result<(), Failure> {
-        const LISTEN: &str = "listen-client-urls";
-        let mut urls = self.urls(LISTEN)?.unwrap_or_else(|| vec![plain_url("localhost:2379")]);
-        let advertised = self.urls("advertise-client-urls")?.unwrap_or_else(|| urls.clone());
-        urls.extend(self.urls("listen-client-http-urls")?.unwrap_or_default());
-        let (with_tls, plain): (Vec<_>, Vec<_>) = urls.into_iter().partition(|url| url.is_tls);
-        let (with_tls, mut plain) = (listen_addresses(&with_tls), listen_addresses(&plain));
-        let is_tls = !with_tls.is_empty();
-
-        // d-engine's own clients reach all members with one setting for TLS.
-        if let Some(url) = advertised.iter().find(|url| url.is_tls == is_tls).or(advertised.first()) {
-            self.set("advertise-client-urls", "cluster.advertise_address", url.address.as_str());
-        }
-        let advertised: Vec<_> = advertised.iter().map(ToString::to_string).collect();
-        self.set("advertise-client-urls", "cluster.advertise_urls", advertised);
-        if let Some((first, others)) = if is_tls { &with_tls } else { &plain }.split_first() {
-            self.set(LISTEN, "cluster.listen_address", first.as_str());
-            self.set(LISTEN, "cluster.extra_listen_addresses", others);
-        }
-        if !is_tls {
-            return self.ignore_without_https(
-                &["cert-file", "trusted-ca-file", "client-cert-auth", "auto-tls", "client-crl-file"],
-                LISTEN,
-            );
-        }
-
-        match with_tls.iter().filter(|address| plain.contains(address)).count() {
-            0 => {}
-            both if both == with_tls.len() => self.set(LISTEN, "tls.allow_plain", true),
-            _ => {
-                let problem = "one address has both http and https, and another only https; give http its own port";
-                return Err(self.error(LISTEN, problem));
-            }
-        }
-        plain.retain(|address| !with_tls.contains(address));
-        if !plain.is_empty() {
-            self.warnings.push(format!("clients need neither TLS nor a certificate on {}", plain.join(", ")));
-        }
-        self.set(LISTEN, "cluster.plain_listen_addresses", plain);
-        self.certificate(LISTEN, &CLIENT_CERTIFICATE)?;
-        self.copy("client-crl-file", "tls.crl_file");
-        // As in etcd, a CA alone makes certificates mandatory, and only --client-cert-auth makes their names count.
-        self.copy("trusted-ca-file", "tls.client_ca_file");
-        let identity = match self.settings.enabled("client-cert-auth")? {
-            Some(given) if self.get("trusted-ca-file").is_none() => {
-                return Err(given.error("the system's CAs are not trusted; name the clients' CA in --trusted-ca-file"));
-            }
-            Some(_) => "common_name",
-            None => "none",
-        };
-        if self.get("trusted-ca-file").is_some() {
-            self.set("trusted-ca-file", "tls.client_auth", "required");
-        }
-        self.set("client-cert-auth", "tls.client_identity", identity);
-        Ok(())
-    }
-
-    /// Sets the certificate for the https URLs in the flag `listen`. As in etcd, files take precedence over auto-TLS.
-    fn certificate(&mut self, listen: &str, flags: &CertificateFlags) -> Result<Certificate, Failure> {
-        let (auto_tls, self_signed) = flags.auto_tls;
-        let has_files = flags.files.iter().any(|(flag, ..)| self.get(flag).is_some());
-        if has_files || self.settings.enabled(auto_tls)?.is_none() {
-            for (flag, key, _) in flags.files {
-                self.require_file(listen, flag)?;
-                self.copy(flag, key);
-            }
-            return Ok(Certificate::Given);
-        }
-        self.set(auto_tls, self_signed, true);
-        for (_, key, generated) in flags.files {
-            self.set(auto_tls, key, format!("{}/{generated}", self.data_directory()));
-        }
-        Ok(Certificate::SelfSigned)
-    }
-
-    fn require_file(&self, listen: &str, flag: &str) -> Result<(), Failure> {
-        self.get(flag).map(drop).ok_or_else(|| self.error(listen, &format!("https needs --{flag}")))
-    }
-
-    /// Warns of TLS settings for a port whose URLs are all http. etcd ignores them, too.
-    fn ignore_without_https(&mut self, flags: &[&str], listen: &str) -> Result<(), Failure> {
-        for given in flags.iter().filter_map(|flag| self.settings.get(flag)) {
-            if !given.flag.is_switch || given.switch()? {
-                self.warnings
-                    .push(format!("as in etcd, {} has no effect, because --{listen} has no https URL", given.origin));
-            }
-        }
-        Ok(())
-    }
-
-    fn tls_policy(&mut self) -> Result<(), Failure> {
-        const SUITES: &str = "tls.tls12_cipher_suites";
-        let is_tls13 = |given: &Given| match given.value.to_ascii_uppercase().as_str() {
-            "TLS1.2" => Ok(false),
-            "TLS1.3" => Ok(true),
-            _ => Err(given.invalid("TLS1.2 or TLS1.3")),
-        };
-        if self.get("tls-max-version").map(is_tls13).transpose()? == Some(false) {
-            return Err(self.error("tls-max-version", "TLS 1.3 cannot be disabled; remove this setting"));
-        }
-        if let Some(given) = self.get("cipher-suites") {
-            // Go also has the ChaCha20 suites without their suffix.
-            let is_listed = |suite: &&str| {
-                let short = suite.strip_suffix("_SHA256").filter(|short| short.ends_with("POLY1305"));
-                given.list().any(|name| name.eq_ignore_ascii_case(suite) || Some(name) == short)
-            };
-            let suites: Vec<_> = TLS12_CIPHER_SUITES.into_iter().filter(is_listed).collect();
-            if suites.is_empty() {
-                self.warnings.push(format!(
-                    "{}: none of these is implemented for TLS 1.2, so clients need TLS 1.3",
-                    given.origin
-                ));
-            }
-            self.set("cipher-suites", SUITES, suites);
-        }
-        if self.get("tls-min-version").map(is_tls13).transpose()? == Some(true) {
-            self.set("tls-min-version", SUITES, json!([]));
-        }
-        Ok(())
-    }
-
     fn authentication(&mut self) -> Result<(), Failure> {
         let token = self.get("auth-token");
         let option = |name: &str| token?.list().find_map(|option| option.strip_prefix(name)?.strip_prefix('='));
@@ -457,8 +254,8 @@ impl<'a> Translation<'a> {
             return Err(given.invalid("simple or jwt"));
         }
         // In etcd, a token that stays in use has no maximum age.
-        self.keys.push((DEFAULT.to_owned(), super::tokens::SINCE_LOGIN, 0.into()));
-        let (given, key, time) = super::tokens::lifetime(self.settings)?;
+        self.keys.push((DEFAULT.to_owned(), SINCE_LOGIN, 0.into()));
+        let (given, key, time) = token_lifetime(self.settings)?;
         match (given, self.settings.enabled("allow-tokens-without-ttl")?) {
             (given, None) => self.set(given.map_or("auth-token-ttl", |given| given.flag.name), key, milliseconds(time)),
             (Some(given), Some(off)) => {
@@ -588,6 +385,27 @@ impl<'a> Translation<'a> {
     }
 }
 
+/// The setting that limits the lifetime of tokens, if there is one, the configuration key, and the limit. As in etcd,
+/// `ttl=` counts from the login and takes precedence, and `--auth-token-ttl` counts from the last use.
+fn token_lifetime(settings: &Settings) -> Result<(Option<Given>, &'static str, Duration), Failure> {
+    let option = settings.get("auth-token").and_then(|given| {
+        let value = given.list().find_map(|option| option.strip_prefix("ttl="))?;
+        Some(Given { value: value.to_owned(), ..given.clone() })
+    });
+    let (time, given, key) = match (option, settings.get("auth-token-ttl")) {
+        (Some(given), _) => match given.duration()? {
+            time if time < Duration::from_millis(1) => return Err(given.invalid("a TTL such as 30s or 10m")),
+            time => (time, given, SINCE_LOGIN),
+        },
+        (None, Some(given)) => (Duration::from_secs(given.number()?), given.clone(), SINCE_LAST_USE),
+        (None, None) => {
+            let is_jwt = settings.get("auth-token").is_some_and(|given| given.list().next() == Some("jwt"));
+            return Ok((None, if is_jwt { SINCE_LOGIN } else { SINCE_LAST_USE }, TOKEN_TTL_DEFAULT));
+        }
+    };
+    Ok((Some(given), key, if time.is_zero() { TOKEN_TTL_DEFAULT } else { time }))
+}
+
 fn plain_url(address: &str) -> MemberUrl {
     MemberUrl { is_tls: false, address: address.to_owned() }
 }
@@ -597,31 +415,6 @@ fn may_be_same(one: &MemberUrl, other: &MemberUrl) -> bool {
     let port = |url: &MemberUrl| url.address.rsplit_once(':').map(|(_, port)| port.to_owned());
     let has_name = [one, other].iter().any(|url| url.address.parse::<SocketAddr>().is_err());
     one == other || has_name && one.is_tls == other.is_tls && port(one) == port(other)
-}
-
-/// The addresses of these URLs, each once. Like etcd, the server takes `localhost` for its IPv4 address, and
-/// `0.0.0.0` for all addresses of both protocols.
-fn listen_addresses(urls: &[MemberUrl]) -> Vec<String> {
-    let mut addresses = Vec::new();
-    for MemberUrl { address, .. } in urls {
-        let address = match address.rsplit_once(':') {
-            Some(("localhost", port)) => format!("127.0.0.1:{port}"),
-            Some(("0.0.0.0", port)) if has_dual_stack() => format!("[::]:{port}"),
-            _ => address.clone(),
-        };
-        if !addresses.contains(&address) {
-            addresses.push(address);
-        }
-    }
-    addresses
-}
-
-/// Whether this machine can listen on `[::]`, and then also accepts IPv4.
-fn has_dual_stack() -> bool {
-    Socket::new(Domain::IPV6, Type::STREAM, None).is_ok_and(|socket| {
-        matches!(socket.only_v6(), Ok(false))
-            && socket.bind(&SocketAddr::from((Ipv6Addr::UNSPECIFIED, 0)).into()).is_ok()
-    })
 }
 
 /// At most what TOML's integers hold, so that validation can name the range.

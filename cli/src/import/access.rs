@@ -18,14 +18,11 @@ use crate::access::ROOT;
 use crate::failure::Failure;
 use crate::password;
 
-/// The users, roles and authentication state of the cluster after the copy.
 #[derive(Debug, Serialize)]
 pub(super) struct Copied {
     users: usize,
     roles: usize,
-    /// The users that cannot authenticate with a password yet.
     users_without_password: Vec<String>,
-    /// Whether authentication is enabled.
     users_are_on: bool,
 }
 
@@ -268,7 +265,6 @@ fn grant(permission: &etcd::Permission) -> v1::Grant {
 }
 
 impl Copied {
-    /// The summary for the user, line by line.
     pub(super) fn lines(&self) -> Vec<String> {
         let mut lines = vec![format!("imported {} users and {} roles", self.users, self.roles)];
         if !self.users_without_password.is_empty() {

@@ -8,17 +8,16 @@ use d_engine_proto::etcd;
 
 use super::source::FIRST;
 use super::target::{Change, is_queue_entry};
-use super::{Import, Stop, copying};
+use super::{Import, Stop};
+use crate::output::progress_style;
 
 /// Size that a page should have, in bytes of keys and values.
 const PAGE_BYTES: usize = 4 << 20;
-/// Keys of the first page.
 const PAGE_KEYS: i64 = 100;
 /// Keys of the largest page, as many as Kubernetes asks for: etcd builds the whole answer in memory, and large values
 /// may follow small ones.
 const PAGE_KEYS_MAX: i64 = 500;
 
-/// Consecutive keys of etcd.
 struct Page {
     start: Bytes,
     /// Where the next page begins; `None` if this is the last one.
@@ -31,7 +30,7 @@ impl Import<'_> {
     pub(super) async fn copy(&self) -> Result<i64, Stop> {
         let total = self.source.count(0).await?;
         let revision = total.revision;
-        self.bar.set_style(copying());
+        self.bar.set_style(progress_style("{bar:40} {pos} of {len} keys, {per_sec}, {eta} left"));
         self.bar.reset();
         self.bar.set_length(total.keys);
         if !self.clean {

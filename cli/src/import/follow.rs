@@ -11,11 +11,11 @@ use futures_util::StreamExt;
 
 use super::source::{Count, EtcdError};
 use super::target::{Change, is_queue_entry};
-use super::{Import, Stop, following};
+use super::{Import, Stop};
+use crate::output::progress_style;
 
 /// How many messages are applied together, if as many have arrived.
 const MESSAGES_MAX: usize = 256;
-/// Time between two checks for leases without keys.
 const LEASES_PERIOD: Duration = Duration::from_secs(60);
 
 /// The result of several changes of one key.
@@ -30,7 +30,7 @@ impl Import<'_> {
     /// Follows every change after `revision`, until a shutdown is requested and both sides are equal. Returns etcd's
     /// key count and revision at that point.
     pub(super) async fn follow(&self, mut revision: i64, copies: &mut u32) -> Result<Count, Stop> {
-        self.bar.set_style(following());
+        self.bar.set_style(progress_style("{spinner} following etcd: {pos} changes, {msg}"));
         self.bar.reset();
         let mut leases = tokio::time::interval(LEASES_PERIOD);
         loop {

@@ -15,7 +15,6 @@ use crate::failure::Failure;
 
 /// Calls at once.
 const CALLS_MAX: usize = 64;
-/// Time between two checks for leases that are due for renewal.
 const RENEWAL_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
 #[derive(Clone)]

@@ -29,24 +29,23 @@ use std::time::Duration;
 use clap::builder::TypedValueParser;
 use clap::{Args, value_parser};
 use d_engine_cli_common::credentials::UserArg;
+use d_engine_cli_common::signals::EndSignals;
 use d_engine_cli_common::units;
-use d_engine_client::{Client, ClientBuilder, Revision, TlsOptions};
+use d_engine_client::{Client, ClientBuilder, Error, Revision, TlsOptions};
 use d_engine_common::text;
 use d_engine_server::state_machine::kv::REVISION_GAP;
-use indicatif::{ProgressBar, ProgressStyle};
+use indicatif::ProgressBar;
 use serde_json::json;
 
 use crate::access::ROOT;
 use crate::args::{ClientArgs, OutputFormat, path, trimmed, word};
 use crate::failure::Failure;
-use crate::signals::EndSignals;
 use crate::{output, password};
 
 use leases::Leases;
 use passwords::PasswordsFile;
 use shutdown::Shutdown;
-pub(crate) use source::EtcdError;
-use source::{Count, Login, Source};
+use source::{Count, EtcdError, Login, Source};
 use target::Target;
 
 pub(crate) const ABOUT: &str = "\
@@ -119,19 +118,33 @@ pub(crate) struct ImportArgs {
     bump_revision: Option<u64>,
 }
 
-/// Why copying or following stopped.
 enum Stop {
     /// Changes were missed: everything has to be copied again.
     Again(String),
     Failed(Failure),
 }
 
-impl<E: Into<Failure>> From<E> for Stop {
-    fn from(error: E) -> Self {
-        match error.into() {
-            Failure::Etcd(error @ EtcdError::Compacted) => Self::Again(error.to_string()),
-            failure => Self::Failed(failure),
-        }
+impl From<EtcdError> for Stop {
+    fn from(error: EtcdError) -> Self {
+        if matches!(error, EtcdError::Compacted) { Self::Again(error.to_string()) } else { Self::Failed(error.into()) }
+    }
+}
+
+impl From<Failure> for Stop {
+    fn from(failure: Failure) -> Self {
+        Self::Failed(failure)
+    }
+}
+
+impl From<Error> for Stop {
+    fn from(error: Error) -> Self {
+        Self::Failed(error.into())
+    }
+}
+
+impl From<EtcdError> for Failure {
+    fn from(error: EtcdError) -> Self {
+        Self::Stopped(error.to_string())
     }
 }
 
@@ -222,7 +235,7 @@ async fn take_over(
         import.clean = false;
         copies += 1;
         if copies == COPIES_MAX {
-            return Err(Failure::Etcd(EtcdError::TooManyCopies { copies, reason }));
+            return Err(EtcdError::TooManyCopies { copies, reason }.into());
         }
         notify(bar, &format!("{reason}: the difference is copied again"));
     };
@@ -285,24 +298,18 @@ impl Import<'_> {
             Some(passwords) => Some(access::copy(&self.source, &self.target.client, passwords).await?),
             None => None,
         };
-        match format {
-            OutputFormat::Json => output::json(&json!({
-                "access": access,
-                "keys": here.keys,
-                "leases": leases,
-                "etcd_revision": etcd_revision,
-                "revision": here.revision.get(),
-            })),
-            OutputFormat::Table => {
-                output::line(&format!(
-                    "imported {} and {leases} {} at etcd's revision {etcd_revision}; d-engine's revision is {}",
-                    units::keys(here.keys),
-                    if leases == 1 { "lease" } else { "leases" },
-                    here.revision,
-                ))?;
-                access.iter().flat_map(access::Copied::lines).try_for_each(|line| output::line(&line))
-            }
+        if format == OutputFormat::Json {
+            let (keys, revision) = (here.keys, here.revision.get());
+            return output::json(&json!({
+                "access": access, "keys": keys, "leases": leases, "etcd_revision": etcd_revision, "revision": revision,
+            }));
         }
+        let (keys, noun) = (units::keys(here.keys), if leases == 1 { "lease" } else { "leases" });
+        output::line(&format!(
+            "imported {keys} and {leases} {noun} at etcd's revision {etcd_revision}; d-engine's revision is {}",
+            here.revision
+        ))?;
+        access.iter().flat_map(access::Copied::lines).try_for_each(|line| output::line(&line))
     }
 }
 
@@ -322,7 +329,6 @@ impl ImportArgs {
         self.from_etcd.iter().flat_map(|text| text::list(text)).map(str::to_owned).collect()
     }
 
-    /// The TLS options for etcd, without the client certificate.
     fn anonymous_tls(&self) -> Option<TlsOptions> {
         let tls = TlsOptions::new().ca_file(self.etcd_ca.as_ref()?);
         Some(self.etcd_server_name.iter().fold(tls, |tls, name| tls.server_name(name)))
@@ -361,18 +367,4 @@ impl ImportArgs {
 /// Prints a message for the user; standard output is for the result.
 fn notify(bar: &ProgressBar, line: &str) {
     bar.suspend(|| output::message(&format!("d-engine: {}", text::visible(line))));
-}
-
-/// While the number of keys is known.
-fn copying() -> ProgressStyle {
-    style("{bar:40} {pos} of {len} keys, {per_sec}, {eta} left")
-}
-
-/// While there is no known end.
-fn following() -> ProgressStyle {
-    style("{spinner} following etcd: {pos} changes, {msg}")
-}
-
-fn style(template: &str) -> ProgressStyle {
-    ProgressStyle::with_template(template).unwrap_or_else(|_| ProgressStyle::default_bar())
 }

@@ -8,7 +8,7 @@ use std::path::Path;
 use d_engine_common::text;
 
 use crate::failure::Failure;
-use crate::kv::read_text;
+use crate::input::read_text;
 use crate::password;
 
 /// The lines of the file that are not blank, with their numbers. The default stands for no file.
@@ -18,7 +18,6 @@ pub(super) struct PasswordsFile {
     lines: Vec<(usize, String)>,
 }
 
-/// A password, and the number of its line.
 pub(super) struct Entry<'a> {
     pub(super) line: usize,
     pub(super) password: &'a str,
@@ -44,7 +43,6 @@ impl PasswordsFile {
         self.name.is_some()
     }
 
-    /// Names a line in a message.
     pub(super) fn location(&self, line: usize) -> String {
         format!("line {line} of {}", self.name.as_deref().unwrap_or_default())
     }

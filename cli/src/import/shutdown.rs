@@ -3,12 +3,10 @@
 
 use std::cell::Cell;
 
+use d_engine_cli_common::signals::{EndSignals, KEYBOARD_SIGNALS, StopRequest, TERMINATE};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use crate::signals::{EndSignals, KEYBOARD_SIGNALS, StopRequest, TERMINATE};
-
-/// The shutdown state of an import; see the module documentation.
 #[derive(Default)]
 pub(super) struct Shutdown {
     /// Whether everything was copied at least once. From then on a signal lets the import finish, even while it copies
@@ -19,7 +17,6 @@ pub(super) struct Shutdown {
 }
 
 impl Shutdown {
-    /// Whether the import is to end once it has caught up.
     pub(super) fn is_requested(&self) -> bool {
         self.is_requested.get()
     }
@@ -29,7 +26,6 @@ impl Shutdown {
         self.requested.notify_one();
     }
 
-    /// Waits until a shutdown is requested.
     pub(super) async fn requested(&self) {
         self.requested.notified().await;
     }

@@ -29,41 +29,23 @@ pub(super) const FIRST: Bytes = Bytes::from_static(&[0]);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Enough for a page of large values over a slow line. A dead connection is noticed sooner.
 const CALL_TIMEOUT: Duration = Duration::from_secs(120);
-/// Pause between two attempts.
 const PAUSE: Duration = Duration::from_millis(500);
 /// How long to keep retrying while no member responds, once any member has responded.
 const OUTAGE_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// Why nothing can be read from etcd.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum EtcdError {
     /// etcd rejected a request, and would reject it again.
     #[error("cannot read from etcd: {problem}")]
-    Rejected {
-        /// etcd's error message, with a remedy.
-        problem: String,
-    },
-    /// No member has answered for too long.
+    Rejected { problem: String },
     #[error("no etcd member responds at {endpoints}; the last attempt failed with: {problem}")]
-    Silent {
-        /// All of them.
-        endpoints: String,
-        /// The error of the last attempt.
-        problem: String,
-    },
-    /// The revision to be read was compacted.
+    Silent { endpoints: String, problem: String },
     #[error("etcd compacted a revision before it was copied")]
     Compacted,
-    /// Several copies in a row failed.
     #[error(
         "{copies} copies in a row failed, the last one because {reason}. Pause etcd's compaction during the import"
     )]
-    TooManyCopies {
-        /// How many.
-        copies: u32,
-        /// Why the last one failed.
-        reason: String,
-    },
+    TooManyCopies { copies: u32, reason: String },
 }
 
 pub(super) struct Login {
@@ -71,16 +53,13 @@ pub(super) struct Login {
     pub(super) password: String,
 }
 
-/// The number of keys at a revision.
 pub(super) struct Count {
     pub(super) cluster_id: u64,
     pub(super) revision: i64,
     pub(super) keys: u64,
 }
 
-/// Users and roles.
 pub(super) struct Accounts {
-    /// Whether authentication is enabled.
     pub(super) auth_enabled: bool,
     pub(super) roles: BTreeMap<String, Vec<etcd::Permission>>,
     /// With their roles.
@@ -98,7 +77,6 @@ pub(super) struct Source {
     has_answered: Cell<bool>,
 }
 
-/// A connection to one member, logged in if there is a user.
 #[derive(Clone)]
 struct Connection {
     channel: Channel,
@@ -131,7 +109,6 @@ impl Connection {
     }
 }
 
-/// Why an attempt failed.
 enum Problem {
     /// Another member, or this one later, may answer.
     Temporary(String),

@@ -25,7 +25,6 @@ pub(super) struct Target {
     revision: Cell<Option<Revision>>,
 }
 
-/// The number of keys now, and the revision.
 pub(super) struct Count {
     pub(super) cluster_id: u64,
     pub(super) revision: Revision,
@@ -38,7 +37,6 @@ pub(super) fn is_queue_entry(kv: &etcd::KeyValue) -> bool {
     kv.lease != 0 && kv.key.ends_with(format!("/{:x}", kv.lease).as_bytes())
 }
 
-/// A write of one key.
 pub(super) enum Change {
     Put(etcd::KeyValue),
     Delete(Bytes),
@@ -54,7 +52,6 @@ impl Target {
         self.revision.set(Some(revision));
     }
 
-    /// Adds the revisions that writes of this import have made.
     fn count_own(&self, revisions: u64) {
         self.revision.set(self.revision.get().map(|revision| Revision(revision.get() + revisions)));
     }
@@ -74,7 +71,6 @@ impl Target {
         ))
     }
 
-    /// Revokes all leases here, which deletes their keys.
     pub(super) async fn clear_leases(&self) -> Result<(), Failure> {
         self.check_sole_writer().await?;
         self.count_own(self.leases.clear().await?);

@@ -22,7 +22,6 @@ pub(super) struct RootPasswordArgs {
 }
 
 impl RootPasswordArgs {
-    /// The password, if authentication is to be enabled.
     pub(super) fn read(&self) -> Result<Option<String>, Failure> {
         let Some(file) = &self.root_password_file else { return Ok(None) };
         let password = password::read_file(file)?;

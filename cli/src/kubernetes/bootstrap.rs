@@ -145,7 +145,6 @@ impl FirstPod<'_> {
     }
 }
 
-/// Deletes a directory with its contents, if it exists.
 pub(super) fn remove_directory(directory: &Path) -> Result<(), Failure> {
     match fs::remove_dir_all(directory) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),

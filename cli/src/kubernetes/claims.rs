@@ -15,6 +15,7 @@ use serde_json::json;
 
 use super::{REPLICAS_MAX, StatefulSet, api};
 use crate::failure::Failure;
+use crate::runtime;
 
 const OPTIONS: [(&str, &str); 3] = [
     ("argocd.argoproj.io/sync-options", "Prune=false"),
@@ -27,8 +28,7 @@ const ATTEMPTS: u32 = 18;
 
 /// Works on a thread of its own, because a node must start while the Kubernetes API is down.
 pub(super) fn protect_in_background(set: StatefulSet) -> Result<(), Failure> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let runtime = runtime.map_err(Failure::io("cannot start the runtime"))?;
+    let runtime = runtime::without_logging()?;
     let work = move || {
         runtime.block_on(async {
             for attempt in 0..ATTEMPTS {

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use clap::{Args, value_parser};
+use d_engine_cli_common::signals::EndSignals;
 use d_engine_cli_common::units::format_duration;
 use d_engine_client::{Client, MemberRole, Members, NodeId};
 use d_engine_common::text::parse_duration;
@@ -13,9 +14,8 @@ use super::plan::{Observation, Phase, Plan, Role, Step};
 use super::record::{self, ConfigMapRecord, Record};
 use super::{PAUSE, Progress, REPLICAS_MAX, StatefulSet};
 use crate::args::{ClientArgs, trimmed};
-use crate::failure::Failure;
+use crate::failure::{Failure, UnlessEnded};
 use crate::output;
-use crate::signals::EndSignals;
 
 #[derive(Debug, Args)]
 struct HookArgs {

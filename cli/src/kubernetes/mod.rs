@@ -27,7 +27,8 @@ use futures_util::future::join_all;
 
 use crate::args::{ClientArgs, trimmed, word};
 use crate::failure::Failure;
-use crate::{block_on, output};
+use crate::output;
+use crate::runtime::block_on;
 
 /// The port of every pod for clients and peers.
 const PORT: u16 = 9081;
@@ -106,7 +107,6 @@ impl StatefulSet {
     }
 }
 
-/// How the node of a pod responds.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum PodState {
     /// It does not, for this reason.
@@ -129,10 +129,8 @@ impl PodState {
     }
 }
 
-/// The next action of a pod.
 #[derive(Debug, PartialEq, Eq)]
 enum Decision {
-    /// It starts its node.
     Start,
     /// It tries again, for this reason.
     Wait(String),

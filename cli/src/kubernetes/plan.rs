@@ -11,14 +11,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{PodState, StatefulSet};
 
-/// When a hook runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Phase {
     BeforePodsChange,
     AfterPodsChange,
 }
 
-/// The role of a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Role {
     Voter,
@@ -38,7 +36,6 @@ pub(super) struct Observation {
     pub(super) pods: BTreeMap<u32, PodState>,
 }
 
-/// The next action of a hook.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Step {
     Promote(u32),
@@ -50,7 +47,6 @@ pub(super) enum Step {
     Done,
 }
 
-/// The decisions of one run of a hook.
 pub(super) struct Plan<'a> {
     set: &'a StatefulSet,
     phase: Phase,

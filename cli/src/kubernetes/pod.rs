@@ -10,6 +10,7 @@ use axum::Router;
 use axum::http::StatusCode;
 use axum::routing::get;
 use clap::{Args, value_parser};
+use d_engine_cli_common::signals::EndSignals;
 use d_engine_common::text;
 use d_engine_server::config::{ConfigError, MemberStatus, RaftNodeConfig};
 use d_engine_server::storage::{has_log, read_log_state};
@@ -22,11 +23,11 @@ use super::cluster_check::PodWithData;
 use super::record::ConfigMapRecord;
 use super::{Decision, PAUSE, PORT, PodState, Progress, StatefulSet, api, claims, quota};
 use crate::args::{ClientArgs, path, trimmed, word};
-use crate::failure::Failure;
-use crate::output;
-use crate::server::{self, LogFormat, Startup};
-use crate::signals::EndSignals;
+use crate::failure::{Failure, UnlessEnded};
+use crate::logging::LogFormat;
+use crate::server::{self, Startup};
 use crate::umask::deny_other_users;
+use crate::{output, runtime};
 
 const MONITORING_PORT: u16 = 9181;
 /// In the volume: the node's data.
@@ -171,8 +172,7 @@ fn before_start<T>(
     waiting: impl AsyncFnOnce(Reason) -> Result<T, Failure>,
 ) -> Result<T, Failure> {
     // Not `block_on`, which would take the process's only logger from the server.
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let runtime = runtime.map_err(Failure::io("cannot start the runtime"))?;
+    let runtime = runtime::without_logging()?;
     let (reason, shown) = watch::channel("this pod is looking for its cluster".to_owned());
     let address = config.monitoring.listen_address.as_deref().unwrap_or_default();
     let probed = async {
@@ -229,7 +229,6 @@ async fn await_own_cluster(
     .await
 }
 
-/// Repeats `decide` until the node may start.
 async fn repeat(reason: &Reason, decide: impl AsyncFn() -> Result<Decision, Failure>) -> Result<(), Failure> {
     let mut progress = Progress::default();
     loop {
@@ -259,7 +258,7 @@ mod tests {
 
     use super::super::{KubernetesCommand, stateful_set};
     use super::*;
-    use crate::args::{Cli, Command};
+    use crate::commands::{Cli, Command};
 
     fn configuration(flags: &str, base: RaftNodeConfig) -> RaftNodeConfig {
         let pod = pod(flags);

@@ -18,7 +18,6 @@ const KEY: &str = "cluster-id";
 /// Present if the cluster has had the [quota](super::quota) of the sizing guide since it was bootstrapped.
 const QUOTA_KEY: &str = "quota";
 
-/// Where the ID of a bootstrapped cluster is kept.
 pub(super) trait Record {
     /// The ID, in hexadecimal; `None` if no cluster was bootstrapped.
     async fn read(&self) -> Result<Option<String>, Failure>;
@@ -103,7 +102,6 @@ impl Record for ConfigMapRecord {
     }
 }
 
-/// The name of the record of a StatefulSet.
 pub(super) fn name(stateful_set: &str) -> String {
     format!("{stateful_set}-cluster")
 }

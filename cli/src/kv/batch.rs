@@ -5,18 +5,17 @@
 
 use bytes::Bytes;
 use d_engine_cli_common::request_size::OPERATION_OVERHEAD_BYTES;
+use d_engine_cli_common::signals::EndSignals;
 use d_engine_cli_common::transactions::{BATCH_BYTES_MAX, Change, commit, first_batch};
 use d_engine_cli_common::units;
 use d_engine_client::{Client, ErrorKind, KeyValue, Revision};
 use d_engine_proto::limits;
-use indicatif::{ProgressBar, ProgressStyle};
+use indicatif::ProgressBar;
 
 use crate::args::ClientArgs;
-use crate::failure::Failure;
+use crate::failure::{Failure, UnlessEnded};
 use crate::output;
-use crate::signals::EndSignals;
 
-/// The number of keys that one read asks for.
 const READ_KEYS_MAX: usize = 512;
 const _: () = assert!(READ_KEYS_MAX as u64 <= limits::GET_MANY_KEYS_MAX);
 
@@ -86,8 +85,6 @@ pub(super) async fn read(
     Ok(lowest.unwrap_or_default())
 }
 
-/// A progress bar on standard error, hidden unless that is a terminal. It disappears when it is dropped.
 pub(super) fn progress(keys: u64) -> ProgressBar {
-    let style = ProgressStyle::with_template("{bar:40} {pos} of {len} keys, {eta} left");
-    ProgressBar::new(keys).with_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()))
+    ProgressBar::new(keys).with_style(output::progress_style("{bar:40} {pos} of {len} keys, {eta} left"))
 }

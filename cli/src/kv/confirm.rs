@@ -20,7 +20,6 @@ pub(crate) fn is_interactive() -> bool {
     leads_group && stdin().is_terminal() && stdout().is_terminal() && stderr().is_terminal()
 }
 
-/// Fails unless the keys of this range may be deleted.
 pub(super) async fn delete_range(client: &Client, range: &KeyRange) -> Result<(), Failure> {
     if !is_interactive() {
         return Ok(());
@@ -34,7 +33,6 @@ pub(super) async fn delete_range(client: &Client, range: &KeyRange) -> Result<()
     }
 }
 
-/// Fails unless this many keys may be deleted.
 async fn delete(count: u64) -> Result<(), Failure> {
     match count > UNCONFIRMED_KEYS_MAX && is_interactive() {
         true => ask(&format!("Delete {}?", units::keys(count))).await,

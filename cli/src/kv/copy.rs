@@ -9,7 +9,7 @@ use d_engine_client::{Client, KeyRange, KeyValue, Revision};
 use serde_json::json;
 
 use super::batch;
-use crate::args::{ClientArgs, OutputFormat};
+use crate::args::ClientArgs;
 use crate::failure::Failure;
 use crate::output;
 
@@ -44,7 +44,6 @@ pub(crate) struct CopyArgs {
     force: bool,
 }
 
-/// Whether the source keys are kept or deleted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Source {
     Keep,
@@ -93,12 +92,8 @@ pub(super) async fn run(copy: CopyArgs, source: Source, args: &ClientArgs) -> Re
     if leased > 0 && source == Source::Keep {
         output::message(&format!("d-engine: {} kept a lease or a TTL, and will expire with it", units::keys(leased)));
     }
-    match args.output {
-        OutputFormat::Json => output::json(&json!({ verb: changes.len(), "revision": revision.get() })),
-        OutputFormat::Table => {
-            output::line(&format!("{} {verb}, revision {revision}", units::keys(changes.len() as u64)))
-        }
-    }
+    let line = format!("{} {verb}, revision {revision}", units::keys(changes.len() as u64));
+    args.output.print(&json!({ verb: changes.len(), "revision": revision.get() }), &line)
 }
 
 /// Rejects names that are almost certainly a mistake.

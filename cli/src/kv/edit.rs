@@ -9,16 +9,16 @@ use std::process::Command;
 
 use bytes::Bytes;
 use clap::Args;
+use d_engine_cli_common::signals::{EndSignals, KEYBOARD_SIGNALS};
 use d_engine_cli_common::transactions::{Change, commit};
 use d_engine_client::Revision;
 use d_engine_common::text;
 use serde_json::json;
 use tempfile::TempDir;
 
-use crate::args::{ClientArgs, OutputFormat};
-use crate::failure::Failure;
+use crate::args::ClientArgs;
+use crate::failure::{Failure, UnlessEnded};
 use crate::output;
-use crate::signals::{EndSignals, KEYBOARD_SIGNALS};
 
 pub(super) const ABOUT: &str = "\
 Edit a value in your editor; exits with 3 if the key has changed meanwhile
@@ -30,7 +30,6 @@ kept in a file that only you can read.
 Many editors end every file with a newline. If the value had none, one trailing newline is removed; to add one, leave \
 two.";
 
-const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
 const FILE_NAME_BYTES_MAX: usize = 64;
 
 #[derive(Debug, Args)]
@@ -58,11 +57,13 @@ pub(super) async fn run(edit: EditArgs, args: &ClientArgs) -> Result<(), Failure
     let written = async {
         run_editor(editor, &file, &mut signals).await?;
         let saved = std::fs::read(&file).map_err(Failure::io(format!("cannot read {}", text::path(&file))))?;
-        let (after, notes) = without_editor_additions(&before, &saved);
+        let (after, note) = without_added_newline(&before, &saved);
         if after == before {
             return Ok(None);
         }
-        notes.iter().for_each(|note| output::message(&format!("d-engine: {note}")));
+        if let Some(note) = note {
+            output::message(&format!("d-engine: {note}"));
+        }
         let mut change = Change::put(key.clone(), Bytes::copy_from_slice(after), lease);
         change.guards.push((key.clone(), revision));
         change.check().map_err(Failure::Usage)?;
@@ -79,13 +80,9 @@ pub(super) async fn run(edit: EditArgs, args: &ClientArgs) -> Result<(), Failure
         let _ = directory.keep();
         output::message(&format!("d-engine: your edit is kept in {}", text::path(&file)));
     }
-    match (args.output, written?) {
-        (OutputFormat::Json, revision) => {
-            output::json(&json!({ "changed": revision.is_some(), "revision": revision.map(|revision| revision.get()) }))
-        }
-        (OutputFormat::Table, Some(revision)) => output::line(&format!("written at revision {revision}")),
-        (OutputFormat::Table, None) => output::line("unchanged, nothing written"),
-    }
+    let revision = written?.map(Revision::get);
+    let line = revision.map_or("unchanged, nothing written".to_owned(), |at| format!("written at revision {at}"));
+    args.output.print(&json!({ "changed": revision.is_some(), "revision": revision }), &line)
 }
 
 /// Chooses the editor as git does: a dumb terminal cannot show a visual editor.
@@ -135,26 +132,14 @@ async fn run_editor(editor: OsString, file: &Path, signals: &mut EndSignals) -> 
     }
 }
 
-/// The saved value without what editors add by themselves, and notes on every such invisible difference.
-fn without_editor_additions<'a>(before: &[u8], mut saved: &'a [u8]) -> (&'a [u8], Vec<&'static str>) {
-    let mut notes = Vec::new();
-    if let Some(rest) = saved.strip_prefix(BYTE_ORDER_MARK).filter(|_| !before.starts_with(BYTE_ORDER_MARK)) {
-        saved = rest;
-        notes.push("removed the byte-order mark that the editor added");
-    }
+/// The saved value without the final newline that editors add by themselves, and a note if that newline differs.
+fn without_added_newline<'a>(before: &[u8], saved: &'a [u8]) -> (&'a [u8], Option<&'static str>) {
     match (before.ends_with(b"\n"), saved.strip_suffix(b"\n")) {
-        (false, Some(rest)) => {
-            saved = rest.strip_suffix(b"\r").filter(|_| !before.ends_with(b"\r")).unwrap_or(rest);
-            notes.push("removed one trailing newline, because the value had none; to add one, leave two");
-        }
-        (true, None) => notes.push("the value no longer ends with a newline"),
-        _ => {}
+        (false, Some(rest)) => (
+            rest.strip_suffix(b"\r").filter(|_| !before.ends_with(b"\r")).unwrap_or(rest),
+            Some("removed one trailing newline, because the value had none; to add one, leave two"),
+        ),
+        (true, None) => (saved, Some("the value no longer ends with a newline")),
+        _ => (saved, None),
     }
-    if saved.contains(&b'\r') && !before.contains(&b'\r') {
-        notes.push("the value now has CRLF line ends");
-    }
-    if std::str::from_utf8(saved).is_err() {
-        notes.push("the editor did not save the value as UTF-8; it is written byte for byte");
-    }
-    (saved, notes)
 }

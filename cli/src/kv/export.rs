@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use clap::{Args, value_parser};
 use d_engine_cli_common::kv_file::format;
+use d_engine_cli_common::signals::EndSignals;
 use d_engine_cli_common::units;
 use d_engine_client::{Error, ErrorKind, KeyRange, Revision};
 use d_engine_common::text;
@@ -15,8 +16,7 @@ use indicatif::ProgressBar;
 use super::ttl::{self, Lifetime};
 use super::{batch, oversized};
 use crate::args::{ClientArgs, OutputFormat, path, trimmed};
-use crate::failure::Failure;
-use crate::signals::EndSignals;
+use crate::failure::{Failure, UnlessEnded};
 use crate::{output, umask};
 
 pub(super) const ABOUT: &str = "\
@@ -58,7 +58,6 @@ pub(crate) struct ExportArgs {
     include_leased: bool,
 }
 
-/// An export that is being printed.
 struct Printer {
     include_leased: bool,
     /// The lines that are not printed yet.

@@ -11,8 +11,7 @@ use tempfile::SpooledTempFile;
 use crate::args::{ClientArgs, OutputFormat};
 use crate::change::{Change, ChangeJson};
 use crate::failure::Failure;
-use crate::history::BeginJson;
-use crate::output::{self, HeaderJson};
+use crate::output::{self, BeginJson, HeaderJson};
 use crate::table::Table;
 
 /// A longer history waits in a temporary file without a name.

@@ -5,16 +5,17 @@ use std::path::PathBuf;
 
 use bytes::Bytes;
 use clap::{Args, value_parser};
-use d_engine_cli_common::kv_file::{self, Document, FileFormat, JsonFormat, TextFormat, format};
+use d_engine_cli_common::kv_file::{self, Document, FileFormat, JsonFormat, TextFormat, escape_key};
 use d_engine_cli_common::review::{Difference, Plan, Scope};
 use d_engine_cli_common::units;
 use d_engine_client::{Client, KeyRange, KeyValue};
 use serde_json::json;
 
 use super::review::{self, ReviewArgs};
-use super::{batch, confirm, input_name, non_empty, read_text};
+use super::{batch, confirm, non_empty};
 use crate::args::{ClientArgs, OutputFormat, path, trimmed};
 use crate::failure::Failure;
+use crate::input::{input_name, read_text};
 use crate::output;
 
 pub(super) const ABOUT: &str = "\
@@ -136,13 +137,8 @@ pub(super) async fn run(import: ImportArgs, args: &ClientArgs) -> Result<(), Fai
         plan.confirm(&client, written).await?;
     }
     summary["revision"] = json!(written.map(|revision| revision.get()));
-    let printed = match args.output {
-        OutputFormat::Json => output::json(&summary),
-        OutputFormat::Table => {
-            output::line(&format!("{created} created, {updated} updated, {deleted} deleted, {unchanged} unchanged"))
-        }
-    };
-    printed.map_err(Failure::after_write)
+    let line = format!("{created} created, {updated} updated, {deleted} deleted, {unchanged} unchanged");
+    args.output.print(&summary, &line).map_err(Failure::after_write)
 }
 
 /// The prefix that `--prune` makes equal to the file, unless the file is unfit for that.
@@ -178,8 +174,8 @@ fn pruned_prefix(document: &Document, prefix: Option<Bytes>, all: bool) -> Resul
         Some((key, entry)) => Err(format!(
             "{}: key {} is outside the prefix to prune, {}. If you renamed the keys, pass their prefix as --prefix",
             entry.location,
-            format::escape_key(key),
-            format::escape_key(&prefix)
+            escape_key(key),
+            escape_key(&prefix)
         )),
         None => Ok(prefix),
     }

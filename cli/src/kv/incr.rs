@@ -3,12 +3,13 @@
 use std::time::Duration;
 
 use clap::{Args, value_parser};
+use d_engine_client::IncrementResponse;
 use d_engine_common::text::parse_duration;
 use serde_json::json;
 
-use crate::args::{ClientArgs, OutputFormat, trimmed};
+use crate::args::{BuilderExt, ClientArgs, trimmed};
 use crate::failure::Failure;
-use crate::output::{self, HeaderJson};
+use crate::output::HeaderJson;
 
 #[derive(Debug, Args)]
 #[command(allow_negative_numbers = true)]
@@ -31,21 +32,8 @@ pub(crate) struct IncrArgs {
 
 pub(super) async fn run(incr: IncrArgs, args: &ClientArgs) -> Result<(), Failure> {
     let key = args.encoding.decode(&incr.key)?;
-    let mut request = args.client()?.increment(key, incr.delta);
-    if let Some(min) = incr.min {
-        request = request.min(min);
-    }
-    if let Some(max) = incr.max {
-        request = request.max(max);
-    }
-    if let Some(ttl) = incr.ttl {
-        request = request.ttl(ttl);
-    }
-    let response = request.await?;
-    match args.output {
-        OutputFormat::Json => {
-            output::json(&json!({ "header": HeaderJson::from(response.header), "value": response.value }))
-        }
-        OutputFormat::Table => output::line(&response.value.to_string()),
-    }
+    let request = args.client()?.increment(key, incr.delta).set_some(incr.ttl, |incr, ttl| incr.ttl(ttl));
+    let request = request.set_some(incr.min, |incr, min| incr.min(min)).set_some(incr.max, |incr, max| incr.max(max));
+    let IncrementResponse { header, value, .. } = request.await?;
+    args.output.print(&json!({ "header": HeaderJson::from(header), "value": value }), &value.to_string())
 }

@@ -1,7 +1,7 @@
 //! Explains a read that fails because one value does not fit in a response. Only etcd's API, or a restore of etcd's
 //! data, can store such a value.
 
-use d_engine_cli_common::kv_file::format::escape_key;
+use d_engine_cli_common::kv_file::escape_key;
 use d_engine_client::{Error, ErrorKind};
 use d_engine_proto::limits;
 

@@ -6,7 +6,7 @@ use d_engine_client::{KeyRange, Revision};
 use serde_json::json;
 
 use super::{COLUMNS, export, row};
-use crate::args::{ClientArgs, OutputFormat, trimmed};
+use crate::args::{BuilderExt, ClientArgs, OutputFormat, trimmed};
 use crate::failure::Failure;
 use crate::output::{self, Buffered, HeaderJson, KeyValueJson};
 use crate::table::{self, Table};
@@ -52,28 +52,13 @@ pub(super) async fn run(range: RangeArgs, args: &ClientArgs) -> Result<u64, Fail
         Some(prefix) => KeyRange::prefix(args.encoding.decode(prefix)?),
         None => KeyRange::between(decode(&range.start)?, decode(&range.end)?),
     };
-    let mut request = args
-        .client()?
-        .range(interval)
-        .limit(range.limit)
-        .revision(Revision(range.revision))
-        .min_revision(args.min_revision());
-    if range.descending {
-        request = request.descending();
-    }
-    if range.keys_only {
-        request = request.keys_only();
-    }
+    let request = args.client()?.range(interval).limit(range.limit).revision(Revision(range.revision));
+    let request = request.min_revision(args.min_revision()).set_if(range.descending, |range| range.descending());
+    let request = request.set_if(range.keys_only, |range| range.keys_only());
     if range.count_only {
         let answer = request.count_only().await?;
-        match args.output {
-            OutputFormat::Json => {
-                output::json(&json!({ "header": HeaderJson::from(answer.header), "count": answer.count }))
-            }
-            OutputFormat::Table => {
-                output::line(&answer.count.map_or_else(|| "unknown".to_owned(), |count| count.to_string()))
-            }
-        }?;
+        let line = answer.count.map_or_else(|| "unknown".to_owned(), |count| count.to_string());
+        args.output.print(&json!({ "header": HeaderJson::from(answer.header), "count": answer.count }), &line)?;
         return Ok(0);
     }
     let (mut pages, mut table) = (request.pages(), Table::new(COLUMNS));

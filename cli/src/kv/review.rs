@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use clap::{Args, value_parser};
-use d_engine_cli_common::kv_file::format;
+use d_engine_cli_common::kv_file::{escape_key, format};
 use d_engine_cli_common::review::{Action, Difference, Plan, ReviewError};
 use d_engine_client::Revision;
 use serde_json::{Value, json};
@@ -34,7 +34,6 @@ pub(super) struct ReviewArgs {
 }
 
 impl ReviewArgs {
-    /// The revision of an earlier review.
     pub(super) fn reviewed(&self) -> Option<Revision> {
         self.if_unchanged_since.map(Revision)
     }
@@ -72,7 +71,6 @@ pub(super) fn counts(plan: &Plan) -> [usize; 3] {
     [Action::Create, Action::Update, Action::Delete].map(|action| plan.count(action))
 }
 
-/// Each key and its action.
 pub(super) fn changes_json(plan: &Plan) -> Value {
     let changes = plan.differences.iter().map(|(key, difference)| {
         let mut change = json!(KeyJson::of(key));
@@ -107,7 +105,7 @@ fn diff(key: &[u8], difference: &Difference) -> String {
     for group in diff.grouped_ops(CONTEXT_LINES) {
         // A hunk from the middle of a value still names its key.
         if let Some(line) = group.first().map(|operation| operation.old_range().start).filter(|line| *line > 0) {
-            text += &format!("  {} = (from line {line})\n", format::escape_key(key));
+            text += &format!("  {} = (from line {line})\n", escape_key(key));
         }
         for change in group.iter().flat_map(|operation| diff.iter_changes(operation)) {
             text += match change.tag() {

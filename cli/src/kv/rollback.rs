@@ -103,14 +103,12 @@ pub(super) async fn run(command: RollbackArgs, args: &ClientArgs) -> Result<(), 
         let summary = written.map(|written| format!("rolled back to revision {to}: {counts} at revision {written}"));
         (written, summary.unwrap_or_else(|| format!("nothing to roll back to revision {to}")))
     };
-    let printed = match args.output {
-        OutputFormat::Table => output::line(&summary),
-        OutputFormat::Json => output::json(&json!({
-            "dry_run": review.dry_run, "to": to.get(), "revision": revision.map(|revision| revision.get()),
-            "created": created, "updated": updated, "deleted": deleted, "changes": review::changes_json(plan),
-            "skipped": skipped.iter().map(|key| KeyJson::of(key)).collect::<Vec<_>>(),
-        })),
-    };
+    let json = json!({
+        "dry_run": review.dry_run, "to": to.get(), "revision": revision.map(|revision| revision.get()),
+        "created": created, "updated": updated, "deleted": deleted, "changes": review::changes_json(plan),
+        "skipped": skipped.iter().map(|key| KeyJson::of(key)).collect::<Vec<_>>(),
+    });
+    let printed = args.output.print(&json, &summary);
     if review.dry_run && args.output == OutputFormat::Table && !plan.differences.is_empty() {
         let split = if plan.is_one_transaction() { "" } else { " --allow-split" };
         output::message(&format!(

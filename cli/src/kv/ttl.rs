@@ -8,7 +8,6 @@ use d_engine_client::{Client, Error, ErrorKind, KeyValue, LeaseId, Revision};
 /// How often the lookup of a TTL follows a key that is being rewritten.
 const ATTEMPTS_MAX: usize = 100;
 
-/// The lifetime of a key.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Lifetime {
     Permanent,

@@ -78,9 +78,5 @@ impl Instance {
 
 fn print(state: RegistrationState, format: Option<OutputFormat>) {
     // The instance stays registered if its output is closed.
-    let _ = match format {
-        Some(OutputFormat::Json) => output::json_line(&json!({ "state": state.name() })),
-        Some(OutputFormat::Table) => output::line(state.name()),
-        None => Ok(()),
-    };
+    let _ = format.map(|format| format.print_event(&json!({ "state": state.name() }), state.name()));
 }

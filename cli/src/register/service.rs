@@ -1,19 +1,20 @@
 //! The process of the command. It manages its own workers and its own shutdown, so signals go to it alone.
 
 use std::ffi::{OsStr, OsString};
-use std::os::unix::process::CommandExt;
+use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::pin::Pin;
-use std::process::Command;
+use std::process::{Command, ExitStatus};
 use std::time::Duration;
 
+use d_engine_cli_common::signals::listen;
+use d_engine_cli_common::signals::relay::Received;
+use d_engine_cli_common::supervisor::watchdog::Watchdog;
 use d_engine_cli_common::supervisor::{exit_code, signal_descendants};
 use futures_util::future::OptionFuture;
 use rustix::process::{Pid, Signal, WaitOptions, WaitStatus, kill_process, waitpgid, waitpid};
-use tokio::signal::unix::{self, SignalKind};
+use tokio::signal::unix;
 use tokio::time::{Sleep, sleep};
 
-use super::signals::Received;
-use super::watchdog::Watchdog;
 use crate::failure::Failure;
 
 pub(super) struct Service {
@@ -34,8 +35,8 @@ impl Service {
         at_terminal: bool,
     ) -> Result<Self, Failure> {
         // Before there is a child, so that its exit is not missed.
-        let changes = unix::signal(SignalKind::child()).map_err(Failure::io("cannot listen for signals"))?;
-        let mut watchdog = Watchdog::start(grace).map_err(Failure::io("cannot start the command's watchdog"))?;
+        let changes = listen(Signal::CHILD)?;
+        let mut watchdog = Watchdog::start(grace)?;
         let mut command = Command::new(program);
         // A signal to this process's group would reach the command twice, and before the key is deleted. But only that
         // group may read from a terminal.
@@ -65,7 +66,7 @@ impl Service {
         loop {
             if let Some(status) = self.reap().map_err(Failure::io("cannot wait for the command"))? {
                 self.watchdog.dismiss();
-                return Ok(exit_code(status));
+                return Ok(exit_code(ExitStatus::from_raw(status.as_raw())));
             }
             tokio::select! {
                 _ = self.changes.recv() => {}

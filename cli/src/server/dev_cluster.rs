@@ -14,6 +14,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use d_engine_cli_common::signals::EndSignals;
 use d_engine_client::Client;
 use d_engine_common::text::{self, visible};
 use d_engine_proto::v1::StatusRequest;
@@ -22,19 +23,16 @@ use rustix::process::{Signal, getpid, kill_process};
 use serde::Serialize;
 use tokio::time::Instant;
 
-use super::LogFormat;
 use crate::args::OutputFormat;
 use crate::failure::Failure;
-use crate::signals::EndSignals;
-use crate::{output, table};
+use crate::logging::LogFormat;
+use crate::{output, runtime, table};
 
-/// The largest cluster that `--nodes` starts.
 pub(super) const NODES_MAX: u16 = 9;
 
 /// How long a killed node stays down: enough to look at the cluster without it.
 const RESTART_PAUSE: Duration = Duration::from_secs(10);
 
-/// The time between two checks of the nodes.
 const CHECK_PERIOD: Duration = Duration::from_millis(100);
 
 /// How long the nodes may take to become ready, and one of them to report its status.
@@ -44,7 +42,6 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 /// How much of a failed node's log is searched for its last line.
 const LOG_TAIL_BYTES: u64 = 8 << 10;
 
-/// The settings of a development cluster.
 pub(super) struct DevCluster<'a> {
     pub(super) nodes: u16,
     /// Validated. Its addresses are those of the first node.
@@ -54,7 +51,6 @@ pub(super) struct DevCluster<'a> {
     pub(super) log_format: LogFormat,
 }
 
-/// A node as it is printed.
 #[derive(Serialize)]
 struct NodeJson {
     id: u16,
@@ -83,8 +79,7 @@ enum State {
 impl DevCluster<'_> {
     /// Runs the cluster until a signal asks for its end, or all nodes have failed. No node outlives this call.
     pub(super) fn run(&self, format: OutputFormat) -> Result<(), Failure> {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        runtime.map_err(Failure::io("cannot start the runtime"))?.block_on(async {
+        runtime::without_logging()?.block_on(async {
             let mut signals = EndSignals::listen()?;
             let mut nodes = self.prepare()?;
             let running = async {
@@ -308,10 +303,7 @@ fn restart(node: &mut Node, format: OutputFormat) {
     }
     let Some(node) = node.json() else { return };
     // The cluster keeps running if the reader of the output has gone.
-    let _ = match format {
-        OutputFormat::Json => output::json_line(&node),
-        OutputFormat::Table => output::line(&format!("node {} has restarted with PID {}", node.id, node.pid)),
-    };
+    let _ = format.print_event(&node, &format!("node {} has restarted with PID {}", node.id, node.pid));
 }
 
 /// Held by a node of a development cluster while it runs. Stops the node when the launcher is gone, and then deletes

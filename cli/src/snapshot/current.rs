@@ -11,7 +11,6 @@ use crate::args::{ClientArgs, ConsistencyArg};
 use crate::failure::Failure;
 use crate::{output, status};
 
-/// How often a save looks again for an endpoint that is ready.
 const READY_POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How long it does so: an election takes a second or two.
 const READY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -19,14 +18,12 @@ const READY_TIMEOUT: Duration = Duration::from_secs(10);
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
 const CATCH_UP_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// A backup that a member has begun to send.
 pub(super) struct Begun {
     pub(super) snapshot: Snapshot,
     /// The revision of the read barrier; 0 without one.
     pub(super) revision_min: u64,
 }
 
-/// Why a member sends no backup.
 enum Obstacle {
     /// It is running, but may lack acknowledged writes. With the reason.
     Stale(String),

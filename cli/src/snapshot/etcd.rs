@@ -13,7 +13,7 @@ use d_engine_server::clock::unix_time;
 use d_engine_server::migration::{
     Checksum, EtcdData, MigrationError, Pass, RestoreOptions, SIGNATURE_BYTES, etcd_member_directory, is_etcd_snapshot,
 };
-use indicatif::{ProgressBar, ProgressStyle};
+use indicatif::ProgressBar;
 use serde_json::{Value, json};
 
 use super::members::Members;
@@ -78,13 +78,11 @@ impl EtcdArgs {
     }
 }
 
-/// A file to inspect or restore.
 pub(super) enum Input {
     Backup(Box<Archive>),
     Etcd(Source),
 }
 
-/// etcd's database.
 pub(super) struct Source {
     file: File,
     /// The name of the file in messages.
@@ -223,7 +221,7 @@ pub(super) fn inspect(source: Source, args: &ReadArgs, format: OutputFormat) -> 
     }
     rows.extend(unapplied.map(|writes| ("writes only in the WAL", writes.to_string())));
     rows.extend(summary.corruption_alarm.then(|| ("alarm", "CORRUPT".to_owned())));
-    table::print(["FIELD", "VALUE"], rows.into_iter().map(|(what, value)| [what.to_owned(), value]))
+    table::fields(rows)
 }
 
 pub(super) fn restore(
@@ -330,9 +328,8 @@ struct Progress {
 
 impl Progress {
     fn new() -> Self {
-        let style = ProgressStyle::with_template("{bar:40} {msg}: {bytes} of {total_bytes}, {eta} left");
-        let bar = ProgressBar::no_length().with_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()));
-        Self { bar, pass: None, last_line: Instant::now() }
+        let style = output::progress_style("{bar:40} {msg}: {bytes} of {total_bytes}, {eta} left");
+        Self { bar: ProgressBar::no_length().with_style(style), pass: None, last_line: Instant::now() }
     }
 
     fn report(&mut self, pass: Pass, done: u64, total: u64) {

@@ -120,7 +120,6 @@ fn numbered(list: &str, own: &str) -> Result<Members, Failure> {
     })
 }
 
-/// The host and port of a peer URL.
 fn address_of(url: &str) -> String {
     let url = url.to_ascii_lowercase();
     url.strip_prefix("https://").or(url.strip_prefix("http://")).unwrap_or(&url).trim_end_matches('/').to_owned()

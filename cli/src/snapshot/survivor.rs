@@ -35,5 +35,5 @@ pub(super) fn inspect(directory: &Path, format: OutputFormat) -> Result<(), Fail
         ("last log index", index.to_string()),
         ("marked as diverged", if survivor.is_diverged { "yes" } else { "no" }.to_owned()),
     ];
-    table::print(["FIELD", "VALUE"], rows.map(|(what, value)| [what.to_owned(), value]))
+    table::fields(rows)
 }

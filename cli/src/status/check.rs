@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use d_engine_cli_common::members::{self, NoStatus, Node};
 use d_engine_client::{Client, Member, MemberRole};
-use d_engine_common::text::visible;
 use serde::Serialize;
 
 use crate::args::{ClientArgs, OutputFormat};
@@ -40,7 +39,7 @@ pub(super) async fn run(client: &Client, args: &ClientArgs) -> Result<(), Failur
         OutputFormat::Json => output::json(&found)?,
         OutputFormat::Table => {
             for Finding { kind, address, message } in &found {
-                output::line(&visible(&format!("{kind} {}: {message}", address.as_deref().unwrap_or("cluster"))))?;
+                output::line(&format!("{kind} {}: {message}", address.as_deref().unwrap_or("cluster")))?;
             }
         }
     }

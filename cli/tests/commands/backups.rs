@@ -18,7 +18,7 @@ use tonic::{Request, Response, Status};
 
 use crate::access::ROOT;
 use crate::process::start_with_flags;
-use crate::shell::{LONG_TIMEOUT, PROGRAM, Server, code_and_message, ended, output_of, run, until};
+use crate::shell::{LONG_TIMEOUT, PROGRAM, Server, code_and_message, ended, output_of, run, send, until};
 
 /// For a [`Fake`], which passes no read barrier.
 const EVENTUAL: &str = "--consistency=eventual";
@@ -80,8 +80,7 @@ fn an_interrupted_save_removes_only_its_own_unfinished_file() {
     let (code, message) = code_and_message(run(&dead_address, &save, b""));
     assert_eq!(code, 5, "{message}");
     assert_eq!(names(), begun, "another run that fails takes nothing away");
-    let told = Command::new("kill").args(["-TERM", &first.id().to_string()]).status().unwrap();
-    assert!(told.success());
+    send("-TERM", &first.id().to_string());
     assert_eq!(ended(&mut first).code(), Some(128 + 15));
     assert!(names().is_empty(), "{:?} is left", names());
 }

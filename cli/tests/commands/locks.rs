@@ -8,7 +8,7 @@ use std::os::unix::net::UnixDatagram;
 use d_engine_tests::wait::TIMEOUT;
 use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags, sendmsg};
 
-use crate::shell::{self, LONG_TIMEOUT, Server, until};
+use crate::shell::{self, LONG_TIMEOUT, Server, send, until};
 
 /// For tests that wait for a TTL to pass. With less, a stall would cost the holder its lock before the test begins.
 const SHORT_TTL: &str = "10s";
@@ -48,14 +48,9 @@ fn ends(process: &str) {
     until(&format!("{process} to end without the lock"), || (!runs(process)).then_some(()));
 }
 
-/// The parent of a process.
 fn parent(process: &str) -> String {
     let stat = std::fs::read_to_string(format!("/proc/{process}/stat")).unwrap();
     stat.rsplit_once(") ").unwrap().1.split(' ').nth(1).unwrap().to_owned()
-}
-
-pub(crate) fn send(signal: &str, process: &str) {
-    assert!(std::process::Command::new("kill").args([signal, process]).status().unwrap().success());
 }
 
 #[test]

@@ -10,7 +10,7 @@ use d_engine_tests::wait::TIMEOUT;
 use rustix::fs::OFlags;
 use tempfile::TempDir;
 
-use crate::shell::{PROGRAM, Server, block_on, ended, run, until};
+use crate::shell::{PROGRAM, Server, block_on, ended, run, send, until};
 
 /// `d-engine server` in a directory of its own, on ports that the system chooses.
 fn server(program: &str, options: &[&str], directory: &Path) -> Command {
@@ -18,10 +18,6 @@ fn server(program: &str, options: &[&str], directory: &Path) -> Command {
     command.args(options).current_dir(directory).env_remove("CONFIG_PATH").env("D_ENGINE_LOG", "info");
     command.args(["server", "--listen-address", "127.0.0.1:0", "--data-dir", "data"]);
     command
-}
-
-fn signal(name: &str, process: &Child) {
-    assert!(Command::new("kill").args([name, &process.id().to_string()]).status().unwrap().success());
 }
 
 /// Starts it, and reads its log until it serves.
@@ -84,7 +80,7 @@ fn a_server_whose_log_is_not_read_serves_and_stops() {
         Some(rest.split_once(',')?.0.to_owned())
     });
     until("a write", || run(&address, &["kv", "put", "k", "v"], b"").status.success().then_some(()));
-    signal("-TERM", &server);
+    send("-TERM", &server.id().to_string());
     assert!(ended(&mut server).success());
 }
 
@@ -115,7 +111,7 @@ fn a_server_that_is_to_outlive_its_terminal_ignores_that_signal() {
     let state = std::fs::read_to_string(format!("/proc/{}/status", server.id())).unwrap();
     let ignored = state.lines().find_map(|line| line.strip_prefix("SigIgn:")).unwrap();
     assert_eq!(u64::from_str_radix(ignored.trim(), 16).unwrap() & 1, 1, "{state}");
-    signal("-TERM", &server);
+    send("-TERM", &server.id().to_string());
     assert!(ended(&mut server).success());
 }
 
@@ -134,15 +130,15 @@ fn without_a_terminal_a_hangup_has_certificates_read_again() {
     command.envs(tls.map(|(key, value)| (format!("D_ENGINE__TLS__{key}"), value)));
     let (mut server, mut log) = start(command.env("D_ENGINE__TLS__RELOAD_INTERVAL_MS", "86400000"));
     make(&["node", "n1"]);
-    signal("-HUP", &server);
+    send("-HUP", &server.id().to_string());
     assert!(said(&mut log, "reloaded the TLS certificates"));
     // The problem is logged at every reload.
     std::fs::write(root.path().join("certificates/n1.pem"), "nonsense").unwrap();
     for _ in 0..2 {
-        signal("-HUP", &server);
+        send("-HUP", &server.id().to_string());
         assert!(said(&mut log, "cannot reload"));
     }
-    signal("-TERM", &server);
+    send("-TERM", &server.id().to_string());
     assert!(ended(&mut server).success());
 }
 
@@ -152,7 +148,7 @@ fn other_users_can_read_nothing_that_is_written() {
     let root = TempDir::new().unwrap();
     let mut usual = server("sh", &["-c", "umask 022; exec \"$0\" \"$@\"", PROGRAM], root.path());
     let (mut server, _log) = start(usual.env("D_ENGINE__CLUSTER__LOG_DIR", "logs"));
-    signal("-TERM", &server);
+    send("-TERM", &server.id().to_string());
     assert!(ended(&mut server).success());
     let saving = Server::start();
     let backup = root.path().join("backup");

@@ -3,8 +3,8 @@
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpListener;
 
-use crate::locks::{runs, send};
-use crate::shell::{LONG_TIMEOUT, PROGRAM, Running, Server, until};
+use crate::locks::runs;
+use crate::shell::{LONG_TIMEOUT, PROGRAM, Running, Server, send, until};
 
 /// A server with a worker. It prints the worker's process ID and that of `register`, and then each signal with the number
 /// of keys at that moment. It exits on SIGALRM, or once `register` is gone.

@@ -12,8 +12,8 @@ use d_engine_tests::cluster::{Cluster, Shape};
 use d_engine_tests::wait::TIMEOUT;
 use tempfile::TempDir;
 
-use crate::locks::{runs, send};
-use crate::shell::{PROGRAM, Server, block_on, code_and_message, until};
+use crate::locks::runs;
+use crate::shell::{PROGRAM, Server, block_on, code_and_message, send, until};
 
 const RENDER: [&str; 5] = ["render", "template", "file", "--prefix", "a/"];
 const RECORD: &str = r#"cat "$D_ENGINE_FILE" >>reloads"#;

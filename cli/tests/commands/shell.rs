@@ -13,7 +13,6 @@ pub(crate) const PROGRAM: &str = env!("CARGO_BIN_EXE_d-engine");
 /// For commands that expect a response: a loaded machine can stall for longer than the default timeout.
 pub(crate) const LONG_TIMEOUT: &str = "--timeout=60s";
 
-/// The server that commands talk to.
 pub(crate) struct Server {
     pub(crate) address: String,
     _cluster: Option<Cluster>,
@@ -64,7 +63,6 @@ impl Server {
         serde_json::from_str(&text).unwrap()
     }
 
-    /// The exit code of a command that fails, and what it says.
     pub(crate) fn failure(&self, arguments: &[&str]) -> (i32, String) {
         code_and_message(self.run(arguments))
     }
@@ -131,7 +129,6 @@ impl Server {
 }
 
 impl Running {
-    /// The next line.
     pub(crate) fn line(&self) -> String {
         self.lines.recv_timeout(TIMEOUT).unwrap()
     }
@@ -141,15 +138,13 @@ impl Running {
         self.input.write_all(text.as_bytes()).unwrap();
     }
 
-    /// Its process id.
     pub(crate) fn id(&self) -> u32 {
         self.child.id()
     }
 
     /// Sends a signal by its name.
     pub(crate) fn signal(&self, name: &str) {
-        let sent = Command::new("kill").args([&format!("-{name}"), &self.child.id().to_string()]).status().unwrap();
-        assert!(sent.success());
+        send(&format!("-{name}"), &self.id().to_string());
     }
 
     /// Waits for its end, and returns the exit code.
@@ -168,6 +163,10 @@ impl Drop for Running {
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
+}
+
+pub(crate) fn send(signal: &str, process: &str) {
+    assert!(Command::new("kill").args([signal, process]).status().unwrap().success());
 }
 
 /// Waits for the end of a process.

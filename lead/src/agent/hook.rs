@@ -5,7 +5,7 @@ use std::time::Duration;
 use d_engine_cli_common::shell_command::{GRACE, ShellCommand};
 use d_engine_client::FencingToken;
 
-use crate::BINARY;
+use super::BINARY;
 
 /// How long a demotion waits for the processes of a stopped promotion.
 const STOP_TIMEOUT: Duration = Duration::from_secs(1);

@@ -22,18 +22,22 @@ use std::time::Duration;
 
 use axum::http::Uri;
 use clap::Args;
+use d_engine_cli_common::arguments::{self, not_blank};
 use d_engine_cli_common::health::{self, CheckArguments, Health, PaceArguments};
-use d_engine_cli_common::{arguments, shell_command};
+use d_engine_cli_common::{shell_command, signals};
 use d_engine_client::{CancellationToken, Election, Error, ErrorKind, HoldState, Leadership, LossReason, Op, Txn};
 use d_engine_common::text::parse_duration;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-use crate::{BINARY, Failure, client, http, not_blank, port, signals};
+use crate::failure::Failure;
+use crate::{client, http, port};
 use hook::Hook;
 use publication::Publication;
 use routes::{AppState, ReplicaState};
 
+/// The name under which the supervisors of hooks and health checks run.
+const BINARY: &str = "d-engine-lead";
 /// Pause after a failed attempt to lead, so that a hook that fails at once does not cause a busy loop.
 const PAUSE: Duration = Duration::from_secs(1);
 /// The timeout of steps that only spare other replicas a wait for the lease to expire.
@@ -144,10 +148,8 @@ struct Agent {
 }
 
 impl Agent {
-    /// Leads whenever that is possible, until it is asked to end.
-    ///
-    /// # Errors
-    /// If the application may still believe that it leads, or only a restart can help.
+    /// Leads whenever that is possible, until it is asked to end. Fails if the application may still believe
+    /// that it leads, or only a restart can help.
     async fn work(&mut self) -> Result<(), Failure> {
         let stop = self.stop.clone();
         // An earlier agent may have been killed as the leader. Its lease is running out, which limits the wait.
@@ -295,7 +297,6 @@ async fn drain(withdrawal: impl Future, delay: Duration) {
     sleep(delay).await;
 }
 
-/// Waits until the application fails its checks.
 async fn failed(health: &mut watch::Receiver<Health>) -> String {
     match health.wait_for(Result::is_err).await {
         Ok(health) => {

@@ -22,7 +22,6 @@ use tokio::sync::watch;
 /// The answer of both roles while the hook runs, or is repeated because it failed.
 const CHANGING: &str = "the replica's role is changing, and the application may not know yet";
 
-/// The state of the replica.
 #[derive(Clone, Debug, Default)]
 pub(super) enum ReplicaState {
     /// It does not lead, and its application knows.
@@ -34,14 +33,12 @@ pub(super) enum ReplicaState {
     Leading { leadership: Arc<Leadership>, margin: Duration },
 }
 
-/// The state that the responses depend on: the state of the replica, and the health of its application.
 #[derive(Clone, Debug)]
 pub(super) struct AppState {
     pub(super) replica_state: watch::Receiver<ReplicaState>,
     pub(super) health: watch::Receiver<Health>,
 }
 
-/// The body of an answer.
 #[derive(Debug, Default, Serialize)]
 struct Answer {
     ok: bool,

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use k8s_openapi::api::core::v1::Service;
 use kube::ResourceExt;
 
-use super::{companion, settings};
+use super::settings;
 
 /// The prefixes of the inherited annotations, each with its possible continuations.
 const INHERITED: [(&str, &[&str]); 25] = [
@@ -160,11 +160,10 @@ pub(crate) fn inherited(source: &Service) -> BTreeMap<String, String> {
     inherited.map(|(name, value)| (name.clone(), value.clone())).collect()
 }
 
-/// The names of the annotations that are not inherited, if the Service is a load balancer: an operator has to check
-/// whether its companion needs them.
+/// The names of the annotations that are not inherited. An operator has to check whether the companion of a load
+/// balancer needs them.
 pub(crate) fn left_out(source: &Service) -> Vec<&str> {
-    let is_load_balancer = companion::type_of(source) == "LoadBalancer";
-    let names = source.annotations().keys().map(String::as_str).filter(|_| is_load_balancer);
+    let names = source.annotations().keys().map(String::as_str);
     let says_nothing = |name: &str| settings::READ.contains(&name) || name.starts_with("kubectl.kubernetes.io/");
     names.filter(|name| !is_inherited(name) && !says_nothing(name)).collect()
 }

@@ -34,17 +34,14 @@ use crate::port;
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The clients by which the sources are reached.
 #[derive(Clone)]
 pub(crate) struct Sources {
     pub(crate) kubernetes: kube::Client,
-    /// Where elections of d-engine are held.
     pub(crate) engine: Option<d_engine_client::Client>,
     /// Takes the Services whose claims have changed.
     pub(crate) wake: mpsc::Sender<ObjectRef<Service>>,
 }
 
-/// Which replicas claim to be active now.
 pub(crate) async fn read_claims(
     kube_api: &KubeApi,
     sources: &Sources,
@@ -87,7 +84,6 @@ fn holder(lease: Option<Lease>) -> Option<String> {
     holder.split('_').next().filter(|name| !name.is_empty()).map(str::to_owned)
 }
 
-/// A pod to probe, and its address.
 #[derive(Clone, Debug, PartialEq)]
 struct Target {
     pod: String,
@@ -144,7 +140,7 @@ impl Drop for LeaderWatch {
 }
 
 impl LeaderWatch {
-    /// Starts to watch. Returns `None` if there is nothing to watch. Must be called within a runtime.
+    /// Starts to watch. Returns `None` if there is nothing to watch.
     pub(crate) fn begin(sources: &Sources, service: &Service, leader_source: &LeaderSource) -> Option<Self> {
         let (last_probe, last) = watch::channel(None);
         let waker = Waker { service: ObjectRef::from_obj(service), wake: sources.wake.clone() };
@@ -163,7 +159,6 @@ impl LeaderWatch {
         Some(Self { leader_source: leader_source.clone(), last_probe, task })
     }
 
-    /// Whether it watches this source.
     pub(crate) fn watches(&self, leader_source: &LeaderSource) -> bool {
         self.leader_source == *leader_source
     }
@@ -176,7 +171,6 @@ impl LeaderWatch {
     }
 }
 
-/// Triggers the reconciliation of a Service.
 struct Waker {
     service: ObjectRef<Service>,
     wake: mpsc::Sender<ObjectRef<Service>>,

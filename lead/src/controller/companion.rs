@@ -4,20 +4,14 @@
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::{Service, ServicePort, ServiceSpec};
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use k8s_openapi::jiff::Timestamp;
 use kube::ResourceExt;
 use kube::core::ObjectMeta;
 
 use super::annotations;
-use super::settings::{self, Settings};
+use super::ownership::{MANAGED_BY, MANAGER, SOURCE, owned_by};
+use super::settings::{self, APPLIED, Settings, applied};
 use crate::decision::PodRef;
-
-/// The manager of companions and their slices. It is zen-lead's own word, so that what zen-lead left is taken over.
-pub(crate) const MANAGER: &str = "zen-lead";
-pub(crate) const MANAGED_BY: &str = "app.kubernetes.io/managed-by";
-/// The name of the Service that something was made for.
-pub(crate) const SOURCE: &str = "zen-lead.io/source-service";
 
 /// The type of a Service that is reachable only within the Kubernetes cluster.
 const CLUSTER_IP: &str = "ClusterIP";
@@ -28,43 +22,6 @@ const POD_UID: &str = "zen-lead.io/leader-pod-uid";
 const SWITCHED: &str = "zen-lead.io/leader-last-switch-time";
 /// The fencing token of what is published.
 pub(crate) const TOKEN: &str = "d-engine/token";
-/// The source's annotations that are in effect, as a JSON object: the valid settings, and the inherited annotations.
-const APPLIED: &str = "d-engine/applied";
-
-/// The source's annotations that were last applied to this companion.
-pub(crate) fn applied(companion: &Service) -> BTreeMap<String, String> {
-    companion.annotations().get(APPLIED).and_then(|applied| serde_json::from_str(applied).ok()).unwrap_or_default()
-}
-
-/// The name of the Service that this one is a companion of.
-pub(crate) fn source(service: &Service) -> Option<&str> {
-    let labels = service.labels();
-    let managed = labels.get(MANAGED_BY).is_some_and(|manager| manager == MANAGER);
-    labels.get(SOURCE).filter(|_| managed).map(String::as_str)
-}
-
-/// Whether this one was made for `source`, and not for another Service that had its name.
-pub(crate) fn is_ours(service: &Service, source: &Service) -> bool {
-    self::source(service) == Some(&source.name_any()) && is_owned(&service.metadata, source)
-}
-
-/// Whether `owner` is among the owners. A Service that was created anew under the same name is another one.
-pub(crate) fn is_owned(metadata: &ObjectMeta, owner: &Service) -> bool {
-    let owners = metadata.owner_references.iter().flatten();
-    owners.into_iter().any(|reference| owner.metadata.uid.as_ref() == Some(&reference.uid))
-}
-
-/// An owner reference: Kubernetes removes what was made once its owner is gone.
-pub(crate) fn owned_by(owner: &Service) -> OwnerReference {
-    OwnerReference {
-        api_version: "v1".to_owned(),
-        kind: "Service".to_owned(),
-        name: owner.name_any(),
-        uid: owner.uid().unwrap_or_default(),
-        controller: Some(true),
-        block_owner_deletion: None,
-    }
-}
 
 /// The desired companion, based on the existing one.
 pub(crate) fn desired(source: &Service, settings: &Settings, existing: Option<&Service>) -> Service {
@@ -164,18 +121,15 @@ pub(crate) fn announce(companion: &mut Service, token: u64, holder: Option<&PodR
     *annotations != before
 }
 
-/// The active replica, according to the companion.
 pub(crate) fn announced(companion: &Service) -> Option<PodRef> {
     let said = |name: &str| companion.annotations().get(name).cloned();
     Some(PodRef { name: said(POD_NAME)?, uid: said(POD_UID)? })
 }
 
-/// The token of the last decision that was announced.
 pub(crate) fn token(companion: &Service) -> u64 {
     companion.annotations().get(TOKEN).and_then(|token| token.parse().ok()).unwrap_or_default()
 }
 
-/// Since when the active replica has been active.
 pub(crate) fn switched(companion: &Service) -> Option<Timestamp> {
     companion.annotations().get(SWITCHED)?.parse().ok()
 }

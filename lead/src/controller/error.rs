@@ -33,7 +33,6 @@ impl Error {
     /// All values of [`label`](Self::label).
     pub(crate) const LABELS: [&str; 4] = ["conflict", "api", "store", "record"];
 
-    /// Whether the current state has to be read again.
     pub(crate) fn is_conflict(&self) -> bool {
         matches!(self, Self::Conflict { .. })
     }
@@ -43,7 +42,6 @@ impl Error {
         matches!(self, Self::Store(error) if error.kind() == ErrorKind::WrongCluster)
     }
 
-    /// The label of this error in the metrics.
     pub(crate) fn label(&self) -> &'static str {
         match self {
             Self::Conflict { .. } => "conflict",

@@ -20,19 +20,16 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// dropped, which detects a dead API server. Resuming is cheap: a bookmark just before the end says where to begin.
 const WATCH_SECONDS: u32 = 15;
 
-/// How objects are watched.
 pub(crate) fn watcher_config() -> watcher::Config {
     watcher::Config::default().timeout(WATCH_SECONDS)
 }
 
-/// The client for these requests, and the metrics that measure them.
 #[derive(Clone)]
 pub(crate) struct KubeApi {
     pub(crate) client: Client,
     pub(crate) metrics: Metrics,
 }
 
-/// A kind of namespaced objects.
 pub(crate) trait Kind:
     Resource<DynamicType = (), Scope = NamespaceResourceScope> + Clone + Debug + DeserializeOwned + Serialize
 {
@@ -50,30 +47,22 @@ impl KubeApi {
         Ok(self.measured(source, "list", self.api::<K>(source).list(&selected)).await?.items)
     }
 
-    /// Returns `None` if there is none.
     pub(crate) async fn get<K: Kind>(&self, source: &Service, name: &str) -> Result<Option<K>, Error> {
         self.measured(source, "get", self.api::<K>(source).get_opt(name)).await
     }
 
-    /// # Errors
-    /// A conflict if there is one of this name already.
+    /// Fails with a conflict if the name is taken.
     pub(crate) async fn create<K: Kind>(&self, source: &Service, object: &K) -> Result<K, Error> {
         self.measured(source, "create", self.api(source).create(&PostParams::default(), object)).await
     }
 
-    /// Replaces the version that `object` was made from.
-    ///
-    /// # Errors
-    /// A conflict if that is not the current one.
+    /// Replaces the version that `object` was made from. Fails with a conflict if that is not the current one.
     pub(crate) async fn replace<K: Kind>(&self, source: &Service, object: &K) -> Result<K, Error> {
         let name = object.name_any();
         self.measured(source, "update", self.api(source).replace(&name, &PostParams::default(), object)).await
     }
 
-    /// Removes this version of `object`, unless it is gone already.
-    ///
-    /// # Errors
-    /// A conflict if it was changed.
+    /// Removes this version of `object`, unless it is gone already. Fails with a conflict if it was changed.
     pub(crate) async fn delete<K: Kind>(&self, source: &Service, object: &K) -> Result<(), Error> {
         let only = Preconditions { uid: object.uid(), resource_version: object.resource_version() };
         let only = DeleteParams::background().preconditions(only);

@@ -67,7 +67,6 @@ struct Families {
     cache_size: Gauges,
 }
 
-/// The registry, and the families in it by kind.
 #[derive(Debug)]
 struct Registered {
     registry: Registry,
@@ -143,7 +142,6 @@ impl Metrics {
         }))
     }
 
-    /// The labels of a Service, with others added.
     fn labels<const N: usize>(&self, service: &Service, others: [(&'static str, &str); N]) -> Labels {
         let mut labels = vec![("namespace", service.namespace().unwrap_or_default()), ("service", service.name_any())];
         labels.extend(others.map(|(name, value)| (name, value.to_owned())));
@@ -151,7 +149,6 @@ impl Metrics {
         labels
     }
 
-    /// Removes the metrics of a Service.
     pub(crate) fn forget(&self, namespace: &str, service: &str) {
         let Families { all, seen, .. } = &*self.0;
         seen.lock().unwrap_or_else(PoisonError::into_inner).retain(|labels| {

@@ -14,8 +14,10 @@ mod companion;
 mod error;
 mod kube_api;
 mod metrics;
+mod ownership;
 mod pods;
 mod reconcile;
+mod resources;
 mod service_states;
 mod settings;
 mod slices;
@@ -26,7 +28,8 @@ mod tests;
 pub(crate) use claims::read_claims;
 pub(crate) use companion::desired;
 pub(crate) use kube_api::watcher_config;
-pub(crate) use reconcile::{Reconciler, Resources, companions};
+pub(crate) use reconcile::Reconciler;
+pub(crate) use resources::{Resources, companions};
 pub(crate) use settings::Settings;
 pub(crate) use slices::token;
 
@@ -42,6 +45,8 @@ use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use clap::Args;
+use d_engine_cli_common::causes::with_causes;
+use d_engine_cli_common::signals;
 use futures_util::stream::{BoxStream, select_all};
 use futures_util::{FutureExt, Stream, StreamExt, stream};
 use k8s_openapi::api::core::v1::{Pod, Service};
@@ -55,7 +60,8 @@ use kube::runtime::{WatchStreamExt, applier};
 use kube::{Api, ResourceExt};
 use tokio::sync::mpsc;
 
-use crate::{Failure, client, http, port, signals};
+use crate::failure::Failure;
+use crate::{client, http, port};
 use claims::Sources;
 use kube_api::KubeApi;
 use metrics::Metrics;
@@ -201,7 +207,7 @@ async fn lead(
         Event::InitDone => service_states.all(),
         Event::Init | Event::InitApply(_) => Vec::new(),
     });
-    let ours = watcher_config().labels(&format!("{}={}", slices::SLICE_MANAGED_BY, companion::MANAGER));
+    let ours = watcher_config().labels(&format!("{}={}", slices::SLICE_MANAGED_BY, ownership::MANAGER));
     let of_slices = affected_services(watcher(watched.slices, ours), |event| match event {
         Event::Apply(slice) | Event::Delete(slice) => of_slice(&slice).into_iter().collect(),
         Event::Init | Event::InitApply(_) | Event::InitDone => Vec::new(),
@@ -246,7 +252,7 @@ fn affected_services<K: Debug + Send + 'static>(
     let affected = events.default_backoff().map(move |event| match event {
         Ok(event) => affected(event),
         Err(error) => {
-            tracing::warn!(error = crate::with_causes(&error), "a watch of the Kubernetes API failed; restarting it");
+            tracing::warn!(error = with_causes(&error), "a watch of the Kubernetes API failed; restarting it");
             Vec::new()
         }
     });
@@ -254,11 +260,11 @@ fn affected_services<K: Debug + Send + 'static>(
 }
 
 fn of_companion(service: &Service) -> Option<ObjectRef<Service>> {
-    Some(ObjectRef::new(companion::source(service)?).within(&service.namespace()?))
+    Some(ObjectRef::new(ownership::source(service)?).within(&service.namespace()?))
 }
 
 fn of_slice(slice: &EndpointSlice) -> Option<ObjectRef<Service>> {
-    Some(ObjectRef::new(slice.labels().get(companion::SOURCE)?).within(&slice.namespace()?))
+    Some(ObjectRef::new(slice.labels().get(ownership::SOURCE)?).within(&slice.namespace()?))
 }
 
 /// Answers monitoring and probes.

@@ -7,7 +7,6 @@ use kube::ResourceExt;
 
 use crate::decision::{Health, PodRef, Replica};
 
-/// The pod as a decision sees it.
 pub(crate) fn replica(pod: &Pod) -> Replica {
     let created = pod.creation_timestamp().map_or(Timestamp::UNIX_EPOCH, |time| time.0);
     let condition = ready_condition(pod);
@@ -79,10 +78,7 @@ fn hostname(pod: &Pod) -> String {
     })
 }
 
-/// The number behind a target port, which may be a name that the pod gives to one of its ports.
-///
-/// # Errors
-/// The name, if the pod has no such port.
+/// The number behind a target port, which may be a name that the pod gives to one of its ports. The error is that name.
 pub(crate) fn port(pod: &Pod, target: Option<&IntOrString>, else_: i32, protocol: &str) -> Result<i32, String> {
     let name = match target {
         None | Some(IntOrString::Int(0)) => return Ok(else_),

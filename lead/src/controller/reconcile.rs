@@ -1,48 +1,42 @@
 //! Reconciles one Service: reads the current state, gets a decision from `decision`, and carries it out.
 
-use std::collections::{BTreeMap, BTreeSet};
+mod report;
+
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use d_engine_cli_common::causes::with_causes;
 use k8s_openapi::api::core::v1::{Pod, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::jiff::Timestamp;
+use kube::ResourceExt;
 use kube::runtime::controller::Action;
-use kube::runtime::events::{Event, EventType, Recorder};
+use kube::runtime::events::{EventType, Recorder};
 use kube::runtime::reflector::ObjectRef;
-use kube::{Resource, ResourceExt};
-use tokio::time::timeout;
 
-use super::annotations;
+use self::report::left_out;
 use super::claims::{self, LeaderWatch, Sources};
-use super::companion::{self, MANAGED_BY, MANAGER, SOURCE};
 use super::error::Error;
 use super::kube_api::KubeApi;
-use super::metrics::ServiceStats;
-use super::pods;
+use super::resources::{Resources, companions, selector};
 use super::service_states::ServiceStates;
-use super::settings::{EXPOSE, LeaderSource, Settings};
+use super::settings::{LeaderSource, Settings};
 use super::slices::{self, ADDRESS_FAMILIES};
 use super::store::{Store, Stored};
-use crate::decision::{Claims, Observed, Phase, PodRef, Reason, Record, Step, decide};
+use super::{companion, ownership, pods};
+use crate::decision::{Claims, Observed, PodRef, Step, decide};
 
 /// How many steps one reconciliation may take, such as to withdraw the old replica and publish the next one.
 const STEPS_MAX: usize = 8;
-/// Pauses after something failed.
 const PAUSE_MIN: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_secs(30);
 
 /// The number of consecutive conflicts that is normal. More conflicts indicate an obstacle that will not go away by
 /// itself.
 const CONFLICTS_MAX: u32 = 5;
-/// The reason of warnings about a companion that the API rejects.
 const REJECTED_REASON: &str = "LeaderServiceRefused";
-/// The longest text that the API accepts for an event.
-const NOTE_BYTES_MAX: usize = 1024;
-/// How long it may take to publish an event, on which nothing depends.
-const EVENT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Everything that is needed to reconcile a Service.
 pub(crate) struct Reconciler {
     pub(crate) kube_api: KubeApi,
     pub(crate) store: Store,
@@ -53,60 +47,6 @@ pub(crate) struct Reconciler {
     pub(crate) service_states: Arc<ServiceStates>,
 }
 
-/// The objects in the Kubernetes API that belong to a Service.
-pub(crate) struct Resources {
-    /// Those that were made for this Service. After a change of the name, the former one is still there.
-    pub(crate) companions: Vec<Service>,
-    pub(crate) slices: Vec<EndpointSlice>,
-    pub(crate) pods: Vec<Pod>,
-}
-
-/// The companions of `source`, as they are now.
-pub(crate) async fn companions(kube_api: &KubeApi, source: &Service) -> Result<Vec<Service>, Error> {
-    let ours = format!("{MANAGED_BY}={MANAGER},{SOURCE}={}", source.name_any());
-    let mut companions = kube_api.list::<Service>(source, &ours).await?;
-    companions.retain(|companion| companion::is_ours(companion, source));
-    Ok(companions)
-}
-
-impl Resources {
-    /// Reads the slices and pods. For a decision, the record must have been read before.
-    pub(crate) async fn load(kube_api: &KubeApi, source: &Service, companions: Vec<Service>) -> Result<Self, Error> {
-        let slices_of_source = slices::selector(&source.name_any());
-        let selector = selector(source).into_iter().map(|(name, value)| format!("{name}={value}"));
-        let selector = selector.collect::<Vec<_>>().join(",");
-        let (mut slices, pods) = tokio::try_join!(kube_api.list::<EndpointSlice>(source, &slices_of_source), async {
-            if selector.is_empty() { Ok(Vec::new()) } else { kube_api.list::<Pod>(source, &selector).await }
-        })?;
-        slices.retain(|slice| slices::is_ours(slice, &companions));
-        Ok(Self { companions, slices, pods })
-    }
-
-    /// The input of a decision.
-    pub(crate) fn observed(&self, settings: &Settings, claims: Claims) -> Observed {
-        Observed {
-            replicas: self.pods.iter().map(pods::replica).collect(),
-            claims,
-            published: slices::published(&self.slices, &settings.companion),
-            announced_token: self.companions.iter().map(companion::token).max().unwrap_or_default(),
-            policy: settings.policy,
-        }
-    }
-
-    fn pod(&self, id: Option<&PodRef>) -> Option<&Pod> {
-        self.pods.iter().find(|pod| Some(&pods::id(pod)) == id)
-    }
-
-    fn pods_ready(&self) -> usize {
-        self.pods.iter().filter(|pod| pods::is_ready(pod)).count()
-    }
-}
-
-pub(crate) fn selector(source: &Service) -> BTreeMap<String, String> {
-    source.spec.as_ref().and_then(|spec| spec.selector.clone()).unwrap_or_default()
-}
-
-/// The result of writing the slices.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum SliceWrite {
     /// They are as they should be.
@@ -119,7 +59,6 @@ enum SliceWrite {
 /// Warnings of one reconciliation, each with its reason.
 type Warnings = BTreeSet<(&'static str, String)>;
 
-/// The state that a reconciliation has read, and the warnings so far.
 struct Reconciliation {
     companion: Service,
     stored: Stored,
@@ -149,13 +88,12 @@ pub(crate) async fn reconcile(known: Arc<Service>, this: Arc<Reconciler>) -> Res
             Error::Conflict { .. } if failed_before < CONFLICTS_MAX => {
                 tracing::debug!(service = known.name_any(), %error, "reconciling again");
             }
-            _ => this.warn(&known, [("LeaderRoutingFailed", crate::with_causes(error))].into()).await,
+            _ => this.warn(&known, [("LeaderRoutingFailed", with_causes(error))].into()).await,
         }
     }
     done.map(|again_in| Action::requeue(again_in.unwrap_or_default().min(this.resync)))
 }
 
-/// When to reconcile again after an error.
 pub(crate) fn retry(source: Arc<Service>, _: &Error, this: Arc<Reconciler>) -> Action {
     Action::requeue(pause(this.service_states.with(&source, |state| state.failed)))
 }
@@ -181,19 +119,7 @@ fn or_unchanged(
 }
 
 fn refused(error: &Error) -> (&'static str, String) {
-    (REJECTED_REASON, format!("the companion Service is unchanged: {}", crate::with_causes(error)))
-}
-
-/// The end of an event's text: how to expose the companion, and the annotations that it does not inherit.
-fn left_out(source: &Service, companion: &Service) -> String {
-    let expose = match companion::type_of(source) {
-        same if same == companion::type_of(companion) => String::new(),
-        other => format!("; it is a ClusterIP until this Service has {EXPOSE}=true, which makes it a {other}"),
-    };
-    match annotations::left_out(source).join(", ") {
-        names if names.is_empty() => expose,
-        names => format!("{expose}; if its load balancer needs these annotations too, set them on it: {names}"),
-    }
+    (REJECTED_REASON, format!("the companion Service is unchanged: {}", with_causes(error)))
 }
 
 impl Reconciler {
@@ -390,7 +316,7 @@ impl Reconciler {
                 // owner.
                 let is_owned = |there: &Service| !there.owner_references().is_empty();
                 let goes =
-                    there.is_none_or(|there| companion::source(&there) == Some(&source.name_any()) && is_owned(&there));
+                    there.is_none_or(|there| ownership::source(&there) == Some(&source.name_any()) && is_owned(&there));
                 return if goes { Err(conflict) } else { Ok(None) };
             }
             created => created?,
@@ -457,7 +383,6 @@ impl Reconciler {
         Ok(written)
     }
 
-    /// Writes into the companion which replica is active, and returns it.
     async fn announce(
         &self,
         source: &Service,
@@ -481,107 +406,6 @@ impl Reconciler {
         self.kube_api.replace(source, &companion).await
     }
 
-    fn recorded(&self, source: &Service, record: &Record) {
-        let name = record.holder.as_ref().map(|holder| holder.name.as_str());
-        let (token, phase, reason) = (record.token, record.phase, record.reason);
-        tracing::info!(service = source.name_any(), namespace = source.namespace(), token, ?phase, pod = name, %reason, "decided");
-        if phase == Phase::Withdrawn && reason != Reason::Begun {
-            self.kube_api.metrics.lost(source, reason.label());
-            self.service_states.with(source, |state| state.lost = Some((Instant::now(), reason)));
-        }
-    }
-
-    /// Updates the metrics once all is as decided. Returns the replica that was announced before.
-    fn update_stats(
-        &self,
-        source: &Service,
-        resources: &Resources,
-        companion: &Service,
-        holder: Option<&PodRef>,
-    ) -> Option<PodRef> {
-        let pod = resources.pod(holder);
-        let stats = ServiceStats {
-            namespace: source.namespace().unwrap_or_default(),
-            service: source.name_any(),
-            pods_ready: resources.pods_ready(),
-            slices: resources.slices.len(),
-            has_leader: pod.is_some_and(pods::is_ready),
-            leads_since: pod.and_then(|_| companion::switched(companion)),
-            leader_created: pod.and_then(ResourceExt::creation_timestamp).map(|time| time.0),
-        };
-        let (lost, former) = self.service_states.with(source, |state| {
-            state.stats = stats;
-            let former = state.leader.clone();
-            if holder.is_some() {
-                state.leader = holder.cloned();
-            }
-            (if holder.is_some() { state.lost.take() } else { None }, former)
-        });
-        if let Some((at, reason)) = lost {
-            self.kube_api.metrics.replaced(source, reason.label(), at.elapsed());
-        }
-        self.kube_api.metrics.decided(source, former.is_some() && former.as_ref() == holder);
-        former
-    }
-
-    /// Publishes an event if another replica is active than before.
-    async fn publish_leader_change(
-        &self,
-        source: &Service,
-        companion: &Service,
-        holder: Option<&PodRef>,
-        former: Option<PodRef>,
-    ) {
-        let companion_name = companion.name_any();
-        match (holder, former) {
-            (Some(holder), None) => {
-                let text = format!("{companion_name} routes to {}", holder.name);
-                self.publish_event(source, EventType::Normal, "LeaderRoutingAvailable", text).await;
-            }
-            (Some(holder), Some(former)) if former != *holder => {
-                let text = format!("{companion_name} routes to {} now, instead of {}", holder.name, former.name);
-                self.publish_event(source, EventType::Normal, "LeaderChanged", text).await;
-            }
-            _ => {}
-        }
-    }
-
-    /// Adds warnings if no replica is active, or if the active one lacks ports.
-    fn check_route(
-        &self,
-        source: &Service,
-        resources: &Resources,
-        claims: &Claims,
-        companion: &Service,
-        holder: Option<&PodRef>,
-        warnings: &mut Warnings,
-    ) {
-        let companion_name = companion.name_any();
-        let is_pod = |name: &String| resources.pods.iter().any(|pod| pod.name_any() == *name);
-        let stranger = match claims {
-            Claims::By { active, .. } => active.iter().find(|name| !is_pod(name)),
-            Claims::Free | Claims::Unknown => None,
-        };
-        if holder.is_none() {
-            let (reason, why) = match (resources.pods.len(), resources.pods_ready(), stranger) {
-                (0, ..) => ("NoPodsFound", "the selector matches no pods".to_owned()),
-                (_, 0, _) => ("NoReadyPods", "no pod is ready".to_owned()),
-                (.., Some(name)) => {
-                    ("ActivePodUnknown", format!("{name} is active, but no selected pod has that name"))
-                }
-                _ => {
-                    ("NoActivePod", "no ready pod is known to be active, or has been ready for long enough".to_owned())
-                }
-            };
-            warnings.insert((reason, format!("{companion_name} routes to no pod: {why}")));
-        }
-        for name in resources.pod(holder).map(|pod| slices::ports(companion, pod).1).unwrap_or_default() {
-            self.kube_api.metrics.port_not_found(source, &name);
-            let text = format!("the active pod has no port named {name}, so {companion_name} omits that port");
-            warnings.insert(("NamedPortResolutionFailed", text));
-        }
-    }
-
     /// Removes what was made for a Service that does not take part any more.
     async fn clean_up(&self, source: &Service, companions: Vec<Service>) -> Result<(), Error> {
         let resources = Resources::load(&self.kube_api, source, companions).await?;
@@ -597,31 +421,5 @@ impl Reconciler {
             );
         }
         Ok(())
-    }
-
-    /// Publishes the warnings that the last reconciliation did not have.
-    async fn warn(&self, source: &Service, warnings: Warnings) {
-        let new = self.service_states.with(source, |state| {
-            let new: Vec<_> = warnings.difference(&state.warnings).cloned().collect();
-            state.warnings = warnings;
-            new
-        });
-        for (reason, text) in new {
-            tracing::warn!(service = source.name_any(), namespace = source.namespace(), reason, "{text}");
-            self.publish_event(source, EventType::Warning, reason, text).await;
-        }
-    }
-
-    /// Publishes an event about the Service. Nothing depends on it: it may get lost.
-    async fn publish_event(&self, source: &Service, type_: EventType, reason: &str, text: String) {
-        let text = text[..text.floor_char_boundary(NOTE_BYTES_MAX)].to_owned();
-        let action = "LeadTraffic".to_owned();
-        let event = Event { type_, reason: reason.to_owned(), note: Some(text), action, secondary: None };
-        let reference = source.object_ref(&());
-        match timeout(EVENT_TIMEOUT, self.recorder.publish(&event, &reference)).await {
-            Ok(Ok(())) => {}
-            Ok(Err(error)) => tracing::debug!(%error, reason, "cannot publish an event"),
-            Err(_) => tracing::debug!(reason, "cannot publish an event: the request to the Kubernetes API timed out"),
-        }
     }
 }

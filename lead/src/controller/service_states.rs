@@ -37,7 +37,6 @@ impl ServiceStates {
         self.metrics.forget(service.namespace.as_deref().unwrap_or_default(), &service.name);
     }
 
-    /// Forgets the Services that are gone.
     pub(crate) fn forget_all_but(&self, is_there: impl Fn(&ObjectRef<Service>) -> bool) {
         self.all().iter().filter(|service| !is_there(service)).for_each(|service| self.forget(service));
     }
@@ -71,7 +70,6 @@ impl ServiceStates {
 /// The state that is kept for a Service between two reconciliations. No decision depends on it.
 #[derive(Debug, Default)]
 pub(crate) struct ServiceState {
-    /// The label selector of its pods.
     pub(crate) selector: BTreeMap<String, String>,
     /// The pods that it had at the last reconciliation. A pod that has lost its labels is found by its name.
     pub(crate) pods: BTreeSet<String>,

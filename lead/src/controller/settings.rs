@@ -8,7 +8,7 @@ use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kube::ResourceExt;
 
-use super::companion;
+use super::ownership;
 use crate::decision::{Policy, Strategy};
 
 const ENABLED: &str = "zen-lead.io/enabled";
@@ -22,6 +22,13 @@ const ELECTION: &str = "d-engine/election";
 const LEASE: &str = "d-engine/lease";
 const PROBE: &str = "d-engine/probe";
 pub(crate) const EXPOSE: &str = "d-engine/expose";
+
+/// The source's annotations that are in effect, as a JSON object: the valid settings, and the inherited annotations.
+pub(crate) const APPLIED: &str = "d-engine/applied";
+
+pub(crate) fn applied(companion: &Service) -> BTreeMap<String, String> {
+    companion.annotations().get(APPLIED).and_then(|applied| serde_json::from_str(applied).ok()).unwrap_or_default()
+}
 
 /// All annotations that are read. A companion must not have them.
 pub(crate) const READ: [&str; 11] = [
@@ -38,12 +45,10 @@ pub(crate) const READ: [&str; 11] = [
     EXPOSE,
 ];
 
-/// How the traffic of a Service is routed.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Settings {
     /// False if `enabled` is invalid and there is no companion yet. None is created then.
     pub(crate) is_enabled: bool,
-    /// The name of the companion Service.
     pub(crate) companion: String,
     pub(crate) policy: Policy,
     pub(crate) leader_source: LeaderSource,
@@ -57,7 +62,6 @@ pub(crate) struct Settings {
     pub(crate) problems: Vec<String>,
 }
 
-/// The source that determines which replica is active.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum LeaderSource {
     /// The controller picks one that is ready.
@@ -72,7 +76,6 @@ pub(crate) enum LeaderSource {
     Unclear,
 }
 
-/// The probe that asks a replica whether it is active.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Probe {
     /// Its number, or its name in the pod.
@@ -88,10 +91,10 @@ impl Settings {
     pub(crate) fn of(service: &Service, companions: &[Service]) -> Option<Self> {
         let enabled = given(service, ENABLED)?;
         // A companion that zen-lead made has the annotations of its source.
-        if boolean(enabled) == Some(false) || companion::source(service).is_some() {
+        if boolean(enabled) == Some(false) || ownership::source(service).is_some() {
             return None;
         }
-        let last = companions.first().map(companion::applied).unwrap_or_default();
+        let last = companions.first().map(applied).unwrap_or_default();
         let mut reader = Reader { service, last, valid: BTreeMap::new(), problems: Vec::new() };
         let is_enabled = reader.read(ENABLED, "true or false", boolean).unwrap_or(!companions.is_empty());
         let (default, duration) = (Policy::default(), "a duration such as 30s or 1m30s");
@@ -110,7 +113,6 @@ impl Settings {
     }
 }
 
-/// Reads the annotations of one Service, and collects their problems.
 struct Reader<'a> {
     service: &'a Service,
     last: BTreeMap<String, String>,

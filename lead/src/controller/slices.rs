@@ -10,7 +10,8 @@ use k8s_openapi::api::discovery::v1::{Endpoint, EndpointConditions, EndpointPort
 use kube::ResourceExt;
 use kube::core::ObjectMeta;
 
-use super::companion::{MANAGED_BY, MANAGER, SOURCE, TOKEN, is_owned, owned_by};
+use super::companion::TOKEN;
+use super::ownership::{MANAGED_BY, MANAGER, SOURCE, is_owned, owned_by};
 use super::pods;
 use crate::decision::{PodRef, Published};
 
@@ -18,7 +19,6 @@ use crate::decision::{PodRef, Published};
 pub(crate) const SLICE_MANAGED_BY: &str = "endpointslice.kubernetes.io/managed-by";
 const SERVICE: &str = "kubernetes.io/service-name";
 
-/// An address family, as slices name it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum AddressFamily {
     V4,
@@ -51,7 +51,6 @@ impl AddressFamily {
     }
 }
 
-/// The label selector of the slices that were made for a Service.
 pub(crate) fn selector(source: &str) -> String {
     format!("{SLICE_MANAGED_BY}={MANAGER},{SOURCE}={source}")
 }
@@ -132,7 +131,6 @@ pub(crate) fn token(slice: &EndpointSlice) -> u64 {
     slice.annotations().get(TOKEN).and_then(|token| token.parse().ok()).unwrap_or_default()
 }
 
-/// Whether one of these companions owns the slice.
 pub(crate) fn is_ours(slice: &EndpointSlice, companions: &[Service]) -> bool {
     companions.iter().any(|companion| is_owned(&slice.metadata, companion))
 }

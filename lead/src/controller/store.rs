@@ -43,7 +43,6 @@ enum Version {
 }
 
 impl Store {
-    /// The last decision for `source`, as it is now.
     pub(crate) async fn read(&self, source: &Service, companion: &Service) -> Result<Stored, Error> {
         match self {
             Self::Engine { client, scope } => {
@@ -72,10 +71,7 @@ impl Store {
         }
     }
 
-    /// Replaces the decision that was read.
-    ///
-    /// # Errors
-    /// A conflict if that is not the last one any more.
+    /// Replaces the decision that was read. Fails with a conflict if that is not the last one any more.
     pub(crate) async fn replace(&self, source: &Service, last: Stored, record: Record) -> Result<Stored, Error> {
         let version = match (self, last.version) {
             (Self::Engine { client, scope }, Version::Engine(revision)) => {

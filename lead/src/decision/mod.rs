@@ -46,7 +46,6 @@ pub(crate) struct Replica {
     pub(crate) health: Health,
 }
 
-/// Whether a replica can be sent traffic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Health {
     Ready {
@@ -60,7 +59,6 @@ pub(crate) enum Health {
     Terminating,
 }
 
-/// Which replicas claim to be active.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Claims {
     /// There are no claims: any replica that is ready may be chosen.
@@ -90,7 +88,6 @@ pub(crate) struct Published {
     pub(crate) holders: BTreeSet<PodRef>,
     /// The least token among them; 0 if a slice is missing or to be removed.
     pub(crate) min_token: u64,
-    /// The greatest token among them.
     pub(crate) max_token: u64,
 }
 
@@ -112,7 +109,6 @@ pub(crate) struct Observed {
     pub(crate) policy: Policy,
 }
 
-/// The failover policy that the owner of the Service has configured.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Policy {
     /// The replica that has the traffic keeps it while it is ready, even if another one comes first.
@@ -130,7 +126,6 @@ impl Default for Policy {
     }
 }
 
-/// Which of several ready replicas is chosen.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Strategy {
     Oldest,
@@ -392,7 +387,6 @@ enum Verdict {
     Withdraw(Reason),
 }
 
-/// Whether the holder of the traffic keeps it.
 fn check_holder(observed: &Observed, holder: &PodRef, now: Timestamp) -> Verdict {
     let policy = &observed.policy;
     let keep = Verdict::Keep { again_in: None };

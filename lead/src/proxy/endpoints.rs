@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use d_engine_cli_common::causes::with_causes;
 use futures_util::StreamExt;
 use k8s_openapi::api::discovery::v1::{EndpointPort, EndpointSlice};
 use kube::runtime::WatchStreamExt;
@@ -14,7 +15,6 @@ use super::route::Route;
 use crate::controller::{token, watcher_config};
 use crate::port;
 
-/// A Service, and which of its ports is meant.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Service {
     /// `None` means that of this pod, or of the configuration that kubectl uses.
@@ -36,8 +36,7 @@ pub(super) fn service(typed: &str) -> Result<Service, String> {
     Ok(Service { namespace: namespace.map(str::to_owned), name: name.to_owned(), port: port.map(str::to_owned) })
 }
 
-/// Follows the endpoints of a Service. While the API cannot be reached, the last route stays. Must be called within a
-/// runtime.
+/// Follows the endpoints of a Service. While the API cannot be reached, the last route stays.
 pub(super) fn by_service(client: &Client, service: Service) -> watch::Receiver<Route> {
     let (routes, followed) = watch::channel(Route::default());
     let namespace = service.namespace.as_deref().unwrap_or(client.default_namespace());
@@ -55,7 +54,7 @@ pub(super) fn by_service(client: &Client, service: Service) -> watch::Receiver<R
                 Ok(Event::Apply(slice)) => drop(slices.insert(slice.name_any(), slice)),
                 Ok(Event::Delete(slice)) => drop(slices.remove(&slice.name_any())),
                 Err(error) => {
-                    let error = crate::with_causes(&error);
+                    let error = with_causes(&error);
                     tracing::warn!(error, "cannot watch the endpoints; the last known route stays in effect");
                 }
             }
@@ -75,7 +74,6 @@ pub(super) fn by_service(client: &Client, service: Service) -> watch::Receiver<R
     followed
 }
 
-/// The endpoint that connections lead to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Active {
     address: String,

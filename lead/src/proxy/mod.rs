@@ -13,11 +13,14 @@ use std::pin::pin;
 use std::time::Duration;
 
 use clap::Args;
+use d_engine_cli_common::arguments::not_blank;
+use d_engine_cli_common::signals;
 use d_engine_common::text::parse_duration;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::task::JoinSet;
 
-use crate::{Failure, client, not_blank, port, signals};
+use crate::failure::Failure;
+use crate::{client, port};
 use endpoints::Service;
 use route::Replica;
 

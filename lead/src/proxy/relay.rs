@@ -16,7 +16,6 @@ use super::route::Route;
 
 /// The buffer of one direction of a connection: a side that sends faster than the other one reads has to wait.
 const BUFFER_BYTES: usize = 16 * 1024;
-/// Limit of one attempt to connect to a replica.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Pause between attempts: the replica may have died, and not be replaced yet.
 const PAUSE: Duration = Duration::from_millis(50);

@@ -11,12 +11,10 @@ use tokio::task::JoinSet;
 
 use crate::election::{self, Elected};
 
-/// Pause between two probes of a replica.
 const PROBE_INTERVAL: Duration = Duration::from_millis(100);
 /// A replica that takes longer to answer counts as silent.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Where connections lead.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Route {
     /// The address for new connections. Without one, they wait.
@@ -58,14 +56,12 @@ pub(super) fn by_election(client: &Client, name: &str) -> watch::Receiver<Route>
     followed
 }
 
-/// A replica, and the URL that says whether it is the active one.
 #[derive(Clone, Debug)]
 pub(super) struct Replica {
     address: String,
     probe: Uri,
 }
 
-/// Parses `HOST:PORT=URL`.
 pub(super) fn replica(typed: &str) -> Result<Replica, String> {
     let (address, probe) =
         typed.split_once('=').ok_or("expected HOST:PORT=URL, where URL is the replica's /primary endpoint")?;
@@ -81,7 +77,7 @@ enum Answer {
     Silent,
 }
 
-/// Probes each replica again and again. Must be called within a runtime.
+/// Probes each replica again and again.
 pub(super) fn by_probes(replicas: Vec<Replica>) -> watch::Receiver<Route> {
     let (routes, followed) = watch::channel(Route::default());
     let (tx, mut rx) = mpsc::channel(replicas.len().max(1));

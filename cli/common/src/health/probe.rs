@@ -19,7 +19,6 @@ pub struct HttpProbe {
     url: Uri,
 }
 
-/// Why a probe got no response.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ProbeError {
     #[error("the request timed out after {0:?}")]
@@ -35,7 +34,6 @@ impl HttpProbe {
         Self { client: Client::builder(TokioExecutor::new()).pool_max_idle_per_host(0).build(connector), url }
     }
 
-    /// The status code of the response, or the reason why there is none.
     pub(super) async fn get_status(&self, timeout: Duration) -> Result<StatusCode, ProbeError> {
         match tokio::time::timeout(timeout, self.client.get(self.url.clone())).await {
             Ok(Ok(answer)) => Ok(answer.status()),

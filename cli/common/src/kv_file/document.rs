@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::format;
+use super::escape::escape_key;
 use crate::request_size::{OPERATION_OVERHEAD_BYTES, check_put};
 
 /// The location of a key in its file, counted from 1.
@@ -65,7 +65,7 @@ impl Document {
         match self.entries.insert(key.clone(), Entry { location, value: value.clone(), ttl }) {
             Some(first) if first.value != value || first.ttl.is_some() != ttl.is_some() => Err(format!(
                 "{location}: key {} already has a different {} in {}. Remove one of them",
-                format::escape_key(&key),
+                escape_key(&key),
                 if first.value == value { "TTL" } else { "value" },
                 first.location
             )),
@@ -80,7 +80,7 @@ impl Document {
     pub fn replace_prefix(&mut self, from: &[u8], to: &[u8]) -> Result<(), String> {
         for (key, Entry { location, value, ttl }) in std::mem::take(&mut self.entries) {
             let Some(rest) = key.strip_prefix(from) else {
-                let (key, from) = (format::escape_key(&key), format::escape_key(from));
+                let (key, from) = (escape_key(&key), escape_key(from));
                 return Err(format!("{location}: key {key} does not begin with the prefix to strip, {from}"));
             };
             self.add(location, [to, rest].concat(), value.into(), ttl)?;

@@ -12,9 +12,10 @@ use d_engine_common::text::parse_duration;
 use d_engine_proto::limits;
 
 use super::document::{Document, FileLocation};
+use super::escape::{escape_key, escape_line, escape_value};
 use super::json::bracket;
 use super::lookalikes;
-use crate::encoding::{Encoding, decode_text, escapes};
+use crate::encoding::{decode_text, escapes};
 use crate::units::format_duration;
 
 /// Begins an export; the prefix follows.
@@ -52,30 +53,6 @@ pub fn skipped(key: &[u8], reason: &str) -> String {
     format!("# skipped, {reason}: {}\n", escape_key(key))
 }
 
-/// A key as it is written in a file.
-pub fn escape_key(key: &[u8]) -> String {
-    escape_first(escape_line(key).replace('=', "\\x3d"), &[' ', '#', '|'])
-}
-
-fn escape_value(value: &[u8]) -> String {
-    escape_first(escape_line(value), &[' '])
-}
-
-fn escape_line(bytes: &[u8]) -> String {
-    let text = Encoding::Text.encode(bytes);
-    match text.strip_suffix(' ') {
-        Some(rest) => format!("{rest}\\x20"),
-        None => text,
-    }
-}
-
-fn escape_first(text: String, special: &[char]) -> String {
-    match text.strip_prefix(special) {
-        Some(rest) => format!("\\x{:02x}{rest}", text.as_bytes()[0]),
-        None => text,
-    }
-}
-
 /// Decodes a part of a line, which an export writes with `escape`. Any other escape is probably text, as in `D:\x64`.
 fn unescape(line: usize, text: &str, escape: fn(&[u8]) -> String) -> Result<Vec<u8>, String> {
     let bytes = decode_text(text);
@@ -90,7 +67,6 @@ fn unescape(line: usize, text: &str, escape: fn(&[u8]) -> String) -> Result<Vec<
     }
 }
 
-/// Decodes a value, or one of its lines.
 fn unescape_value(line: usize, text: &str, escape: fn(&[u8]) -> String) -> Result<Vec<u8>, String> {
     let bytes = unescape(line, text, escape)?;
     if bytes.contains(&b'\n') { Err(foreign_escape(line, r"\x0a")) } else { Ok(bytes) }

@@ -12,7 +12,7 @@ use serde::de::IgnoredAny;
 use serde_json::Value;
 
 use super::document::{Document, FileLocation};
-use super::format::escape_key;
+use super::escape::escape_key;
 use crate::encoding::from_base64;
 use crate::units;
 
@@ -209,7 +209,6 @@ impl JsonEntry {
         self.others.keys().find(|name| !NOT_IMPORTED.contains(&name.as_str())).map(|name| visible(name))
     }
 
-    /// The key and the value.
     fn decode(&self, format: Option<JsonFormat>) -> Result<(Vec<u8>, Vec<u8>), String> {
         if self.key.is_none() && self.key_base64.is_none() {
             return Err("it has no field `key`".to_owned());

@@ -3,6 +3,7 @@
 //! A file's structure or the user determines its format. What the keys and values look like never does.
 
 mod document;
+mod escape;
 pub mod format;
 mod json;
 mod lookalikes;
@@ -11,6 +12,7 @@ mod properties;
 use clap::ValueEnum;
 
 pub use document::{Document, Entry, FileLocation};
+pub use escape::escape_key;
 pub use json::JsonFormat;
 
 /// The syntax of a file that is not JSON.
@@ -31,10 +33,8 @@ pub enum FileFormat {
     Json(JsonFormat),
 }
 
-/// Parses a file in the `stated` format, or else in the one that its structure shows.
-///
-/// # Errors
-/// A message for the user that names the problem and its location in the file.
+/// Parses a file in the `stated` format, or else in the one that its structure shows. The error names the problem
+/// and its location.
 pub fn parse(text: &str, stated: Option<FileFormat>, include_leased: bool) -> Result<Document, String> {
     match stated {
         Some(FileFormat::Json(format)) => json::parse(text, Some(format), include_leased),

@@ -35,10 +35,7 @@ pub struct Sender {
 
 impl Sender {
     /// Returns this end, and the standard input for the supervisor. The command reads from `input`.
-    ///
-    /// # Errors
-    /// If the system provides no socket.
-    pub fn open(input: impl AsFd, remaining: impl Fn() -> Duration) -> io::Result<(Self, OwnedFd)> {
+    pub(super) fn open(input: impl AsFd, remaining: impl Fn() -> Duration) -> io::Result<(Self, OwnedFd)> {
         let (socket, other_end) = UnixDatagram::pair()?;
         socket.set_nonblocking(true)?;
         let sent = deadline(remaining);

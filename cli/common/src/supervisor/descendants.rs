@@ -1,12 +1,57 @@
-//! Finds the processes below this one.
+//! Finds, signals and reaps the processes below this one.
 
+use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::{Command, ExitStatus, Stdio};
 
-use rustix::process::{Pid, getpid};
+use rustix::io::Errno;
+use rustix::process::{Pid, Signal, WaitOptions, getpid, kill_process, wait};
+
+use super::{POLL_INTERVAL, SuperviseError};
+use crate::signals::listen;
+
+/// Ends everything below this process at once, and waits until it is gone.
+pub(super) async fn kill_descendants() -> Result<(), SuperviseError> {
+    let mut changes = listen(Signal::CHILD)?;
+    while !reap(|_, _| {}) {
+        signal_descendants(Signal::KILL, None);
+        // A process that was started meanwhile may be missing from the list.
+        let _ = tokio::time::timeout(POLL_INTERVAL, changes.recv()).await;
+    }
+    Ok(())
+}
+
+/// Reaps the children that have ended. Returns true if no child is left, and so no descendant.
+pub(super) fn reap(mut each: impl FnMut(Pid, ExitStatus)) -> bool {
+    loop {
+        match wait(WaitOptions::NOHANG) {
+            Ok(Some((process, status))) => each(process, ExitStatus::from_raw(status.as_raw())),
+            Ok(None) => return false,
+            Err(Errno::INTR) => {}
+            Err(_) => return true,
+        }
+    }
+}
+
+/// Sends a signal to all descendants of this process, parents first, so that none goes on with its next step. Where
+/// the system does not list them, sends it to the command, if it runs.
+pub fn signal_descendants(signal: Signal, command: Option<Pid>) {
+    for process in descendants().unwrap_or_else(|| command.into_iter().collect()) {
+        // An error means that it has ended, or belongs to another user.
+        let _ = kill_process(process, signal);
+    }
+}
+
+/// On Linux, makes this process the parent of all orphans among its descendants. Fails if the kernel rejects that.
+pub fn adopt_orphans() -> Result<(), SuperviseError> {
+    #[cfg(target_os = "linux")]
+    rustix::process::set_child_subreaper(Some(getpid()))
+        .map_err(|error| SuperviseError::io("cannot become the parent of orphaned processes")(error.into()))?;
+    Ok(())
+}
 
 /// Returns all descendants of this process, parents first, or `None` where the system does not list its processes.
-pub(crate) fn descendants() -> Option<Vec<Pid>> {
+fn descendants() -> Option<Vec<Pid>> {
     from_proc().or_else(from_ps)
 }
 

@@ -17,29 +17,30 @@
 
 pub mod deadline;
 mod descendants;
+mod holder;
+pub mod watchdog;
 
-use std::ffi::{OsStr, OsString};
+use std::ffi::OsString;
 use std::io;
 use std::os::fd::OwnedFd;
-use std::os::unix::process::CommandExt;
-use std::process::{Child, Command, ExitCode};
+use std::os::unix::process::ExitStatusExt;
+use std::process::{Command, ExitCode, ExitStatus};
 use std::time::Duration;
 
 use clap::Args;
 use d_engine_common::text::parse_duration;
-use futures_util::stream::{self, BoxStream, StreamExt};
-use rustix::io::Errno;
-use rustix::process::{Pid, Signal, WaitOptions, WaitStatus, getppid, kill_process, wait};
-use tokio::signal::unix::{SignalKind, signal};
+use futures_util::stream::{self, StreamExt};
+use rustix::process::{Pid, Signal, getppid, kill_process};
 use tokio::time::{Instant, sleep, sleep_until};
 
-use crate::signals::{StopRequest, forwarded_signals, is_ignored};
-use crate::units::format_duration;
+use crate::signals::{EndSignals, ListenError, StopRequest, TERMINATE, forwarded_signals, listen};
 use deadline::CLOCK_CHECK_INTERVAL;
-use descendants::descendants;
+pub use descendants::{adopt_orphans, signal_descendants};
+use descendants::{kill_descendants, reap};
+pub use holder::{Mode, Supervisor, command};
 
-/// The exit code if the command had to end before it started: that of a command which SIGTERM ended.
-const TERMINATED: u8 = 128 + 15;
+/// The exit code that a shell gives to a command which SIGTERM has ended.
+pub const TERMINATED: u8 = 128 + TERMINATE;
 /// How often to look again at what no signal reports, such as a process that was started while others were killed.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How long the processes that an exclusive command leaves behind may take to exit by themselves. A shell does not wait
@@ -68,23 +69,14 @@ pub struct SuperviseArgs {
 
 /// Why a command could not be supervised.
 #[derive(Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages describe the variants")]
 pub enum SuperviseError {
-    /// The command did not start.
     #[error("cannot run {program}: {source}")]
-    Command {
-        /// The name of the executable.
-        program: String,
-        /// The error of the operating system.
-        source: io::Error,
-    },
-    /// Another operation of the operating system failed.
+    Command { program: String, source: io::Error },
     #[error("{what}: {source}")]
-    Io {
-        /// The operation that failed.
-        what: &'static str,
-        /// The error of the operating system.
-        source: io::Error,
-    },
+    Io { what: &'static str, source: io::Error },
+    #[error(transparent)]
+    Listen(#[from] ListenError),
 }
 
 impl SuperviseError {
@@ -93,75 +85,12 @@ impl SuperviseError {
     }
 }
 
-/// For the holder: this binary, called `name`, as the supervisor of the command `words`. With an `overtime`, the
-/// command is exclusive.
-///
-/// The binary must pass its subcommand `supervise` to [`run`]. Set the standard input from [`deadline::Sender::open`],
-/// and start it on a thread that outlives it: Linux reports the end of that thread as the end of the holder.
-///
-/// # Errors
-/// If the path of this binary is unknown.
-pub fn command(
-    name: &str,
-    grace: Duration,
-    overtime: Option<Duration>,
-    words: &[impl AsRef<OsStr>],
-) -> io::Result<Command> {
-    command_with(name, grace, overtime.map(|overtime| format!("--overtime={}", format_duration(overtime))), words)
-}
-
-/// As [`command`] without an overtime, but the supervisor passes the [`forwarded_signals`] on to the command.
-///
-/// # Errors
-/// If the path of this binary is unknown.
-pub fn forwarding_command(name: &str, grace: Duration, words: &[impl AsRef<OsStr>]) -> io::Result<Command> {
-    command_with(name, grace, Some("--forward-signals".to_owned()), words)
-}
-
-fn command_with(
-    name: &str,
-    grace: Duration,
-    option: Option<String>,
-    words: &[impl AsRef<OsStr>],
-) -> io::Result<Command> {
-    let mut command = own_binary(name)?;
-    command
-        .args(["supervise", "--holder", &std::process::id().to_string()])
-        .args(["--grace", &format_duration(grace.max(Duration::from_millis(1)))])
-        .args(option)
-        .arg("--")
-        .args(words);
-    Ok(command)
-}
-
-/// A command that runs this binary, called `name`.
-///
-/// # Errors
-/// If the path of this binary is unknown.
-pub fn own_binary(name: &str) -> io::Result<Command> {
-    // On Linux this path stays valid if the binary is replaced while it runs.
-    let program = if cfg!(target_os = "linux") { "/proc/self/exe".into() } else { std::env::current_exe()? };
-    let mut command = Command::new(program);
-    command.arg0(name);
-    Ok(command)
-}
-
-/// For the holder: asks the supervisor to end the command; asked again, it does so at once. It must not have been
-/// reaped yet, so that its process id is still its own.
-pub fn end(supervisor: &Child) {
-    // It may have been stopped.
-    for signal in [Signal::TERM, Signal::CONT] {
-        let _ = kill_process(Pid::from_child(supervisor), signal);
-    }
-}
-
-/// Runs the command, and ends with its exit code.
-///
-/// # Errors
-/// If the command cannot be started, or could not be supervised.
+/// Runs the command, and ends with its exit code. Fails if the command cannot be started or supervised.
 pub async fn run(args: SuperviseArgs) -> Result<ExitCode, SuperviseError> {
-    let Signals { mut terminate, mut changes, mut forwarded } =
-        Signals::listen(args.forward_signals).map_err(SuperviseError::io("cannot listen for signals"))?;
+    let (mut terminate, mut changes) = (listen(Signal::TERM)?, listen(Signal::CHILD)?);
+    // From here on only SIGTERM ends this process: what Ctrl-C means is decided by the command and the holder.
+    drop(EndSignals::listen()?);
+    let mut forwarded = if args.forward_signals { forwarded_signals()? } else { stream::pending().boxed() };
     adopt_orphans()?;
     end_with_parent()?;
     let is_orphan = || getppid() != Pid::from_raw(args.holder);
@@ -174,11 +103,11 @@ pub async fn run(args: SuperviseArgs) -> Result<ExitCode, SuperviseError> {
         return Ok(ExitCode::from(TERMINATED));
     }
     let command = start(&args.command, input)?;
-    // Only now, so that the command inherits these signals as they were. The handlers outlast the streams.
+    // Only now, so that the command inherits these signals as they were.
     for stop in [Signal::TSTP, Signal::TTIN, Signal::TTOU] {
-        if let Err(error) = signal(SignalKind::from_raw(stop.as_raw())) {
+        if let Err(error) = listen(stop) {
             kill_descendants().await?;
-            return Err(SuperviseError::io("cannot listen for signals")(error));
+            return Err(error.into());
         }
     }
     // No process renews the lock once the holder is gone, so the command must end before another client can acquire the
@@ -200,8 +129,10 @@ pub async fn run(args: SuperviseArgs) -> Result<ExitCode, SuperviseError> {
         match (ended, kill_at) {
             (Some(status), _) if is_alone => return Ok(ExitCode::from(exit_code(status))),
             // It exited by itself: what it leaves behind was meant to go on.
-            (Some(status), None) if status.exited() && !is_exclusive => return Ok(ExitCode::from(exit_code(status))),
-            (Some(status), None) if status.exited() && !remaining.is_zero() => {
+            (Some(status), None) if status.code().is_some() && !is_exclusive => {
+                return Ok(ExitCode::from(exit_code(status)));
+            }
+            (Some(status), None) if status.code().is_some() && !remaining.is_zero() => {
                 let now = Instant::now();
                 if now >= *leftovers_end_at.get_or_insert(now + LEFTOVER_WAIT) {
                     tracing::warn!(
@@ -259,28 +190,6 @@ pub async fn run(args: SuperviseArgs) -> Result<ExitCode, SuperviseError> {
     }
 }
 
-struct Signals {
-    terminate: tokio::signal::unix::Signal,
-    changes: tokio::signal::unix::Signal,
-    forwarded: BoxStream<'static, Signal>,
-}
-
-impl Signals {
-    /// From here on only SIGTERM ends this process: what Ctrl-C means is decided by the command and the holder.
-    fn listen(forwards: bool) -> io::Result<Self> {
-        for kind in [SignalKind::hangup(), SignalKind::interrupt(), SignalKind::quit()] {
-            if !is_ignored(kind) {
-                drop(signal(kind)?);
-            }
-        }
-        Ok(Self {
-            terminate: signal(SignalKind::terminate())?,
-            changes: signal(SignalKind::child())?,
-            forwarded: if forwards { forwarded_signals()? } else { stream::pending().boxed() },
-        })
-    }
-}
-
 fn start(words: &[OsString], input: OwnedFd) -> Result<Pid, SuperviseError> {
     let (program, arguments) = words
         .split_first()
@@ -292,55 +201,9 @@ fn start(words: &[OsString], input: OwnedFd) -> Result<Pid, SuperviseError> {
 }
 
 /// The exit code that a shell gives to this status.
-pub fn exit_code(status: WaitStatus) -> u8 {
-    let code = status.exit_status().or_else(|| status.terminating_signal().map(|signal| 128 + signal));
+pub fn exit_code(status: ExitStatus) -> u8 {
+    let code = status.code().or_else(|| status.signal().map(|signal| 128 + signal));
     code.and_then(|code| u8::try_from(code).ok()).unwrap_or(u8::MAX)
-}
-
-/// Ends everything below this process at once, and waits until it is gone.
-///
-/// # Errors
-/// If this process cannot listen for signals.
-pub async fn kill_descendants() -> Result<(), SuperviseError> {
-    let mut changes = signal(SignalKind::child()).map_err(SuperviseError::io("cannot listen for signals"))?;
-    while !reap(|_, _| {}) {
-        signal_descendants(Signal::KILL, None);
-        // A process that was started meanwhile may be missing from the list.
-        let _ = tokio::time::timeout(POLL_INTERVAL, changes.recv()).await;
-    }
-    Ok(())
-}
-
-/// Reaps the children that have ended. Returns true if no child is left, and so no descendant.
-fn reap(mut each: impl FnMut(Pid, WaitStatus)) -> bool {
-    loop {
-        match wait(WaitOptions::NOHANG) {
-            Ok(Some((process, status))) => each(process, status),
-            Ok(None) => return false,
-            Err(Errno::INTR) => {}
-            Err(_) => return true,
-        }
-    }
-}
-
-/// Sends a signal to all descendants of this process, parents first, so that none goes on with its next step. Where
-/// the system does not list them, sends it to the command, if it runs.
-pub fn signal_descendants(signal: Signal, command: Option<Pid>) {
-    for process in descendants().unwrap_or_else(|| command.into_iter().collect()) {
-        // An error means that it has ended, or belongs to another user.
-        let _ = kill_process(process, signal);
-    }
-}
-
-/// On Linux, makes this process the parent of all orphans among its descendants.
-///
-/// # Errors
-/// If the kernel rejects that.
-pub fn adopt_orphans() -> Result<(), SuperviseError> {
-    #[cfg(target_os = "linux")]
-    rustix::process::set_child_subreaper(Some(rustix::process::getpid()))
-        .map_err(|error| SuperviseError::io("cannot become the parent of orphaned processes")(error.into()))?;
-    Ok(())
 }
 
 /// Has the kernel send SIGTERM to this process when its parent is gone.

@@ -17,10 +17,7 @@ pub(crate) struct ReadableRanges {
 }
 
 impl ReadableRanges {
-    /// The parts of `wanted` that the user may read.
-    ///
-    /// # Errors
-    /// The server's denial, if the user's roles grant no part of it.
+    /// The parts of `wanted` that the user may read. Fails with the server's denial if there are none.
     pub(crate) async fn find(app: &App, wanted: KeyRange) -> Result<Self, Error> {
         // Only the server knows everything that grants access, such as `tls.access_file`, so the console tries the
         // whole range first.
@@ -29,7 +26,7 @@ impl ReadableRanges {
             Err(error) if error.is_permission_denied() => error,
             Err(error) => return Err(error),
         };
-        let roles = super::read(app).await.map(|access| access.roles).unwrap_or_default();
+        let roles = app.access().await.map(|access| access.roles).unwrap_or_default();
         let readable = Self::granted(&roles).within(&wanted);
         if readable.ranges.is_empty() { Err(denial) } else { Ok(readable) }
     }
@@ -75,7 +72,6 @@ impl ReadableRanges {
         Ok((page.kvs, page.rest.or_else(|| ranges.next()).map(|rest| rest.start().to_vec())))
     }
 
-    /// The number of keys.
     pub(crate) async fn count(&self, client: &Client, revision: Revision) -> Result<u64, Error> {
         let mut total = 0;
         for range in &self.ranges {
@@ -85,7 +81,6 @@ impl ReadableRanges {
     }
 }
 
-/// The keys that a permission applies to.
 pub(super) fn range_of(grant: &Grant) -> KeyRange {
     let range = grant.range.clone().unwrap_or_default();
     KeyRange::between(range.start, range.end)

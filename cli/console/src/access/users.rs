@@ -1,24 +1,21 @@
 //! The page of users, roles and permissions.
 
 use axum::extract::State;
-use axum::response::Response;
 use d_engine_client::KeyRange;
 use d_engine_proto::v1::{AccessMode, Grant, RoleAccess, ShowAccessResponse};
 use maud::{Markup, html};
 
 use super::readable::range_of;
 use crate::app::App;
-use crate::failure::{Failure, page_or_error};
-use crate::page::{Section, key_link, key_text, layout, link, name};
+use crate::failure::Failure;
+use crate::page::{Section, columns, key_link, key_text, layout, link, name};
 
 /// The built-in role that has every permission.
 const ROOT: &str = "root";
 
-/// `GET /users`
-pub(super) async fn page(State(app): State<App>) -> Response {
-    let access = super::read(&app).await.map_err(Failure::from);
-    let page = access.map(|access| layout(&app, "Users", Section::Users, None, &body(&app, &access)));
-    page_or_error(&app, Section::Users, page)
+pub(super) async fn page(State(app): State<App>) -> Result<Markup, Failure> {
+    let access = app.access().await?;
+    Ok(layout(&app, "Users", Section::Users, None, &body(&app, &access)))
 }
 
 fn body(app: &App, access: &ShowAccessResponse) -> Markup {
@@ -37,7 +34,7 @@ fn body(app: &App, access: &ShowAccessResponse) -> Markup {
         }
         h2 { "Users" }
         table #users .pairs {
-            thead { tr { th scope="col" { "User" } th scope="col" { "Roles" } th scope="col" { "Password" } } }
+            (columns(&["User", "Roles", "Password"]))
             tbody { @for user in &access.users { tr {
                 th scope="row" { (name(user.name.as_bytes())) @if own == Some(user) { " " span.tag { "you" } } }
                 td data-name="Roles" { (names(user.roles.iter())) }
@@ -47,7 +44,7 @@ fn body(app: &App, access: &ShowAccessResponse) -> Markup {
         @if access.users.is_empty() { p.hint { "There are no users. Add one with " code { "d-engine user add" } "." } }
         h2 { "Roles" }
         table #roles .pairs {
-            thead { tr { th scope="col" { "Role" } th scope="col" { "Permissions" } th scope="col" { "Users" } } }
+            (columns(&["Role", "Permissions", "Users"]))
             tbody { @for role in &access.roles { tr {
                 th scope="row" { (name(role.name.as_bytes())) }
                 td data-name="Permissions" { (permissions(role)) }

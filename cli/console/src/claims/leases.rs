@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use axum::extract::{Query, State};
 use axum::response::Response;
-use d_engine_cli_common::units::format_duration;
+use d_engine_cli_common::units::{duration_words, format_duration};
 use d_engine_client::{Bytes, Client, ErrorKind, LeaseId, LockStatus, Revision};
 use futures_util::future::join_all;
 use maud::{Markup, html};
@@ -16,11 +16,9 @@ use serde::Deserialize;
 use super::scanner::{LeaseKeys, LeaseScanner, lock_names, queue, with_keys};
 use super::{UPDATE_INTERVAL, lock_name_in};
 use crate::app::App;
-use crate::clock::duration_words;
-use crate::failure::{Failure, page_or_error};
-use crate::keys::preview;
+use crate::failure::Failure;
 use crate::live::Live;
-use crate::page::{Section, count, counted, key_link, key_text, layout, link, name};
+use crate::page::{Section, columns, count, counted, key_link, key_text, layout, link, name, preview};
 
 const ROWS_MAX: usize = 100;
 /// Keys that are shown in a row of the list, and on the page of one lease.
@@ -38,22 +36,17 @@ pub(super) struct Params {
     id: u64,
 }
 
-/// `GET /leases`
-pub(super) async fn page(State(app): State<App>, Query(params): Query<Params>) -> Response {
-    let list = list(&app, &mut LeaseScanner::default(), LeaseId(params.after)).await;
+pub(super) async fn page(State(app): State<App>, Query(params): Query<Params>) -> Result<Markup, Failure> {
+    let list = list(&app, &mut LeaseScanner::default(), LeaseId(params.after)).await?;
     let live = link("leases-live", &[("after", &params.after.to_string())]);
-    let page = list.map(|list| {
-        let body = html! {
-            h1 { "Leases" }
-            p.facts { "A lease expires unless it is renewed within its TTL. Its keys are then deleted." }
-            section #leases { (list) }
-        };
-        layout(&app, "Leases", Section::Leases, Some(&live), &body)
-    });
-    page_or_error(&app, Section::Leases, page)
+    let body = html! {
+        h1 { "Leases" }
+        p.facts { "A lease expires unless it is renewed within its TTL. Its keys are then deleted." }
+        section #leases { (list) }
+    };
+    Ok(layout(&app, "Leases", Section::Leases, Some(&live), &body))
 }
 
-/// `GET /leases-live`
 pub(super) async fn live(State(app): State<App>, Query(params): Query<Params>) -> Response {
     app.streams.serve(LiveList { app: app.clone(), scanner: LeaseScanner::default(), after: LeaseId(params.after) })
 }
@@ -88,13 +81,7 @@ async fn list(app: &App, scanner: &mut LeaseScanner, after: LeaseId) -> Result<M
             p.empty { "No leases found. Keys that have a TTL of their own are not listed here." }
         } @else {
             table.leases {
-                thead { tr {
-                    th scope="col" { "Lease" }
-                    th scope="col" { "Holder" }
-                    th scope="col" { "Keys" }
-                    th scope="col" { "TTL" }
-                    th scope="col" { "Expires in" }
-                } }
+                (columns(&["Lease", "Holder", "Keys", "TTL", "Expires in"]))
                 tbody { @for (leased, time) in page.found.iter().zip(&times) { tr {
                     th scope="row" { a href=(link("lease", &[("id", &leased.lease.to_string())])) { (leased.lease) } }
                     td.wraps data-name="Holder" { (holder(leased, &queues)) }
@@ -110,16 +97,12 @@ async fn list(app: &App, scanner: &mut LeaseScanner, after: LeaseId) -> Result<M
     })
 }
 
-/// `GET /lease`
-pub(super) async fn lease(State(app): State<App>, Query(params): Query<Params>) -> Response {
+pub(super) async fn lease(State(app): State<App>, Query(params): Query<Params>) -> Result<Markup, Failure> {
     let (title, live) = (format!("Lease {}", params.id), link("lease-live", &[("id", &params.id.to_string())]));
-    let page = show(&app, LeaseId(params.id)).await.map(|lease| {
-        layout(&app, &title, Section::Leases, Some(&live), &html! { h1 { (title) } section #lease { (lease) } })
-    });
-    page_or_error(&app, Section::Leases, page)
+    let lease = show(&app, LeaseId(params.id)).await?;
+    Ok(layout(&app, &title, Section::Leases, Some(&live), &html! { h1 { (title) } section #lease { (lease) } }))
 }
 
-/// `GET /lease-live`
 pub(super) async fn lease_live(State(app): State<App>, Query(params): Query<Params>) -> Response {
     app.streams.serve(LiveLease { app: app.clone(), id: LeaseId(params.id) })
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use axum::extract::{Query, State};
 use axum::response::{IntoResponse, Response};
-use d_engine_cli_common::units::format_duration;
+use d_engine_cli_common::units::{duration_words, format_duration};
 use d_engine_client::{Bytes, Client, Error, ErrorKind, LeaseId, LockClaimant, LockStatus, Revision};
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 use maud::{Markup, html};
@@ -16,10 +16,9 @@ use super::UPDATE_INTERVAL;
 use super::ages::Ages;
 use super::scanner::{CONCURRENT_REQUESTS_MAX, LeaseScanner, lock_names, queue};
 use crate::app::App;
-use crate::clock::duration_words;
 use crate::failure::Failure;
 use crate::live::Live;
-use crate::page::{Section, count, key_bytes, key_text, layout, link, name};
+use crate::page::{Section, columns, count, key_bytes, key_text, layout, link, name, preview};
 use crate::search::Search;
 
 /// The limits for the leases that are searched for locks, the locks that are shown, and the holders or waiters that are
@@ -30,12 +29,10 @@ const LISTED_MAX: usize = 20;
 
 #[derive(Clone, Debug, Default, Deserialize)]
 pub(super) struct Params {
-    /// A part of the names to search for.
     #[serde(default)]
     name: String,
 }
 
-/// A lock, a semaphore or an election.
 #[derive(Clone, Debug)]
 struct Lock {
     name: Bytes,
@@ -50,7 +47,6 @@ struct Lock {
 /// [`Lock::held_since`] for each first holder, by its key and the revision that created the key.
 type HeldSince = HashMap<(Bytes, Revision), Revision>;
 
-/// Finds locks, and remembers since when they are held.
 struct LockFinder {
     app: App,
     search: Search,
@@ -60,14 +56,12 @@ struct LockFinder {
     held: Arc<HeldSince>,
 }
 
-/// The locks that match a search.
 struct LockList {
     locks: Vec<Lock>,
     /// Whether there are more leases than were looked at, or more locks than are shown.
     is_partial: bool,
 }
 
-/// `GET /locks`
 pub(super) async fn page(State(app): State<App>, Query(params): Query<Params>) -> Response {
     let locks = LockFinder::new(app.clone(), &params).show().await;
     let body = html! {
@@ -86,7 +80,6 @@ pub(super) async fn page(State(app): State<App>, Query(params): Query<Params>) -
     layout(&app, "Locks", Section::Locks, Some(&live), &body).into_response()
 }
 
-/// `GET /locks-live`
 pub(super) async fn live(State(app): State<App>, Query(params): Query<Params>) -> Response {
     app.streams.serve(LockFinder::new(app.clone(), &params))
 }
@@ -206,13 +199,7 @@ fn table(found: &LockList, search: &Search, ages: &Ages) -> Markup {
     html! {
         @if !found.locks.is_empty() {
             table.locks {
-                thead { tr {
-                    th scope="col" { "Name" }
-                    th scope="col" { "Holder" }
-                    th scope="col" { "Held for" }
-                    th scope="col" { "Lease" }
-                    th scope="col" { "Waiters" }
-                } }
+                (columns(&["Name", "Holder", "Held for", "Lease", "Waiters"]))
                 tbody { @for lock in &found.locks { (row(lock, search, ages)) } }
             }
         } @else if search.is_empty() {
@@ -288,7 +275,7 @@ fn claimant_link(claimant: &LockClaimant) -> Markup {
     let lease = claimant.lease.map(|lease| lease.to_string()).unwrap_or_default();
     html! {
         a href=(link("key", &[("key", &key_text(&claimant.key))])) {
-            @if claimant.description.is_empty() { "lease " (lease) } @else { (crate::keys::preview(&claimant.description)) }
+            @if claimant.description.is_empty() { "lease " (lease) } @else { (preview(&claimant.description)) }
         }
     }
 }

@@ -18,7 +18,6 @@ const SCANS_MAX: usize = 50;
 /// Pages of the keys below a lock's name that are read.
 const QUEUE_PAGES_MAX: usize = 4;
 
-/// A lease, and its keys unless there are too many to read.
 #[derive(Debug)]
 pub(super) struct LeaseKeys {
     pub(super) lease: LeaseId,
@@ -120,7 +119,6 @@ async fn scanned(client: &Client, readable: &ReadableRanges, after: LeaseId, lim
     Ok(Leases { found: found.collect(), more, is_truncated: next.is_some() })
 }
 
-/// The names of the locks and elections that have a key among these leases.
 pub(super) fn lock_names(leases: &[LeaseKeys]) -> BTreeSet<Bytes> {
     leases.iter().flat_map(LeaseKeys::lock_names).map(Bytes::copy_from_slice).collect()
 }

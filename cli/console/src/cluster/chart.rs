@@ -2,11 +2,12 @@
 
 use std::collections::VecDeque;
 use std::fmt::Write;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use d_engine_cli_common::units::duration_words;
 use maud::{Markup, html};
 
-use super::observer::{ClusterSnapshot, SAMPLES_MAX, Sample};
+use crate::observer::{ClusterSnapshot, SAMPLES_MAX, Sample};
 use crate::page::count;
 
 /// A sample is one unit wide.
@@ -22,7 +23,6 @@ struct Line {
 struct Chart {
     title: &'static str,
     lines: &'static [Line],
-    /// Formats a value.
     format: fn(f64) -> String,
     /// The text to show if there is no data.
     unknown: &'static str,
@@ -59,7 +59,7 @@ pub(super) fn charts(snapshot: &ClusterSnapshot) -> Markup {
         section #charts aria-label="Charts" {
             div.charts { @for chart in &CHARTS { (chart.draw(samples)) } }
             p.hint {
-                "The last " (crate::clock::duration_words(begun.max(Duration::from_secs(1)))) ". "
+                "The last " (duration_words(begun.max(Duration::from_secs(1)))) ". "
                 @if samples.iter().any(|sample| sample.has_new_leader) {
                     "A vertical dashed line marks a leader change."
                 }
@@ -155,11 +155,6 @@ fn format_latency(seconds: f64) -> String {
         time if time < 1000.0 => format!("{time:.0} ms"),
         time => format!("{:.1} s", time / 1000.0),
     }
-}
-
-/// The time of day of a leader change.
-pub(super) fn since(instant: Instant) -> String {
-    crate::clock::time_of_day(instant.elapsed())
 }
 
 #[cfg(test)]

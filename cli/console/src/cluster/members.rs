@@ -3,15 +3,14 @@
 use std::time::Duration;
 
 use d_engine_cli_common::members::{NoStatus, Node, node_role, outage};
-use d_engine_cli_common::units::{format_age, format_size};
+use d_engine_cli_common::units::{duration_words, format_age, format_size};
 use d_engine_client::{Error, MemberRole};
 use d_engine_common::quorum::Quorum;
 use maud::{Markup, html};
 
-use super::chart::since;
-use super::observer::{ClusterSnapshot, MemberState};
 use crate::clock;
-use crate::page::{count, counted, sentence};
+use crate::observer::{ClusterSnapshot, MemberState};
+use crate::page::{columns, count, counted, sentence};
 
 /// A disk is short of space if less than this share is free, and also less than the member may soon need: this many
 /// bytes, and this many times its store, for a snapshot and the history. The share alone would warn of a large disk
@@ -21,7 +20,6 @@ const DISK_FREE_BYTES_MIN: u64 = 5 << 30;
 const DISK_FREE_STORES_MIN: u64 = 4;
 const STORE_FULL_PERCENT: u64 = 80;
 
-/// The severity of a state. It has a colour, a sign and a text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Health {
     Good,
@@ -48,7 +46,6 @@ impl Health {
     }
 }
 
-/// The cluster as a whole, in two sentences.
 pub(super) fn summary(snapshot: &ClusterSnapshot) -> Markup {
     let nodes: Vec<Node> = snapshot.nodes.iter().map(|state| state.node.clone()).collect();
     let (all, ready) = (nodes.len(), snapshot.nodes.iter().filter(|state| state.is_ready()).count());
@@ -82,7 +79,6 @@ fn all_healthy(all: usize) -> String {
     }
 }
 
-/// Which member is the leader, and how many more voters may fail.
 fn fault_tolerance(snapshot: &ClusterSnapshot) -> String {
     let leader = snapshot.leader_terms.back().and_then(|leader_term| leader_term.leader);
     let leads = leader.map(|(id, _)| format!("Member {id} is the leader. ")).unwrap_or_default();
@@ -100,17 +96,7 @@ fn fault_tolerance(snapshot: &ClusterSnapshot) -> String {
 pub(super) fn table(snapshot: &ClusterSnapshot) -> Markup {
     html! {
         table #members .members {
-            thead {
-                tr {
-                    th scope="col" { "Member" }
-                    th scope="col" { "Health" }
-                    th scope="col" { "Lag" }
-                    th scope="col" { "Disk" }
-                    th scope="col" { "Memory" }
-                    th scope="col" { "Version" }
-                    th scope="col" { "Uptime" }
-                }
-            }
+            (columns(&["Member", "Health", "Lag", "Disk", "Memory", "Version", "Uptime"]))
             tbody { @for state in &snapshot.nodes { (row(state)) } }
         }
     }
@@ -187,7 +173,7 @@ fn problems(state: &MemberState) -> Vec<(Health, String)> {
         Err(error) => {
             let silent =
                 state.unreachable_since.map(|since| since.elapsed()).filter(|time| *time >= Duration::from_secs(2));
-            let silent = silent.map(|time| format!(" for {}", clock::duration_words(time))).unwrap_or_default();
+            let silent = silent.map(|time| format!(" for {}", duration_words(time))).unwrap_or_default();
             problems.push((Health::Bad, format!("unreachable{silent}: {}", error.message())));
         }
         Ok(status) if !status.ready => problems.push((Health::Bad, format!("not ready: {}", status.problem))),
@@ -219,7 +205,6 @@ fn is_disk_low(free_bytes: u64, size_bytes: u64, store_bytes: u64) -> bool {
         && free_bytes < DISK_FREE_BYTES_MIN.saturating_add(store_bytes.saturating_mul(DISK_FREE_STORES_MIN))
 }
 
-/// The leader changes since the console started.
 pub(super) fn leaders(snapshot: &ClusterSnapshot) -> Markup {
     html! {
         section #leaders {
@@ -227,7 +212,7 @@ pub(super) fn leaders(snapshot: &ClusterSnapshot) -> Markup {
             ol.log {
                 @for leader_term in snapshot.leader_terms.iter().rev() {
                     li {
-                        time { (since(leader_term.since)) }
+                        time { (clock::time_of_day(leader_term.since.elapsed())) }
                         @match leader_term.leader {
                             Some((id, term)) => { "Member " (id) " is the leader in term " (term) }
                             None => "No known leader",

@@ -2,8 +2,6 @@
 
 mod chart;
 mod members;
-mod observer;
-mod rates;
 
 use axum::Router;
 use axum::extract::State;
@@ -14,9 +12,8 @@ use tokio::sync::watch;
 
 use crate::app::App;
 use crate::live::Live;
+use crate::observer::ClusterSnapshot;
 use crate::page::{Section, layout};
-use observer::ClusterSnapshot;
-pub(crate) use observer::Observer;
 
 pub(crate) fn routes() -> Router<App> {
     Router::new().route("/", get(page)).route("/live", get(live))

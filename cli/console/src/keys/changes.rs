@@ -9,8 +9,7 @@ use futures_util::stream::SelectAll;
 use maud::{Markup, html};
 use tokio::time::timeout;
 
-use super::value::preview;
-use crate::page::{count, key_link};
+use crate::page::{count, key_link, preview};
 
 const CHANGES_MAX: usize = 15;
 /// Updates that are waiting are taken together, but no more than this many at once.
@@ -18,7 +17,6 @@ const UPDATES_MAX: usize = 10_000;
 /// Watches of one page. Changes in further ranges show only when the table is next refreshed.
 const WATCHES_MAX: usize = 32;
 
-/// Watches keys, and remembers their latest changes.
 pub(super) struct Changes {
     watches: SelectAll<WatchStream>,
     /// The newest at the end.
@@ -72,7 +70,6 @@ impl Changes {
     }
 }
 
-/// The placeholder that the page shows before the first change.
 pub(super) fn none_yet() -> Markup {
     show(&VecDeque::new(), 0)
 }

@@ -7,8 +7,7 @@ use serde::Deserialize;
 
 use super::write::{redirect_to_key, writable_key};
 use crate::app::App;
-use crate::failure::{Failure, page_or_error};
-use crate::page::Section;
+use crate::failure::Failure;
 
 #[derive(Debug, Deserialize)]
 pub(super) struct Params {
@@ -34,13 +33,8 @@ pub(super) fn form(key: &str, value: &[u8]) -> Markup {
     }
 }
 
-/// `POST /key-increment`
-pub(super) async fn increment(State(app): State<App>, Form(params): Form<Params>) -> Response {
-    page_or_error(&app, Section::Keys, try_increment(&app, &params).await)
-}
-
-async fn try_increment(app: &App, params: &Params) -> Result<Response, Failure> {
-    let key = writable_key(app, &params.key)?;
+pub(super) async fn increment(State(app): State<App>, Form(params): Form<Params>) -> Result<Response, Failure> {
+    let key = writable_key(&app, &params.key)?;
     let delta = integer(&params.delta).ok_or_else(|| {
         Failure::Request("the amount to add must be a signed 64-bit integer, such as 1 or -5".to_owned())
     })?;

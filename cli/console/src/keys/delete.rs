@@ -1,7 +1,6 @@
 //! Deletes a key or a folder, after a page that shows what would be deleted.
 
 use axum::extract::{Form, Query, State};
-use axum::http::StatusCode;
 use axum::response::{IntoResponse, Redirect, Response};
 use d_engine_client::{KeyRange, Revision};
 use maud::html;
@@ -11,11 +10,11 @@ use super::listing::path;
 use super::notation::ViewOptions;
 use super::scan::folder_of;
 use super::value::block;
-use super::write::{Written, redirect_to_key, replace, undo_hint, writable_key};
+use super::write::{Written, confirmation, redirect_to_key, replace, undo_hint, writable_key};
 use crate::app::App;
 use crate::claims::lock_name_of;
-use crate::failure::{Failure, notice, page_or_error};
-use crate::page::{Section, count, counted, key_link, key_text, layout, link, name};
+use crate::failure::{Failure, notice};
+use crate::page::{count, counted, key_link, key_text, link, name};
 
 /// Keys of a folder that are listed, and that are checked for locks.
 const LISTED_MAX: usize = 10;
@@ -46,9 +45,8 @@ pub(super) struct Folder {
     anyway: bool,
 }
 
-/// `GET /key-delete`
-pub(super) async fn confirm_key(State(app): State<App>, Query(params): Query<Key>) -> Response {
-    page_or_error(&app, Section::Keys, key_page(&app, &params.key, None).await)
+pub(super) async fn confirm_key(State(app): State<App>, Query(params): Query<Key>) -> Result<Response, Failure> {
+    key_page(&app, &params.key, None).await
 }
 
 async fn key_page(app: &App, text: &str, problem: Option<&str>) -> Result<Response, Failure> {
@@ -72,28 +70,21 @@ async fn key_page(app: &App, text: &str, problem: Option<&str>) -> Result<Respon
             a.button href=(link("key", &[("key", text)])) autofocus { "Cancel" }
         }
     };
-    let status = if problem.is_some() { StatusCode::CONFLICT } else { StatusCode::OK };
-    Ok((status, layout(app, &format!("Delete {text}"), Section::Keys, None, &body)).into_response())
+    Ok(confirmation(app, &format!("Delete {text}"), problem.is_some(), &body))
 }
 
-/// `POST /key-delete`
-pub(super) async fn key(State(app): State<App>, Form(sent): Form<Key>) -> Response {
-    page_or_error(&app, Section::Keys, delete_key(&app, &sent).await)
-}
-
-async fn delete_key(app: &App, sent: &Key) -> Result<Response, Failure> {
-    let key = writable_key(app, &sent.key)?;
+pub(super) async fn key(State(app): State<App>, Form(sent): Form<Key>) -> Result<Response, Failure> {
+    let key = writable_key(&app, &sent.key)?;
     let problem = "Another client has just changed this key. Nothing was deleted: the current value is shown below.";
     match replace(&app.client, &key, Revision(sent.revision), None).await? {
         Written::At(revision) => Ok(redirect_to_key(&sent.key, Some(revision))),
         Written::Already => Ok(redirect_to_key(&sent.key, None)),
-        Written::Conflict(_) => key_page(app, &sent.key, Some(problem)).await,
+        Written::Conflict(_) => key_page(&app, &sent.key, Some(problem)).await,
     }
 }
 
-/// `GET /keys-delete`
-pub(super) async fn confirm_folder(State(app): State<App>, Query(params): Query<Folder>) -> Response {
-    page_or_error(&app, Section::Keys, folder_page(&app, &params.prefix, None).await)
+pub(super) async fn confirm_folder(State(app): State<App>, Query(params): Query<Folder>) -> Result<Response, Failure> {
+    folder_page(&app, &params.prefix, None).await
 }
 
 /// `confirmed` is the number of keys that the user confirmed before the folder grew.
@@ -130,21 +121,15 @@ async fn folder_page(app: &App, text: &str, confirmed: Option<u64>) -> Result<Re
             }
         }
     };
-    let status = if confirmed.is_some() { StatusCode::CONFLICT } else { StatusCode::OK };
-    Ok((status, layout(app, &format!("Delete {text}"), Section::Keys, None, &body)).into_response())
+    Ok(confirmation(app, &format!("Delete {text}"), confirmed.is_some(), &body))
 }
 
-/// `POST /keys-delete`
-pub(super) async fn folder(State(app): State<App>, Form(sent): Form<Folder>) -> Response {
-    page_or_error(&app, Section::Keys, delete_folder(&app, &sent).await)
-}
-
-async fn delete_folder(app: &App, sent: &Folder) -> Result<Response, Failure> {
-    let prefix = writable_key(app, &sent.prefix)?;
+pub(super) async fn folder(State(app): State<App>, Form(sent): Form<Folder>) -> Result<Response, Failure> {
+    let prefix = writable_key(&app, &sent.prefix)?;
     let range = KeyRange::prefix(&prefix);
     // A transaction cannot compare a range, so a key that is added between the check and the deletion is deleted too.
-    if !sent.anyway && has_keys_created_after(app, range.clone(), Revision(sent.revision)).await? {
-        return folder_page(app, &sent.prefix, Some(sent.keys)).await;
+    if !sent.anyway && has_keys_created_after(&app, range.clone(), Revision(sent.revision)).await? {
+        return folder_page(&app, &sent.prefix, Some(sent.keys)).await;
     }
     let deleted = app.client.delete_range(range).await?.deleted.to_string();
     let parent = key_text(folder_of(&prefix[..prefix.len() - 1]));

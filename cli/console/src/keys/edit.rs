@@ -14,7 +14,7 @@ use super::notation::ViewOptions;
 use super::value::difference;
 use super::write::{Written, redirect_to_key, replace, revision_of, undo_hint, writable_key};
 use crate::app::App;
-use crate::failure::{Failure, notice, page_or_error};
+use crate::failure::{Failure, notice};
 use crate::live::Live;
 use crate::page::{Section, key_bytes, layout, link};
 
@@ -27,7 +27,6 @@ pub(super) struct Params {
     revision: u64,
 }
 
-/// The content of the form.
 #[derive(Debug, Default, Deserialize)]
 pub(super) struct Draft {
     key: String,
@@ -90,23 +89,17 @@ impl Draft {
     }
 }
 
-/// `GET /key-new`
-pub(super) async fn new(State(app): State<App>, Query(params): Query<Params>) -> Response {
+pub(super) async fn new(State(app): State<App>, Query(params): Query<Params>) -> Result<Markup, Failure> {
     let draft = Draft { key: params.prefix, ..Draft::default() };
     let body = html! { h1 { "New key" } (draft.form("Create", None)) };
-    let page = app.writable.then(|| layout(&app, "New key", Section::Keys, None, &body));
-    page_or_error(&app, Section::Keys, page.ok_or(Failure::ReadOnly))
-}
-
-/// `GET /key-edit`
-pub(super) async fn edit(State(app): State<App>, Query(params): Query<Params>) -> Response {
-    page_or_error(&app, Section::Keys, edit_page(&app, &params).await)
+    app.writable.then(|| layout(&app, "New key", Section::Keys, None, &body)).ok_or(Failure::ReadOnly)
 }
 
 /// A browser restores a draft when the user returns to its URL, but fetches the rest of the form anew. So the revision
 /// that the draft is based on must be part of the URL.
-async fn edit_page(app: &App, Params { key: text, revision, .. }: &Params) -> Result<Response, Failure> {
-    let key = writable_key(app, text)?;
+pub(super) async fn edit(State(app): State<App>, Query(params): Query<Params>) -> Result<Response, Failure> {
+    let Params { key: text, revision, .. } = &params;
+    let key = writable_key(&app, text)?;
     let kv = app.client.get(&key).await?.kv;
     if *revision == 0 {
         let revision = kv.ok_or(Failure::NoKey)?.mod_revision.to_string();
@@ -114,7 +107,7 @@ async fn edit_page(app: &App, Params { key: text, revision, .. }: &Params) -> Re
     }
     let (writing, value) = kv.as_ref().map(|kv| EditFormat::of(&kv.value)).unwrap_or_default();
     let draft = Draft { key: text.clone(), revision: *revision, value, writing, anyway: false };
-    let undo_hint = undo_hint(app, KeyRange::key(&key)).await;
+    let undo_hint = undo_hint(&app, KeyRange::key(&key)).await;
     let body = html! {
         h1.path { (path(&key, true)) }
         p #meanwhile hidden {}
@@ -122,13 +115,17 @@ async fn edit_page(app: &App, Params { key: text, revision, .. }: &Params) -> Re
         (undo_hint)
     };
     let live = link("key-meanwhile", &[("key", text), ("revision", &revision.to_string())]);
-    Ok(layout(app, &format!("Edit {text}"), Section::Keys, Some(&live), &body).into_response())
+    Ok(layout(&app, &format!("Edit {text}"), Section::Keys, Some(&live), &body).into_response())
 }
 
-/// `GET /key-meanwhile`: tells the user who edits a key that another client has changed it.
-pub(super) async fn watch_conflicts(State(app): State<App>, Query(params): Query<Params>) -> Response {
-    let stream = ConflictWatch::open(&app, params).await;
-    page_or_error(&app, Section::Keys, stream.map(|stream| app.streams.serve(stream)))
+/// Tells the user who edits a key that another client has changed it.
+pub(super) async fn watch_conflicts(State(app): State<App>, Query(params): Query<Params>) -> Result<Response, Failure> {
+    // The revision that is being edited may have been compacted long ago, so the watch cannot begin there.
+    let key = key_bytes(&params.key);
+    let now = app.client.get(&key).await?;
+    let changes = app.client.watch(key).from(now.header.revision.next()).await?;
+    let has_changed = revision_of(now.kv.as_ref()) != Revision(params.revision);
+    Ok(app.streams.serve(ConflictWatch { key: params.key, changes, has_changed }))
 }
 
 struct ConflictWatch {
@@ -136,16 +133,6 @@ struct ConflictWatch {
     changes: WatchStream,
     /// Whether the key changed before the watch began.
     has_changed: bool,
-}
-
-impl ConflictWatch {
-    async fn open(app: &App, params: Params) -> Result<Self, Failure> {
-        // The revision that is being edited may have been compacted long ago, so the watch cannot begin there.
-        let key = key_bytes(&params.key);
-        let now = app.client.get(&key).await?;
-        let changes = app.client.watch(key).from(now.header.revision.next()).await?;
-        Ok(Self { key: params.key, changes, has_changed: revision_of(now.kv.as_ref()) != Revision(params.revision) })
-    }
 }
 
 impl Live for ConflictWatch {
@@ -163,11 +150,10 @@ impl Live for ConflictWatch {
     }
 }
 
-/// `POST /key-save`
 pub(super) async fn save(State(app): State<App>, Form(mut draft): Form<Draft>) -> Response {
     match try_save(&app, &mut draft).await {
         Ok(response) => response,
-        Err(Failure::ReadOnly) => page_or_error(&app, Section::Keys, Err::<Response, _>(Failure::ReadOnly)),
+        Err(Failure::ReadOnly) => Failure::ReadOnly.into_response(),
         Err(failure) => {
             let content = html! { (failure.notice()) (draft.form("Save", None)) };
             draft.again(&app, failure.status(), "Saving failed", &content)

@@ -1,7 +1,6 @@
 //! The changes of all keys in a folder, including the keys that no longer exist.
 
 use axum::extract::{Query, State};
-use axum::response::Response;
 use d_engine_client::KeyRange;
 use maud::{Markup, html};
 use serde::Deserialize;
@@ -9,11 +8,10 @@ use serde::Deserialize;
 use super::history::{CHANGES_MAX, attribution, before, beginning, effect};
 use super::listing::path;
 use super::notation::ViewOptions;
-use super::rollback;
 use super::write::written_notice;
 use crate::app::App;
-use crate::failure::{Failure, page_or_error};
-use crate::page::{Section, key_bytes, key_link, layout, link};
+use crate::failure::Failure;
+use crate::page::{Section, key_bytes, key_link, layout, link, rollback_link};
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
@@ -24,12 +22,7 @@ pub(super) struct Params {
     written: Option<u64>,
 }
 
-/// `GET /keys-history`
-pub(super) async fn page(State(app): State<App>, Query(params): Query<Params>) -> Response {
-    page_or_error(&app, Section::Keys, show(&app, &params).await)
-}
-
-async fn show(app: &App, params: &Params) -> Result<Markup, Failure> {
+pub(super) async fn page(State(app): State<App>, Query(params): Query<Params>) -> Result<Markup, Failure> {
     let (prefix, types) = (key_bytes(&params.prefix), &app.message_types);
     let history = app.client.history_range(KeyRange::prefix(&prefix)).limit(CHANGES_MAX);
     let page = history.page(params.cursor.as_deref()).await?;
@@ -47,7 +40,7 @@ async fn show(app: &App, params: &Params) -> Result<Markup, Failure> {
                             (attribution(first))
                             span { "revision " (first.revision) }
                             @if app.writable && !prefix.is_empty() && before(first) >= page.begin.revision {
-                                a.button.small href=(rollback::address(&params.prefix, before(first))) { "Roll back to before this" }
+                                a.button.small href=(rollback_link(&params.prefix, before(first))) { "Roll back to before this" }
                             }
                         }
                         div { @for change in changes.iter().rev() {
@@ -62,5 +55,5 @@ async fn show(app: &App, params: &Params) -> Result<Markup, Failure> {
             p { a.button href=(link("keys-history", &[("prefix", &params.prefix), ("cursor", cursor)])) rel="next" { "Older changes" } }
         }
     };
-    Ok(layout(app, format!("History {}", params.prefix).trim_end(), Section::Keys, None, &body))
+    Ok(layout(&app, format!("History {}", params.prefix).trim_end(), Section::Keys, None, &body))
 }

@@ -6,14 +6,13 @@ use d_engine_cli_common::rollback::{RollbackError, Target, check_gaps};
 use d_engine_client::{Client, ErrorKind, HistoryPage, KeyChange, KeyRange, KeyValue, Revision};
 use maud::{Markup, html};
 
-use super::message_types::MessageTypes;
 use super::notation::ViewOptions;
 use super::value::transition;
 use crate::clock::date_and_time;
 use crate::failure::Failure;
+use crate::message_types::MessageTypes;
 use crate::page::name;
 
-/// Changes on one page.
 pub(super) const CHANGES_MAX: u64 = 50;
 /// A hint is not worth a long wait.
 const HINT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -44,7 +43,6 @@ pub(super) async fn version_at(client: &Client, key: &[u8], revision: Revision) 
     Ok(version)
 }
 
-/// The last revision before a change.
 pub(super) fn before(change: &KeyChange) -> Revision {
     Revision(change.revision.get().saturating_sub(1))
 }
@@ -57,7 +55,6 @@ pub(super) fn attribution(change: &KeyChange) -> Markup {
     }
 }
 
-/// The effect of a change on the value.
 pub(super) fn effect(change: &KeyChange, options: &ViewOptions, types: &MessageTypes) -> Markup {
     let [before, after] = [&change.previous, &change.kv].map(|kv| kv.as_ref().map(|kv| &kv.value[..]));
     html! {
@@ -72,7 +69,6 @@ pub(super) fn effect(change: &KeyChange, options: &ViewOptions, types: &MessageT
     }
 }
 
-/// Says where a history begins, and where it has gaps.
 pub(super) fn beginning(HistoryPage { begin, gaps, .. }: &HistoryPage) -> Markup {
     html! {
         p #begin .hint {

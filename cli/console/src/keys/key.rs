@@ -2,9 +2,9 @@
 
 use axum::extract::{Query, State};
 use axum::http::header;
-use axum::response::Response;
+use axum::response::{IntoResponse, Response};
 use d_engine_cli_common::review::Scope;
-use d_engine_client::{Bytes, Client, KeyRange, KeyValue, Revision};
+use d_engine_client::{KeyRange, KeyValue, Revision};
 use maud::{Markup, html};
 use serde::Deserialize;
 
@@ -18,28 +18,22 @@ use super::value::value;
 use super::versions::Versions;
 use super::write::written_notice;
 use crate::app::App;
-use crate::failure::{Failure, page_or_error};
+use crate::failure::Failure;
 use crate::live::{Live, REFRESH_INTERVAL};
 use crate::page::{Section, key_bytes, key_text, layout, link};
 
-/// The query parameters of the page.
 #[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
 pub(super) struct Params {
-    #[serde(default)]
     key: String,
-    #[serde(default, rename = "as")]
+    #[serde(rename = "as")]
     notation: Option<Notation>,
-    #[serde(default)]
     message: Option<String>,
-    #[serde(default)]
     at: String,
-    #[serde(default)]
     revision: Option<u64>,
     /// The newest revision whose change is listed.
-    #[serde(default)]
     until: Option<u64>,
     /// The revision of a change that was just made here.
-    #[serde(default)]
     written: Option<u64>,
 }
 
@@ -55,20 +49,12 @@ impl Params {
     }
 }
 
-/// The page of a key, which is read again after the key changes.
 struct LiveKey {
     app: App,
     params: Params,
     changes: Changes,
     /// Whether the page may lack a change that happened while it was loading.
     is_new: bool,
-}
-
-impl LiveKey {
-    async fn open(app: App, params: Params) -> Result<Self, Failure> {
-        let changes = Changes::watch(&app.client, &[KeyRange::key(params.key()?)]).await?;
-        Ok(Self { app, params, changes, is_new: true })
-    }
 }
 
 impl Live for LiveKey {
@@ -90,7 +76,6 @@ async fn value_and_history(app: &App, params: &Params) -> Result<Markup, Failure
     Ok(html! { (current(app, params, &PointInTime::Now, now.kv.as_ref())) (history) })
 }
 
-/// The value of the key at this point in time, and the actions on it.
 fn current(app: &App, params: &Params, point: &PointInTime, kv: Option<&KeyValue>) -> Markup {
     let revision = point.parameter();
     let here = [("key", &params.key[..])];
@@ -132,12 +117,7 @@ fn current(app: &App, params: &Params, point: &PointInTime, kv: Option<&KeyValue
     }
 }
 
-/// `GET /key`
-pub(super) async fn page(State(app): State<App>, Query(params): Query<Params>) -> Response {
-    page_or_error(&app, Section::Keys, show(&app, &params).await)
-}
-
-async fn show(app: &App, params: &Params) -> Result<Markup, Failure> {
+pub(super) async fn page(State(app): State<App>, Query(params): Query<Params>) -> Result<Markup, Failure> {
     let key = params.key()?;
     let text = key_text(&key);
     let scope = Scope::Key(key.clone().into());
@@ -148,14 +128,14 @@ async fn show(app: &App, params: &Params) -> Result<Markup, Failure> {
     };
     let here = [("key", &text[..])];
     let content = match &point {
-        PointInTime::Now => value_and_history(app, params).await?,
+        PointInTime::Now => value_and_history(&app, &params).await?,
         PointInTime::Past { revision, .. } => {
             let kv = version_at(&app.client, &key, *revision).await?;
-            current(app, params, &point, kv.as_ref())
+            current(&app, &params, &point, kv.as_ref())
         }
     };
     let until = params.until.map(|until| until.to_string()).unwrap_or_default();
-    let live = link("key-live", &[&here[..], &[("until", &until[..])], &notation(params)].concat());
+    let live = link("key-live", &[&here[..], &[("until", &until[..])], &notation(&params)].concat());
     let live = (point == PointInTime::Now).then_some(&live[..]);
     let time_form = time_form(&app.client, KeyRange::key(&key), "key", &here).await;
     let body = html! {
@@ -165,32 +145,30 @@ async fn show(app: &App, params: &Params) -> Result<Markup, Failure> {
         (point.banner(&link("key", &here)))
         (content)
     };
-    Ok(layout(app, &text, Section::Keys, live, &body))
+    Ok(layout(&app, &text, Section::Keys, live, &body))
 }
 
-/// The parameters for the notation that was chosen.
 fn notation(params: &Params) -> Vec<(&'static str, &str)> {
     let notation = params.notation.map(|notation| ("as", notation.name()));
     let message = params.message.as_deref().map(|message| ("message", message));
     notation.into_iter().chain(message).collect()
 }
 
-/// `GET /key-live`: the value and the history, whenever the key changes.
-pub(super) async fn live(State(app): State<App>, Query(params): Query<Params>) -> Response {
-    let live_key = LiveKey::open(app.clone(), params).await;
-    page_or_error(&app, Section::Keys, live_key.map(|live_key| app.streams.serve(live_key)))
+/// The value and the history, whenever the key changes.
+pub(super) async fn live(State(app): State<App>, Query(params): Query<Params>) -> Result<Response, Failure> {
+    let changes = Changes::watch(&app.client, &[KeyRange::key(params.key()?)]).await?;
+    Ok(app.streams.serve(LiveKey { app: app.clone(), params, changes, is_new: true }))
 }
 
-/// `GET /key-value`: the value, byte for byte.
-pub(super) async fn download(State(app): State<App>, Query(params): Query<Params>) -> Response {
+/// The value, byte for byte.
+pub(super) async fn download(
+    State(app): State<App>,
+    Query(params): Query<Params>,
+) -> Result<impl IntoResponse, Failure> {
+    let kv = version_at(&app.client, &params.key()?, Revision(params.revision.unwrap_or_default())).await?;
     let headers = [
         (header::CONTENT_TYPE, "application/octet-stream"),
         (header::CONTENT_DISPOSITION, "attachment; filename=\"value\""),
     ];
-    page_or_error(&app, Section::Keys, read(&app.client, &params).await.map(|value| (headers, value)))
-}
-
-async fn read(client: &Client, params: &Params) -> Result<Bytes, Failure> {
-    let kv = version_at(client, &params.key()?, Revision(params.revision.unwrap_or_default())).await?;
-    kv.map(|kv| kv.value).ok_or(Failure::NoKey)
+    Ok((headers, kv.ok_or(Failure::NoKey)?.value))
 }

@@ -12,14 +12,14 @@ use serde::Deserialize;
 
 use super::changes::{self, Changes};
 use super::point_in_time::{PointInTime, time_form};
-use super::rollback;
 use super::scan::{Row, SEPARATOR, Scan, folder_of};
-use super::value::preview;
 use crate::access::{ReadableRanges, describe};
 use crate::app::App;
-use crate::failure::{Failure, page_or_error};
+use crate::failure::Failure;
 use crate::live::{Live, REFRESH_INTERVAL};
-use crate::page::{Section, counted, key_bytes, key_link, key_text, layout, link, name};
+use crate::page::{
+    Section, columns, counted, key_bytes, key_link, key_text, layout, link, name, preview, rollback_link,
+};
 use crate::search::Search;
 
 /// The timeout for counting keys: the counts are not worth a long wait.
@@ -38,27 +38,22 @@ enum View {
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
 pub(super) struct Params {
-    /// The prefix of the keys.
     prefix: String,
-    /// The first key of the page.
     from: String,
     view: View,
     at: String,
     revision: Option<u64>,
-    /// A part of the names to search for.
     find: String,
     /// The number of keys that were just deleted here.
     deleted: Option<u64>,
 }
 
-/// The keys that a page lists.
 struct Table {
     app: App,
     params: Params,
     scan: Scan,
 }
 
-/// `GET /keys`
 pub(super) async fn page(State(app): State<App>, Query(params): Query<Params>) -> Response {
     let (prefix, search) = (key_bytes(&params.prefix), Search::new(&params.find));
     let scope = Scope::Prefix(prefix.clone().into());
@@ -99,7 +94,7 @@ pub(super) async fn page(State(app): State<App>, Query(params): Query<Params>) -
             span.buttons {
                 @if is_whole { a.button href=(link("keys-history", &[("prefix", &params.prefix)])) { "History" } }
                 @if is_whole && point != PointInTime::Now && !prefix.is_empty() {
-                    a.button href=(rollback::address(&params.prefix, point.revision())) { "Compare with now" }
+                    a.button href=(rollback_link(&params.prefix, point.revision())) { "Compare with now" }
                 }
                 @if app.writable && point == PointInTime::Now {
                     a.button href=(link("key-new", &[("prefix", &params.prefix)])) { "New key" }
@@ -118,10 +113,11 @@ pub(super) async fn page(State(app): State<App>, Query(params): Query<Params>) -
     layout(&app, title, Section::Keys, is_live.then_some(&live), &body).into_response()
 }
 
-/// `GET /keys-live`: the table and the latest changes, whenever a key changes.
-pub(super) async fn live(State(app): State<App>, Query(params): Query<Params>) -> Response {
-    let live_table = LiveTable::open(app.clone(), params).await;
-    page_or_error(&app, Section::Keys, live_table.map(|live_table| app.streams.serve(live_table)))
+/// The table and the latest changes, whenever a key changes.
+pub(super) async fn live(State(app): State<App>, Query(params): Query<Params>) -> Result<Response, Failure> {
+    let table = Table::open(app.clone(), params, Revision(0)).await?;
+    let changes = Changes::watch(&app.client, table.scan.readable.ranges()).await?;
+    Ok(app.streams.serve(LiveTable { table, changes, took: None }))
 }
 
 /// Links for a search text that is a whole key or a prefix. They also lead to keys that a search would reach late, or
@@ -169,7 +165,7 @@ impl Table {
                 html! {
                     p.empty {
                         "This revision has been compacted, so its keys cannot be listed. If a history rule covers it, you can "
-                        a href=(rollback::address(&self.params.prefix, self.scan.revision)) { "see the keys that differ" } "."
+                        a href=(rollback_link(&self.params.prefix, self.scan.revision)) { "see the keys that differ" } "."
                     }
                 }
             }
@@ -236,7 +232,6 @@ impl Table {
         })
     }
 
-    /// The rows with the size of each folder and the value of each key.
     async fn rows(&self, rows: &[Row]) -> Markup {
         let Self { app, scan, .. } = self;
         let (mut counts, mut keys) = (Vec::new(), Vec::new());
@@ -258,7 +253,7 @@ impl Table {
         let cut = scan.omitted;
         html! {
             table.keys {
-                thead { tr { th scope="col" { "Key" } th scope="col" { "Value" } th scope="col" { "Modified" } } }
+                (columns(&["Key", "Value", "Modified"]))
                 tbody { @for row in rows {
                     @match row {
                         Row::Folder(folder) => tr.folder {
@@ -280,21 +275,12 @@ impl Table {
     }
 }
 
-/// A table that is read again after its keys change.
 struct LiveTable {
     table: Table,
     changes: Changes,
     /// How long the last read took; `None` before the first read, which shows the changes made while the page was
     /// loading or hidden.
     took: Option<Duration>,
-}
-
-impl LiveTable {
-    async fn open(app: App, params: Params) -> Result<Self, Failure> {
-        let table = Table::open(app, params, Revision(0)).await?;
-        let changes = Changes::watch(&table.app.client, table.scan.readable.ranges()).await?;
-        Ok(Self { table, changes, took: None })
-    }
 }
 
 impl Live for LiveTable {

@@ -10,7 +10,6 @@ mod history;
 mod json;
 mod key;
 mod listing;
-mod message_types;
 mod notation;
 mod point_in_time;
 mod restore;
@@ -25,8 +24,6 @@ use axum::extract::DefaultBodyLimit;
 use axum::routing::{get, post};
 
 use crate::app::App;
-pub use message_types::{MessageTypes, MessageTypesError};
-pub(crate) use value::preview;
 
 /// A value may have 1.5 MiB, and a form needs up to six characters for a byte: a line feed becomes `%0D%0A`.
 const FORM_BYTES_MAX: usize = 10 << 20;

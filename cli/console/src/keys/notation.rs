@@ -5,9 +5,8 @@ use std::fmt::Write;
 use serde::Deserialize;
 
 use super::json;
-use super::message_types::MessageTypes;
+use crate::message_types::MessageTypes;
 
-/// The display format of a value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(super) enum Notation {
@@ -40,7 +39,6 @@ impl Notation {
     }
 }
 
-/// The user's choice of how to display a value.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ViewOptions {
     /// `None` detects the notation from the value.
@@ -49,7 +47,6 @@ pub(super) struct ViewOptions {
     pub(super) message: Option<String>,
 }
 
-/// A value as text, in the notation that was used.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Rendered {
     pub(super) notation: Notation,

@@ -14,15 +14,10 @@ use crate::failure::Failure;
 /// The suggestions in the form, as far as the history reaches them.
 const PRESETS: [&str; 3] = ["5m ago", "1h ago", "1d ago"];
 
-/// The current state, or a past revision.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum PointInTime {
     Now,
-    Past {
-        revision: Revision,
-        /// The time that the user asked for.
-        time: Option<SystemTime>,
-    },
+    Past { revision: Revision, time: Option<SystemTime> },
 }
 
 impl PointInTime {
@@ -56,7 +51,6 @@ impl PointInTime {
         if *self == Self::Now { String::new() } else { self.revision().to_string() }
     }
 
-    /// A banner that tells the user that the page shows a past state.
     pub(super) fn banner(&self, now: &str) -> Markup {
         html! {
             @if let Self::Past { revision, time } = self {

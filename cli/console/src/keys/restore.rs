@@ -1,8 +1,7 @@
 //! Restores an earlier version of a key, by writing its bytes as a new version.
 
 use axum::extract::{Form, Query, State};
-use axum::http::StatusCode;
-use axum::response::{IntoResponse, Response};
+use axum::response::Response;
 use d_engine_client::{KeyRange, KeyValue, Revision};
 use maud::html;
 use serde::Deserialize;
@@ -11,10 +10,10 @@ use super::history::version_at;
 use super::listing::path;
 use super::notation::ViewOptions;
 use super::value::{block, difference};
-use super::write::{Written, redirect_to_key, replace, revision_of, undo_hint, writable_key};
+use super::write::{Written, confirmation, redirect_to_key, replace, revision_of, undo_hint, writable_key};
 use crate::app::App;
-use crate::failure::{Failure, notice, page_or_error};
-use crate::page::{Section, layout, link};
+use crate::failure::{Failure, notice};
+use crate::page::link;
 
 #[derive(Debug, Deserialize)]
 pub(super) struct Params {
@@ -26,17 +25,21 @@ pub(super) struct Params {
     revision: u64,
 }
 
-/// `GET /key-restore`: a preview of the change.
-pub(super) async fn confirm(State(app): State<App>, Query(params): Query<Params>) -> Response {
-    page_or_error(&app, Section::Keys, confirm_page(&app, &params, None).await)
+/// A preview of the change.
+pub(super) async fn confirm(State(app): State<App>, Query(params): Query<Params>) -> Result<Response, Failure> {
+    confirm_page(&app, &params, None).await
 }
 
-/// `POST /key-restore`
-pub(super) async fn restore(State(app): State<App>, Form(params): Form<Params>) -> Response {
-    page_or_error(&app, Section::Keys, try_restore(&app, &params).await)
+pub(super) async fn restore(State(app): State<App>, Form(params): Form<Params>) -> Result<Response, Failure> {
+    let earlier = earlier(&app, &params).await?;
+    let problem = "Another client has just changed this key. Nothing was written: check the changes again.";
+    match replace(&app.client, &earlier.key, Revision(params.revision), Some(&earlier.value)).await? {
+        Written::At(revision) => Ok(redirect_to_key(&params.key, Some(revision))),
+        Written::Already => Ok(redirect_to_key(&params.key, None)),
+        Written::Conflict(_) => confirm_page(&app, &params, Some(problem)).await,
+    }
 }
 
-/// The version to restore.
 async fn earlier(app: &App, params: &Params) -> Result<KeyValue, Failure> {
     let key = writable_key(app, &params.key)?;
     let earlier = version_at(&app.client, &key, Revision(params.from)).await?;
@@ -74,16 +77,5 @@ async fn confirm_page(app: &App, params: &Params, problem: Option<&str>) -> Resu
             a.button href=(link("key", &[("key", &params.key)])) { "Cancel" }
         }
     };
-    let status = if problem.is_some() { StatusCode::CONFLICT } else { StatusCode::OK };
-    Ok((status, layout(app, &format!("Restore {}", params.key), Section::Keys, None, &body)).into_response())
-}
-
-async fn try_restore(app: &App, params: &Params) -> Result<Response, Failure> {
-    let earlier = earlier(app, params).await?;
-    let problem = "Another client has just changed this key. Nothing was written: check the changes again.";
-    match replace(&app.client, &earlier.key, Revision(params.revision), Some(&earlier.value)).await? {
-        Written::At(revision) => Ok(redirect_to_key(&params.key, Some(revision))),
-        Written::Already => Ok(redirect_to_key(&params.key, None)),
-        Written::Conflict(_) => confirm_page(app, params, Some(problem)).await,
-    }
+    Ok(confirmation(app, &format!("Restore {}", params.key), problem.is_some(), &body))
 }

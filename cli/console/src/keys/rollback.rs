@@ -1,7 +1,6 @@
 //! Compares a folder with its state at a revision, and rolls it back to that state.
 
 use axum::extract::{Form, Query, State};
-use axum::http::StatusCode;
 use axum::response::{IntoResponse, Redirect, Response};
 use d_engine_cli_common::review::{Action, ReviewError, Scope};
 use d_engine_cli_common::rollback::{Rollback, RollbackError, Target};
@@ -12,10 +11,10 @@ use serde::Deserialize;
 use super::listing::path;
 use super::notation::ViewOptions;
 use super::value::transition;
-use super::write::{parse_key, writable_key};
+use super::write::{confirmation, parse_key, writable_key};
 use crate::app::App;
-use crate::failure::{Failure, notice, page_or_error};
-use crate::page::{Section, count, counted, key_link, layout, link, sentence};
+use crate::failure::{Failure, notice};
+use crate::page::{count, counted, key_link, link, sentence};
 
 /// Keys that are listed. One transaction holds fewer, so the user sees every key that the console writes.
 const LISTED_MAX: usize = 100;
@@ -29,30 +28,15 @@ pub(super) struct Params {
     revision: u64,
 }
 
-/// The URL of the comparison.
-pub(super) fn address(prefix: &str, to: Revision) -> String {
-    link("keys-rollback", &[("prefix", prefix), ("to", &to.to_string())])
+pub(super) async fn confirm(State(app): State<App>, Query(params): Query<Params>) -> Result<Response, Failure> {
+    confirm_page(&app, &params, None).await
 }
 
-/// `GET /keys-rollback`
-pub(super) async fn confirm(State(app): State<App>, Query(params): Query<Params>) -> Response {
-    page_or_error(&app, Section::Keys, confirm_page(&app, &params, None).await)
-}
-
-/// `POST /keys-rollback`
-pub(super) async fn roll_back(State(app): State<App>, Form(params): Form<Params>) -> Response {
-    page_or_error(&app, Section::Keys, try_roll_back(&app, &params).await)
-}
-
-async fn plan(app: &App, prefix: Vec<u8>, to: u64) -> Result<Rollback, RollbackError> {
-    Rollback::plan(&app.client, Scope::Prefix(prefix.into()), Target::Revision(Revision(to))).await
-}
-
-async fn try_roll_back(app: &App, params: &Params) -> Result<Response, Failure> {
-    let rollback = plan(app, writable_key(app, &params.prefix)?, params.to).await?;
+pub(super) async fn roll_back(State(app): State<App>, Form(params): Form<Params>) -> Result<Response, Failure> {
+    let rollback = plan(&app, writable_key(&app, &params.prefix)?, params.to).await?;
     // A key that was shown may have got a lease since, and would then not be rolled back.
     if rollback.plan.differences.is_empty() && !rollback.skipped.is_empty() {
-        return confirm_page(app, params, None).await;
+        return confirm_page(&app, &params, None).await;
     }
     // Without a difference, the same form may have been sent twice, and its first rollback is no conflict.
     let applied = match rollback.plan.differences.is_empty() {
@@ -66,7 +50,7 @@ async fn try_roll_back(app: &App, params: &Params) -> Result<Response, Failure> 
             Ok(Redirect::to(&history).into_response())
         }
         Err(RollbackError::Review(error @ (ReviewError::Overlapped { .. } | ReviewError::Unconfirmed { .. }))) => {
-            confirm_page(app, params, Some(&sentence(&error.to_string()))).await
+            confirm_page(&app, &params, Some(&sentence(&error.to_string()))).await
         }
         Err(RollbackError::Review(
             error @ (ReviewError::Changed(_)
@@ -75,10 +59,14 @@ async fn try_roll_back(app: &App, params: &Params) -> Result<Response, Failure> 
             | ReviewError::HistoryTooShort { .. }),
         )) => {
             let problem = format!("{} Nothing was written: check the changes again.", sentence(&error.to_string()));
-            confirm_page(app, params, Some(&problem)).await
+            confirm_page(&app, &params, Some(&problem)).await
         }
         Err(error) => Err(error.into()),
     }
+}
+
+async fn plan(app: &App, prefix: Vec<u8>, to: u64) -> Result<Rollback, RollbackError> {
+    Rollback::plan(&app.client, Scope::Prefix(prefix.into()), Target::Revision(Revision(to))).await
 }
 
 async fn confirm_page(app: &App, params: &Params, problem: Option<&str>) -> Result<Response, Failure> {
@@ -122,8 +110,7 @@ async fn confirm_page(app: &App, params: &Params, problem: Option<&str>) -> Resu
             }
         }
     };
-    let status = if problem.is_some() { StatusCode::CONFLICT } else { StatusCode::OK };
-    Ok((status, layout(app, &title, Section::Keys, None, &body)).into_response())
+    Ok(confirmation(app, &title, problem.is_some(), &body))
 }
 
 fn differences(app: &App, rollback: &Rollback) -> Markup {

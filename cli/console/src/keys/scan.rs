@@ -13,7 +13,6 @@ use crate::search::Search;
 
 pub(super) const SEPARATOR: u8 = b'/';
 const ROWS_MAX: usize = 100;
-/// Keys per request of a search.
 const SEARCH_KEYS_PER_REQUEST: usize = 5000;
 /// After this time a page ends early, and the next page continues from there.
 const READING_TIME_MAX: Duration = Duration::from_secs(2);
@@ -24,15 +23,12 @@ pub(super) enum Row {
     Key(Bytes),
 }
 
-/// One page.
 #[derive(Debug, Default)]
 pub(super) struct Listing {
     pub(super) rows: Vec<Row>,
-    /// Where the next page begins.
     pub(super) next: Option<Vec<u8>>,
 }
 
-/// Which keys a page lists.
 #[derive(Debug)]
 pub(super) struct Scan {
     pub(super) prefix: Vec<u8>,

@@ -6,8 +6,8 @@ use maud::{Markup, html};
 use similar::{ChangeTag, TextDiff};
 
 use super::json;
-use super::message_types::MessageTypes;
 use super::notation::{Notation, Rendered, ViewOptions};
+use crate::message_types::MessageTypes;
 use crate::page::{count, counted, link, plain};
 
 /// How much of a value a page shows. Browsers hang on texts of megabytes.
@@ -18,7 +18,6 @@ const COMPARED_FOR: Duration = Duration::from_millis(50);
 /// Lines that are shown around a difference.
 const CONTEXT: usize = 2;
 
-/// A value in the requested notation, with links to the other notations.
 pub(super) fn value(value: &[u8], options: &ViewOptions, types: &MessageTypes, page: &[(&str, &str)]) -> Markup {
     let rendered = options.render(value, types);
     let others = Notation::ALL.into_iter().filter(|other| *other != Notation::Protobuf || !types.is_empty());
@@ -68,17 +67,6 @@ pub(super) fn block(Rendered { notation, text, .. }: &Rendered) -> Markup {
     }
 }
 
-/// A value in one line.
-pub(crate) fn preview(value: &[u8]) -> Markup {
-    const LENGTH: usize = 120;
-    let beginning = &value[..value.len().min(LENGTH * 4)];
-    let text = d_engine_cli_common::encoding::Encoding::Text.encode(beginning).replace("\\x0a", " ");
-    let shown: String = text.chars().take(LENGTH).collect();
-    let is_truncated = shown.len() < text.len() || beginning.len() < value.len();
-    html! { (shown) @if is_truncated { "…" } }
-}
-
-/// A line diff between two versions of a value.
 pub(super) fn difference(before: &[u8], after: &[u8], options: &ViewOptions, types: &MessageTypes) -> Markup {
     if before.len().max(after.len()) > COMPARED_BYTES_MAX {
         let sizes = [before, after].map(|value| count(value.len() as u64));
@@ -140,11 +128,5 @@ mod tests {
         assert!(shown.contains("<del><span class=\"sign\">− </span>&lt;b&gt;old</del>"), "{shown}");
         assert!(shown.contains("<ins><span class=\"sign\">+ </span>&lt;b&gt;new</ins>"), "{shown}");
         assert!(shown.contains('3') && !shown.contains('1') && !shown.contains('9'), "{shown}");
-    }
-
-    #[test]
-    fn a_preview_is_one_line_of_bounded_length() {
-        assert_eq!(preview("a\nb<".as_bytes()).into_string(), "a b&lt;");
-        assert!(preview(&vec![b'v'; 1 << 20]).into_string().len() < 200);
     }
 }

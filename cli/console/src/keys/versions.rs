@@ -10,7 +10,6 @@ use crate::app::App;
 use crate::failure::Failure;
 use crate::page::{key_text, link};
 
-/// The changes of a key up to a revision.
 pub(super) struct Versions<'a> {
     pub(super) app: &'a App,
     pub(super) key: &'a [u8],

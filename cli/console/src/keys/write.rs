@@ -3,16 +3,17 @@
 
 use std::time::Duration;
 
+use axum::http::StatusCode;
 use axum::response::{IntoResponse, Redirect, Response};
 use d_engine_cli_common::encoding::decode_key;
+use d_engine_cli_common::units::duration_words;
 use d_engine_client::{Change, Client, Error, KeyRange, KeyValue, Revision};
 use maud::{Markup, html};
 
 use super::history;
 use crate::app::App;
-use crate::clock::duration_words;
 use crate::failure::Failure;
-use crate::page::link;
+use crate::page::{Section, layout, link};
 
 /// The key or prefix that a form names, if the console may change keys.
 pub(super) fn writable_key(app: &App, text: &str) -> Result<Vec<u8>, Failure> {
@@ -39,7 +40,6 @@ pub(super) fn revision_of(kv: Option<&KeyValue>) -> Revision {
     kv.map_or(Revision(0), |kv| kv.mod_revision)
 }
 
-/// The result of a write that depends on the version which the user saw.
 #[derive(Debug)]
 pub(super) enum Written {
     At(Revision),
@@ -70,6 +70,12 @@ pub(super) async fn replace(
         kv if kv.as_ref().map(|kv| &kv.value[..]) == value => Written::Already,
         kv => Written::Conflict(kv),
     })
+}
+
+/// A page that asks for confirmation, which it may do again after a conflict.
+pub(super) fn confirmation(app: &App, title: &str, has_conflict: bool, body: &Markup) -> Response {
+    let status = if has_conflict { StatusCode::CONFLICT } else { StatusCode::OK };
+    (status, layout(app, title, Section::Keys, None, body)).into_response()
 }
 
 /// Redirects to the page of a key that was just changed at this revision; `None` if no change was needed.

@@ -12,10 +12,9 @@ mod prefixes;
 mod review;
 mod ttls;
 
-use std::io::Write;
-use std::process::{Command, Output, Stdio};
+use std::process::{Command, Output};
 
-use crate::shell::{LONG_TIMEOUT, PROGRAM, Server, code_and_message};
+use crate::shell::{LONG_TIMEOUT, PROGRAM, Server, code_and_message, output_of};
 
 impl Server {
     /// Starts a server and imports these lines.
@@ -71,8 +70,6 @@ fn on_terminal(server: &Server, arguments: &str, typed: &str) -> String {
 fn shell_on_terminal(server: &Server, commands: &str, typed: &str) -> String {
     let mut script = Command::new("script");
     script.args(["--quiet", "--command", commands, "/dev/null"]);
-    script.env("D_ENGINE_ENDPOINTS", &server.address).stdin(Stdio::piped()).stdout(Stdio::piped());
-    let mut script = script.spawn().unwrap();
-    script.stdin.as_mut().unwrap().write_all(typed.as_bytes()).unwrap();
-    String::from_utf8(script.wait_with_output().unwrap().stdout).unwrap()
+    script.env("D_ENGINE_ENDPOINTS", &server.address);
+    String::from_utf8(output_of(&mut script, typed.as_bytes()).stdout).unwrap()
 }

@@ -56,6 +56,14 @@ fn a_review_that_cannot_be_checked_writes_nothing() {
     }
 }
 
+/// A plan for `app/` that sets `app/a` to 2.
+async fn plan(client: &Client) -> Plan {
+    let read = client.get("app/a").await.unwrap();
+    let difference = Difference { before: read.kv, after: Some("2".into()), ttl: None };
+    let differences = BTreeMap::from([(Bytes::from("app/a"), difference)]);
+    Plan { revision: read.header.revision, scopes: vec![Scope::Prefix("app/".into())], differences }
+}
+
 #[test]
 fn a_change_between_the_check_and_the_write_fails_the_transaction() {
     let server = Server::with("app/a = 1\napp/b = 1");
@@ -63,10 +71,7 @@ fn a_change_between_the_check_and_the_write_fails_the_transaction() {
         let client = Client::builder().endpoints([server.address.as_str()]);
         let client = client.call_timeout(d_engine_tests::wait::TIMEOUT).build().unwrap();
         for hotfix in [["kv", "put", "app/a", "3"], ["kv", "del", "app/b", "--yes"]] {
-            let read = client.get("app/a").await.unwrap();
-            let difference = Difference { before: read.kv, after: Some("2".into()), ttl: None };
-            let differences = BTreeMap::from([(Bytes::from("app/a"), difference)]);
-            let plan = Plan { revision: read.header.revision, scopes: vec![Scope::Prefix("app/".into())], differences };
+            let plan = plan(&client).await;
             let changes = plan.reviewed_changes(&client, plan.revision).await.unwrap();
             server.text(&hotfix);
             assert_eq!(commit(&client, &changes).await.unwrap(), None, "{hotfix:?}");
@@ -81,10 +86,7 @@ fn a_key_created_between_the_check_and_the_write_is_reported() {
         let client = Client::builder().endpoints([server.address.as_str()]);
         let client = client.call_timeout(d_engine_tests::wait::TIMEOUT).build().unwrap();
         for (hotfix, counts) in [(&["app/new", "1"][..], true), (&["app/beat", "1", "--ttl", "1h"], false)] {
-            let read = client.get("app/a").await.unwrap();
-            let difference = Difference { before: read.kv, after: Some("2".into()), ttl: None };
-            let differences = BTreeMap::from([(Bytes::from("app/a"), difference)]);
-            let plan = Plan { revision: read.header.revision, scopes: vec![Scope::Prefix("app/".into())], differences };
+            let plan = plan(&client).await;
             let changes = plan.reviewed_changes(&client, plan.revision).await.unwrap();
             server.text(&[&["kv", "put"], hotfix].concat());
             let written = commit(&client, &changes).await.unwrap().unwrap();

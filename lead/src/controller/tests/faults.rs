@@ -6,11 +6,7 @@ use super::*;
 
 #[tokio::test]
 async fn while_the_store_is_away_the_last_route_stays() {
-    let stage = Stage::new();
-    stage.service(enabled());
-    stage.pods([pod("a", 9), pod("b", 8)]);
-    let controller = stage.controller("c");
-    stage.until_active("a").await;
+    let (stage, controller) = Stage::led_by_a(enabled(), [pod("a", 9), pod("b", 8)]).await;
     stage.memory.set_away(true);
     stage.fake.remove("pods", "a");
     stage.fake.until("it has looked in vain", |_| controller.metrics().contains("error_type=\"conflict\"")).await;
@@ -34,11 +30,7 @@ async fn changes_that_no_watch_tells_of_are_noticed_by_the_next_look() {
 
 #[tokio::test]
 async fn watches_that_end_are_begun_anew() {
-    let stage = Stage::new();
-    stage.service(enabled());
-    stage.pods([pod("a", 9), pod("b", 8)]);
-    let _controller = stage.controller("c");
-    stage.until_active("a").await;
+    let (stage, _controller) = Stage::led_by_a(enabled(), [pod("a", 9), pod("b", 8)]).await;
     stage.fake.end_watches();
     stage.fake.remove("pods", "a");
     stage.until_active("b").await;
@@ -99,11 +91,7 @@ async fn a_service_that_was_removed_while_no_watch_ran_is_counted_no_more() {
 
 #[tokio::test]
 async fn requests_that_are_refused_are_repeated_without_ever_two_active_ones() {
-    let stage = Stage::new();
-    stage.service(enabled());
-    stage.pods([pod("a", 9), pod("b", 8)]);
-    let _controller = stage.controller("c");
-    stage.until_active("a").await;
+    let (stage, _controller) = Stage::led_by_a(enabled(), [pod("a", 9), pod("b", 8)]).await;
     stage.fake.refuse("update", "endpointslices", StatusCode::CONFLICT, 3);
     stage.fake.refuse("list", "pods", StatusCode::INTERNAL_SERVER_ERROR, 2);
     stage.fake.remove("pods", "a");
@@ -129,11 +117,8 @@ async fn a_lease_that_could_not_be_read_is_soon_read_again() {
 
 #[tokio::test]
 async fn an_evicted_pod_has_no_time_to_come_back() {
-    let stage = Stage::new();
-    stage.service(json!({"zen-lead.io/enabled": "true", "zen-lead.io/failover-min-delay": "1h"}));
-    stage.pods([pod("a", 9), pod("b", 8)]);
-    let _controller = stage.controller("c");
-    stage.until_active("a").await;
+    let annotations = json!({"zen-lead.io/enabled": "true", "zen-lead.io/failover-min-delay": "1h"});
+    let (stage, _controller) = Stage::led_by_a(annotations, [pod("a", 9), pod("b", 8)]).await;
     let mut evicted = unready(pod("a", 9));
     evicted["status"]["phase"] = json!("Failed");
     stage.pods([evicted]);
@@ -142,11 +127,7 @@ async fn an_evicted_pod_has_no_time_to_come_back() {
 
 #[tokio::test]
 async fn a_companion_that_the_api_does_not_let_be_changed_goes_on_leading() {
-    let stage = Stage::new();
-    stage.service(enabled());
-    stage.pods([pod("a", 9), pod("b", 8)]);
-    let _controller = stage.controller("c");
-    stage.until_active("a").await;
+    let (stage, _controller) = Stage::led_by_a(enabled(), [pod("a", 9), pod("b", 8)]).await;
     stage.fake.refuse("update", "services", StatusCode::FORBIDDEN, 1000);
     let mut source = service(exposed());
     source["spec"]["type"] = json!("LoadBalancer");
@@ -178,11 +159,7 @@ async fn while_a_companion_cannot_have_its_new_name_the_former_one_goes_on() {
 
 #[tokio::test]
 async fn a_service_that_loses_its_selector_routes_to_no_pod() {
-    let stage = Stage::new();
-    stage.service(enabled());
-    stage.pods([pod("a", 9)]);
-    let _controller = stage.controller("c");
-    stage.until_active("a").await;
+    let (stage, _controller) = Stage::led_by_a(enabled(), [pod("a", 9)]).await;
     let mut source = service(enabled());
     source["spec"]["selector"] = Value::Null;
     stage.fake.put("services", source);

@@ -29,11 +29,7 @@ async fn a_foreign_service_is_neither_removed_nor_taken_over() {
 
 #[tokio::test]
 async fn without_an_active_replica_there_is_no_endpoint() {
-    let stage = Stage::new();
-    stage.service(enabled());
-    stage.pods([pod("a", 9)]);
-    let _controller = stage.controller("c");
-    stage.until_active("a").await;
+    let (stage, _controller) = Stage::led_by_a(enabled(), [pod("a", 9)]).await;
     stage.pods([unready(pod("a", 9))]);
     stage.until_none_active().await;
     assert!(stage.event("NoReadyPods").await.contains("x-leader routes to no pod"));
@@ -41,11 +37,7 @@ async fn without_an_active_replica_there_is_no_endpoint() {
 
 #[tokio::test]
 async fn a_terminating_pod_is_replaced_although_it_is_ready() {
-    let stage = Stage::new();
-    stage.service(enabled());
-    stage.pods([pod("a", 9), pod("b", 8)]);
-    let _controller = stage.controller("c");
-    stage.until_active("a").await;
+    let (stage, _controller) = Stage::led_by_a(enabled(), [pod("a", 9), pod("b", 8)]).await;
     let mut terminating = pod("a", 9);
     terminating["metadata"]["deletionTimestamp"] = json!(seconds_ago(0));
     stage.pods([terminating]);
@@ -108,11 +100,7 @@ async fn a_companion_gets_no_companion() {
 
 #[tokio::test]
 async fn a_companion_and_its_slices_are_deleted_with_their_owner() {
-    let stage = Stage::new();
-    stage.service(enabled());
-    stage.pods([pod("a", 9)]);
-    let _controller = stage.controller("c");
-    stage.until_active("a").await;
+    let (stage, _controller) = Stage::led_by_a(enabled(), [pod("a", 9)]).await;
     let uid = |name: &str| stage.fake.get("services", name)["metadata"]["uid"].clone();
     let owner = |object: &Value| object["metadata"]["ownerReferences"][0]["uid"].clone();
     assert_eq!(owner(&stage.fake.get("services", "x-leader")), uid("x"));
@@ -144,11 +132,7 @@ async fn each_address_family_has_a_slice_of_its_own() {
 
 #[tokio::test]
 async fn a_pod_that_loses_its_label_and_a_renamed_companion_are_noticed() {
-    let stage = Stage::new();
-    stage.service(enabled());
-    stage.pods([pod("a", 9), pod("b", 8)]);
-    let _controller = stage.controller("c");
-    stage.until_active("a").await;
+    let (stage, _controller) = Stage::led_by_a(enabled(), [pod("a", 9), pod("b", 8)]).await;
     let mut other = pod("a", 9);
     other["metadata"]["labels"] = json!({"app": "quarantine"});
     stage.pods([other]);
@@ -192,11 +176,7 @@ async fn a_controller_that_was_paused_cannot_overwrite_a_newer_decision() {
 
 #[tokio::test]
 async fn a_fail_over_is_measured_once_the_next_replica_has_the_traffic() {
-    let stage = Stage::new();
-    stage.service(enabled());
-    stage.pods([pod("a", 9), pod("b", 8)]);
-    let controller = stage.controller("c");
-    stage.until_active("a").await;
+    let (stage, controller) = Stage::led_by_a(enabled(), [pod("a", 9), pod("b", 8)]).await;
     stage.event("LeaderRoutingAvailable").await;
     // Two slices are emptied, then two are filled.
     let holds = [0; 4].map(|_| stage.fake.hold("c", "update", "endpointslices"));

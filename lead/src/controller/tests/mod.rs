@@ -56,6 +56,16 @@ impl Stage {
         Self { fake: Fake::new(), store: Store::Memory(memory.clone()), memory }
     }
 
+    /// Starts the controller `c` for a Service with these annotations and pods, and waits until `a` is active.
+    async fn led_by_a<const N: usize>(annotations: Value, pods: [Value; N]) -> (Self, Running) {
+        let stage = Self::new();
+        stage.service(annotations);
+        stage.pods(pods);
+        let controller = stage.controller("c");
+        stage.until_active("a").await;
+        (stage, controller)
+    }
+
     fn controller(&self, name: &'static str) -> Running {
         self.controller_that_looks_every(name, RESYNC)
     }

@@ -189,11 +189,7 @@ async fn a_companion_has_a_load_balancer_of_its_own() {
 
 #[tokio::test]
 async fn the_plan_tells_what_would_change_and_changes_nothing() {
-    let stage = Stage::new();
-    stage.service(enabled());
-    stage.pods([pod("a", 9)]);
-    let planner = stage.controller("c");
-    stage.until_active("a").await;
+    let (stage, planner) = Stage::led_by_a(enabled(), [pod("a", 9)]).await;
     stage.event("LeaderRoutingAvailable").await;
     planner.task.abort();
     let rows = async || {

@@ -1,4 +1,4 @@
-//! `d-engine cert show`: what a certificate contains, and when it expires.
+//! What a certificate contains, and when it expires, as `d-engine cert show` prints it.
 
 use std::fs::File;
 use std::io::Read;
@@ -22,14 +22,12 @@ use crate::output;
 /// A bundle of all public CAs has a few hundred KiB.
 const FILE_BYTES_MAX: u64 = 16 << 20;
 
-/// The fields of a certificate that matter to an operator.
 #[derive(Serialize)]
 pub(crate) struct Summary {
     pub(crate) subject: String,
     issuer: String,
     /// `CA`, `server` or `client`.
     usages: Vec<&'static str>,
-    /// Its subject alternative names.
     pub(crate) names: Vec<String>,
     serial_number: String,
     not_before: jiff::Timestamp,
@@ -92,12 +90,11 @@ fn read(path: &Path) -> Result<Vec<Summary>, Failure> {
     certificates.iter().map(|der| summarize(der).map_err(|_| unusable(&"a certificate in it is malformed"))).collect()
 }
 
-/// When the first of the certificates in a file expires.
 pub(crate) fn first_expiry(path: &Path) -> Result<Expiry, Failure> {
     Ok(Expiry::from(read(path)?.iter().map(|summary| summary.not_after).min().unwrap_or(jiff::Timestamp::MAX)))
 }
 
-pub(super) fn run(files: &[PathBuf], format: OutputFormat) -> Result<(), Failure> {
+pub(crate) fn show(files: &[PathBuf], format: OutputFormat) -> Result<(), Failure> {
     #[derive(Serialize)]
     struct Found {
         file: String,

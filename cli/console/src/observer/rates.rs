@@ -5,22 +5,22 @@ use std::time::Duration;
 use d_engine_client::Revision;
 use d_engine_proto::v1::NodeLoad;
 
-use super::observer::MemberState;
+use super::MemberState;
 
 /// The load between two polls. A field is `None` if it is unknown, or if there was no such request.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub(super) struct Rates {
+pub(crate) struct Rates {
     /// Commands per second that changed keys.
-    pub(super) writes: Option<f64>,
+    pub(crate) writes: Option<f64>,
     /// Reads per second, of all members together.
-    pub(super) reads: Option<f64>,
+    pub(crate) reads: Option<f64>,
     /// The mean latency of writes on their member.
-    pub(super) write_time: Option<Duration>,
+    pub(crate) write_time: Option<Duration>,
     /// The mean latency of reads on their member.
-    pub(super) read_time: Option<Duration>,
+    pub(crate) read_time: Option<Duration>,
 }
 
-pub(super) fn rates(before: &[MemberState], now: &[MemberState], elapsed: Duration) -> Rates {
+pub(crate) fn rates(before: &[MemberState], now: &[MemberState], elapsed: Duration) -> Rates {
     let seconds = elapsed.as_secs_f64().max(f64::MIN_POSITIVE);
     let loads: Vec<_> = before.iter().flat_map(|before| loads(before, now)).collect();
     // A member that was restarted counts from zero.

@@ -3,15 +3,13 @@
 //! Tokio does not tell who sent a signal. That matters at a terminal, where Ctrl-C reaches the command by itself, and
 //! many servers take a second SIGINT for "exit at once".
 
-use std::io;
-
 use clap::ValueEnum;
-use d_engine_cli_common::signals::is_ignored;
 use rustix::process::Signal;
 use signal_hook::iterator::exfiltrator::WithRawSiginfo;
 use signal_hook::iterator::{Handle, SignalsInfo};
-use tokio::signal::unix::SignalKind;
 use tokio::sync::mpsc;
+
+use super::{ListenError, is_ignored};
 
 /// The signals that a terminal sends to its whole foreground process group.
 const FROM_TERMINAL: [Signal; 3] = [Signal::INT, Signal::QUIT, Signal::WINCH];
@@ -21,7 +19,8 @@ const JOB_CONTROL: [Signal; 4] = [Signal::TSTP, Signal::CONT, Signal::TTIN, Sign
 /// The signals that are always passed on.
 #[derive(Clone, Copy, Debug, ValueEnum)]
 #[value(rename_all = "UPPER")]
-pub(super) enum SignalName {
+#[expect(missing_docs, reason = "doc comments would become help texts")]
+pub enum SignalName {
     Hup,
     Int,
     Quit,
@@ -49,28 +48,29 @@ impl SignalName {
 
 /// A signal that this process has received.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Received {
-    pub(super) signal: Signal,
+pub struct Received {
+    /// The signal.
+    pub signal: Signal,
     /// The command is expected to exit.
-    pub(super) stops: bool,
+    pub stops: bool,
     /// The terminal has sent it to the command too.
-    pub(super) is_delivered: bool,
+    pub is_delivered: bool,
 }
 
-/// Receives the signals, which from then on no longer end this process.
-pub(super) struct Signals {
+/// Receives the signals to pass on.
+#[derive(Debug)]
+pub struct Signals {
     received: mpsc::Receiver<Received>,
     handle: Handle,
     ignored: Vec<Signal>,
 }
 
 impl Signals {
-    /// Leaves out the signals that are ignored, as `nohup` arranges, so that the command inherits that.
-    pub(super) fn listen(stop_signals: &[SignalName], at_terminal: bool) -> io::Result<Self> {
+    /// Leaves out the signals that are ignored, so that the command inherits that.
+    pub fn listen(stop_signals: &[SignalName], at_terminal: bool) -> Result<Self, ListenError> {
         let named = SignalName::value_variants().iter().map(|name| name.signal());
-        let (ignored, handled): (Vec<_>, Vec<_>) = named
-            .chain(JOB_CONTROL.into_iter().filter(|_| !at_terminal))
-            .partition(|signal| is_ignored(SignalKind::from_raw(signal.as_raw())));
+        let (ignored, handled): (Vec<_>, Vec<_>) =
+            named.chain(JOB_CONTROL.into_iter().filter(|_| !at_terminal)).partition(|signal| is_ignored(*signal));
         // A command that goes on ignoring a signal must stay registered.
         let stopping: Vec<_> =
             stop_signals.iter().map(|name| name.signal()).filter(|signal| !ignored.contains(signal)).collect();
@@ -93,12 +93,12 @@ impl Signals {
     }
 
     /// To be called once the command has started: gunicorn reloads on SIGHUP even under `nohup`.
-    pub(super) fn include_ignored(&self) -> io::Result<()> {
-        self.ignored.iter().try_for_each(|signal| self.handle.add_signal(signal.as_raw()))
+    pub fn include_ignored(&self) -> Result<(), ListenError> {
+        Ok(self.ignored.iter().try_for_each(|signal| self.handle.add_signal(signal.as_raw()))?)
     }
 
     /// Dropping the future loses no signal.
-    pub(super) async fn next(&mut self) -> Option<Received> {
+    pub async fn next(&mut self) -> Option<Received> {
         self.received.recv().await
     }
 }

@@ -1,5 +1,7 @@
 //! Polls the status of the members, and keeps the samples of the last minutes.
 
+mod rates;
+
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
@@ -8,55 +10,51 @@ use d_engine_client::{Client, LogIndex, Member, MemberRole, NodeId, NodeRole, Te
 use tokio::sync::watch;
 use tokio::time::MissedTickBehavior;
 
-use super::rates::{Rates, rates};
+use self::rates::{Rates, rates};
 
 /// A member that fails is noticed within one poll interval plus the status timeout: in less than two seconds.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const STATUS_TIMEOUT: Duration = Duration::from_millis(900);
 /// How many samples the charts show: five minutes.
-pub(super) const SAMPLES_MAX: usize = 300;
+pub(crate) const SAMPLES_MAX: usize = 300;
 const LEADER_TERMS_MAX: usize = 20;
 
 /// The state of the cluster at the last poll. Clones are cheap enough for one per second.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ClusterSnapshot {
     /// All members, in the order of their ids; without a member list, the endpoints.
-    pub(super) nodes: Vec<MemberState>,
+    pub(crate) nodes: Vec<MemberState>,
     /// The load at each of the last polls, the newest at the end.
-    pub(super) samples: VecDeque<Sample>,
+    pub(crate) samples: VecDeque<Sample>,
     /// The leaders since the console started, the newest at the end.
-    pub(super) leader_terms: VecDeque<LeaderTerm>,
+    pub(crate) leader_terms: VecDeque<LeaderTerm>,
 }
 
-/// A member and its last status.
 #[derive(Clone, Debug)]
-pub(super) struct MemberState {
-    pub(super) node: Node,
+pub(crate) struct MemberState {
+    pub(crate) node: Node,
     /// `None` if the node is not in the member list.
-    pub(super) member: Option<Member>,
+    pub(crate) member: Option<Member>,
     /// The log entries that were committed at the previous poll, and that the member has not applied.
-    pub(super) lag: u64,
-    /// Since when the member has not responded.
-    pub(super) unreachable_since: Option<Instant>,
+    pub(crate) lag: u64,
+    pub(crate) unreachable_since: Option<Instant>,
 }
 
-/// The load at one poll.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Sample {
-    pub(super) at: Instant,
-    pub(super) rates: Rates,
+pub(crate) struct Sample {
+    pub(crate) at: Instant,
+    pub(crate) rates: Rates,
     /// Whether the leader differs from that of the previous poll. Losing the leader counts too.
-    pub(super) has_new_leader: bool,
+    pub(crate) has_new_leader: bool,
 }
 
 /// A term of leadership, or a period without a leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct LeaderTerm {
-    pub(super) leader: Option<(NodeId, Term)>,
-    pub(super) since: Instant,
+pub(crate) struct LeaderTerm {
+    pub(crate) leader: Option<(NodeId, Term)>,
+    pub(crate) since: Instant,
 }
 
-/// Watches the cluster for as long as the console runs.
 #[derive(Debug)]
 pub(crate) struct Observer(watch::Receiver<ClusterSnapshot>);
 
@@ -136,7 +134,7 @@ impl ClusterSnapshot {
     }
 
     /// The number of voters, and how many of them are ready.
-    pub(super) fn voters(&self) -> (usize, usize) {
+    pub(crate) fn voters(&self) -> (usize, usize) {
         let is_voter =
             |state: &&MemberState| state.member.as_ref().is_some_and(|member| member.role == MemberRole::Voter);
         let voters = self.nodes.iter().filter(is_voter);
@@ -145,7 +143,7 @@ impl ClusterSnapshot {
 }
 
 impl MemberState {
-    pub(super) fn is_ready(&self) -> bool {
+    pub(crate) fn is_ready(&self) -> bool {
         self.node.status.as_ref().is_ok_and(|status| status.ready)
     }
 }

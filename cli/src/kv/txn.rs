@@ -7,14 +7,17 @@ use clap::Args;
 use console::truncate_str;
 use d_engine_cli_common::encoding::from_base64;
 use d_engine_cli_common::units;
-use d_engine_client::{Compare, KeyRange, LeaseId, Op, RangeCutShort, Relation, Revision, Txn, TxnResponse, TxnResult};
+use d_engine_client::{
+    Compare, KeyRange, KeyValue, LeaseId, Op, RangeCutShort, Relation, Revision, Txn, TxnResponse, TxnResult,
+};
 use d_engine_proto::limits;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::args::{ClientArgs, OutputFormat, path};
+use super::print_kvs;
+use crate::args::{BuilderExt, ClientArgs, OutputFormat, path};
 use crate::failure::Failure;
-use crate::kv::{print_kvs, read_text_within};
+use crate::input::read_text_within;
 use crate::output::{self, HeaderJson, KeyValueJson};
 
 const FORMAT: &str = r#"The transaction is a JSON object with three optional lists:
@@ -64,7 +67,6 @@ pub(crate) struct TxnArgs {
     file: PathBuf,
 }
 
-/// A transaction as described.
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 struct TxnText {
@@ -160,8 +162,7 @@ pub(crate) async fn run(txn: TxnArgs, args: &ClientArgs) -> Result<(), Failure> 
     match args.output {
         OutputFormat::Json => output::json(&to_json(&answer))?,
         OutputFormat::Table => {
-            let branch = if answer.succeeded { "then" } else { "otherwise" };
-            output::line(&format!("applied `{branch}`, revision {}", answer.header.revision))?;
+            output::line(&format!("applied `{}`, revision {}", branch(&answer), answer.header.revision))?;
             print_results(&answer, args)?;
         }
     }
@@ -184,7 +185,6 @@ fn cut_range(answer: &TxnResponse) -> Option<RangeCutShort> {
     })
 }
 
-/// Parses a description.
 fn parse(text: &str) -> Result<Txn, String> {
     // serde also accepts an array with the fields in order, which no user intends.
     if let Some(line) = text.lines().map(str::trim).find(|line| !line.is_empty()).filter(|line| !line.starts_with('{'))
@@ -205,17 +205,9 @@ fn character_at_error(text: &str, error: &serde_json::Error) -> Option<char> {
 
 impl TxnText {
     fn build(self) -> Result<Txn, String> {
-        let mut txn = Txn::new();
-        for condition in self.when {
-            txn = txn.when(condition.build()?);
-        }
-        for operation in self.then {
-            txn = txn.then(operation.build()?);
-        }
-        for operation in self.otherwise {
-            txn = txn.otherwise(operation.build()?);
-        }
-        Ok(txn)
+        let txn = self.when.into_iter().try_fold(Txn::new(), |txn, when| when.build().map(|when| txn.when(when)))?;
+        let txn = self.then.into_iter().try_fold(txn, |txn, op| op.build().map(|op| txn.then(op)))?;
+        self.otherwise.into_iter().try_fold(txn, |txn, op| op.build().map(|op| txn.otherwise(op)))
     }
 }
 
@@ -252,25 +244,16 @@ impl ConditionText {
 
 impl OpText {
     fn build(self) -> Result<Op, String> {
-        let previous = |op: Op, wanted: bool| if wanted { op.return_previous() } else { op };
+        let previous = |op: Op, wanted: bool| op.set_if(wanted, |op| op.return_previous());
         Ok(match self {
             Self::Put(put) => {
                 let key = required("key", put.key, put.key_base64)?;
                 let value = required("value", put.value, put.value_base64)?;
                 previous(Op::put(key, value), put.return_previous)
             }
-            Self::Increment(increment) => {
-                let mut op = Op::increment(required("key", increment.key, increment.key_base64)?, increment.delta);
-                if let Some(min) = increment.min {
-                    op = op.min(min);
-                }
-                if let Some(max) = increment.max {
-                    op = op.max(max);
-                }
-                if let Some(ttl_ms) = increment.ttl_ms {
-                    op = op.ttl(Duration::from_millis(ttl_ms));
-                }
-                op
+            Self::Increment(IncrementText { key, key_base64, delta, min, max, ttl_ms }) => {
+                let op = Op::increment(required("key", key, key_base64)?, delta).set_some(min, |op, min| op.min(min));
+                op.set_some(max, |op, max| op.max(max)).set_some(ttl_ms, |op, ms| op.ttl(Duration::from_millis(ms)))
             }
             Self::Get(get) if get.return_previous => return Err("`get` does not take `return_previous`".to_owned()),
             Self::Get(get) => Op::get(required("key", get.key, get.key_base64)?),
@@ -296,7 +279,6 @@ impl OpText {
     }
 }
 
-/// The operation for which a range of keys is used.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Purpose {
     Read,
@@ -341,50 +323,34 @@ fn optional(name: &str, text: Option<String>, base64: Option<String>) -> Result<
 }
 
 fn print_results(answer: &TxnResponse, args: &ClientArgs) -> Result<(), Failure> {
-    for (number, result) in answer.results.iter().enumerate() {
-        let number = number + 1;
-        match result {
-            TxnResult::Put(put) => {
-                output::line(&format!("{number}. put"))?;
-                print_some(put.previous.iter(), args)?;
-            }
-            TxnResult::Increment(increment) => output::line(&format!("{number}. increment: {}", increment.value))?,
-            TxnResult::Get(get) => {
-                let found = if get.kv.is_some() { "" } else { ": does not exist" };
-                output::line(&format!("{number}. get{found}"))?;
-                print_some(get.kv.iter(), args)?;
-            }
-            TxnResult::Range(Err(_)) => output::line(&format!("{number}. range: too large"))?,
+    for (number, result) in (1..).zip(&answer.results) {
+        let (summary, kvs): (String, &[KeyValue]) = match result {
+            TxnResult::Put(put) => ("put".to_owned(), put.previous.as_slice()),
+            TxnResult::Increment(increment) => (format!("increment: {}", increment.value), &[]),
+            TxnResult::Get(get) if get.kv.is_none() => ("get: does not exist".to_owned(), &[]),
+            TxnResult::Get(get) => ("get".to_owned(), get.kv.as_slice()),
+            TxnResult::Range(Err(_)) => ("range: too large".to_owned(), &[]),
             TxnResult::Range(Ok(range)) => {
                 let more = if range.rest.is_some() { ", more remain" } else { "" };
-                output::line(&format!("{number}. range: {}{more}", units::keys(range.kvs.len() as u64)))?;
-                print_some(&range.kvs, args)?;
+                (format!("range: {}{more}", units::keys(range.kvs.len() as u64)), &range.kvs)
             }
-            TxnResult::Delete(delete) => {
-                output::line(&format!("{number}. delete: {}", units::keys(delete.deleted.into())))?;
-                print_some(delete.previous.iter(), args)?;
-            }
-            TxnResult::DeleteRange(delete) => {
-                output::line(&format!("{number}. delete_range: {}", units::keys(delete.deleted)))?;
-                print_some(&delete.previous, args)?;
-            }
-            TxnResult::Txn(txn) => {
-                let branch = if txn.succeeded { "then" } else { "otherwise" };
-                output::line(&format!("{number}. txn: applied `{branch}`, results follow"))?;
-                print_results(txn, args)?;
-            }
-            _ => output::line(&format!("{number}. a result type that this version does not support"))?,
+            TxnResult::Delete(del) => (format!("delete: {}", units::keys(del.deleted.into())), del.previous.as_slice()),
+            TxnResult::DeleteRange(del) => (format!("delete_range: {}", units::keys(del.deleted)), &del.previous),
+            TxnResult::Txn(txn) => (format!("txn: applied `{}`, results follow", branch(txn)), &[]),
+            _ => ("a result type that this version does not support".to_owned(), &[]),
+        };
+        output::line(&format!("{number}. {summary}"))?;
+        if let TxnResult::Txn(txn) = result {
+            print_results(txn, args)?;
+        } else if !kvs.is_empty() {
+            print_kvs(kvs, args)?;
         }
     }
     Ok(())
 }
 
-fn print_some<'a>(
-    kvs: impl IntoIterator<Item = &'a d_engine_client::KeyValue>,
-    args: &ClientArgs,
-) -> Result<(), Failure> {
-    let mut kvs = kvs.into_iter().peekable();
-    if kvs.peek().is_none() { Ok(()) } else { print_kvs(kvs, args) }
+fn branch(answer: &TxnResponse) -> &'static str {
+    if answer.succeeded { "then" } else { "otherwise" }
 }
 
 fn to_json(answer: &TxnResponse) -> Value {
@@ -396,7 +362,7 @@ fn to_json(answer: &TxnResponse) -> Value {
 }
 
 fn result_to_json(result: &TxnResult) -> Value {
-    let kvs = |kvs: &[d_engine_client::KeyValue]| kvs.iter().map(KeyValueJson::from).collect::<Vec<_>>();
+    let kvs = |kvs: &[KeyValue]| kvs.iter().map(KeyValueJson::from).collect::<Vec<_>>();
     match result {
         TxnResult::Put(put) => json!({ "put": { "previous": put.previous.as_ref().map(KeyValueJson::from) } }),
         TxnResult::Increment(increment) => json!({ "increment": { "value": increment.value } }),

@@ -1,6 +1,6 @@
 //! Protobuf descriptors, for decoding values that are Protobuf messages.
 
-use d_engine_cli_common::encoding::Encoding;
+use d_engine_cli_common::encoding::decode_text;
 use prost_reflect::{DescriptorPool, DynamicMessage, MessageDescriptor, SerializeOptions};
 
 /// The message types as which values can be decoded.
@@ -14,21 +14,15 @@ pub struct MessageTypes {
 /// The reason why the message types cannot be loaded.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
+#[expect(missing_docs, reason = "the messages describe the variants")]
 pub enum MessageTypesError {
-    /// The file is not a descriptor set.
     #[error(
         "it is not a Protobuf descriptor set ({0}). To create one: protoc --include_imports --descriptor_set_out=FILE, or \
          buf build -o FILE"
     )]
     Malformed(#[from] prost_reflect::DescriptorError),
-    /// A type was chosen that the file does not have.
     #[error("the descriptor set has no message type {name}; it has {known}")]
-    Unknown {
-        /// The requested type.
-        name: String,
-        /// Some of the types in the descriptor set.
-        known: String,
-    },
+    Unknown { name: String, known: String },
 }
 
 impl MessageTypes {
@@ -45,30 +39,27 @@ impl MessageTypes {
                 let known: Vec<_> = types.names().take(10).collect();
                 return Err(MessageTypesError::Unknown { name: name.to_owned(), known: known.join(", ") });
             };
-            // Decoding as `Text` cannot fail.
-            types.by_prefix.push((Encoding::Text.decode(prefix).unwrap_or_default(), message));
+            types.by_prefix.push((decode_text(prefix), message));
         }
         types.by_prefix.sort_by_key(|(prefix, _)| std::cmp::Reverse(prefix.len()));
         Ok(types)
     }
 
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.names().next().is_none()
     }
 
-    /// All messages, by their full names.
-    pub(super) fn names(&self) -> impl Iterator<Item = String> {
+    pub(crate) fn names(&self) -> impl Iterator<Item = String> {
         self.pool.all_messages().filter(|message| !message.is_map_entry()).map(|message| message.full_name().to_owned())
     }
 
-    /// The message type that is configured for a key.
-    pub(super) fn of_key(&self, key: &[u8]) -> Option<&str> {
+    pub(crate) fn of_key(&self, key: &[u8]) -> Option<&str> {
         let found = self.by_prefix.iter().find(|(prefix, _)| key.starts_with(prefix));
         found.map(|(_, message)| message.full_name())
     }
 
     /// The value as JSON, on several lines, and whether it has fields that the descriptor lacks.
-    pub(super) fn read(&self, value: &[u8], name: &str) -> Result<(String, bool), String> {
+    pub(crate) fn read(&self, value: &[u8], name: &str) -> Result<(String, bool), String> {
         let message = self
             .pool
             .get_message_by_name(name)
