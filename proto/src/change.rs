@@ -1,13 +1,13 @@
-//! A change of a key, as the simplest watch tells of it.
+//! The event of the simple watch API.
 
 use bytes::Bytes;
 
-/// What happened to one key. There are these two variants and no others.
+/// A change of one key. No further variants will be added.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum WatchEvent {
-    /// The key was written, and holds the value since.
+    /// The key was written, with this value.
     Put(Bytes, Bytes),
-    /// The key was deleted, or its lease or time to live ended.
+    /// The key was deleted, or its lease or TTL ended.
     Delete(Bytes),
 }
 

@@ -12,10 +12,10 @@ use crate::v1::{ErrorDetail, Outcome};
 
 const DETAIL_TYPE_URL: &str = "type.googleapis.com/d_engine.v1.ErrorDetail";
 
-/// Where a request that failed may be sent again.
+/// Where a failed request may be retried.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RetryWhere {
-    /// Nowhere: the same request fails again, or a repetition could apply it twice.
+    /// Nowhere: the request would fail again, or a retry could apply it twice.
     Never,
     /// To the same node, later.
     Here,
@@ -46,9 +46,9 @@ struct AnyMessage {
 /// A status together with its machine-readable details.
 #[derive(Clone, Debug, PartialEq)]
 pub struct DetailedStatus {
-    /// For people; not part of the protocol.
+    /// The human-readable message, which is not part of the protocol.
     pub message: String,
-    /// For programs.
+    /// The machine-readable details.
     pub detail: ErrorDetail,
 }
 
@@ -83,7 +83,7 @@ impl DetailedStatus {
         self.code() == Some(ErrorCode::FailedPrecondition) && self.detail.permission_denied
     }
 
-    /// What became of the request. An outcome this version does not know is as good as unknown.
+    /// Whether the request took effect. An outcome that this version does not know counts as unknown.
     #[must_use]
     pub fn outcome(&self) -> Outcome {
         match self.detail.outcome() {

@@ -1,5 +1,5 @@
-//! Reads and writes protobuf messages field by field, without a type for the whole message: for the few of which there
-//! are hundreds of thousands a second, where the generated types cost more than the rest of a call.
+//! Reads and writes protobuf messages field by field. This is for the few messages that occur hundreds of thousands of
+//! times a second, where the generated types cost more than the rest of a request.
 //!
 //! ```
 //! use d_engine_proto::fields::{Field, Fields, put_bytes, put_message, put_number};
@@ -15,7 +15,7 @@
 //! assert_eq!(fields.next(), None);
 //! ```
 
-/// The bytes are no protobuf message.
+/// The bytes are not a protobuf message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Malformed;
 
@@ -27,7 +27,7 @@ impl std::fmt::Display for Malformed {
 
 impl std::error::Error for Malformed {}
 
-/// What a field holds, as its wire type tells.
+/// The value of a field, by wire type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Field<'a> {
     /// An integer of any kind, a boolean or an enumeration.
@@ -40,7 +40,7 @@ pub enum Field<'a> {
     Bytes(&'a [u8]),
 }
 
-/// The fields of a message with their numbers, in the order in which they stand there. Ends after an error.
+/// The fields of a message with their numbers, in wire order. Ends after an error.
 #[derive(Clone, Debug)]
 pub struct Fields<'a>(&'a [u8]);
 
@@ -148,7 +148,7 @@ impl<'a> Fields<'a> {
         let mut value = 0;
         let mut shift = 0;
         for (index, &byte) in self.0.iter().enumerate() {
-            // Of the tenth byte one bit is left.
+            // Only one bit of the tenth byte fits.
             if shift == 63 && byte > 1 {
                 return None;
             }
@@ -215,10 +215,9 @@ pub fn put_bytes(message: &mut Vec<u8>, field: u32, bytes: &[u8]) {
 /// Bytes in which [`put_message`] writes a length, whatever it is.
 const LENGTH_BYTES: usize = 4;
 
-/// Appends a message, which `write` appends field by field. It may have 256 MiB.
+/// Appends a message of up to 256 MiB, whose fields `write` appends.
 ///
-/// Its length stands before it, but is known only after it, so the length always takes the same number of bytes,
-/// leading zeros included, which every reader of protobuf accepts.
+/// The length prefix is known only afterwards, so it is padded to a fixed size, which every protobuf reader accepts.
 #[inline]
 pub fn put_message(message: &mut Vec<u8>, field: u32, write: impl FnOnce(&mut Vec<u8>)) {
     put_varint(message, u64::from(field) << 3 | 2);

@@ -20,7 +20,7 @@ pub struct Put<'a> {
     pub value: &'a [u8],
     /// The session's call, and the hash of the command.
     pub call: Option<(v1::SessionCall, u64)>,
-    /// Who sent it, as in [`v1::Command`].
+    /// The author, as in [`v1::Command`].
     pub author: u64,
 }
 
@@ -39,7 +39,7 @@ pub fn request(whole: &Bytes, part: &[u8]) -> Option<v1::PutRequest> {
     Some(put)
 }
 
-/// The put in an encoded [`v1::Command`] whose fields stand in their order.
+/// The put in an encoded [`v1::Command`] whose fields are in order.
 #[must_use]
 pub fn command(command: &[u8]) -> Option<Put<'_>> {
     let mut fields = Fields::of(command);

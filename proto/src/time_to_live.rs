@@ -1,13 +1,13 @@
-//! How long a key lives.
+//! The TTL of a key.
 
 use std::time::Duration;
 
-/// How long a key lives: a [`Duration`], or a number of whole seconds. What is below a millisecond counts as one.
+/// A TTL: a [`Duration`], or a number of whole seconds. Less than a millisecond counts as one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TimeToLive(pub Duration);
 
 impl TimeToLive {
-    /// In milliseconds, as it is sent; at least 1, because 0 would stand for no end.
+    /// The TTL in milliseconds. At least 1, because 0 means no TTL.
     pub fn as_ms(self) -> u64 {
         u64::try_from(self.0.as_millis()).unwrap_or(u64::MAX).max(1)
     }

@@ -42,7 +42,7 @@ impl TraceContext {
         let rest = &header[VERSION_0_CHARACTERS..];
         let mut parts = known.split('-');
         let [version] = digits(parts.next()?)?;
-        // A later version may go on behind a further hyphen; 255 is none.
+        // A later version may continue after a further hyphen. Version 255 is invalid.
         if version == u8::MAX || (version == 0 && !rest.is_empty()) || !(rest.is_empty() || rest.starts_with('-')) {
             return None;
         }
@@ -50,7 +50,7 @@ impl TraceContext {
         Self::new(trace_id, span_id, flags)
     }
 
-    /// The value of the header `traceparent`; `None` if the ids are no ids.
+    /// The value of the `traceparent` header, or `None` if an ID is invalid.
     #[must_use]
     pub fn to_traceparent(&self) -> Option<String> {
         let (trace_id, span_id) = self.ids()?;

@@ -1,5 +1,5 @@
-/* Retried writes across failovers and the end of their session (state_machine/kv/sessions.rs, and calls/call.rs in the
- * client).
+/* Retried writes across failovers and the end of their session (state_machine/kv/sessions.rs, and calls/retry_loop.rs in
+ * the client).
  *
  * Invariant: a write is applied at most once. It was applied if the client reports success, and is never applied if the
  * client reports "not applied".

@@ -1,5 +1,5 @@
-//! Operations that a queue has accepted, and whose calls have not begun. For the host they are in flight, so a client
-//! that closes must not take them for new ones.
+//! Operations that a queue has accepted but not yet started. The host considers them in flight, so a closing client
+//! must not reject them as new.
 
 use std::sync::Arc;
 
@@ -9,17 +9,16 @@ use tokio::sync::{OwnedRwLockReadGuard, RwLock};
 #[derive(Clone, Debug, Default)]
 pub struct Backlog(Arc<RwLock<()>>);
 
-/// Marks some operations as not yet begun, until it is dropped.
-pub(crate) type Entry = OwnedRwLockReadGuard<()>;
+/// Marks some operations as not yet started, until it is dropped.
+pub(crate) type BacklogGuard = OwnedRwLockReadGuard<()>;
 
 impl Backlog {
-    /// `None` while a closing client waits in [`begun`](Self::begun), so that later operations cannot delay the close.
-    pub(crate) fn enter(&self) -> Option<Entry> {
+    /// `None` while a closing client waits for the backlog, so that later operations cannot delay the close.
+    pub(crate) fn enter(&self) -> Option<BacklogGuard> {
         Arc::clone(&self.0).try_read_owned().ok()
     }
 
-    /// Waits until all current entries are dropped.
-    pub(crate) async fn begun(&self) {
+    pub(crate) async fn wait_until_empty(&self) {
         drop(self.0.write().await);
     }
 }

@@ -1,13 +1,12 @@
-//! Errors as messages. Their numbers are those of `proto/vocabulary.toml`.
+//! Converts errors to protocol messages, with the error codes of `proto/vocabulary.toml`.
 
 use d_engine_client::{Error, ErrorKind, HoldState, Leader, LossReason, Outcome, Revision};
 use d_engine_proto::v1::{self, answer::Reply};
 
 use crate::error::BridgeError;
 
-/// Encodes the error of a call. Its message is the client's text for people: cause, outcome and remedy.
-#[must_use]
-pub fn message(error: &Error) -> v1::OperationError {
+/// Encodes a client error. Its message is the human-readable cause, outcome and remedy.
+pub fn encode(error: &Error) -> v1::OperationError {
     let outcome = match error.outcome() {
         Outcome::NotApplied => v1::Outcome::NotApplied,
         Outcome::Applied => v1::Outcome::Applied,
@@ -37,9 +36,8 @@ pub(crate) fn leader(leader: &Leader) -> v1::LeaderHint {
 }
 
 /// The suggested remedy for an encoded error.
-#[must_use]
 pub fn remedy(error: &v1::OperationError) -> &'static str {
-    // The protocol has one code for a missing lease and for a loss.
+    // The protocol uses the same code for a missing lease and for a lost hold.
     if error.message.ends_with(Error::LOSS_REMEDY) {
         return Error::LOSS_REMEDY;
     }
@@ -48,7 +46,7 @@ pub fn remedy(error: &v1::OperationError) -> &'static str {
     kind.remedy_for(detail.outcome().into(), detail.permission_denied, &error.message)
 }
 
-/// The error of a block whose hold was in this `state` before it `began` or `ended`.
+/// The error of a block whose hold was lost. `when` is "began" or "ended".
 pub(crate) fn block_error(state: HoldState, when: &str, outcome: v1::Outcome) -> v1::OperationError {
     let (name, remedy) = (state.name(), Error::LOSS_REMEDY);
     let message = match state.loss() {
@@ -61,9 +59,8 @@ pub(crate) fn block_error(state: HoldState, when: &str, outcome: v1::Outcome) ->
     local_error(ErrorKind::LeaseNotFound, outcome, message)
 }
 
-/// An error that no server sent.
-#[must_use]
-pub fn reply(kind: ErrorKind, outcome: v1::Outcome, message: &str) -> Reply {
+/// An error reply that is created locally.
+pub fn error_reply(kind: ErrorKind, outcome: v1::Outcome, message: &str) -> Reply {
     Reply::Error(local_error(kind, outcome, message.to_owned()))
 }
 
@@ -81,8 +78,7 @@ impl From<BridgeError> for v1::OperationError {
 }
 
 impl BridgeError {
-    /// The code of this error in an answer.
-    #[must_use]
+    /// The numeric error code.
     pub fn code(&self) -> i32 {
         self.kind().number()
     }

@@ -1,10 +1,9 @@
 //! Puts and deletions with a condition.
 
-use std::time::Duration;
-
 use d_engine_client::{Client, CompareAndSwapResponse, LeaseId, Revision};
 use d_engine_proto::v1;
 
+use crate::builder::optional_millis;
 use crate::messages::{WriteIf, key_value};
 use crate::replies;
 use crate::resources::ResourceError;
@@ -16,7 +15,7 @@ pub(crate) async fn write_if(
     if u8::from(if_revision.is_some()) + u8::from(if_absent) + u8::from(if_value.is_some()) != 1 {
         return Err(ResourceError::Invalid("a conditional write takes exactly one condition"));
     }
-    let (lease, ttl) = (LeaseId(lease), (ttl_ms != 0).then(|| Duration::from_millis(ttl_ms)));
+    let (lease, ttl) = (LeaseId(lease), optional_millis(ttl_ms));
     let revision = Revision(if_revision.unwrap_or_default());
     let CompareAndSwapResponse { header, succeeded, current } = match (value, if_value) {
         (None, _) if if_revision.is_none() => {

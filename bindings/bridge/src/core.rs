@@ -1,4 +1,4 @@
-//! The client as it answers the operations of a queue.
+//! Executes the operations of a queue with the Rust client.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use crate::codes;
 use crate::host_cache::{Generations, HostCache, Stamp};
 use crate::messages::{ClientReply, ClientRequest, Close, Closed, EndBlock, Opened, Reply, Verdict, key_value};
 use crate::notices::Notices;
-use crate::resources::{Handles, RELEASE, ResourceError};
+use crate::resources::{Handles, RELEASE_TIMEOUT, ResourceError};
 use crate::runtime::IoThread;
 
 /// The request of an operation.
@@ -29,28 +29,40 @@ pub enum Request {
     Client(ClientRequest),
 }
 
+impl From<operation::Request> for Request {
+    fn from(request: operation::Request) -> Self {
+        Self::Protocol(request)
+    }
+}
+
+impl From<ClientRequest> for Request {
+    fn from(request: ClientRequest) -> Self {
+        Self::Client(request)
+    }
+}
+
 /// A submitted operation without its id.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Submission {
     /// The request.
     pub request: Request,
-    /// Its timeout; `None`: the default.
+    /// The timeout, or `None` for the default.
     pub timeout: Option<Duration>,
-    /// The prefix of its namespace, which its keys leave out.
+    /// The namespace prefix, which the request's keys omit.
     pub namespace: Option<Bytes>,
     /// The caller's span, if the host traces the request.
     pub trace: Option<TraceContext>,
 }
 
-/// Answers operations: the client, or an echo in the tests of the queue.
+/// Executes operations. Tests of the queue replace the client with a fake.
 pub trait Core: Send + Sync + 'static {
-    /// Answers one operation, also if `cancel` cancels it.
+    /// Executes one operation. Returns a reply even if it is cancelled.
     fn call(&self, submission: Submission, cancel: CancellationToken) -> impl Future<Output = Reply> + Send;
 
     /// The thread on which its queues run.
     fn io_thread(&self) -> &IoThread;
 
-    /// The backlog in which its queues record the operations that they have not passed on yet.
+    /// The backlog that its queues share.
     fn backlog(&self) -> Backlog {
         Backlog::default()
     }
@@ -80,20 +92,17 @@ pub struct ClientCore {
 }
 
 impl ClientCore {
-    /// Answers operations with `client`; `notices` are those that it reports, and `io_thread` runs its tasks.
-    #[must_use]
+    /// Wraps `client`, whose observer is `notices` and whose tasks run on `io_thread`.
     pub fn new(client: Client, notices: Notices, io_thread: IoThread) -> Self {
         Self { client, handles: Arc::new(Handles::new(notices)), backlog: Backlog::default(), io_thread }
     }
 
-    /// The client itself.
-    #[must_use]
+    /// The wrapped client.
     pub fn client(&self) -> &Client {
         &self.client
     }
 
-    /// Its notices.
-    #[must_use]
+    /// The client's buffered log records.
     pub fn notices(&self) -> &Notices {
         self.handles.notices()
     }
@@ -108,23 +117,23 @@ impl ClientCore {
         self.close_inside(Some(timeout), &[]).await
     }
 
-    /// The same for a caller that is inside the `blocks` of these handles. They are not waited for, and release
-    /// what they hold when they end. Without a `timeout`, the default of all languages applies.
+    /// Like [`close_within`](Self::close_within), for a caller that runs inside the blocks with these handles. The
+    /// close does not wait for them, and they release their holds when they end. `None` means the default timeout.
     pub async fn close_inside(&self, timeout: Option<Duration>, blocks: &[u64]) -> bool {
         let timeout = timeout.unwrap_or(Duration::from_millis(defaults::CLIENT_CLOSE_TIMEOUT_MS));
-        self.skip_wait(blocks);
-        let begun = Instant::now();
-        self.backlog.begun().await;
-        self.handles.leave_queues().await;
-        let left = |limit: Duration| limit.saturating_sub(begun.elapsed());
-        let finished = self.client.close_and_release_within(left(timeout), left(RELEASE)).await;
+        self.exclude_from_close_wait(blocks);
+        let start = Instant::now();
+        self.backlog.wait_until_empty().await;
+        self.handles.withdraw_claims().await;
+        let left = |limit: Duration| limit.saturating_sub(start.elapsed());
+        let finished = self.client.close_and_release_within(left(timeout), left(RELEASE_TIMEOUT)).await;
         // The tasks of the caches may notice the close only after this has returned.
         self.handles.end_generations();
         self.notices().end();
         finished
     }
 
-    /// Serves a request to close. Its cancellation ends the wait for blocks and calls.
+    /// Handles a close request. Cancelling it stops the wait for blocks and calls.
     async fn close_until(&self, Close { timeout_ms, inside }: Close, cancel: CancellationToken) -> Reply {
         let blocks: Vec<u64> = inside.iter().map(|block| block.handle).collect();
         let mut graceful = pin!(self.close_inside(timeout_ms.map(Duration::from_millis), &blocks));
@@ -137,52 +146,43 @@ impl ClientCore {
     }
 }
 
-/// Queries that are answered at once, from memory.
 impl ClientCore {
     /// Whether a lease, a lock or a leadership is still held.
-    #[must_use]
     pub fn is_held(&self, handle: u64) -> bool {
         self.hold_state(handle) == HoldState::Held
     }
 
     /// The state of a lease, a lock or a leadership, also after the client was closed. A handle that was forgotten counts
     /// as released.
-    #[must_use]
     pub fn hold_state(&self, handle: u64) -> HoldState {
         self.handles.hold_state(handle)
     }
 
-    /// Whether it was really lost. Unlike [`hold_state`](Self::hold_state), this ignores the loss by which a closing
-    /// client tells work to stop.
-    #[must_use]
+    /// Whether a hold is lost. Unlike [`hold_state`](Self::hold_state), this ignores the loss that a closing client
+    /// reports to make work stop.
     pub fn is_lost(&self, handle: u64) -> bool {
         self.handles.actual_state(handle).loss().is_some()
     }
 
     /// The error of a lease, a lock or a leadership that was lost. `None` if it is held or was released.
     /// For a registration, the cause while it is superseded or has failed.
-    #[must_use]
     pub fn hold_error(&self, handle: u64) -> Option<v1::OperationError> {
-        self.handles.hold_error(handle).as_ref().map(codes::message)
+        self.handles.hold_error(handle).as_ref().map(codes::encode)
     }
 
-    /// The revision up to which nothing is left to deliver of a watch, apart from the last update, which may still be on
-    /// its way: the greater one of this and the revision of the last update that the host has read is its position.
-    /// `None`: no such watch is open. The revision advances while the host waits for the next update, also if only
-    /// other keys change.
-    #[must_use]
+    /// The revision up to which a watch has delivered all changes, or `None` if there is no such watch. The last update
+    /// may still be in transit, so the host's position is the maximum of this and the revision of the last update that
+    /// it has read. While the host waits for an update, the revision advances even if only other keys change.
     pub fn cursor(&self, handle: u64) -> Option<Revision> {
         self.handles.cursor(handle)
     }
 
     /// The state of a registration. A handle that was forgotten counts as closed.
-    #[must_use]
     pub fn registration_state(&self, handle: u64) -> RegistrationState {
         self.handles.registration(handle).map_or(RegistrationState::Closed, |registration| registration.state())
     }
 
     /// The cache behind a handle.
-    #[must_use]
     pub fn cache(&self, handle: u64) -> Option<Cache> {
         self.handles.cache(handle).map(|host| host.cache.clone())
     }
@@ -195,13 +195,13 @@ impl ClientCore {
         (!has_begun).then(|| codes::block_error(self.hold_state(handle), "began", v1::Outcome::NotApplied))
     }
 
-    /// Keeps closing the client from waiting for the blocks of these handles.
-    pub fn skip_wait(&self, blocks: &[u64]) {
-        self.handles.skip_wait(blocks);
+    /// Makes a closing client not wait for the blocks with these handles.
+    pub fn exclude_from_close_wait(&self, blocks: &[u64]) {
+        self.handles.exclude_from_close_wait(blocks);
     }
 
-    /// Ends a block as the request of that name does, for a host that cannot make or await a request. It releases in
-    /// the background. Once the client is closed, the process may be about to exit, so it waits up to a second for that.
+    /// The synchronous form of the `EndBlock` request, which releases in the background. If the client is closed, the
+    /// process may be about to exit, so this waits up to a second for the release.
     #[must_use]
     pub fn end_block(&self, block: EndBlock) -> Verdict {
         self.io_thread.enter(move || self.handles.end_block_now(&block)).unwrap_or_default()
@@ -212,13 +212,13 @@ impl ClientCore {
         let _ = self.io_thread.enter(|| self.handles.abandon_work());
     }
 
-    /// For finalizers: forgets a handle once nothing needs it. That is when a hold or a registration has ended, or the last
-    /// subscription of a cache. Until then, the client outlives this core.
+    /// For finalizers: forgets a handle once its hold or registration has ended, or the last subscription of its cache.
+    /// Until then, the client outlives this core.
     pub fn detach(&self, handle: u64) {
         let _ = self.io_thread.enter(|| self.handles.detach(handle));
     }
 
-    /// Forgets a handle, which ends its resource. Background tasks inform the servers.
+    /// Forgets a handle, which closes its resource. Background tasks inform the servers.
     pub fn forget(&self, handle: u64) {
         let _ = self.io_thread.enter(|| self.handles.forget(handle));
     }
@@ -226,7 +226,6 @@ impl ClientCore {
 
 /// Reads of caches. They fail if the cache has an error or has not loaded, if it or its client was closed, and for keys
 /// outside its range.
-#[expect(clippy::missing_errors_doc, reason = "they are the same for all")]
 impl ClientCore {
     /// Reads one key, and returns it with the revision of the cache.
     pub fn cache_get(&self, handle: u64, key: &[u8]) -> Result<(Revision, Option<KeyValue>), v1::OperationError> {
@@ -236,7 +235,7 @@ impl ClientCore {
         })
     }
 
-    /// Returns all keys of a cache, after checking that it covers `range`. An empty bound stands for that of the cache.
+    /// Returns all keys of a cache, after checking that it covers `range`. An empty bound means the cache's bound.
     pub fn cache_view(&self, handle: u64, range: &KeyRange) -> Result<CacheView, v1::OperationError> {
         self.read_cache(handle, |host| {
             let view = host.cache.view()?;
@@ -245,18 +244,17 @@ impl ClientCore {
         })
     }
 
-    /// Reads one key for a host that keeps results.
+    /// Reads one key, for a host that memoizes results.
     pub fn read_cache_key(&self, handle: u64, key: &[u8]) -> Result<(Option<KeyValue>, Stamp), v1::OperationError> {
         self.read_cache(handle, |host| host.read_key(key))
     }
 
-    /// The same as [`cache_view`](Self::cache_view), for a host that keeps results. The stamp is for the keys in `range`.
+    /// Like [`cache_view`](Self::cache_view), for a host that memoizes results. The stamp covers the keys in `range`.
     pub fn read_cache_range(&self, handle: u64, range: &KeyRange) -> Result<(CacheView, Stamp), v1::OperationError> {
         self.read_cache(handle, |host| host.read_range(range))
     }
 
     /// Reads one key into a message, which has either the stamp and the key if it exists, or the failure.
-    #[must_use]
     pub fn cached_key(&self, handle: u64, key: &[u8]) -> Opened {
         match self.read_cache_key(handle, key) {
             Ok((found, stamp)) => Opened { kvs: found.into_iter().map(key_value).collect(), ..stamp.into() },
@@ -265,7 +263,6 @@ impl ClientCore {
     }
 
     /// Reads a range into a message, which has either the stamp, the revision and the keys, or the failure.
-    #[must_use]
     pub fn cached(&self, handle: u64, range: &KeyRange) -> Opened {
         let read = self.read_cache(handle, |host| {
             let (view, stamp) = host.read_range(range)?;
@@ -275,17 +272,15 @@ impl ClientCore {
         read.unwrap_or_else(|failure| Opened { failure: Some(failure), ..Opened::default() })
     }
 
-    /// The generations by which the host validates the results that it keeps.
-    #[must_use]
+    /// The generations against which the host validates its memoized results.
     pub fn cache_generations(&self, handle: u64) -> Generations {
         self.handles.cache(handle).map_or_else(Generations::default, |host| host.generations())
     }
 
     /// Why a cache has stopped updating. `None` during an outage, and before it has loaded.
-    #[must_use]
     pub fn cache_error(&self, handle: u64) -> Option<v1::OperationError> {
         match self.cache(handle) {
-            Some(cache) => cache.error().as_ref().map(codes::message),
+            Some(cache) => cache.error().as_ref().map(codes::encode),
             None => Some(ResourceError::UnknownHandle.into_message()),
         }
     }
@@ -296,7 +291,7 @@ impl ClientCore {
         read: impl FnOnce(&HostCache) -> Result<T, Error>,
     ) -> Result<T, v1::OperationError> {
         let host = self.handles.cache(handle).ok_or_else(|| ResourceError::UnknownHandle.into_message())?;
-        read(&host).map_err(|error| codes::message(&error))
+        read(&host).map_err(|error| codes::encode(&error))
     }
 }
 
@@ -320,7 +315,7 @@ impl Core for ClientCore {
         if let Some(timeout) = timeout {
             call = call.timeout(timeout);
         }
-        call.await.unwrap_or_else(|error| answer::Reply::Error(codes::message(&error))).into()
+        call.await.unwrap_or_else(|error| answer::Reply::Error(codes::encode(&error))).into()
     }
 
     fn io_thread(&self) -> &IoThread {

@@ -1,4 +1,4 @@
-//! Errors of the bridge itself. Errors of calls are those of the client.
+//! Errors of the bridge itself, as opposed to those of the Rust client.
 
 /// Why the bridge rejected its input. Nothing was executed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -9,12 +9,12 @@ pub enum BridgeError {
     Closed,
     /// The client or the queue belongs to another process.
     #[error(
-        "the client was created in process {made_in} and cannot be used in its fork, process {used_in}: create a new \
+        "the client was created in process {created_in} and cannot be used in its fork, process {used_in}: create a new \
          client after the fork"
     )]
     Forked {
-        /// The process that made it.
-        made_in: u32,
+        /// The process that created it.
+        created_in: u32,
         /// The process that uses it.
         used_in: u32,
     },

@@ -1,12 +1,12 @@
-//! Values that belong to the process that made them.
+//! Values that only the process which created them may use.
 
 use crate::error::BridgeError;
 use crate::process;
 
 /// Keeps a forked child from using a value of its parent.
 ///
-/// In the child, locks may be held by threads that do not exist, and dropping an inherited socket takes its events away
-/// from the parent. So the child gets an error, and never drops the value.
+/// In the child, locks may be held by threads that do not exist, and dropping an inherited socket deregisters it from
+/// the parent's poller. So the child gets an error, and never drops the value.
 #[derive(Debug)]
 pub struct ForkGuard<T> {
     process: u32,
@@ -15,7 +15,7 @@ pub struct ForkGuard<T> {
 }
 
 impl<T> ForkGuard<T> {
-    /// Guards `value`, which belongs to this process from now on.
+    /// Binds `value` to the current process.
     pub fn new(value: T) -> Self {
         Self { process: process::id(), value: Some(value) }
     }
@@ -25,10 +25,10 @@ impl<T> ForkGuard<T> {
     /// # Errors
     /// [`BridgeError::Forked`] in any other process.
     pub fn get(&self) -> Result<&T, BridgeError> {
-        let here = process::id();
+        let current = process::id();
         match &self.value {
-            Some(value) if self.process == here => Ok(value),
-            _ => Err(BridgeError::Forked { made_in: self.process, used_in: here }),
+            Some(value) if self.process == current => Ok(value),
+            _ => Err(BridgeError::Forked { created_in: self.process, used_in: current }),
         }
     }
 }

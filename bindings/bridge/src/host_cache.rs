@@ -1,4 +1,4 @@
-//! Lets a host keep the decoded results of a cache's reads, and decides which ones and how many it keeps.
+//! Lets a host memoize the decoded results of cache reads, and decides which ones and how many.
 //!
 //! See "Reading a cache" in `docs/internals/clients.md`.
 
@@ -47,7 +47,6 @@ impl Generations {
     }
 
     /// The generation of each slot, which the host must only load. Their address is valid while any clone lives.
-    #[must_use]
     pub fn slots(&self) -> &[AtomicU64] {
         self.table.slots()
     }
@@ -55,37 +54,34 @@ impl Generations {
     /// Whether a result with this slot and generation is current. None is in a forked child, where no task updates the
     /// generations.
     #[inline]
-    #[must_use]
     pub fn is_current(&self, slot: u32, generation: u64) -> bool {
         generation != CacheGenerations::ENDED && self.table.load(slot) == generation && self.process == process::id()
     }
 }
 
-/// Those of a closed cache.
 impl Default for Generations {
     fn default() -> Self {
         Self::new(Arc::new(CacheGenerations::ended()))
     }
 }
 
-/// A cache, and an account of the results that its host keeps.
 #[derive(Debug)]
 pub(crate) struct HostCache {
     pub(crate) cache: Cache,
-    account: Mutex<Account>,
+    accounting: Mutex<Accounting>,
 }
 
 #[derive(Debug, Default)]
-struct Account {
+struct Accounting {
     /// For each slot, the latest generation at which it was read. Empty until the first read.
     last_read: Vec<u64>,
     keys: Round,
     ranges: Round,
 }
 
-impl Account {
-    /// Records a read, and returns whether it repeats one of this slot and generation. Only then is a result worth
-    /// keeping: the host of a cache that changes between all reads would store and copy each in vain.
+impl Accounting {
+    /// Records a read, and returns whether the slot was already read at this generation. Only then is a result worth
+    /// keeping: if a cache changes between all reads, storing and copying each result is wasted work.
     fn is_repeated(&mut self, slot: u32, generation: u64) -> bool {
         self.last_read.resize(CacheGenerations::SLOTS, CacheGenerations::ENDED);
         let last_read = &mut self.last_read[slot as usize];
@@ -108,8 +104,8 @@ impl Round {
         }
     }
 
-    /// Stamps a result, and charges its `bytes` if it is worth keeping. The budget is twice the size of the cache, so
-    /// that the misses after a restart are at most as many as those that have caused it.
+    /// Stamps a result, and charges its `bytes` if it is worth keeping. The budget is twice the size of the cache, so a
+    /// restart causes at most as many misses as led to it.
     fn stamp(&mut self, slot: u32, generation: u64, bytes: Option<usize>, view: &CacheView) -> Stamp {
         let budget = 2 * decoded_bytes(view) + SPARE_BYTES;
         let bytes = bytes.filter(|&bytes| bytes <= budget);
@@ -131,50 +127,50 @@ fn entry_bytes(kv: &KeyValue) -> usize {
 
 impl HostCache {
     pub(crate) fn new(cache: Cache) -> Arc<Self> {
-        Arc::new(Self { cache, account: Mutex::default() })
+        Arc::new(Self { cache, accounting: Mutex::default() })
     }
 
     pub(crate) fn generations(&self) -> Generations {
         Generations::new(Arc::clone(self.cache.generations()))
     }
 
-    /// Makes the host read through the bridge from now on.
+    /// Invalidates all memoized results for good.
     pub(crate) fn end_generations(&self) {
         self.cache.generations().end();
     }
 
     pub(crate) fn read_key(&self, key: &[u8]) -> Result<(Option<KeyValue>, Stamp), Error> {
         let slot = CacheGenerations::slot_of(key);
-        // Before the read, so that a change in between invalidates the result.
+        // Loaded before the read, so that a concurrent change invalidates the result.
         let generation = self.cache.generations().load(slot);
         let view = self.cache.view()?;
         let found = view.get(key)?;
         let bytes = found.map_or(key.len() + ENTRY_BYTES, entry_bytes);
-        let mut account = self.account.lock();
-        let bytes = account.is_repeated(slot, generation).then_some(bytes);
-        let stamp = account.keys.stamp(slot, generation, bytes, &view);
-        drop(account);
+        let mut accounting = self.accounting.lock();
+        let bytes = accounting.is_repeated(slot, generation).then_some(bytes);
+        let stamp = accounting.keys.stamp(slot, generation, bytes, &view);
+        drop(accounting);
         Ok((found.cloned(), stamp))
     }
 
     pub(crate) fn read_range(&self, range: &KeyRange) -> Result<(CacheView, Stamp), Error> {
         let slot = CacheGenerations::RANGE_SLOT;
-        // Before the read, as for a key.
+        // Loaded before the read, as in `read_key`.
         let generation = self.cache.generations().load(slot);
         let view = self.cache.view()?;
         let kvs = view.range(range)?;
-        let is_repeated = self.account.lock().is_repeated(slot, generation);
+        let is_repeated = self.accounting.lock().is_repeated(slot, generation);
         let bounds = range.start().len() + range.end().len() + ENTRY_BYTES;
         let is_whole = *range == KeyRange::all();
         let bytes =
             is_repeated.then(|| bounds + if is_whole { decoded_bytes(&view) } else { kvs.map(entry_bytes).sum() });
-        let mut account = self.account.lock();
+        let mut accounting = self.accounting.lock();
         if !is_repeated {
             // The cache has changed, so none of the kept ranges is current.
-            account.ranges.restart();
+            accounting.ranges.restart();
         }
-        let stamp = account.ranges.stamp(slot, generation, bytes, &view);
-        drop(account);
+        let stamp = accounting.ranges.stamp(slot, generation, bytes, &view);
+        drop(accounting);
         Ok((view, stamp))
     }
 }

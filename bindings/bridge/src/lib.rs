@@ -1,5 +1,5 @@
 //! The common base of all language bindings. It carries the calls of the Rust client across the FFI, and makes the
-//! decisions that must be the same in every language, such as how a block ends (`resources::blocks`).
+//! decisions that must be the same in every language. The *host* is the calling language's runtime and wrapper.
 //!
 //! ```text
 //!   host                      bridge                                Rust client
@@ -11,16 +11,17 @@
 //! - **Messages.** Operations and answers are those of the protocol's pipeline (`OperationBatch`, `AnswerBatch`), many
 //!   in one buffer. `submit` copies its input before it returns.
 //! - **One answer.** Each accepted operation has exactly one answer, also when it is cancelled or the client closes.
-//! - **No code of the host runs here.** The host polls the descriptor, waits in `drain`, or has the answers posted to
-//!   its event loop. A busy host delays nothing here: leases are renewed on threads of the bridge.
-//! - **One call at a time.** A blocking call runs on the caller's thread (`IoThread::run`, `Submitter::submit_and_wait`),
-//!   which saves the steps through the driver and the pipe. All I/O stays on threads of the bridge: they block signals
-//!   such as `SIGPIPE`, and no host can stall them.
+//! - **No host code runs here.** The host polls the descriptor, waits in `drain`, or has the answers posted to its
+//!   event loop. A busy host cannot delay lease renewals, which run on the bridge's threads.
+//! - **Blocking calls** run on the caller's thread (`IoThread::run`, `Submitter::submit_and_wait`), which bypasses the
+//!   driver and the pipe. All I/O stays on the bridge's threads: they block signals such as `SIGPIPE`, and no host can
+//!   stall them.
 //! - **I/O threads.** Each client stays on one of a few, which run until the process ends (`runtime`).
 //! - **Fork.** Clients made before a fork belong to the parent. Using them in the child is an error, and the child
 //!   never touches or frees them (`fork_guard`). New clients work there, on threads of their own.
 
 mod backlog;
+mod builder;
 pub mod codes;
 mod conditional;
 mod core;
@@ -43,6 +44,7 @@ mod runtime;
 mod trace;
 
 pub use backlog::Backlog;
+pub use builder::optional_millis;
 pub use core::{ClientCore, Core, Request, Submission};
 pub use error::BridgeError;
 pub use fork_guard::ForkGuard;

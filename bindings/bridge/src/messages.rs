@@ -10,7 +10,6 @@ pub use operation::ClientRequest;
 
 impl Answer {
     /// The reply; `None` if this version does not know its kind.
-    #[must_use]
     pub fn into_reply(self) -> Option<Reply> {
         self.reply.map(Reply::Protocol).or(self.client_reply.map(Reply::Client))
     }
@@ -21,12 +20,12 @@ impl Answer {
 pub enum Reply {
     /// A reply of the protocol, or an error.
     Protocol(protocol::Reply),
-    /// The reply to a client request.
+    /// The reply to a [`ClientRequest`].
     Client(ClientReply),
 }
 
 impl Reply {
-    /// The number of its keys or events, if it is of a kind whose size has no limit. Otherwise 0.
+    /// The number of keys or events in a reply of unbounded size. 0 for other replies.
     pub(crate) fn keys(&self) -> usize {
         match self {
             Self::Client(ClientReply::Update(update)) => update.events.len(),
@@ -52,7 +51,6 @@ impl From<protocol::Reply> for Reply {
 }
 
 /// Encodes a key and its value.
-#[must_use]
 pub fn key_value(kv: KeyValue) -> v1::KeyValue {
     v1::KeyValue {
         key: kv.key,

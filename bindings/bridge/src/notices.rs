@@ -1,4 +1,4 @@
-//! The log of a client, on its way to the logger of its host.
+//! Buffers a client's log records (notices) for the host's logger.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -9,16 +9,15 @@ use tokio::sync::Notify;
 
 use crate::messages::{NoticeKind, Noticed};
 
-/// Limit of the notices that are buffered for a host. Beyond it the oldest are dropped, so that a host need not read
-/// them.
-const WAITING_MAX: usize = 256;
+/// The maximum number of buffered notices. Beyond it the oldest are dropped, so that a host need not read them.
+const BUFFERED_MAX: usize = 256;
 
 /// The notices of a client that has this as its observer. Clones share one buffer.
 #[derive(Clone, Debug, Default)]
-pub struct Notices(Arc<Waiting>);
+pub struct Notices(Arc<Buffer>);
 
 #[derive(Debug, Default)]
-struct Waiting {
+struct Buffer {
     notices: Mutex<VecDeque<Noticed>>,
     arrived: Notify,
     ended: CancellationToken,
@@ -26,13 +25,12 @@ struct Waiting {
 
 impl Notices {
     /// Takes the next notice, if there is one.
-    #[must_use]
     pub fn take(&self) -> Option<Noticed> {
         self.0.notices.lock().pop_front()
     }
 
-    /// Waits for the next notice. Dropping the future loses none. Returns `None` once the client is closed or dropped, and
-    /// all were taken.
+    /// Waits for the next notice. Cancel safe. Returns `None` once the client is closed or dropped and the buffer is
+    /// empty.
     pub async fn next(&self) -> Option<Noticed> {
         loop {
             let has_ended = self.0.ended.is_cancelled();
@@ -45,7 +43,6 @@ impl Notices {
     }
 
     /// Whether the client was closed or dropped.
-    #[must_use]
     pub fn has_ended(&self) -> bool {
         self.0.ended.is_cancelled()
     }
@@ -79,7 +76,7 @@ impl Observer for Notices {
             _ => line,
         };
         let mut notices = self.0.notices.lock();
-        if notices.len() == WAITING_MAX {
+        if notices.len() == BUFFERED_MAX {
             notices.pop_front();
         }
         notices.push_back(noticed);

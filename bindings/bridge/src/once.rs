@@ -4,27 +4,23 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use d_engine_client::{Client, Once, OnceResult, RunRecord};
 
+use crate::builder::{BuilderExt, optional_millis};
 use crate::messages::{ClaimRun, LastRun};
 
 /// The claim that a message asks for; `None` if the name is not UTF-8.
 pub(crate) fn request(client: &Client, claim: &ClaimRun, timeout: Option<Duration>) -> Option<Once> {
-    // The client rejects the epoch.
+    // An overflow becomes the Unix epoch, which the client rejects.
     let time = |ms| UNIX_EPOCH.checked_add(Duration::from_millis(ms)).unwrap_or(UNIX_EPOCH);
     let once = client.once(str::from_utf8(&claim.name).ok()?, time(claim.scheduled_ms)).manual(claim.manual);
-    let mut once = once.label(String::from_utf8_lossy(&claim.label)).overlap(claim.overlap).takeover(claim.takeover);
-    if claim.ttl_ms != 0 {
-        once = once.ttl(Duration::from_millis(claim.ttl_ms));
-    }
-    if claim.next_ms != 0 {
-        once = once.next_time(time(claim.next_ms));
-    }
-    if claim.retention_ms != 0 {
-        once = once.retention(Duration::from_millis(claim.retention_ms));
-    }
-    if let Some(timeout) = timeout {
-        once = once.timeout(timeout);
-    }
-    Some(once)
+    Some(
+        once.label(String::from_utf8_lossy(&claim.label))
+            .overlap(claim.overlap)
+            .takeover(claim.takeover)
+            .with_some(optional_millis(claim.ttl_ms), Once::ttl)
+            .with_if(claim.next_ms != 0, |once| once.next_time(time(claim.next_ms)))
+            .with_some(optional_millis(claim.retention_ms), Once::retention)
+            .with_some(timeout, Once::timeout),
+    )
 }
 
 pub(crate) fn last_run(result: &OnceResult) -> Box<LastRun> {

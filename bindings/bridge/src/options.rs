@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::time::Duration;
 
 use bytes::Bytes;
 use d_engine_client::{Client, ClientBuilder, Consistency, Error, TlsOptions};
@@ -10,6 +9,7 @@ use d_engine_common::text;
 use d_engine_proto::v1;
 use prost::Message;
 
+use crate::builder::{BuilderExt, optional_millis};
 use crate::core::ClientCore;
 use crate::error::BridgeError;
 use crate::messages::ClientOptions;
@@ -25,9 +25,6 @@ impl fmt::Debug for ClientOptions {
 
 impl ClientOptions {
     /// Decodes the options that a host has encoded.
-    ///
-    /// # Errors
-    /// They are malformed.
     pub fn from_bytes(encoded: &[u8]) -> Result<Self, OpenError> {
         Self::decode(encoded).map_err(|error| invalid(format!("they cannot be decoded: {error}")))
     }
@@ -41,15 +38,13 @@ impl ClientOptions {
     }
 
     /// Like [`open`](Self::open), with options that only one binding sets, such as a further observer.
-    ///
-    /// # Errors
-    /// As [`open`](Self::open).
-    pub fn open_with(&self, more: impl FnOnce(ClientBuilder) -> ClientBuilder + Send) -> Result<ClientCore, OpenError> {
+    pub fn open_with(
+        &self,
+        configure: impl FnOnce(ClientBuilder) -> ClientBuilder + Send,
+    ) -> Result<ClientCore, OpenError> {
         let notices = Notices::default();
-        let mut builder = more(self.builder()?.observer(notices.clone()));
-        if self.ignore_environment {
-            builder = builder.environment_from(BTreeMap::new());
-        }
+        let builder = configure(self.builder()?.observer(notices.clone()))
+            .with_if(self.ignore_environment, |builder| builder.environment_from(BTreeMap::new()));
         let io_thread = IoThread::next()?;
         let client = io_thread.enter(|| builder.build())??;
         Ok(ClientCore::new(client, notices, io_thread))
@@ -77,28 +72,17 @@ impl ClientOptions {
                 return Err(invalid(format!("{number} is not a consistency: use linearizable, lease or eventual")));
             }
         };
-        if let Some(calls) = self.calls_in_flight_max {
-            builder = builder.calls_in_flight_max(calls);
-        }
-        if let Some(bytes) = self.bytes_in_flight_max {
-            builder = builder.bytes_in_flight_max(bytes);
-        }
-        if self.only_endpoints {
-            builder = builder.only_endpoints(true);
-        }
-        if self.call_timeout_ms != 0 {
-            builder = builder.call_timeout(Duration::from_millis(self.call_timeout_ms));
-        }
-        if self.connect_timeout_ms != 0 {
-            builder = builder.connect_timeout(Duration::from_millis(self.connect_timeout_ms));
-        }
-        if let Some(tls) = self.tls()? {
-            builder = builder.tls(tls);
-        }
+        builder = builder
+            .with_some(self.calls_in_flight_max, ClientBuilder::calls_in_flight_max)
+            .with_some(self.bytes_in_flight_max, ClientBuilder::bytes_in_flight_max)
+            .with_if(self.only_endpoints, |builder| builder.only_endpoints(true))
+            .with_some(optional_millis(self.call_timeout_ms), ClientBuilder::call_timeout)
+            .with_some(optional_millis(self.connect_timeout_ms), ClientBuilder::connect_timeout)
+            .with_some(self.tls()?, ClientBuilder::tls);
         if !self.user.is_empty() {
             builder = builder.user(utf8("the user name", &self.user)?);
         }
-        let file = alternative("the password file", self.password_file.as_ref(), "the password", &self.password)?;
+        let file = exclusive_option("the password file", self.password_file.as_ref(), "the password", &self.password)?;
         Ok(match file {
             Some(file) => builder.password_file(utf8("the path of the password file", &file)?),
             None if self.password.is_empty() => builder,
@@ -109,41 +93,45 @@ impl ClientOptions {
     /// `None` if no TLS option is set.
     fn tls(&self) -> Result<Option<TlsOptions>, OpenError> {
         let Self { tls_ca_file, tls_cert_file, tls_key_file, tls_server_name, .. } = self;
-        let ca = alternative("the PEM text of the CA", self.tls_ca_pem.as_ref(), "its file", tls_ca_file)?;
-        let certificate = alternative(
+        let ca = exclusive_option("the PEM text of the CA", self.tls_ca_pem.as_ref(), "its file", tls_ca_file)?;
+        let certificate = exclusive_option(
             "the PEM text of the client certificate",
             self.tls_cert_pem.as_ref(),
             "its file",
             tls_cert_file,
         )?;
-        let key = alternative("the PEM text of the private key", self.tls_key_pem.as_ref(), "its file", tls_key_file)?;
+        let key =
+            exclusive_option("the PEM text of the private key", self.tls_key_pem.as_ref(), "its file", tls_key_file)?;
         let has_text = ca.is_some() || certificate.is_some() || key.is_some();
         if !has_text && [tls_ca_file, tls_cert_file, tls_key_file, tls_server_name].into_iter().all(Bytes::is_empty) {
             return Ok(None);
         }
         let path = |path| utf8("the path of a TLS file", path);
-        let mut tls = TlsOptions::new()
+        let tls = TlsOptions::new()
             .ca_file(path(tls_ca_file)?)
             .identity_files(path(tls_cert_file)?, path(tls_key_file)?)
-            .server_name(utf8("the TLS server name", tls_server_name)?);
-        if let Some(ca) = ca {
-            tls = tls.ca_pem(ca);
-        }
+            .server_name(utf8("the TLS server name", tls_server_name)?)
+            .with_some(ca, TlsOptions::ca_pem);
         Ok(Some(tls.identity_parts_pem(certificate, key)))
     }
 }
 
-/// Checks an option that takes the place of another. An empty one is a secret that was not found, and must not make the
-/// client connect without it.
-fn alternative(name: &str, given: Option<&Bytes>, other_name: &str, other: &Bytes) -> Result<Option<Bytes>, OpenError> {
-    match given {
-        Some(given) if given.is_empty() => Err(invalid(format!("{name} is empty: set it, or leave the option out"))),
+/// Validates an option that excludes another. An empty value is probably a secret that was not found, so it is rejected
+/// instead of connecting without it.
+fn exclusive_option(
+    name: &str,
+    value: Option<&Bytes>,
+    other_name: &str,
+    other: &Bytes,
+) -> Result<Option<Bytes>, OpenError> {
+    match value {
+        Some(value) if value.is_empty() => Err(invalid(format!("{name} is empty: set it, or leave the option out"))),
         Some(_) if !other.is_empty() => Err(invalid(format!("both {name} and {other_name} are set: remove one"))),
-        given => Ok(given.cloned()),
+        value => Ok(value.cloned()),
     }
 }
 
-/// The error does not show the bytes, which may be a secret.
+/// The error omits the bytes, which may be a secret.
 fn utf8<'a>(name: &str, bytes: &'a Bytes) -> Result<&'a str, OpenError> {
     str::from_utf8(bytes).map_err(|_| invalid(format!("{name} is not valid UTF-8")))
 }
@@ -157,7 +145,7 @@ fn invalid(problem: String) -> OpenError {
 pub enum OpenError {
     /// The bridge has rejected the options, or could not start its runtime.
     #[error(transparent)]
-    Refused(#[from] BridgeError),
+    Bridge(#[from] BridgeError),
     /// The client has rejected the options.
     #[error(transparent)]
     Options(#[from] Error),

@@ -1,11 +1,11 @@
-//! Pages of ranges, of histories and of the list of leases. A host only passes the cursor of each page on to the next
-//! request.
+//! Pagination of ranges, histories and leases. A host only passes each page's cursor to the next request.
 
 use std::time::Duration;
 
-use d_engine_client::{Client, Paging};
+use d_engine_client::{Client, Paging, Request};
 use d_engine_proto::v1::{self, answer, operation};
 
+use crate::builder::BuilderExt;
 use crate::messages::{ClientReply, HistoryPage, LeasePage, Page, RangePage, ReadHistory};
 use crate::resources::ResourceError;
 
@@ -34,7 +34,7 @@ pub(crate) async fn history(
     Ok(ClientReply::HistoryPage(HistoryPage { header, changes, begin, cursor }))
 }
 
-/// A cursor has the last lease, the rest of the limit, and the revision that the next page must have reached.
+/// The cursor contains the last lease, the remaining limit, and the minimum revision of the next page.
 pub(crate) async fn leases(
     client: &Client,
     LeasePage { request, cursor }: LeasePage,
@@ -51,11 +51,8 @@ pub(crate) async fn leases(
         request.read.get_or_insert_default().min_revision = revision;
     }
     let limit = request.limit;
-    let mut call = client.request(operation::Request::LeaseList(request));
-    if let Some(timeout) = timeout {
-        call = call.timeout(timeout);
-    }
-    // No other reply answers it.
+    let call = client.request(operation::Request::LeaseList(request)).with_some(timeout, Request::timeout);
+    // The request has no other kind of reply.
     let answer::Reply::LeaseList(v1::LeaseListResponse { header, leases, more }) = call.await? else {
         return Err(ResourceError::Closed);
     };

@@ -6,12 +6,11 @@ use std::task::{Context, Poll, Wake, Waker};
 use std::thread::{self, Thread};
 use std::time::{Duration, Instant};
 
-/// Polls `work` on this thread until it ends or `timeout` has passed.
 pub(crate) fn poll_for<F: Future + ?Sized>(timeout: Duration, mut work: Pin<&mut F>) -> Poll<F::Output> {
-    let (begun, waker) = (Instant::now(), Waker::from(Arc::new(Unpark(thread::current()))));
+    let (start, waker) = (Instant::now(), Waker::from(Arc::new(Unpark(thread::current()))));
     loop {
         let polled = work.as_mut().poll(&mut Context::from_waker(&waker));
-        let left = timeout.saturating_sub(begun.elapsed());
+        let left = timeout.saturating_sub(start.elapsed());
         if polled.is_ready() || left.is_zero() {
             return polled;
         }

@@ -13,14 +13,14 @@ mod cached {
     use std::ptr;
     use std::sync::atomic::{AtomicBool, AtomicPtr, AtomicU32, Ordering};
 
-    /// Null until the page is mapped, and for ever if that fails. No `OnceLock`, which a fork could leave locked.
+    /// Null until the page is mapped, and forever if that fails. A fork could leave a `OnceLock` locked.
     static CACHE: AtomicPtr<AtomicU32> = AtomicPtr::new(ptr::null_mut());
-    static WAS_TRIED: AtomicBool = AtomicBool::new(false);
+    static MAP_ATTEMPTED: AtomicBool = AtomicBool::new(false);
 
     pub(crate) fn id() -> u32 {
-        // SAFETY: it is null or comes from `map`, and is never unmapped.
+        // SAFETY: the pointer is null or comes from `map`, whose page is never unmapped.
         let Some(cache) = (unsafe { CACHE.load(Ordering::Acquire).as_ref() }) else {
-            if !WAS_TRIED.swap(true, Ordering::Relaxed) {
+            if !MAP_ATTEMPTED.swap(true, Ordering::Relaxed) {
                 CACHE.store(map(), Ordering::Release);
             }
             return std::process::id();

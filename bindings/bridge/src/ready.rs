@@ -1,6 +1,6 @@
-//! The pipe by which the bridge tells an event loop that it has answers or log records.
+//! The pipe that notifies an event loop of pending answers or log records.
 //!
-//! Windows polls nothing but sockets, so there it is a connection of the process to itself.
+//! Windows can only poll sockets, so there it is a loopback connection.
 
 use std::io;
 
@@ -9,10 +9,10 @@ pub use std::io::{PipeReader as Reader, PipeWriter as Writer};
 #[cfg(windows)]
 pub use std::net::{TcpStream as Reader, TcpStream as Writer};
 
-/// A pipe that never blocks, even if it is full or a forked child has read what was meant for this process.
+/// A pipe that never blocks, even if it is full or a forked child has consumed its bytes.
 ///
 /// # Errors
-/// If the system has no room for two more descriptors.
+/// The system has no file descriptors left.
 #[cfg(unix)]
 pub fn pipe() -> io::Result<(Reader, Writer)> {
     // Linux's `eventfd` would be hardly faster.
@@ -25,7 +25,7 @@ pub fn pipe() -> io::Result<(Reader, Writer)> {
 /// A pipe that never blocks.
 ///
 /// # Errors
-/// If the system has no room for two more descriptors.
+/// The system has no sockets left.
 #[cfg(windows)]
 pub fn pipe() -> io::Result<(Reader, Writer)> {
     let listener = std::net::TcpListener::bind((std::net::Ipv4Addr::LOCALHOST, 0))?;

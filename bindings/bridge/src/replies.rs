@@ -8,11 +8,11 @@ use d_engine_proto::v1::{self, watch_event::Kind};
 use crate::codes;
 use crate::messages::{ClientReply, Leader, Opened, Update, key_value};
 
-pub(crate) fn held(FencingToken { epoch, revision }: FencingToken, lease: LeaseId, key: Bytes) -> Opened {
+pub(crate) fn opened_hold(FencingToken { epoch, revision }: FencingToken, lease: LeaseId, key: Bytes) -> Opened {
     Opened { epoch: epoch.get(), revision: revision.get(), lease: lease.get(), key, ..Opened::default() }
 }
 
-pub(crate) fn leads(ElectionLeader { value, token }: ElectionLeader) -> Leader {
+pub(crate) fn election_leader(ElectionLeader { value, token }: ElectionLeader) -> Leader {
     Leader { present: true, value, epoch: token.epoch.get(), revision: token.revision.get() }
 }
 
@@ -55,13 +55,13 @@ pub(crate) fn status(status: NodeStatus) -> v1::StatusResponse {
 pub(crate) fn cache_update(changes: Vec<CacheChange>) -> ClientReply {
     let revision = changes.last().map_or(0, |change| change.revision.get());
     let events = changes.into_iter().map(|CacheChange { key, before: previous, after, revision, .. }| match after {
-        Some(kv) => message(&WatchEvent::Put { kv, previous }),
-        None => message(&WatchEvent::Delete { key, revision, previous }),
+        Some(kv) => watch_event(&WatchEvent::Put { kv, previous }),
+        None => watch_event(&WatchEvent::Delete { key, revision, previous }),
     });
     ClientReply::Update(Update { revision, events: events.collect() })
 }
 
-pub(crate) fn message(event: &WatchEvent) -> v1::WatchEvent {
+pub(crate) fn watch_event(event: &WatchEvent) -> v1::WatchEvent {
     match event.clone() {
         WatchEvent::Put { kv, previous } => {
             v1::WatchEvent { kind: Kind::Put.into(), kv: Some(key_value(kv)), previous: previous.map(key_value) }

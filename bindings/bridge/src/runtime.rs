@@ -25,7 +25,7 @@ use crate::error::BridgeError;
 use crate::poll::poll_for;
 use crate::process;
 
-/// The most I/O threads of a process. There are never more than cores.
+/// The maximum number of I/O threads in a process. The number of cores is a further limit.
 const THREADS_MAX: usize = 4;
 /// This many keys are converted or encoded in a few milliseconds.
 const INLINE_KEYS_MAX: usize = 4096;
@@ -36,7 +36,7 @@ const INLINE_KEYS_MAX: usize = 4096;
 pub struct IoThread(Handle);
 
 impl IoThread {
-    /// The thread for a new client. The threads take turns.
+    /// The thread for a new client, chosen round-robin.
     ///
     /// # Errors
     /// [`BridgeError::NoRuntime`] if the system cannot start a thread.
@@ -55,7 +55,8 @@ impl IoThread {
     /// Runs `work` on the caller's thread, in the context of this runtime.
     ///
     /// # Errors
-    /// [`BridgeError::NoRuntime`] if the caller's thread is exiting, and the system cannot start another.
+    /// [`BridgeError::NoRuntime`] if the caller's thread is exiting, and the system cannot start another. The same
+    /// holds for the next two methods.
     pub fn enter<T: Send>(&self, work: impl FnOnce() -> T + Send) -> Result<T, BridgeError> {
         let inside = || {
             let _inside = self.0.enter();
@@ -73,9 +74,6 @@ impl IoThread {
 
     /// Polls `work` on the caller's thread until it ends or `timeout` has passed. Work that is still pending can be
     /// polled again, also by another thread.
-    ///
-    /// # Errors
-    /// As [`enter`](Self::enter).
     pub fn poll_for<F>(&self, timeout: Duration, work: Pin<&mut F>) -> Result<Poll<F::Output>, BridgeError>
     where
         F: Future<Output: Send> + Send + ?Sized,
@@ -84,9 +82,6 @@ impl IoThread {
     }
 
     /// Runs `work` on the caller's thread until it is done. That thread must not belong to a Tokio runtime.
-    ///
-    /// # Errors
-    /// As [`enter`](Self::enter).
     pub fn run<T: Send>(&self, work: impl Future<Output = T> + Send) -> Result<T, BridgeError> {
         // Tokio's `block_on` needs a further thread-local, which a destructor of the host may outlive.
         let mut work = pin!(work);
@@ -103,17 +98,17 @@ impl IoThread {
     }
 }
 
-/// Runs `work` on so many keys. If that takes long, another thread takes over the other tasks of the I/O thread, which
-/// renew leases. Unlike a task of its own, this cannot be cancelled halfway, which would lose an update.
+/// Runs `work`, which processes `keys` keys. For many keys, another thread takes over the I/O thread's other tasks,
+/// which renew leases. Unlike a spawned task, `work` cannot be cancelled halfway, which would lose an update.
 pub fn without_blocking<T>(keys: usize, work: impl FnOnce() -> T) -> T {
-    let can_hand_over = || Handle::try_current().is_ok_and(|here| here.runtime_flavor() == RuntimeFlavor::MultiThread);
-    if keys > INLINE_KEYS_MAX && can_hand_over() { tokio::task::block_in_place(work) } else { work() }
+    let is_multi_threaded =
+        || Handle::try_current().is_ok_and(|current| current.runtime_flavor() == RuntimeFlavor::MultiThread);
+    if keys > INLINE_KEYS_MAX && is_multi_threaded() { tokio::task::block_in_place(work) } else { work() }
 }
 
 #[derive(Default)]
 struct Pool {
     runtimes: Vec<Runtime>,
-    /// How many clients have been given a thread.
     assigned: usize,
 }
 
@@ -124,18 +119,18 @@ type ProcessPool = (u32, Mutex<Pool>);
 static CURRENT: AtomicPtr<ProcessPool> = AtomicPtr::new(ptr::null_mut());
 
 fn pool() -> &'static Mutex<Pool> {
-    let here = process::id();
+    let current = process::id();
     loop {
         let found = CURRENT.load(Ordering::Acquire);
-        // SAFETY: it is null or comes from `Box::leak` below.
+        // SAFETY: the pointer is null or comes from `Box::leak` below.
         match unsafe { found.as_ref() } {
-            Some((process, pool)) if *process == here => return pool,
+            Some((process, pool)) if *process == current => return pool,
             // Otherwise forked workers would back off for the same "random" times, and retry all at once.
-            Some(_) => fastrand::seed(u64::from(here) ^ fastrand::u64(..)),
+            Some(_) => fastrand::seed(u64::from(current) ^ fastrand::u64(..)),
             None => {}
         }
         // A thread that loses the race leaks an empty pool.
-        let fresh = Box::leak(Box::new((here, Mutex::default())));
+        let fresh = Box::leak(Box::new((current, Mutex::default())));
         let _ = CURRENT.compare_exchange(found, fresh, Ordering::AcqRel, Ordering::Acquire);
     }
 }
@@ -154,7 +149,8 @@ fn start() -> io::Result<Runtime> {
 fn block_signals() -> io::Result<libc::sigset_t> {
     let mut all = std::mem::MaybeUninit::uninit();
     let mut before = std::mem::MaybeUninit::uninit();
-    // SAFETY: both point to room for a set; the first is filled before it is read, the second by the successful call.
+    // SAFETY: both pointers are valid for writes. `sigfillset` initializes `all`, and a successful `pthread_sigmask`
+    // initializes `before`.
     unsafe {
         libc::sigfillset(all.as_mut_ptr());
         match libc::pthread_sigmask(libc::SIG_SETMASK, all.as_ptr(), before.as_mut_ptr()) {
@@ -166,7 +162,7 @@ fn block_signals() -> io::Result<libc::sigset_t> {
 
 #[cfg(unix)]
 fn restore_signals(before: &libc::sigset_t) -> io::Result<()> {
-    // SAFETY: the set was filled by the system, and the old one is not asked for.
+    // SAFETY: `before` is initialized, and the pointer for the old mask may be null.
     match unsafe { libc::pthread_sigmask(libc::SIG_SETMASK, before, ptr::null_mut()) } {
         0 => Ok(()),
         error => Err(io::Error::from_raw_os_error(error)),

@@ -4,7 +4,6 @@ use d_engine_client::TraceContext;
 use d_engine_proto::v1;
 
 /// Parses a W3C `traceparent` header. Returns `None` if it is empty or malformed.
-#[must_use]
 pub fn parse_traceparent(header: &str) -> Option<TraceContext> {
     span(&v1::TraceContext::from_traceparent(header.trim_ascii())?)
 }

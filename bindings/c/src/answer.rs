@@ -25,7 +25,7 @@ pub const D_ENGINE_APPLIED: i32 = 2;
 /// The request may have been applied, or may still be applied later: read the key before writing again.
 pub const D_ENGINE_UNKNOWN: i32 = 3;
 
-// These are the numbers of the protocol, and so are those of the kinds of events.
+// Outcomes and event kinds use the protocol's numbers.
 const _: () = assert!(
     D_ENGINE_NOT_APPLIED == v1::Outcome::NotApplied as i32
         && D_ENGINE_APPLIED == v1::Outcome::Applied as i32
@@ -35,11 +35,12 @@ const _: () = assert!(
 );
 
 /// The response to a request, or its error. Free it with d_engine_answer_free.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct d_engine_answer {
     code: i32,
     message: CString,
-    outcome: i32,
+    /// `None` after a success, which was applied.
+    outcome: Option<i32>,
     permission_denied: bool,
     retryable: bool,
     retry_after_ms: u64,
@@ -54,14 +55,14 @@ pub struct d_engine_answer {
     pub(crate) leader: Option<d_engine_leader>,
     pub(crate) holders: Vec<d_engine_claimant>,
     pub(crate) waiters: Vec<d_engine_claimant>,
-    /// Those of a transaction, by the position of their operations. An operation that has not run has none.
+    /// A transaction's results, indexed by operation. `None` for an operation that has not run.
     pub(crate) results: Vec<Option<Box<Self>>>,
-    /// Owns the bytes that they point to.
-    _held: Held,
+    /// Owns the memory that the fields above point into.
+    _storage: Storage,
 }
 
 #[derive(Debug, Default)]
-struct Held {
+struct Storage {
     _kvs: Vec<v1::KeyValue>,
     _events: Vec<v1::WatchEvent>,
     _previous: Vec<d_engine_key_value>,
@@ -119,32 +120,6 @@ impl d_engine_key_value {
     }
 }
 
-impl Default for d_engine_answer {
-    fn default() -> Self {
-        Self {
-            code: D_ENGINE_OK,
-            message: CString::default(),
-            outcome: D_ENGINE_APPLIED,
-            permission_denied: false,
-            retryable: false,
-            retry_after_ms: 0,
-            revision: 0,
-            lease: 0,
-            deleted: 0,
-            counter: 0,
-            last_run: None,
-            cursor: None,
-            kvs: Vec::new(),
-            events: Vec::new(),
-            leader: None,
-            holders: Vec::new(),
-            waiters: Vec::new(),
-            results: Vec::new(),
-            _held: Held::default(),
-        }
-    }
-}
-
 impl d_engine_answer {
     pub(crate) fn code(&self) -> i32 {
         self.code
@@ -155,40 +130,45 @@ impl d_engine_answer {
     }
 
     /// Adds the revision, and the keys that the call has returned.
-    pub(crate) fn at(self, revision: u64, kvs: Vec<v1::KeyValue>) -> Box<Self> {
+    pub(crate) fn with_keys(self, revision: u64, kvs: Vec<v1::KeyValue>) -> Box<Self> {
         let views = kvs.iter().map(d_engine_key_value::of).collect();
-        Box::new(Self { revision, kvs: views, _held: Held { _kvs: kvs, ..Held::default() }, ..self })
+        Box::new(Self { revision, kvs: views, _storage: Storage { _kvs: kvs, ..Storage::default() }, ..self })
     }
 
     fn from_update(Update { revision, events }: Update) -> Box<Self> {
         let previous: Vec<_> =
             events.iter().filter_map(|event| event.previous.as_ref().map(d_engine_key_value::of)).collect();
         let mut each_previous = previous.iter();
-        let nothing = v1::KeyValue::default();
+        let empty = v1::KeyValue::default();
         let views = events.iter().map(|event| d_engine_event {
             kind: event.kind,
-            kv: d_engine_key_value::of(event.kv.as_ref().unwrap_or(&nothing)),
+            kv: d_engine_key_value::of(event.kv.as_ref().unwrap_or(&empty)),
             previous: event.previous.as_ref().and_then(|_| each_previous.next()).map_or(ptr::null(), ptr::from_ref),
         });
-        let events_seen = views.collect();
-        let held = Held { _events: events, _previous: previous, ..Held::default() };
-        Box::new(Self { revision, events: events_seen, _held: held, ..Self::default() })
+        let event_views = views.collect();
+        let storage = Storage { _events: events, _previous: previous, ..Storage::default() };
+        Box::new(Self { revision, events: event_views, _storage: storage, ..Self::default() })
     }
 
     fn from_leader(leader: Leader) -> Box<Self> {
         let view = d_engine_leader::of(&leader);
-        Box::new(Self { leader: view, _held: Held { _leader: leader, ..Held::default() }, ..Self::default() })
+        Box::new(Self { leader: view, _storage: Storage { _leader: leader, ..Storage::default() }, ..Self::default() })
     }
 
     fn from_status(status: LockStatus) -> Box<Self> {
         let [holders, waiters] =
             [&status.holders, &status.waiters].map(|list| list.iter().map(d_engine_claimant::of).collect());
-        Box::new(Self { holders, waiters, _held: Held { _status: status, ..Held::default() }, ..Self::default() })
+        Box::new(Self {
+            holders,
+            waiters,
+            _storage: Storage { _status: status, ..Storage::default() },
+            ..Self::default()
+        })
     }
 
     pub(crate) fn failed(code: i32, message: String, outcome: i32, revision: u64) -> Box<Self> {
         let message = CString::new(message.replace('\0', "\u{fffd}")).unwrap_or_default();
-        Box::new(Self { code, message, outcome, revision, ..Self::default() })
+        Box::new(Self { code, message, outcome: Some(outcome), revision, ..Self::default() })
     }
 
     pub(crate) fn invalid(message: String) -> Box<Self> {
@@ -198,7 +178,7 @@ impl d_engine_answer {
     /// Turns a response into the error of a request that has changed nothing. Its contents stay readable.
     pub(crate) fn not_applied(self, code: i32, message: &str) -> Self {
         let message = CString::new(message.replace('\0', "\u{fffd}")).unwrap_or_default();
-        Self { code, message, outcome: D_ENGINE_NOT_APPLIED, ..self }
+        Self { code, message, outcome: Some(D_ENGINE_NOT_APPLIED), ..self }
     }
 
     pub(crate) fn panicked() -> Box<Self> {
@@ -209,7 +189,7 @@ impl d_engine_answer {
 
 impl From<Reply> for Box<d_engine_answer> {
     fn from(reply: Reply) -> Self {
-        use answer::Reply as Of;
+        use answer::Reply as Response;
         let reply = match reply {
             Reply::Protocol(reply) => reply,
             Reply::Client(ClientReply::Update(update)) => return d_engine_answer::from_update(update),
@@ -217,44 +197,47 @@ impl From<Reply> for Box<d_engine_answer> {
             Reply::Client(ClientReply::LockStatus(status)) => return d_engine_answer::from_status(status),
             Reply::Client(ClientReply::Opened(opened)) => {
                 let answer = d_engine_answer { lease: opened.lease, last_run: opened.last_run, ..Default::default() };
-                return answer.at(opened.revision, opened.kvs);
+                return answer.with_keys(opened.revision, opened.kvs);
             }
             Reply::Client(ClientReply::Values(Values { header, entries })) => {
                 let kvs = entries.into_iter().map(|entry| entry.kv.unwrap_or_default()).collect();
-                return d_engine_answer::default().at(header.unwrap_or_default().revision, kvs);
+                return d_engine_answer::default().with_keys(header.unwrap_or_default().revision, kvs);
             }
             Reply::Client(ClientReply::Page(Page { header, kvs, cursor, .. })) => {
                 let cursor = CString::new(cursor).ok().filter(|cursor| !cursor.is_empty());
-                return d_engine_answer { cursor, ..Default::default() }.at(header.unwrap_or_default().revision, kvs);
+                return d_engine_answer { cursor, ..Default::default() }
+                    .with_keys(header.unwrap_or_default().revision, kvs);
             }
             Reply::Client(_) => return Self::default(),
         };
-        let one = |kv: Option<v1::KeyValue>| kv.into_iter().collect();
-        let done = d_engine_answer::default();
+        let to_vec = |kv: Option<v1::KeyValue>| kv.into_iter().collect();
+        let ok = d_engine_answer::default();
         let (header, kvs, answer) = match reply {
-            Of::Error(error) => return error.into(),
-            Of::Put(put) => (put.header, one(put.previous), d_engine_answer { lease: put.lease, ..done }),
-            Of::Get(get) => (get.header, one(get.kv), done),
-            Of::Delete(delete) => {
+            Response::Error(error) => return error.into(),
+            Response::Put(put) => (put.header, to_vec(put.previous), d_engine_answer { lease: put.lease, ..ok }),
+            Response::Get(get) => (get.header, to_vec(get.kv), ok),
+            Response::Delete(delete) => {
                 let deleted = delete.deleted.into();
-                (delete.header, one(delete.previous), d_engine_answer { deleted, ..done })
+                (delete.header, to_vec(delete.previous), d_engine_answer { deleted, ..ok })
             }
-            Of::DeleteRange(delete) => {
-                (delete.header, delete.previous, d_engine_answer { deleted: delete.deleted, ..done })
+            Response::DeleteRange(delete) => {
+                (delete.header, delete.previous, d_engine_answer { deleted: delete.deleted, ..ok })
             }
-            Of::CompareAndSwap(swap) if swap.succeeded => (swap.header, Vec::new(), done),
-            Of::CompareAndSwap(swap) => {
-                let mismatch = done.not_applied(D_ENGINE_MISMATCH, "the key did not have the expected value");
-                (swap.header, one(swap.current), mismatch)
+            Response::CompareAndSwap(swap) if swap.succeeded => (swap.header, Vec::new(), ok),
+            Response::CompareAndSwap(swap) => {
+                let mismatch = ok.not_applied(D_ENGINE_MISMATCH, "the key did not have the expected value");
+                (swap.header, to_vec(swap.current), mismatch)
             }
-            Of::Increment(sum) => (sum.header, Vec::new(), d_engine_answer { counter: sum.value, ..done }),
-            Of::LeaseGrant(lease) => (lease.header, Vec::new(), d_engine_answer { lease: lease.lease, ..done }),
-            Of::LeaseRenew(lease) => (lease.header, Vec::new(), d_engine_answer { lease: lease.lease, ..done }),
-            Of::LeaseRevoke(lease) => (lease.header, Vec::new(), d_engine_answer { deleted: lease.deleted, ..done }),
-            // No function sends any other request.
+            Response::Increment(sum) => (sum.header, Vec::new(), d_engine_answer { counter: sum.value, ..ok }),
+            Response::LeaseGrant(lease) => (lease.header, Vec::new(), d_engine_answer { lease: lease.lease, ..ok }),
+            Response::LeaseRenew(lease) => (lease.header, Vec::new(), d_engine_answer { lease: lease.lease, ..ok }),
+            Response::LeaseRevoke(lease) => {
+                (lease.header, Vec::new(), d_engine_answer { deleted: lease.deleted, ..ok })
+            }
+            // The C API sends no other request.
             _ => return Self::default(),
         };
-        answer.at(header.unwrap_or_default().revision, kvs)
+        answer.with_keys(header.unwrap_or_default().revision, kvs)
     }
 }
 
@@ -266,10 +249,10 @@ impl From<NullPointer> for Box<d_engine_answer> {
 }
 
 impl From<InvalidBytes> for Box<d_engine_answer> {
-    fn from(given: InvalidBytes) -> Self {
+    fn from(error: InvalidBytes) -> Self {
         let missing = "a null pointer was given instead of a key, a value or a name: d_engine_text(NULL) returns one, \
                        as for a variable that is not set";
-        let message = match given {
+        let message = match error {
             InvalidBytes::Missing => missing.to_owned(),
             InvalidBytes::TooMany(len) => {
                 format!("the length or the number {len} of keys, values or names is too large: was it negative?")
@@ -291,7 +274,7 @@ impl From<v1::OperationError> for Box<d_engine_answer> {
 
 impl From<Error> for Box<d_engine_answer> {
     fn from(error: Error) -> Self {
-        codes::message(&error).into()
+        codes::encode(&error).into()
     }
 }
 
@@ -304,7 +287,7 @@ impl From<BridgeError> for Box<d_engine_answer> {
 impl From<OpenError> for Box<d_engine_answer> {
     fn from(error: OpenError) -> Self {
         match error {
-            OpenError::Refused(error) => error.into(),
+            OpenError::Bridge(error) => error.into(),
             OpenError::Options(error) => error.into(),
         }
     }
@@ -313,9 +296,9 @@ impl From<OpenError> for Box<d_engine_answer> {
 /// Reads an answer that may be null.
 ///
 /// # Safety
-/// It is null, or was not freed.
+/// `answer` is null or valid for reads.
 unsafe fn read<T>(answer: *const d_engine_answer, otherwise: T, read: impl FnOnce(&d_engine_answer) -> T) -> T {
-    // SAFETY: as the caller promises.
+    // SAFETY: guaranteed by the caller.
     unsafe { deref(answer) }.map_or(otherwise, read)
 }
 
@@ -338,7 +321,7 @@ pub unsafe extern "C" fn d_engine_answer_message(answer: *const d_engine_answer)
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn d_engine_answer_outcome(answer: *const d_engine_answer) -> i32 {
     // SAFETY: the answer was not freed.
-    unsafe { read(answer, D_ENGINE_NOT_APPLIED, |answer| answer.outcome) }
+    unsafe { read(answer, D_ENGINE_NOT_APPLIED, |answer| answer.outcome.unwrap_or(D_ENGINE_APPLIED)) }
 }
 
 /// Whether the request was denied because the user's roles, or the client's certificate, lack a permission. The code is
@@ -425,8 +408,8 @@ pub unsafe extern "C" fn d_engine_answer_key_values(
     answer: *const d_engine_answer,
     count: *mut usize,
 ) -> *const d_engine_key_value {
-    // SAFETY: the answer was not freed, and the count has room.
-    unsafe { counted(deref(answer).map_or(&[], |answer| &answer.kvs), count) }
+    // SAFETY: the answer was not freed, and `count` is valid for writes.
+    unsafe { array_out(deref(answer).map_or(&[], |answer| &answer.kvs), count) }
 }
 
 /// Returns a pointer to the first change that a watch has delivered, and stores the number of changes in count.
@@ -436,24 +419,24 @@ pub unsafe extern "C" fn d_engine_answer_events(
     answer: *const d_engine_answer,
     count: *mut usize,
 ) -> *const d_engine_event {
-    // SAFETY: the answer was not freed, and the count has room.
-    unsafe { counted(deref(answer).map_or(&[], |answer| &answer.events), count) }
+    // SAFETY: the answer was not freed, and `count` is valid for writes.
+    unsafe { array_out(deref(answer).map_or(&[], |answer| &answer.events), count) }
 }
 
 /// # Safety
-/// The count is null or has room.
-pub(crate) unsafe fn counted<T>(items: &[T], count: *mut usize) -> *const T {
-    // SAFETY: as the caller promises.
+/// `count` is null or valid for writes.
+pub(crate) unsafe fn array_out<T>(items: &[T], count: *mut usize) -> *const T {
+    // SAFETY: guaranteed by the caller.
     if let Some(count) = unsafe { count.as_mut() } {
         *count = items.len();
     }
-    // As in `d_engine_bytes::of`.
+    // Never a dangling pointer: see `d_engine_bytes::of`.
     if items.is_empty() { ptr::null() } else { items.as_ptr() }
 }
 
 /// Frees an answer, and everything that its functions have returned pointers to. Passing null has no effect.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn d_engine_answer_free(answer: *mut d_engine_answer) {
-    // SAFETY: as the caller promises.
+    // SAFETY: guaranteed by the caller.
     unsafe { free(answer) };
 }

@@ -27,8 +27,7 @@ pub(crate) enum InvalidBytes {
 
 impl d_engine_bytes {
     pub(crate) const NONE: Self = Self { data: ptr::null(), len: 0 };
-    /// What a null string becomes. Empty bytes would be valid and mean something else, such as an interval without an
-    /// end.
+    /// Represents a null string. Empty bytes would be valid and mean something else, such as an unbounded range.
     const MISSING: Self = Self { data: ptr::null(), len: 1 };
 
     pub(crate) fn of(bytes: &[u8]) -> Self {
@@ -37,7 +36,8 @@ impl d_engine_bytes {
     }
 
     /// # Safety
-    /// It is null, or points to `len` bytes that do not change meanwhile, unless `len` is impossibly large.
+    /// `data` is null, or valid for reads of `len` bytes that are not modified during `'a`, unless `len` exceeds
+    /// `isize::MAX`.
     pub(crate) unsafe fn as_slice<'a>(self) -> Result<&'a [u8], InvalidBytes> {
         if self.data.is_null() {
             return if self.len == 0 { Ok(&[]) } else { Err(InvalidBytes::Missing) };
@@ -45,18 +45,16 @@ impl d_engine_bytes {
         if isize::try_from(self.len).is_err() {
             return Err(InvalidBytes::TooMany(self.len));
         }
-        // SAFETY: as the caller promises.
+        // SAFETY: guaranteed by the caller.
         Ok(unsafe { slice::from_raw_parts(self.data, self.len) })
     }
-}
 
-impl d_engine_bytes {
-    /// Copies the bytes, for the client.
+    /// Copies the bytes.
     ///
     /// # Safety
     /// As [`as_slice`](Self::as_slice).
     pub(crate) unsafe fn to_bytes(self) -> Result<Bytes, InvalidBytes> {
-        // SAFETY: as the caller promises.
+        // SAFETY: guaranteed by the caller.
         unsafe { self.as_slice() }.map(Bytes::copy_from_slice)
     }
 }
@@ -64,8 +62,8 @@ impl d_engine_bytes {
 /// Copies an array of keys.
 ///
 /// # Safety
-/// It is null, or has as many elements as `count` says, unless that is impossibly large. Each is as for
-/// [`as_slice`](d_engine_bytes::as_slice).
+/// `keys` is null, or valid for reads of `count` elements, unless their size exceeds `isize::MAX`. Each element meets
+/// the requirements of [`as_slice`](d_engine_bytes::as_slice).
 pub(crate) unsafe fn copy_all(keys: *const d_engine_bytes, count: usize) -> Result<Vec<Bytes>, InvalidBytes> {
     if count == 0 {
         return Ok(Vec::new());
@@ -76,7 +74,7 @@ pub(crate) unsafe fn copy_all(keys: *const d_engine_bytes, count: usize) -> Resu
     if isize::try_from(count.saturating_mul(size_of::<d_engine_bytes>())).is_err() {
         return Err(InvalidBytes::TooMany(count));
     }
-    // SAFETY: as the caller promises.
+    // SAFETY: guaranteed by the caller.
     unsafe { slice::from_raw_parts(keys, count).iter().map(|key| key.to_bytes()).collect() }
 }
 
@@ -87,7 +85,7 @@ pub unsafe extern "C" fn d_engine_text(text: *const c_char) -> d_engine_bytes {
     if text.is_null() {
         return d_engine_bytes::MISSING;
     }
-    // SAFETY: a C string ends with a zero.
+    // SAFETY: the string is NUL-terminated.
     d_engine_bytes::of(unsafe { CStr::from_ptr(text) }.to_bytes())
 }
 
@@ -112,7 +110,7 @@ impl d_engine_keys {
     /// # Safety
     /// As [`d_engine_bytes::as_slice`].
     pub(crate) unsafe fn to_range(self) -> Result<KeyRange, InvalidBytes> {
-        // SAFETY: as the caller promises.
+        // SAFETY: guaranteed by the caller.
         let (start, end) = unsafe { (self.start.to_bytes()?, self.end.to_bytes()?) };
         Ok(match (self.prefix, end == KeyRange::OPEN_END) {
             (true, _) => KeyRange::prefix(start),
@@ -122,12 +120,12 @@ impl d_engine_keys {
         })
     }
 
-    /// The bounds of a deletion, in which only a deliberate range is open.
+    /// The bounds of a deletion. Only a range that was explicitly created as unbounded is unbounded.
     ///
     /// # Safety
     /// As [`d_engine_bytes::as_slice`].
     pub(crate) unsafe fn to_deletion(self) -> Result<v1::KeyRange, InvalidBytes> {
-        // SAFETY: as the caller promises.
+        // SAFETY: guaranteed by the caller.
         let (start, end) = unsafe { (self.start.to_bytes()?, self.end.to_bytes()?) };
         if !self.prefix {
             return Ok(v1::KeyRange { start, end });

@@ -1,4 +1,4 @@
-//! Caches: local copies of intervals, kept up to date.
+//! Caches: local copies of key ranges, kept up to date.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use d_engine_bridge::messages::{ClientRequest, Handle, Reach, key_value};
 use crate::answer::d_engine_answer;
 use crate::bytes::{d_engine_bytes, d_engine_keys};
 use crate::client::{d_engine_client, timeout};
-use crate::ffi::{deref, ffi_call, free, out_pointer};
+use crate::ffi::{Fallible, deref, ffi_call, free, out_pointer};
 use crate::resource::{Resource, open, open_in};
 use crate::watches::d_engine_watch;
 
@@ -35,7 +35,7 @@ pub unsafe extern "C" fn d_engine_cache_open(
     cache: *mut *mut d_engine_cache,
     answer: *mut *mut d_engine_answer,
 ) -> i32 {
-    // SAFETY: what is given lives until this returns, and results have room.
+    // SAFETY: the arguments are valid for reads, and the out-pointers for writes.
     unsafe {
         ffi_call(answer, || {
             let cache = out_pointer(cache)?;
@@ -96,12 +96,12 @@ pub unsafe extern "C" fn d_engine_cache_get(
     key: d_engine_bytes,
     answer: *mut *mut d_engine_answer,
 ) -> i32 {
-    // SAFETY: the cache was not freed, the key lives until this returns, and the answer has room.
+    // SAFETY: the cache was not freed, the key is valid for reads, and the out-pointers for writes.
     unsafe {
         ffi_call(answer, || {
             let Resource { core, opened } = deref(cache)?.0.get()?;
             let (revision, found) = core.cache_get(opened.handle, key.as_slice()?)?;
-            Ok(d_engine_answer::default().at(revision.get(), found.into_iter().map(key_value).collect()))
+            Ok(d_engine_answer::default().with_keys(revision.get(), found.into_iter().map(key_value).collect()))
         })
     }
 }
@@ -124,15 +124,16 @@ pub unsafe extern "C" fn d_engine_cache_range(
     }
 }
 
-pub(crate) fn range_answer(view: &CacheView, range: &KeyRange) -> Result<Box<d_engine_answer>, Box<d_engine_answer>> {
-    Ok(d_engine_answer::default().at(view.revision().get(), view.range(range)?.cloned().map(key_value).collect()))
+pub(crate) fn range_answer(view: &CacheView, range: &KeyRange) -> Fallible {
+    Ok(d_engine_answer::default()
+        .with_keys(view.revision().get(), view.range(range)?.cloned().map(key_value).collect()))
 }
 
 /// Returns the error that has stopped the updates of a cache while its state is D_ENGINE_ENDED, and otherwise
 /// D_ENGINE_OK. It never waits. answer may be null; otherwise free it.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn d_engine_cache_error(cache: *const d_engine_cache, answer: *mut *mut d_engine_answer) -> i32 {
-    // SAFETY: the cache was not freed, and the answer has room.
+    // SAFETY: the cache was not freed, and `answer` is valid for writes.
     unsafe {
         ffi_call(answer, || {
             let Resource { core, opened } = deref(cache)?.0.get()?;
@@ -170,11 +171,11 @@ pub unsafe extern "C" fn d_engine_cache_wait(
     timeout_ms: u64,
     answer: *mut *mut d_engine_answer,
 ) -> i32 {
-    // SAFETY: the cache was not freed, and the answer has room.
+    // SAFETY: the cache was not freed, and `answer` is valid for writes.
     unsafe {
         ffi_call(answer, || {
             let reach = |Handle { handle }| ClientRequest::Reach(Reach { handle, revision });
-            deref(cache)?.0.get()?.ask(reach, Some(Duration::from_millis(timeout_ms)))
+            deref(cache)?.0.get()?.call(reach, Some(Duration::from_millis(timeout_ms)))
         })
     }
 }
@@ -190,7 +191,7 @@ pub unsafe extern "C" fn d_engine_cache_watch(
     watch: *mut *mut d_engine_watch,
     answer: *mut *mut d_engine_answer,
 ) -> i32 {
-    // SAFETY: the cache was not freed, and results have room.
+    // SAFETY: the cache was not freed, and the out-pointers are valid for writes.
     unsafe {
         ffi_call(answer, || {
             let watch = out_pointer(watch)?;
@@ -204,6 +205,6 @@ pub unsafe extern "C" fn d_engine_cache_watch(
 /// Ends and frees a cache that no thread uses any more. Passing null has no effect.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn d_engine_cache_free(cache: *mut d_engine_cache) {
-    // SAFETY: it was made by one of the functions above, and is used nowhere any more.
+    // SAFETY: the pointer comes from one of the functions above, and is not used again.
     unsafe { free(cache) };
 }

@@ -1,11 +1,10 @@
 //! The blocking call that reads who holds a lock, and who waits for it.
 
-use d_engine_bridge::Request;
 use d_engine_bridge::messages::{Claim, ClientRequest, LockClaimant};
 
-use crate::answer::{counted, d_engine_answer};
+use crate::answer::{array_out, d_engine_answer};
 use crate::bytes::d_engine_bytes;
-use crate::client::{ask, d_engine_client, timeout};
+use crate::client::{call, d_engine_client};
 use crate::ffi::{deref, ffi_call};
 use crate::tokens::d_engine_token;
 
@@ -48,11 +47,11 @@ pub unsafe extern "C" fn d_engine_lock_status(
     timeout_ms: u64,
     answer: *mut *mut d_engine_answer,
 ) -> i32 {
-    // SAFETY: the client was not freed, the name lives until this returns, and the answer has room.
+    // SAFETY: the client was not freed, the name is valid for reads, and the out-pointers for writes.
     unsafe {
         ffi_call(answer, || {
             let request = ClientRequest::LockStatus(Claim { name: name.to_bytes()?, ..Claim::default() });
-            Ok(ask(deref(client)?.0.get()?, Request::Client(request), timeout(timeout_ms))?.into())
+            call(client, request, timeout_ms)
         })
     }
 }
@@ -64,8 +63,8 @@ pub unsafe extern "C" fn d_engine_answer_holders(
     answer: *const d_engine_answer,
     count: *mut usize,
 ) -> *const d_engine_claimant {
-    // SAFETY: the answer was not freed, and the count has room.
-    unsafe { counted(deref(answer).map_or(&[], |answer| &answer.holders), count) }
+    // SAFETY: the answer was not freed, and `count` is valid for writes.
+    unsafe { array_out(deref(answer).map_or(&[], |answer| &answer.holders), count) }
 }
 
 /// Like d_engine_answer_holders, for the waiters. They are in the order in which they will acquire the lock.
@@ -74,6 +73,6 @@ pub unsafe extern "C" fn d_engine_answer_waiters(
     answer: *const d_engine_answer,
     count: *mut usize,
 ) -> *const d_engine_claimant {
-    // SAFETY: the answer was not freed, and the count has room.
-    unsafe { counted(deref(answer).map_or(&[], |answer| &answer.waiters), count) }
+    // SAFETY: the answer was not freed, and `count` is valid for writes.
+    unsafe { array_out(deref(answer).map_or(&[], |answer| &answer.waiters), count) }
 }

@@ -8,12 +8,13 @@ use std::time::Duration;
 
 use ::d_engine_client::{Bytes, CancellationToken};
 use d_engine_bridge::messages::{ClientOptions, Reply};
+pub(crate) use d_engine_bridge::optional_millis as timeout;
 use d_engine_bridge::{ClientCore, Core as _, ForkGuard, Request, Submission};
 use d_engine_proto::v1::answer;
 
 use crate::answer::{D_ENGINE_UNKNOWN, d_engine_answer};
 use crate::code::D_ENGINE_DEADLINE_EXCEEDED;
-use crate::ffi::{deref, ffi_call, free, options, out_pointer, shared_size, text};
+use crate::ffi::{Fallible, deref, ffi_call, free, out_pointer, read_options, shared_size, text};
 use crate::log::{Logger, d_engine_log};
 use crate::trace;
 
@@ -21,8 +22,8 @@ use crate::trace;
 #[derive(Debug)]
 pub struct d_engine_client(pub(crate) ForkGuard<Arc<Owner>>);
 
-/// What a client shares with its handles and queues. Freeing the last of them closes the client and waits for its
-/// releases, because the process may end right afterwards.
+/// The state that a client shares with its handles and queues. Freeing the last of them closes the client and waits for
+/// its releases, because the process may exit right afterwards.
 #[derive(Debug)]
 pub(crate) struct Owner {
     pub(crate) core: Arc<ClientCore>,
@@ -46,7 +47,7 @@ impl Drop for Owner {
 
 /// Options of a client. Those that are null or zero are taken from the environment, or else take their defaults.
 #[repr(C)]
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub struct d_engine_client_options {
     /// sizeof(d_engine_client_options); 0 is rejected
     pub size: usize,
@@ -95,34 +96,6 @@ pub struct d_engine_client_options {
     pub quiet: bool,
 }
 
-impl Default for d_engine_client_options {
-    fn default() -> Self {
-        let none = ptr::null();
-        Self {
-            size: size_of::<Self>(),
-            endpoints: none,
-            call_timeout_ms: 0,
-            connect_timeout_ms: 0,
-            tls_ca_file: none,
-            tls_cert_file: none,
-            tls_key_file: none,
-            tls_server_name: none,
-            consistency: 0,
-            without_session: false,
-            monotonic_reads: false,
-            calls_in_flight_max: 0,
-            bytes_in_flight_max: 0,
-            only_endpoints: false,
-            user: none,
-            password: none,
-            follow_restore: false,
-            log: None,
-            log_context: ptr::null_mut(),
-            quiet: false,
-        }
-    }
-}
-
 /// Creates a client without waiting for a connection. options may be null. The client is null unless this returns
 /// D_ENGINE_OK; free it with d_engine_client_free. answer may be null; otherwise it is always set, and must be
 /// freed.
@@ -132,7 +105,8 @@ pub unsafe extern "C" fn d_engine_client_new(
     client: *mut *mut d_engine_client,
     answer: *mut *mut d_engine_answer,
 ) -> i32 {
-    // SAFETY: the options have the size that they say, their texts end with zeroes, and results have room.
+    // SAFETY: the options are valid for their stated size, their strings are NUL-terminated, and the out-pointers are
+    // valid for writes.
     unsafe { ffi_call(answer, || create(options, client, |_| Ok(()))) }
 }
 
@@ -150,20 +124,21 @@ pub unsafe extern "C" fn d_engine_client_connect(
     unsafe { ffi_call(answer, || create(options, client, check)) }
 }
 
-/// Creates a client, and hands it out if it passes `check`.
+/// Creates a client, and returns it in `client` if it passes `check`.
 ///
 /// # Safety
 /// As for `d_engine_client_new`.
 unsafe fn create(
     options: *const d_engine_client_options,
     client: *mut *mut d_engine_client,
-    check: impl FnOnce(&ClientCore) -> Result<(), Box<d_engine_answer>>,
-) -> Result<Box<d_engine_answer>, Box<d_engine_answer>> {
-    // SAFETY: as the caller promises.
+    check: impl FnOnce(&ClientCore) -> Fallible<()>,
+) -> Fallible {
+    // SAFETY: guaranteed by the caller.
     unsafe {
         let client = out_pointer(client)?;
-        let given = self::options(options)?;
-        *client = open(&read(given), Logger::new(given.log, given.log_context, given.quiet), check)?;
+        let options = read_options(options)?;
+        *client =
+            open(&to_client_options(options), Logger::new(options.log, options.log_context, options.quiet), check)?;
     }
     Ok(Box::default())
 }
@@ -172,57 +147,62 @@ unsafe fn create(
 pub(crate) fn open(
     options: &ClientOptions,
     logger: Logger,
-    check: impl FnOnce(&ClientCore) -> Result<(), Box<d_engine_answer>>,
-) -> Result<*mut d_engine_client, Box<d_engine_answer>> {
+    check: impl FnOnce(&ClientCore) -> Fallible<()>,
+) -> Fallible<*mut d_engine_client> {
     let core = options.open_with(|builder| builder.observer(logger.clone()))?;
     let owner = Owner { core: Arc::new(core), logger };
     check(&owner)?;
     Ok(Box::into_raw(Box::new(d_engine_client(ForkGuard::new(Arc::new(owner))))))
 }
 
-/// Makes a blocking call, with the same operations as a queue. Without a timeout, the client's call timeout applies,
-/// and none to operations that wait for others, such as acquiring a lock.
-pub(crate) fn ask(
+/// Executes a request and blocks until its reply. Without a timeout, the client's call timeout applies, except to
+/// operations that wait for other clients, such as acquiring a lock.
+pub(crate) fn call_blocking(
     core: &ClientCore,
-    request: Request,
+    request: impl Into<Request>,
     timeout: Option<Duration>,
-) -> Result<Reply, Box<d_engine_answer>> {
-    let submission = Submission { request, timeout, namespace: None, trace: trace::current() };
+) -> Fallible<Reply> {
+    let submission = Submission { request: request.into(), timeout, namespace: None, trace: trace::current() };
     match core.io_thread().run(core.call(submission, CancellationToken::new()))? {
         Reply::Protocol(answer::Reply::Error(error)) => Err(error.into()),
         reply => Ok(reply),
     }
 }
 
-/// A timeout from C, where 0 is the default.
-pub(crate) fn timeout(timeout_ms: u64) -> Option<Duration> {
-    (timeout_ms != 0).then(|| Duration::from_millis(timeout_ms))
+/// Makes a blocking call.
+///
+/// # Safety
+/// The client is null or was not freed.
+pub(crate) unsafe fn call(client: *const d_engine_client, request: impl Into<Request>, timeout_ms: u64) -> Fallible {
+    // SAFETY: guaranteed by the caller.
+    let core = unsafe { deref(client) }?.0.get()?;
+    Ok(call_blocking(core, request, timeout(timeout_ms))?.into())
 }
 
 /// # Safety
-/// Its strings are null or zero-terminated.
-unsafe fn read(given: d_engine_client_options) -> ClientOptions {
-    // SAFETY: as the caller promises.
-    let text = |given| unsafe { text(given) };
-    let endpoints = text(given.endpoints);
-    let endpoints = endpoints.split(',').map(str::trim).filter(|one| !one.is_empty());
+/// The strings in `options` are null or NUL-terminated.
+unsafe fn to_client_options(options: d_engine_client_options) -> ClientOptions {
+    // SAFETY: guaranteed by the caller.
+    let text = |pointer| unsafe { text(pointer) };
+    let endpoints = text(options.endpoints);
+    let endpoints = endpoints.split(',').map(str::trim).filter(|endpoint| !endpoint.is_empty());
     ClientOptions {
-        endpoints: endpoints.map(|one| Bytes::copy_from_slice(one.as_bytes())).collect(),
-        only_endpoints: given.only_endpoints,
-        call_timeout_ms: given.call_timeout_ms,
-        connect_timeout_ms: given.connect_timeout_ms,
-        tls_ca_file: text(given.tls_ca_file).into(),
-        tls_cert_file: text(given.tls_cert_file).into(),
-        tls_key_file: text(given.tls_key_file).into(),
-        tls_server_name: text(given.tls_server_name).into(),
-        user: text(given.user).into(),
-        password: text(given.password).into(),
-        consistency: given.consistency,
-        without_session: given.without_session,
-        monotonic_reads: given.monotonic_reads,
-        follow_restore: given.follow_restore,
-        calls_in_flight_max: Some(given.calls_in_flight_max).filter(|limit| *limit != 0),
-        bytes_in_flight_max: Some(given.bytes_in_flight_max).filter(|limit| *limit != 0),
+        endpoints: endpoints.map(|endpoint| Bytes::copy_from_slice(endpoint.as_bytes())).collect(),
+        only_endpoints: options.only_endpoints,
+        call_timeout_ms: options.call_timeout_ms,
+        connect_timeout_ms: options.connect_timeout_ms,
+        tls_ca_file: text(options.tls_ca_file).into(),
+        tls_cert_file: text(options.tls_cert_file).into(),
+        tls_key_file: text(options.tls_key_file).into(),
+        tls_server_name: text(options.tls_server_name).into(),
+        user: text(options.user).into(),
+        password: text(options.password).into(),
+        consistency: options.consistency,
+        without_session: options.without_session,
+        monotonic_reads: options.monotonic_reads,
+        follow_restore: options.follow_restore,
+        calls_in_flight_max: Some(options.calls_in_flight_max).filter(|limit| *limit != 0),
+        bytes_in_flight_max: Some(options.bytes_in_flight_max).filter(|limit| *limit != 0),
         ..ClientOptions::default()
     }
 }
@@ -254,22 +234,22 @@ pub struct d_engine_stats {
 /// Fills in the statistics of a client, as far as the size of the struct allows.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn d_engine_client_stats(client: *const d_engine_client, stats: *mut d_engine_stats) -> i32 {
-    // SAFETY: the client was not freed, and there is as much room as the size says.
+    // SAFETY: the client was not freed, and `stats` is valid for writes of its stated size.
     unsafe {
         ffi_call(ptr::null_mut(), || {
-            let did = deref(client)?.0.get()?.client().stats();
-            let read = d_engine_stats {
+            let counters = deref(client)?.0.get()?.client().stats();
+            let result = d_engine_stats {
                 size: shared_size(deref(stats)?)?,
-                calls: did.calls,
-                in_flight: did.in_flight,
-                failures: did.failures,
-                unknown_outcomes: did.unknown_outcomes,
-                retries: did.retries,
-                redirects: did.redirects,
-                leader_changes: did.leader_changes,
-                watch_resumes: did.watch_resumes,
+                calls: counters.calls,
+                in_flight: counters.in_flight,
+                failures: counters.failures,
+                unknown_outcomes: counters.unknown_outcomes,
+                retries: counters.retries,
+                redirects: counters.redirects,
+                leader_changes: counters.leader_changes,
+                watch_resumes: counters.watch_resumes,
             };
-            ptr::copy_nonoverlapping((&raw const read).cast::<u8>(), stats.cast(), read.size);
+            ptr::copy_nonoverlapping((&raw const result).cast::<u8>(), stats.cast(), result.size);
             Ok(Box::default())
         })
     }
@@ -299,6 +279,6 @@ pub unsafe extern "C" fn d_engine_client_close(client: *const d_engine_client, t
 /// the client as with a timeout of 0, and so waits up to 5 seconds for releases. Passing null has no effect.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn d_engine_client_free(client: *mut d_engine_client) {
-    // SAFETY: it was made by `d_engine_client_new`, and is used nowhere any more.
+    // SAFETY: the pointer comes from `d_engine_client_new`, and is not used again.
     unsafe { free(client) };
 }

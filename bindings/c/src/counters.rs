@@ -4,9 +4,8 @@ use d_engine_proto::v1::{self, operation};
 
 use crate::answer::d_engine_answer;
 use crate::bytes::{InvalidBytes, d_engine_bytes};
-use crate::client::d_engine_client;
-use crate::ffi::{ffi_call, options};
-use crate::keys::call;
+use crate::client::{call, d_engine_client};
+use crate::ffi::{ffi_call, read_options};
 
 /// Options of an increment.
 #[repr(C)]
@@ -26,9 +25,9 @@ pub struct d_engine_increment_options {
 
 impl d_engine_increment_options {
     /// # Safety
-    /// As [`d_engine_bytes::as_slice`], and each bound is null or points to a number.
+    /// As [`d_engine_bytes::as_slice`], and each bound is null or valid for reads.
     pub(crate) unsafe fn request(self, key: d_engine_bytes, delta: i64) -> Result<v1::IncrementRequest, InvalidBytes> {
-        // SAFETY: as the caller promises.
+        // SAFETY: guaranteed by the caller.
         let (key, min, max) = unsafe { (key.to_bytes()?, self.min.as_ref().copied(), self.max.as_ref().copied()) };
         Ok(v1::IncrementRequest { key, delta, min, max, ttl_ms: self.ttl_ms, session: None })
     }
@@ -46,11 +45,11 @@ pub unsafe extern "C" fn d_engine_increment(
     options: *const d_engine_increment_options,
     answer: *mut *mut d_engine_answer,
 ) -> i32 {
-    // SAFETY: what is given lives until this returns, the options have the size that they say, and the answer has room.
+    // SAFETY: the arguments are valid for reads, the options for their stated size, and the out-pointers for writes.
     unsafe {
         ffi_call(answer, || {
-            let given = self::options(options)?;
-            call(client, operation::Request::Increment(given.request(key, delta)?), given.timeout_ms)
+            let options = read_options(options)?;
+            call(client, operation::Request::Increment(options.request(key, delta)?), options.timeout_ms)
         })
     }
 }

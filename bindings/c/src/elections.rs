@@ -3,13 +3,13 @@
 use std::ptr;
 use std::time::Duration;
 
+use d_engine_bridge::ForkGuard;
 use d_engine_bridge::messages::{Claim, ClientRequest, Handle, Leader, Proclaim};
-use d_engine_bridge::{ForkGuard, Request};
 
 use crate::answer::d_engine_answer;
 use crate::bytes::d_engine_bytes;
-use crate::client::{ask, d_engine_client, timeout};
-use crate::ffi::{deref, ffi_call, free, options, out_pointer};
+use crate::client::{call, d_engine_client, timeout};
+use crate::ffi::{deref, ffi_call, free, out_pointer, read_options};
 use crate::locks::d_engine_lock;
 use crate::resource::{Resource, open};
 use crate::tokens::d_engine_token;
@@ -60,11 +60,11 @@ pub unsafe extern "C" fn d_engine_election_campaign(
     leadership: *mut *mut d_engine_lock,
     answer: *mut *mut d_engine_answer,
 ) -> i32 {
-    // SAFETY: what is given lives until this returns, the options have the size that they say, and results have room.
+    // SAFETY: the arguments are valid for reads, the options for their stated size, and the out-pointers for writes.
     unsafe {
         ffi_call(answer, || {
             let leadership = out_pointer(leadership)?;
-            let d_engine_campaign_options { timeout_ms, ttl_ms, .. } = self::options(options)?;
+            let d_engine_campaign_options { timeout_ms, ttl_ms, .. } = read_options(options)?;
             let claim = Claim { name: name.to_bytes()?, value: value.to_bytes()?, ttl_ms, ..Claim::default() };
             open(client, ClientRequest::Campaign(claim), timeout(timeout_ms), leadership, d_engine_lock)
         })
@@ -81,12 +81,12 @@ pub unsafe extern "C" fn d_engine_election_proclaim(
     timeout_ms: u64,
     answer: *mut *mut d_engine_answer,
 ) -> i32 {
-    // SAFETY: the leadership was not freed, the value lives until this returns, and the answer has room.
+    // SAFETY: the leadership was not freed, the value is valid for reads, and the out-pointers for writes.
     unsafe {
         ffi_call(answer, || {
             let value = value.to_bytes()?;
             let proclaim = |Handle { handle }| ClientRequest::Proclaim(Proclaim { handle, value });
-            deref(leadership)?.0.get()?.ask(proclaim, timeout(timeout_ms))
+            deref(leadership)?.0.get()?.call(proclaim, timeout(timeout_ms))
         })
     }
 }
@@ -100,11 +100,11 @@ pub unsafe extern "C" fn d_engine_election_leader(
     timeout_ms: u64,
     answer: *mut *mut d_engine_answer,
 ) -> i32 {
-    // SAFETY: the client was not freed, the name lives until this returns, and the answer has room.
+    // SAFETY: the client was not freed, the name is valid for reads, and the out-pointers for writes.
     unsafe {
         ffi_call(answer, || {
             let request = ClientRequest::AskLeader(Claim { name: name.to_bytes()?, ..Claim::default() });
-            Ok(ask(deref(client)?.0.get()?, Request::Client(request), timeout(timeout_ms))?.into())
+            call(client, request, timeout_ms)
         })
     }
 }
@@ -119,7 +119,7 @@ pub unsafe extern "C" fn d_engine_election_observe(
     observer: *mut *mut d_engine_observer,
     answer: *mut *mut d_engine_answer,
 ) -> i32 {
-    // SAFETY: the client was not freed, the name lives until this returns, and results have room.
+    // SAFETY: the client was not freed, the name is valid for reads, and the out-pointers for writes.
     unsafe {
         ffi_call(answer, || {
             let observer = out_pointer(observer)?;
@@ -139,14 +139,14 @@ pub unsafe extern "C" fn d_engine_observer_next(
     answer: *mut *mut d_engine_answer,
 ) -> i32 {
     let timeout = Some(Duration::from_millis(timeout_ms));
-    // SAFETY: the observer was not freed, and the answer has room.
-    unsafe { ffi_call(answer, || deref(observer)?.0.get()?.ask(ClientRequest::NextLeader, timeout)) }
+    // SAFETY: the observer was not freed, and `answer` is valid for writes.
+    unsafe { ffi_call(answer, || deref(observer)?.0.get()?.call(ClientRequest::NextLeader, timeout)) }
 }
 
 /// Ends and frees an observer that no thread uses any more. Passing null has no effect.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn d_engine_observer_free(observer: *mut d_engine_observer) {
-    // SAFETY: it was made by `d_engine_election_observe`, and is used nowhere any more.
+    // SAFETY: the pointer comes from `d_engine_election_observe`, and is not used again.
     unsafe { free(observer) };
 }
 

@@ -1,4 +1,4 @@
-//! How exported functions read arguments from C and return results, without letting a panic out.
+//! Reads arguments from C and returns results, without letting a panic unwind into C.
 
 use std::ffi::{CStr, c_char};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -6,39 +6,38 @@ use std::ptr;
 
 use crate::answer::d_engine_answer;
 
+/// An error is an answer too.
+pub(crate) type Fallible<T = Box<d_engine_answer>> = Result<T, Box<d_engine_answer>>;
+
 /// A required pointer is null.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct NullPointer;
 
-/// Runs the body of an exported function, writes its answer to `place` unless that is null, and returns its code.
-/// Panics are caught, as they would end the host's process.
+/// Runs the body of an exported function, writes its answer to `out` unless that is null, and returns its code. Panics
+/// are caught, because they would abort the host's process.
 ///
 /// # Safety
-/// `place` is null or points to room for a pointer.
-pub(crate) unsafe fn ffi_call(
-    place: *mut *mut d_engine_answer,
-    call: impl FnOnce() -> Result<Box<d_engine_answer>, Box<d_engine_answer>>,
-) -> i32 {
-    let answer = caught(call).unwrap_or_else(|error| error);
+/// `out` is null or valid for writes.
+pub(crate) unsafe fn ffi_call(out: *mut *mut d_engine_answer, call: impl FnOnce() -> Fallible) -> i32 {
+    let answer = catch_panic(call).unwrap_or_else(|error| error);
     let code = answer.code();
-    if !place.is_null() {
-        // SAFETY: as the caller promises.
-        unsafe { place.write(Box::into_raw(answer)) };
+    if !out.is_null() {
+        // SAFETY: guaranteed by the caller.
+        unsafe { out.write(Box::into_raw(answer)) };
     }
     code
 }
 
-/// Turns a panic into an error.
-pub(crate) fn caught<T>(call: impl FnOnce() -> Result<T, Box<d_engine_answer>>) -> Result<T, Box<d_engine_answer>> {
+pub(crate) fn catch_panic<T>(call: impl FnOnce() -> Fallible<T>) -> Fallible<T> {
     catch_unwind(AssertUnwindSafe(call)).unwrap_or_else(|_| Err(d_engine_answer::panicked()))
 }
 
 /// The value behind a handle.
 ///
 /// # Safety
-/// It is null, or was given by this library and lives until the function returns.
+/// `handle` is null or valid for reads during `'a`.
 pub(crate) unsafe fn deref<'a, T>(handle: *const T) -> Result<&'a T, NullPointer> {
-    // SAFETY: as the caller promises.
+    // SAFETY: guaranteed by the caller.
     unsafe { handle.as_ref() }.ok_or(NullPointer)
 }
 
@@ -46,27 +45,27 @@ pub(crate) unsafe fn deref<'a, T>(handle: *const T) -> Result<&'a T, NullPointer
 /// never frees an old one.
 ///
 /// # Safety
-/// `place` is null, or has room for a pointer until the function returns.
-pub(crate) unsafe fn out_pointer<'a, T>(place: *mut *mut T) -> Result<&'a mut *mut T, NullPointer> {
-    if place.is_null() {
+/// `out` is null or valid for writes during `'a`.
+pub(crate) unsafe fn out_pointer<'a, T>(out: *mut *mut T) -> Result<&'a mut *mut T, NullPointer> {
+    if out.is_null() {
         return Err(NullPointer);
     }
-    // SAFETY: as the caller promises; it is written first, since it may be uninitialized.
+    // SAFETY: guaranteed by the caller. The pointee may be uninitialized, so it is written before it is borrowed.
     unsafe {
-        place.write(ptr::null_mut());
-        Ok(&mut *place)
+        out.write(ptr::null_mut());
+        Ok(&mut *out)
     }
 }
 
 /// A C string; empty for a null pointer.
 ///
 /// # Safety
-/// It is null, or ends with a zero byte.
+/// `text` is null or NUL-terminated.
 pub(crate) unsafe fn text(text: *const c_char) -> String {
     if text.is_null() {
         return String::new();
     }
-    // SAFETY: as the caller promises.
+    // SAFETY: guaranteed by the caller.
     unsafe { CStr::from_ptr(text) }.to_string_lossy().into_owned()
 }
 
@@ -74,16 +73,16 @@ pub(crate) unsafe fn text(text: *const c_char) -> String {
 /// know are zero. A newer program passes a longer one, whose further fields must be zero, or they would be ignored.
 ///
 /// # Safety
-/// It is null, or points to as many bytes as its first field says. `T` is a C struct, for which all zeroes are a valid
-/// value.
-pub(crate) unsafe fn options<T: Default>(options: *const T) -> Result<T, Box<d_engine_answer>> {
+/// `options` is null, or valid for reads of as many bytes as its first field says. `T` is a C struct for which all
+/// zeroes are a valid value.
+pub(crate) unsafe fn read_options<T: Default>(options: *const T) -> Fallible<T> {
     let mut read = T::default();
     if !options.is_null() {
-        // SAFETY: the size is limited to what the caller has passed, and to the room in `read`.
+        // SAFETY: the size exceeds neither the caller's struct nor `T`.
         unsafe { ptr::copy_nonoverlapping(options.cast::<u8>(), (&raw mut read).cast(), shared_size(options)?) };
-        // SAFETY: the caller has passed as many bytes as the size says.
+        // SAFETY: the offset is below the stated size.
         let is_set = |offset| unsafe { options.cast::<u8>().add(offset).read() } != 0;
-        // SAFETY: the size is there, however short the struct is.
+        // SAFETY: every version of the struct begins with its size.
         if (size_of::<T>()..unsafe { options.cast::<usize>().read() }).any(is_set) {
             let message = "an option is set that this version of the library does not have: upgrade the library";
             return Err(d_engine_answer::invalid(message.to_owned()));
@@ -95,10 +94,10 @@ pub(crate) unsafe fn options<T: Default>(options: *const T) -> Result<T, Box<d_e
 /// The number of bytes that the program's version of a struct shares with this library's. Its first field is its size.
 ///
 /// # Safety
-/// It points to a C struct that begins with its size.
-pub(crate) unsafe fn shared_size<T>(of: *const T) -> Result<usize, Box<d_engine_answer>> {
-    // SAFETY: the size is there, however short the struct is.
-    let size = unsafe { of.cast::<usize>().read() };
+/// `sized` points to a C struct that begins with its size.
+pub(crate) unsafe fn shared_size<T>(sized: *const T) -> Fallible<usize> {
+    // SAFETY: guaranteed by the caller.
+    let size = unsafe { sized.cast::<usize>().read() };
     if size <= size_of::<usize>() {
         // Otherwise everything that the program has set would be ignored. No struct was ever as short as a pointer.
         let message = format!(
@@ -110,13 +109,13 @@ pub(crate) unsafe fn shared_size<T>(of: *const T) -> Result<usize, Box<d_engine_
     Ok(size.min(size_of::<T>()))
 }
 
-/// Frees a value that was handed out by `Box::into_raw`.
+/// Frees a value that C owns.
 ///
 /// # Safety
-/// It is null, or comes from `Box::into_raw` and is used nowhere any more.
+/// `pointer` is null, or comes from `Box::into_raw` and is not used again.
 pub(crate) unsafe fn free<T>(pointer: *mut T) {
     if !pointer.is_null() {
-        // SAFETY: as the caller promises.
+        // SAFETY: guaranteed by the caller.
         let value = unsafe { Box::from_raw(pointer) };
         let _ = catch_unwind(AssertUnwindSafe(|| drop(value)));
     }

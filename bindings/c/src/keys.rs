@@ -3,14 +3,13 @@
 use std::ffi::c_char;
 use std::time::Instant;
 
-use d_engine_bridge::Request;
 use d_engine_bridge::messages::{ClientReply, ClientRequest, RangePage, Reply, WriteIf};
 use d_engine_proto::v1::{self, operation};
 
 use crate::answer::d_engine_answer;
 use crate::bytes::{InvalidBytes, copy_all, d_engine_bytes, d_engine_keys};
-use crate::client::{ask, d_engine_client, timeout};
-use crate::ffi::{deref, ffi_call, options, text};
+use crate::client::{call, call_blocking, d_engine_client, timeout};
+use crate::ffi::{deref, ffi_call, read_options, text};
 
 /// Returns the latest committed value, without relying on clocks.
 pub const D_ENGINE_LINEARIZABLE: i32 = 1;
@@ -52,7 +51,7 @@ impl d_engine_put_options {
         value: d_engine_bytes,
     ) -> Result<v1::PutRequest, InvalidBytes> {
         let Self { lease, ttl_ms, return_previous, .. } = self;
-        // SAFETY: as the caller promises.
+        // SAFETY: guaranteed by the caller.
         let (key, value) = unsafe { (key.to_bytes()?, value.to_bytes()?) };
         Ok(v1::PutRequest { key, value, lease, ttl_ms, return_previous, session: None })
     }
@@ -113,7 +112,7 @@ impl d_engine_range_options {
         let Self { revision, min_revision, limit, consistency, descending, keys_only, .. } = self;
         let order = if descending { v1::RangeOrder::Descending } else { v1::RangeOrder::Ascending };
         Ok(v1::RangeRequest {
-            // SAFETY: as the caller promises.
+            // SAFETY: guaranteed by the caller.
             range: Some(unsafe { keys.to_range() }?.into()),
             read: Some(v1::ReadOptions { consistency, min_revision, revision }),
             limit,
@@ -128,7 +127,7 @@ impl d_engine_range_options {
     /// # Safety
     /// As [`d_engine_keys::to_range`].
     unsafe fn page(self, keys: d_engine_keys) -> Result<RangePage, InvalidBytes> {
-        // SAFETY: as the caller promises.
+        // SAFETY: guaranteed by the caller.
         let request = Some(unsafe { self.request(keys) }?);
         Ok(RangePage { request, through_compaction: self.through_compaction != 0, ..RangePage::default() })
     }
@@ -169,11 +168,11 @@ pub unsafe extern "C" fn d_engine_put(
     options: *const d_engine_put_options,
     answer: *mut *mut d_engine_answer,
 ) -> i32 {
-    // SAFETY: what is given lives until this returns, the options have the size that they say, and the answer has room.
+    // SAFETY: the arguments are valid for reads, the options for their stated size, and the out-pointers for writes.
     unsafe {
         ffi_call(answer, || {
-            let given = self::options(options)?;
-            call(client, operation::Request::Put(given.request(key, value)?), given.timeout_ms)
+            let options = read_options(options)?;
+            call(client, operation::Request::Put(options.request(key, value)?), options.timeout_ms)
         })
     }
 }
@@ -190,9 +189,9 @@ pub unsafe extern "C" fn d_engine_get(
     // SAFETY: as for `d_engine_put`.
     unsafe {
         ffi_call(answer, || {
-            let given = self::options(options)?;
-            let get = v1::GetRequest { key: key.to_bytes()?, read: given.read() };
-            call(client, operation::Request::Get(get), given.timeout_ms)
+            let options = read_options(options)?;
+            let get = v1::GetRequest { key: key.to_bytes()?, read: options.read() };
+            call(client, operation::Request::Get(get), options.timeout_ms)
         })
     }
 }
@@ -208,13 +207,12 @@ pub unsafe extern "C" fn d_engine_get_many(
     options: *const d_engine_get_options,
     answer: *mut *mut d_engine_answer,
 ) -> i32 {
-    // SAFETY: as for `d_engine_put`; there are as many keys as `count` says.
+    // SAFETY: as for `d_engine_put`; `keys` is valid for reads of `count` elements.
     unsafe {
         ffi_call(answer, || {
-            let given = self::options(options)?;
-            let get = v1::GetManyRequest { keys: copy_all(keys, count)?, read: given.read() };
-            let core = deref(client)?.0.get()?;
-            Ok(ask(core, Request::Client(ClientRequest::GetValues(get)), timeout(given.timeout_ms))?.into())
+            let options = read_options(options)?;
+            let get = v1::GetManyRequest { keys: copy_all(keys, count)?, read: options.read() };
+            call(client, ClientRequest::GetValues(get), options.timeout_ms)
         })
     }
 }
@@ -232,17 +230,17 @@ pub unsafe extern "C" fn d_engine_range(
     // SAFETY: as for `d_engine_put`.
     unsafe {
         ffi_call(answer, || {
-            let (core, given) = (deref(client)?.0.get()?, self::options(options)?);
-            let deadline = timeout(given.timeout_ms).and_then(|timeout| Instant::now().checked_add(timeout));
-            let (mut request, mut kvs) = (given.page(keys)?, Vec::new());
+            let (core, options) = (deref(client)?.0.get()?, read_options(options)?);
+            let deadline = timeout(options.timeout_ms).and_then(|timeout| Instant::now().checked_add(timeout));
+            let (mut request, mut kvs) = (options.page(keys)?, Vec::new());
             loop {
                 let left = deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
-                let reply = ask(core, Request::Client(ClientRequest::RangePage(request.clone())), left)?;
-                // No other reply answers it.
+                let reply = call_blocking(core, ClientRequest::RangePage(request.clone()), left)?;
+                // The request has no other kind of reply.
                 let Reply::Client(ClientReply::Page(page)) = reply else { return Err(d_engine_answer::panicked()) };
                 kvs.extend(page.kvs);
                 if page.cursor.is_empty() {
-                    return Ok(d_engine_answer::default().at(page.header.unwrap_or_default().revision, kvs));
+                    return Ok(d_engine_answer::default().with_keys(page.header.unwrap_or_default().revision, kvs));
                 }
                 request.cursor = page.cursor.into();
             }
@@ -263,12 +261,12 @@ pub unsafe extern "C" fn d_engine_range_page(
     options: *const d_engine_range_options,
     answer: *mut *mut d_engine_answer,
 ) -> i32 {
-    // SAFETY: as for `d_engine_put`; the cursor is null or a string.
+    // SAFETY: as for `d_engine_put`; the cursor is null or NUL-terminated.
     unsafe {
         ffi_call(answer, || {
-            let (core, given) = (deref(client)?.0.get()?, self::options(options)?);
-            let request = RangePage { cursor: text(cursor).into(), limit_per_page: true, ..given.page(keys)? };
-            Ok(ask(core, Request::Client(ClientRequest::RangePage(request)), timeout(given.timeout_ms))?.into())
+            let (core, options) = (deref(client)?.0.get()?, read_options(options)?);
+            let request = RangePage { cursor: text(cursor).into(), limit_per_page: true, ..options.page(keys)? };
+            Ok(call_blocking(core, ClientRequest::RangePage(request), timeout(options.timeout_ms))?.into())
         })
     }
 }
@@ -285,10 +283,10 @@ pub unsafe extern "C" fn d_engine_delete(
     // SAFETY: as for `d_engine_put`.
     unsafe {
         ffi_call(answer, || {
-            let given = self::options(options)?;
-            let return_previous = given.return_previous;
+            let options = read_options(options)?;
+            let return_previous = options.return_previous;
             let delete = v1::DeleteRequest { key: key.to_bytes()?, return_previous, session: None };
-            call(client, operation::Request::Delete(delete), given.timeout_ms)
+            call(client, operation::Request::Delete(delete), options.timeout_ms)
         })
     }
 }
@@ -306,10 +304,10 @@ pub unsafe extern "C" fn d_engine_delete_range(
     // SAFETY: as for `d_engine_put`.
     unsafe {
         ffi_call(answer, || {
-            let given = self::options(options)?;
-            let (range, return_previous) = (Some(keys.to_deletion()?), given.return_previous);
+            let options = read_options(options)?;
+            let (range, return_previous) = (Some(keys.to_deletion()?), options.return_previous);
             let delete = v1::DeleteRangeRequest { range, return_previous, session: None };
-            call(client, operation::Request::DeleteRange(delete), given.timeout_ms)
+            call(client, operation::Request::DeleteRange(delete), options.timeout_ms)
         })
     }
 }
@@ -329,7 +327,7 @@ pub unsafe extern "C" fn d_engine_compare_and_swap(
     // SAFETY: as for `d_engine_put`.
     unsafe {
         ffi_call(answer, || {
-            let d_engine_swap_options { timeout_ms, lease, ttl_ms, .. } = self::options(options)?;
+            let d_engine_swap_options { timeout_ms, lease, ttl_ms, .. } = read_options(options)?;
             let (key, value) = (key.to_bytes()?, value.to_bytes()?);
             let expected = expected.as_ref().map(|expected| expected.to_bytes()).transpose()?;
             if ttl_ms == 0 {
@@ -339,22 +337,7 @@ pub unsafe extern "C" fn d_engine_compare_and_swap(
             // The protocol's compare-and-swap has no TTL.
             let (if_absent, value) = (expected.is_none(), Some(value));
             let write = WriteIf { key, if_revision: None, if_absent, if_value: expected, value, lease, ttl_ms };
-            let core = deref(client)?.0.get()?;
-            Ok(ask(core, Request::Client(ClientRequest::WriteIf(write)), timeout(timeout_ms))?.into())
+            call(client, ClientRequest::WriteIf(write), timeout_ms)
         })
     }
-}
-
-/// Makes a blocking call with a request of the protocol.
-///
-/// # Safety
-/// The client is null or was not freed.
-pub(crate) unsafe fn call(
-    client: *const d_engine_client,
-    request: operation::Request,
-    timeout_ms: u64,
-) -> Result<Box<d_engine_answer>, Box<d_engine_answer>> {
-    // SAFETY: as the caller promises.
-    let core = unsafe { deref(client) }?.0.get()?;
-    Ok(ask(core, Request::Protocol(request), timeout(timeout_ms))?.into())
 }

@@ -4,9 +4,8 @@ use d_engine_bridge::messages::ClientRequest;
 use d_engine_proto::v1::{self, operation};
 
 use crate::answer::d_engine_answer;
-use crate::client::{d_engine_client, timeout};
+use crate::client::{call, d_engine_client, timeout};
 use crate::ffi::{ffi_call, out_pointer};
-use crate::keys::call;
 use crate::locks::d_engine_lock;
 use crate::resource::open;
 
@@ -21,7 +20,7 @@ pub unsafe extern "C" fn d_engine_lease_grant(
     answer: *mut *mut d_engine_answer,
 ) -> i32 {
     let grant = v1::LeaseGrantRequest { ttl_ms, lease: 0, session: None };
-    // SAFETY: the client was not freed, and the answer has room.
+    // SAFETY: the client was not freed, and `answer` is valid for writes.
     unsafe { ffi_call(answer, || call(client, operation::Request::LeaseGrant(grant), timeout_ms)) }
 }
 
@@ -37,7 +36,7 @@ pub unsafe extern "C" fn d_engine_lease_keep(
     answer: *mut *mut d_engine_answer,
 ) -> i32 {
     let keep = ClientRequest::KeepLease(v1::LeaseGrantRequest { ttl_ms, lease: 0, session: None });
-    // SAFETY: the client was not freed, and results have room.
+    // SAFETY: the client was not freed, and the out-pointers are valid for writes.
     unsafe { ffi_call(answer, || open(client, keep, timeout(timeout_ms), out_pointer(kept)?, d_engine_lock)) }
 }
 
@@ -51,7 +50,7 @@ pub unsafe extern "C" fn d_engine_lease_renew(
     answer: *mut *mut d_engine_answer,
 ) -> i32 {
     let renew = v1::LeaseRenewRequest { lease };
-    // SAFETY: the client was not freed, and the answer has room.
+    // SAFETY: the client was not freed, and `answer` is valid for writes.
     unsafe { ffi_call(answer, || call(client, operation::Request::LeaseRenew(renew), timeout_ms)) }
 }
 
@@ -65,6 +64,6 @@ pub unsafe extern "C" fn d_engine_lease_revoke(
     answer: *mut *mut d_engine_answer,
 ) -> i32 {
     let revoke = v1::LeaseRevokeRequest { lease, session: None };
-    // SAFETY: the client was not freed, and the answer has room.
+    // SAFETY: the client was not freed, and `answer` is valid for writes.
     unsafe { ffi_call(answer, || call(client, operation::Request::LeaseRevoke(revoke), timeout_ms)) }
 }

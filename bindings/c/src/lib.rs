@@ -36,7 +36,7 @@ pub mod watches;
 
 use std::ffi::{CStr, c_char};
 
-// What Kotlin and Swift call. In this library, so that one installation serves all.
+// The interface for Kotlin and Swift is linked in, so that one installed library serves all languages.
 use d_engine_uniffi as _;
 
 const VERSION: &CStr = match CStr::from_bytes_with_nul(concat!(env!("CARGO_PKG_VERSION"), "\0").as_bytes()) {

@@ -11,7 +11,7 @@ use crate::answer::d_engine_answer;
 use crate::bytes::d_engine_bytes;
 use crate::client::{d_engine_client, timeout};
 use crate::code::D_ENGINE_DEADLINE_EXCEEDED;
-use crate::ffi::{deref, ffi_call, free, options, out_pointer, text};
+use crate::ffi::{Fallible, deref, ffi_call, free, out_pointer, read_options, text};
 use crate::resource::{Resource, open};
 use crate::tokens::d_engine_token;
 
@@ -78,7 +78,7 @@ pub unsafe extern "C" fn d_engine_lock_acquire(
     lock: *mut *mut d_engine_lock,
     answer: *mut *mut d_engine_answer,
 ) -> i32 {
-    // SAFETY: what is given lives until this returns, the options have the size that they say, and results have room.
+    // SAFETY: the arguments are valid for reads, the options for their stated size, and the out-pointers for writes.
     unsafe { ffi_call(answer, || acquire(client, name, options, lock, false)) }
 }
 
@@ -104,11 +104,11 @@ unsafe fn acquire(
     options: *const d_engine_lock_options,
     lock: *mut *mut d_engine_lock,
     now: bool,
-) -> Result<Box<d_engine_answer>, Box<d_engine_answer>> {
-    // SAFETY: as the caller promises.
+) -> Fallible {
+    // SAFETY: guaranteed by the caller.
     unsafe {
         let lock = out_pointer(lock)?;
-        let d_engine_lock_options { timeout_ms, ttl_ms, reserved, permits, label, .. } = self::options(options)?;
+        let d_engine_lock_options { timeout_ms, ttl_ms, reserved, permits, label, .. } = read_options(options)?;
         if reserved {
             return Err(d_engine_answer::invalid(
                 "the reserved option of a lock is set: to acquire a lock without waiting, call d_engine_lock_now"
@@ -152,7 +152,7 @@ pub unsafe extern "C" fn d_engine_lock_state(lock: *const d_engine_lock) -> i32 
 /// is held or was released. It never waits. answer may be null; otherwise free it.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn d_engine_lock_error(lock: *const d_engine_lock, answer: *mut *mut d_engine_answer) -> i32 {
-    // SAFETY: the lock was not freed, and the answer has room.
+    // SAFETY: the lock was not freed, and `answer` is valid for writes.
     unsafe { ffi_call(answer, || Ok(deref(lock)?.0.get()?.hold_error().map_or_else(Box::default, Into::into))) }
 }
 
@@ -164,7 +164,7 @@ pub unsafe extern "C" fn d_engine_lock_begin_work(
     lock: *const d_engine_lock,
     answer: *mut *mut d_engine_answer,
 ) -> i32 {
-    // SAFETY: the lock was not freed, and the answer has room.
+    // SAFETY: the lock was not freed, and `answer` is valid for writes.
     unsafe {
         ffi_call(answer, || {
             let Resource { core, opened } = deref(lock)?.0.get()?;
@@ -179,7 +179,7 @@ pub unsafe extern "C" fn d_engine_lock_begin_work(
 /// it.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn d_engine_lock_end_work(lock: *const d_engine_lock, answer: *mut *mut d_engine_answer) -> i32 {
-    // SAFETY: the lock was not freed, and the answer has room.
+    // SAFETY: the lock was not freed, and `answer` is valid for writes.
     unsafe {
         ffi_call(answer, || {
             let Resource { core, opened } = deref(lock)?.0.get()?;
@@ -195,18 +195,18 @@ pub unsafe extern "C" fn d_engine_lock_end_work(lock: *const d_engine_lock, answ
 pub unsafe extern "C" fn d_engine_lock_skip_wait(lock: *const d_engine_lock) {
     // SAFETY: the lock was not freed.
     if let Some(Resource { core, opened }) = unsafe { deref(lock) }.ok().and_then(|lock| lock.0.get().ok()) {
-        core.skip_wait(&[opened.handle]);
+        core.exclude_from_close_wait(&[opened.handle]);
     }
 }
 
 /// Whether a lock is no longer held: it was lost or released. Waits up to timeout_ms for that, and not at all with 0.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn d_engine_lock_lost(lock: *const d_engine_lock, timeout_ms: u64) -> bool {
-    // After any other error, nobody can say that the lock is held.
+    // Any other error means that the lock may not be held.
     // SAFETY: the lock was not freed.
     let code = unsafe {
         ffi_call(std::ptr::null_mut(), || {
-            deref(lock)?.0.get()?.ask(ClientRequest::Lost, Some(Duration::from_millis(timeout_ms)))
+            deref(lock)?.0.get()?.call(ClientRequest::Lost, Some(Duration::from_millis(timeout_ms)))
         })
     };
     code != D_ENGINE_DEADLINE_EXCEEDED
@@ -222,15 +222,15 @@ pub unsafe extern "C" fn d_engine_lock_release(
     timeout_ms: u64,
     answer: *mut *mut d_engine_answer,
 ) -> i32 {
-    // SAFETY: the lock was not freed, and the answer has room.
-    unsafe { ffi_call(answer, || deref(lock)?.0.get()?.ask(ClientRequest::Release, timeout(timeout_ms))) }
+    // SAFETY: the lock was not freed, and `answer` is valid for writes.
+    unsafe { ffi_call(answer, || deref(lock)?.0.get()?.call(ClientRequest::Release, timeout(timeout_ms))) }
 }
 
 /// Frees a lock that no thread uses any more. If it was not released, it is released in the background; closing
 /// or freeing the client waits for that. Passing null has no effect.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn d_engine_lock_free(lock: *mut d_engine_lock) {
-    // SAFETY: it was made by `d_engine_lock_acquire`, and is used nowhere any more.
+    // SAFETY: the pointer comes from `d_engine_lock_acquire`, and is not used again.
     unsafe {
         let opened = deref(lock).ok().and_then(|lock| lock.0.get().ok()).map(|resource| &resource.opened);
         let is_kept_lease = opened.is_some_and(|opened| opened.lease != 0 && opened.key.is_empty());

@@ -7,7 +7,7 @@ use d_engine_bridge::messages::{ClaimRun, ClientRequest, FinishRun, Handle};
 use crate::answer::d_engine_answer;
 use crate::bytes::d_engine_bytes;
 use crate::client::{d_engine_client, timeout};
-use crate::ffi::{deref, ffi_call, options, out_pointer, text};
+use crate::ffi::{deref, ffi_call, out_pointer, read_options, text};
 use crate::locks::d_engine_lock;
 use crate::resource::open;
 use crate::tokens::d_engine_token;
@@ -79,16 +79,16 @@ pub unsafe extern "C" fn d_engine_once(
     run: *mut *mut d_engine_lock,
     answer: *mut *mut d_engine_answer,
 ) -> i32 {
-    // SAFETY: what is given lives until this returns, the options have the size that they say, and results have room.
+    // SAFETY: the arguments are valid for reads, the options for their stated size, and the out-pointers for writes.
     unsafe {
         ffi_call(answer, || {
             let run = out_pointer(run)?;
-            let given = self::options(options)?;
-            let d_engine_once_options { ttl_ms, overlap, takeover, next_ms, retention_ms, manual, .. } = given;
-            let (name, label) = (name.to_bytes()?, text(given.label).into());
+            let options = read_options(options)?;
+            let d_engine_once_options { ttl_ms, overlap, takeover, next_ms, retention_ms, manual, .. } = options;
+            let (name, label) = (name.to_bytes()?, text(options.label).into());
             let claim =
                 ClaimRun { name, scheduled_ms, ttl_ms, label, overlap, takeover, next_ms, retention_ms, manual };
-            let claimed = open(client, ClientRequest::Once(claim), timeout(given.timeout_ms), run, d_engine_lock)?;
+            let claimed = open(client, ClientRequest::Once(claim), timeout(options.timeout_ms), run, d_engine_lock)?;
             let Some(last) = claimed.last_run.as_ref().filter(|_| run.is_null()) else { return Ok(claimed) };
             let message =
                 format!("this run of the job is skipped ({}): the last run is by {}", last.skip_reason, last.holder);
@@ -107,12 +107,12 @@ pub unsafe extern "C" fn d_engine_once_finish(
     timeout_ms: u64,
     answer: *mut *mut d_engine_answer,
 ) -> i32 {
-    // SAFETY: the run was not freed, the error is null or a string, and the answer has room.
+    // SAFETY: the run was not freed, the error is null or NUL-terminated, and `answer` is valid for writes.
     unsafe {
         ffi_call(answer, || {
             let (failed, error) = (!error.is_null(), text(error).into());
             let finish = |Handle { handle }| ClientRequest::Finish(FinishRun { handle, failed, error });
-            deref(run)?.0.get()?.ask(finish, timeout(timeout_ms))
+            deref(run)?.0.get()?.call(finish, timeout(timeout_ms))
         })
     }
 }

@@ -1,5 +1,5 @@
-//! What only the Go client and the conformance drivers call: access to resources that were opened through a queue. It
-//! has a header of its own, `include/d_engine_private.h`, and may change in any release.
+//! Functions for the Go client and the conformance drivers only, which access resources that were opened through a
+//! queue. They have their own header, `include/d_engine_private.h`, and may change in any release.
 
 use std::ptr;
 use std::sync::Arc;
@@ -23,7 +23,7 @@ use crate::resource::Resource;
 /// # Safety
 /// The client is null or was not freed.
 unsafe fn owner<'a>(client: *const d_engine_client) -> Option<&'a Arc<Owner>> {
-    // SAFETY: as the caller promises.
+    // SAFETY: guaranteed by the caller.
     unsafe { deref(client) }.ok()?.0.get().ok()
 }
 
@@ -39,7 +39,7 @@ pub unsafe extern "C" fn d_engine_client_open(
     client: *mut *mut d_engine_client,
     answer: *mut *mut d_engine_answer,
 ) -> i32 {
-    // SAFETY: the options live until this returns, and results have room.
+    // SAFETY: the options are valid for reads, and the out-pointers are valid for writes.
     unsafe {
         ffi_call(answer, || {
             let client = out_pointer(client)?;
@@ -82,7 +82,7 @@ pub unsafe extern "C" fn d_engine_client_registration_state(
     handle: u64,
     error: *mut *mut d_engine_answer,
 ) -> i32 {
-    // SAFETY: the client was not freed, and the error has room.
+    // SAFETY: the client was not freed, and `error` is valid for writes.
     unsafe { registrations::state(owner(client).map(|core| (&*core.core, handle)), error) }
 }
 
@@ -111,10 +111,10 @@ pub struct d_engine_stamp {
 }
 
 /// # Safety
-/// `out` is null or has room.
+/// `out` is null or valid for writes.
 unsafe fn write_stamp(out: *mut d_engine_stamp, Stamp { slot, generation, round }: Stamp) {
     if !out.is_null() {
-        // SAFETY: as the caller promises.
+        // SAFETY: guaranteed by the caller.
         unsafe { out.write(d_engine_stamp { slot, generation, round }) };
     }
 }
@@ -139,7 +139,7 @@ pub unsafe extern "C" fn d_engine_generations_slots(
     // SAFETY: the generations were not freed.
     let generations = unsafe { deref(generations) }.ok().filter(|_| !count.is_null());
     let Some(slots) = generations.map(|generations| generations.0.slots()) else { return ptr::null() };
-    // SAFETY: the count has room.
+    // SAFETY: `count` is valid for writes.
     unsafe { count.write(slots.len()) };
     slots.as_ptr().cast()
 }
@@ -147,7 +147,7 @@ pub unsafe extern "C" fn d_engine_generations_slots(
 /// Frees generations that no thread loads any more. Passing null has no effect.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn d_engine_generations_free(generations: *mut d_engine_generations) {
-    // SAFETY: they were made by `d_engine_generations_of`, and are used nowhere any more.
+    // SAFETY: the pointer comes from `d_engine_generations_of`, and is not used again.
     unsafe { free(generations) };
 }
 
@@ -159,13 +159,13 @@ pub unsafe extern "C" fn d_engine_cache_read_key(
     stamp: *mut d_engine_stamp,
     answer: *mut *mut d_engine_answer,
 ) -> i32 {
-    // SAFETY: the cache was not freed, the key lives until this returns, and results have room.
+    // SAFETY: the cache was not freed, the key is valid for reads, and the out-pointers for writes.
     unsafe {
         ffi_call(answer, || {
             let Resource { core, opened } = deref(cache)?.0.get()?;
             let (found, stamped) = core.read_cache_key(opened.handle, key.as_slice()?)?;
             write_stamp(stamp, stamped);
-            Ok(d_engine_answer::default().at(0, found.into_iter().map(key_value).collect()))
+            Ok(d_engine_answer::default().with_keys(0, found.into_iter().map(key_value).collect()))
         })
     }
 }
@@ -211,7 +211,7 @@ pub unsafe extern "C" fn d_engine_lock_end_block(
     answer: *mut *mut d_engine_answer,
 ) -> bool {
     let mut campaign_again = false;
-    // SAFETY: the lock was not freed, the error lives until this returns, and the answer has room.
+    // SAFETY: the lock was not freed, the error is valid for reads, and the out-pointers for writes.
     unsafe {
         ffi_call(answer, || {
             let Resource { core, opened } = deref(lock)?.0.get()?;

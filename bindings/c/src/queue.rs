@@ -43,12 +43,12 @@ impl d_engine_answers {
         if data.is_null() {
             return Vec::new();
         }
-        // SAFETY: these are the parts of the vector that `put` got.
+        // SAFETY: these are the raw parts of the vector that `put` stored.
         unsafe { Vec::from_raw_parts(data, len, room) }
     }
 }
 
-fn guarded(work: impl FnOnce() -> Result<(), i32>) -> i32 {
+fn status_of(work: impl FnOnce() -> Result<(), i32>) -> i32 {
     match catch_unwind(AssertUnwindSafe(work)) {
         Ok(Ok(())) => D_ENGINE_OK,
         Ok(Err(code)) => code,
@@ -59,7 +59,7 @@ fn guarded(work: impl FnOnce() -> Result<(), i32>) -> i32 {
 /// # Safety
 /// The queue is null or was not freed.
 unsafe fn queue<'a>(queue: *const d_engine_queue) -> Result<&'a Queue, i32> {
-    // SAFETY: as the caller promises.
+    // SAFETY: guaranteed by the caller.
     let queue = unsafe { deref(queue) }.map_err(|_| D_ENGINE_INVALID_ARGUMENT)?;
     queue.0.get().map(|(queue, _)| queue).map_err(|error| error.code())
 }
@@ -68,8 +68,8 @@ unsafe fn queue<'a>(queue: *const d_engine_queue) -> Result<&'a Queue, i32> {
 /// d_engine_queue_free; on failure it is null.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn d_engine_queue_new(client: *const d_engine_client, queue: *mut *mut d_engine_queue) -> i32 {
-    guarded(|| {
-        // SAFETY: the client was not freed, and the queue has room.
+    status_of(|| {
+        // SAFETY: the client was not freed, and `queue` is valid for writes.
         unsafe {
             let queue = out_pointer(queue).map_err(|_| D_ENGINE_INVALID_ARGUMENT)?;
             let client = deref(client).map_err(|_| D_ENGINE_INVALID_ARGUMENT)?;
@@ -88,8 +88,8 @@ pub unsafe extern "C" fn d_engine_queue_new(client: *const d_engine_client, queu
 /// submit again; cancellations in the batch were still accepted.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn d_engine_queue_submit(queue: *const d_engine_queue, operations: d_engine_bytes) -> i32 {
-    // SAFETY: the queue was not freed, and the bytes last until this returns.
-    guarded(|| unsafe {
+    // SAFETY: the queue was not freed, and the bytes are valid for reads.
+    status_of(|| unsafe {
         let operations = operations.as_slice().map_err(|_| D_ENGINE_INVALID_ARGUMENT)?;
         self::queue(queue)?.submit(operations).map_err(|error| error.code())
     })
@@ -103,8 +103,8 @@ pub unsafe extern "C" fn d_engine_queue_drain(
     timeout_ms: u64,
     answers: *mut d_engine_answers,
 ) -> i32 {
-    guarded(|| {
-        // SAFETY: the queue was not freed, and the answers are all zero or from an earlier drain.
+    status_of(|| {
+        // SAFETY: the queue was not freed, and the answers are zeroed or from an earlier drain.
         let (queue, answers) = unsafe { (self::queue(queue)?, answers.as_mut().ok_or(D_ENGINE_INVALID_ARGUMENT)?) };
         match queue.drain(Duration::from_millis(timeout_ms)) {
             Drained::Answers(drained) => answers.put(drained),
@@ -130,9 +130,9 @@ pub unsafe extern "C" fn d_engine_queue_submit_and_wait(
     timeout_ms: u64,
     answers: *mut d_engine_answers,
 ) -> i32 {
-    // SAFETY: the queue was not freed, the bytes last until this returns, and the answers are all zero or from an
-    // earlier drain.
-    guarded(|| unsafe {
+    // SAFETY: the queue was not freed, the bytes are valid for reads, and the answers are zeroed or from an earlier
+    // drain.
+    status_of(|| unsafe {
         let operations = operations.as_slice().map_err(|_| D_ENGINE_INVALID_ARGUMENT)?;
         let (queue, answers) = (self::queue(queue)?, answers.as_mut().ok_or(D_ENGINE_INVALID_ARGUMENT)?);
         match queue.submit_and_wait(operations, Duration::from_millis(timeout_ms)).map_err(|error| error.code())? {
@@ -146,7 +146,7 @@ pub unsafe extern "C" fn d_engine_queue_submit_and_wait(
 /// Frees the responses of the last drain into this struct. Call it once no further drain uses the struct.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn d_engine_answers_free(answers: *mut d_engine_answers) {
-    // SAFETY: it is null, all zero, or from a drain.
+    // SAFETY: `answers` is null, zeroed, or filled in by a drain.
     if let Some(answers) = unsafe { answers.as_mut() } {
         drop(answers.take());
     }
@@ -165,12 +165,12 @@ pub unsafe extern "C" fn d_engine_queue_descriptor(queue: *const d_engine_queue)
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn d_engine_queue_close(queue: *const d_engine_queue) -> i32 {
     // SAFETY: the queue was not freed.
-    guarded(|| unsafe { self::queue(queue) }.map(|queue| queue.close()))
+    status_of(|| unsafe { self::queue(queue) }.map(|queue| queue.close()))
 }
 
 /// Frees a queue that no thread uses any more; operations in flight are abandoned. Passing null has no effect.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn d_engine_queue_free(queue: *mut d_engine_queue) {
-    // SAFETY: it was made by `d_engine_queue_new`, and is used nowhere any more.
+    // SAFETY: the pointer comes from `d_engine_queue_new`, and is not used again.
     unsafe { free(queue) };
 }

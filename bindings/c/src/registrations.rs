@@ -10,7 +10,7 @@ use d_engine_bridge::{ClientCore, ForkGuard};
 use crate::answer::d_engine_answer;
 use crate::bytes::d_engine_bytes;
 use crate::client::{d_engine_client, timeout};
-use crate::ffi::{deref, ffi_call, free, options, out_pointer};
+use crate::ffi::{deref, ffi_call, free, out_pointer, read_options};
 use crate::resource::{Resource, open};
 
 /// Keeps a key present, for service discovery. The key comes back after an outage, a revoked lease or a deletion. It is
@@ -61,11 +61,11 @@ pub unsafe extern "C" fn d_engine_register(
     registration: *mut *mut d_engine_registration,
     answer: *mut *mut d_engine_answer,
 ) -> i32 {
-    // SAFETY: what is given lives until this returns, the options have the size that they say, and results have room.
+    // SAFETY: the arguments are valid for reads, the options for their stated size, and the out-pointers for writes.
     unsafe {
         ffi_call(answer, || {
             let registration = out_pointer(registration)?;
-            let d_engine_register_options { timeout_ms, ttl_ms, .. } = self::options(options)?;
+            let d_engine_register_options { timeout_ms, ttl_ms, .. } = read_options(options)?;
             let register = Register { key: key.to_bytes()?, value: value.to_bytes()?, ttl_ms };
             open(client, ClientRequest::Register(register), timeout(timeout_ms), registration, d_engine_registration)
         })
@@ -80,12 +80,12 @@ pub unsafe extern "C" fn d_engine_registration_update(
     value: d_engine_bytes,
     answer: *mut *mut d_engine_answer,
 ) -> i32 {
-    // SAFETY: the registration was not freed, the value lives until this returns, and the answer has room.
+    // SAFETY: the registration was not freed, the value is valid for reads, and the out-pointers for writes.
     unsafe {
         ffi_call(answer, || {
             let value = value.to_bytes()?;
             let update = |Handle { handle }| ClientRequest::Proclaim(Proclaim { handle, value });
-            deref(registration)?.0.get()?.ask(update, None)
+            deref(registration)?.0.get()?.call(update, None)
         })
     }
 }
@@ -99,8 +99,8 @@ pub unsafe extern "C" fn d_engine_registration_wait(
     answer: *mut *mut d_engine_answer,
 ) -> i32 {
     let timeout = Some(Duration::from_millis(timeout_ms));
-    // SAFETY: the registration was not freed, and the answer has room.
-    unsafe { ffi_call(answer, || deref(registration)?.0.get()?.ask(ClientRequest::WaitRegistered, timeout)) }
+    // SAFETY: the registration was not freed, and `answer` is valid for writes.
+    unsafe { ffi_call(answer, || deref(registration)?.0.get()?.call(ClientRequest::WaitRegistered, timeout)) }
 }
 
 /// Returns one of the D_ENGINE_REGISTRATION constants, without waiting. error may be null. Otherwise it is set to the
@@ -110,7 +110,7 @@ pub unsafe extern "C" fn d_engine_registration_state(
     registration: *const d_engine_registration,
     error: *mut *mut d_engine_answer,
 ) -> i32 {
-    // SAFETY: the registration was not freed, and the error has room.
+    // SAFETY: the registration was not freed, and `error` is valid for writes.
     unsafe {
         let resource = deref(registration).ok().and_then(|registration| registration.0.get().ok());
         state(resource.map(|resource| (&**resource.core, resource.opened.handle)), error)
@@ -118,9 +118,9 @@ pub unsafe extern "C" fn d_engine_registration_state(
 }
 
 /// # Safety
-/// `error` is null, or has room for a pointer.
+/// `error` is null or valid for writes.
 pub(crate) unsafe fn state(registration: Option<(&ClientCore, u64)>, error: *mut *mut d_engine_answer) -> i32 {
-    // SAFETY: as the caller promises.
+    // SAFETY: guaranteed by the caller.
     let error = unsafe { out_pointer(error) };
     let Some((core, handle)) = registration else { return D_ENGINE_REGISTRATION_CLOSED };
     loop {
@@ -146,7 +146,7 @@ pub unsafe extern "C" fn d_engine_registration_next_state(
     let next = |Handle { handle }| ClientRequest::NextState(NextState { handle, known: known.cast_unsigned() });
     // SAFETY: the registration was not freed.
     unsafe {
-        ffi_call(ptr::null_mut(), || deref(registration)?.0.get()?.ask(next, Some(Duration::from_millis(timeout_ms))));
+        ffi_call(ptr::null_mut(), || deref(registration)?.0.get()?.call(next, Some(Duration::from_millis(timeout_ms))));
         d_engine_registration_state(registration, ptr::null_mut())
     }
 }
@@ -160,14 +160,14 @@ pub unsafe extern "C" fn d_engine_registration_close(
     timeout_ms: u64,
     answer: *mut *mut d_engine_answer,
 ) -> i32 {
-    // SAFETY: the registration was not freed, and the answer has room.
-    unsafe { ffi_call(answer, || deref(registration)?.0.get()?.ask(ClientRequest::Release, timeout(timeout_ms))) }
+    // SAFETY: the registration was not freed, and `answer` is valid for writes.
+    unsafe { ffi_call(answer, || deref(registration)?.0.get()?.call(ClientRequest::Release, timeout(timeout_ms))) }
 }
 
 /// Frees a registration that no thread uses any more. If it was not closed, it is closed now, without waiting for the
 /// servers. Passing null has no effect.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn d_engine_registration_free(registration: *mut d_engine_registration) {
-    // SAFETY: it was made by `d_engine_register`, and is used nowhere any more.
+    // SAFETY: the pointer comes from `d_engine_register`, and is not used again.
     unsafe { free(registration) };
 }

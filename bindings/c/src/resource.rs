@@ -4,15 +4,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ::d_engine_client::{Cache, HoldState, Revision};
+use d_engine_bridge::ForkGuard;
 use d_engine_bridge::messages::{ClientReply, ClientRequest, Handle, Opened, Reply};
-use d_engine_bridge::{ForkGuard, Request};
 use d_engine_proto::v1;
 
 use crate::answer::d_engine_answer;
-use crate::client::{Owner, ask, d_engine_client};
-use crate::ffi::deref;
+use crate::client::{Owner, call_blocking, d_engine_client};
+use crate::ffi::{Fallible, deref};
 
-/// An open resource of a client, which ends when this is dropped.
+/// An open resource of a client. Dropping it closes the resource.
 #[derive(Debug)]
 pub(crate) struct Resource {
     pub(crate) core: Arc<Owner>,
@@ -24,7 +24,6 @@ impl Resource {
         Self { core: Arc::clone(core), opened }
     }
 
-    /// The cache, if it is one.
     pub(crate) fn cache(&self) -> Option<Cache> {
         self.core.cache(self.opened.handle)
     }
@@ -37,19 +36,14 @@ impl Resource {
         self.core.hold_error(self.opened.handle)
     }
 
-    /// The revision up to which it has delivered all changes, if it is a watch.
     pub(crate) fn cursor(&self) -> Option<Revision> {
         self.core.cursor(self.opened.handle)
     }
 
-    /// Runs an operation on it. Without a timeout, it may wait forever.
-    pub(crate) fn ask(
-        &self,
-        operation: impl FnOnce(Handle) -> ClientRequest,
-        timeout: Option<Duration>,
-    ) -> Result<Box<d_engine_answer>, Box<d_engine_answer>> {
+    /// Executes a request for this resource. Without a timeout, it may wait forever.
+    pub(crate) fn call(&self, operation: impl FnOnce(Handle) -> ClientRequest, timeout: Option<Duration>) -> Fallible {
         let operation = operation(Handle { handle: self.opened.handle });
-        Ok(ask(&self.core, Request::Client(operation), timeout)?.into())
+        Ok(call_blocking(&self.core, operation, timeout)?.into())
     }
 }
 
@@ -59,7 +53,7 @@ impl Drop for Resource {
     }
 }
 
-/// Opens a resource, and puts it into `place`; null if it is a run that another client has won.
+/// Opens a resource and stores it in `out`, which is set to null for a run that another client has won.
 ///
 /// # Safety
 /// The client is null or was not freed.
@@ -67,24 +61,24 @@ pub(crate) unsafe fn open<T>(
     client: *const d_engine_client,
     operation: ClientRequest,
     timeout: Option<Duration>,
-    place: &mut *mut T,
+    out: &mut *mut T,
     make: impl FnOnce(ForkGuard<Resource>) -> T,
-) -> Result<Box<d_engine_answer>, Box<d_engine_answer>> {
-    // SAFETY: as the caller promises.
+) -> Fallible {
+    // SAFETY: guaranteed by the caller.
     let core = unsafe { deref(client) }?.0.get()?;
-    open_in(core, operation, timeout, place, make)
+    open_in(core, operation, timeout, out, make)
 }
 
-/// The same with the core of a client, which may have been freed since.
+/// Like [`open`], for a client whose C handle may already be freed.
 pub(crate) fn open_in<T>(
     core: &Arc<Owner>,
     operation: ClientRequest,
     timeout: Option<Duration>,
-    place: &mut *mut T,
+    out: &mut *mut T,
     make: impl FnOnce(ForkGuard<Resource>) -> T,
-) -> Result<Box<d_engine_answer>, Box<d_engine_answer>> {
-    let reply = ask(core, Request::Client(operation), timeout)?;
-    *place = match &reply {
+) -> Fallible {
+    let reply = call_blocking(core, operation, timeout)?;
+    *out = match &reply {
         Reply::Client(ClientReply::Opened(opened)) if opened.handle != 0 => {
             let opened = Opened { kvs: Vec::new(), ..opened.clone() };
             Box::into_raw(Box::new(make(ForkGuard::new(Resource::new(core, opened)))))

@@ -42,7 +42,7 @@ pub unsafe extern "C" fn d_engine_token_format(token: d_engine_token, buffer: *m
     if buffer.is_null() || size < text.len() {
         return false;
     }
-    // SAFETY: the buffer has `size` bytes.
+    // SAFETY: the buffer is valid for writes of `size` bytes.
     unsafe { ptr::copy_nonoverlapping(text.as_ptr(), buffer.cast(), text.len()) };
     true
 }
@@ -51,12 +51,12 @@ pub unsafe extern "C" fn d_engine_token_format(token: d_engine_token, buffer: *m
 /// decimal integer. The form "1.42" of releases up to 0.8.0 is accepted too; without it, the epoch is 0.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn d_engine_token_parse(text: *const c_char, token: *mut d_engine_token) -> bool {
-    // SAFETY: the text is null or ends with a zero.
+    // SAFETY: the text is null or NUL-terminated.
     let Ok(FencingToken { epoch, revision }) = unsafe { ffi::text(text) }.parse() else { return false };
     if token.is_null() {
         return false;
     }
-    // SAFETY: the token has room.
+    // SAFETY: `token` is valid for writes.
     unsafe { token.write(d_engine_token { epoch: epoch.get(), revision: revision.get() }) };
     true
 }

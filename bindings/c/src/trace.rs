@@ -21,14 +21,13 @@ thread_local! {
 /// operations have a trace field.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn d_engine_set_traceparent(traceparent: *const c_char) -> i32 {
-    // SAFETY: it is null, or ends with a zero byte.
+    // SAFETY: the string is null or NUL-terminated.
     let header = unsafe { text(traceparent) };
     let span = parse_traceparent(&header);
     SPAN.set(span);
     if span.is_some() || header.is_empty() { D_ENGINE_OK } else { D_ENGINE_INVALID_ARGUMENT }
 }
 
-/// The span that the calling thread has set.
 pub(crate) fn current() -> Option<TraceContext> {
     SPAN.get()
 }

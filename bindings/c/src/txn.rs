@@ -2,7 +2,6 @@
 
 use std::iter;
 
-use d_engine_bridge::Request;
 use d_engine_bridge::messages::Reply;
 use d_engine_proto::limits::TXN_DEPTH_MAX;
 use d_engine_proto::v1::compare::{Relation, Target};
@@ -11,10 +10,10 @@ use d_engine_proto::v1::{self, answer, operation, txn_result};
 
 use crate::answer::{D_ENGINE_APPLIED, D_ENGINE_NOT_APPLIED, d_engine_answer};
 use crate::bytes::{d_engine_bytes, d_engine_keys};
-use crate::client::{ask, d_engine_client, timeout};
+use crate::client::{call_blocking, d_engine_client, timeout};
 use crate::code::{D_ENGINE_INVALID_ARGUMENT, D_ENGINE_MISMATCH};
 use crate::counters::d_engine_increment_options;
-use crate::ffi::{caught, deref, ffi_call, free, options};
+use crate::ffi::{Fallible, catch_panic, deref, ffi_call, free, read_options};
 use crate::keys::{d_engine_delete_options, d_engine_put_options, d_engine_range_options};
 use crate::locks::d_engine_lock;
 
@@ -26,8 +25,8 @@ pub struct d_engine_txn {
     request: v1::TxnRequest,
     /// Whether further operations belong to the second branch.
     is_otherwise: bool,
-    /// The number of levels of transactions inside it.
-    levels: u64,
+    /// The depth of its nested transactions.
+    depth: u64,
     /// The code and the message of the first invalid argument.
     error: Option<(i32, String)>,
 }
@@ -55,15 +54,13 @@ pub struct d_engine_txn_options {
     pub consistency: i32,
 }
 
-type Checked<T> = Result<T, Box<d_engine_answer>>;
-
-fn invalid<T>(message: &str) -> Checked<T> {
+fn invalid<T>(message: &str) -> Fallible<T> {
     Err(d_engine_answer::invalid(message.to_owned()))
 }
 
 impl d_engine_txn {
     /// A copy of its request, unless an argument was invalid.
-    fn checked(&self) -> Checked<v1::TxnRequest> {
+    fn checked(&self) -> Fallible<v1::TxnRequest> {
         match &self.error {
             Some((code, message)) => Err(Box::new(d_engine_answer::default().not_applied(*code, message))),
             None => Ok(self.request.clone()),
@@ -71,14 +68,14 @@ impl d_engine_txn {
     }
 }
 
-/// Changes a transaction, or records why that has failed. Its commit reports a null transaction.
+/// Edits a transaction, or records the error for its commit. A null transaction is also reported by the commit.
 ///
 /// # Safety
 /// The transaction is null or was not freed, and no other thread uses it.
-unsafe fn edit(txn: *mut d_engine_txn, change: impl FnOnce(&mut d_engine_txn) -> Checked<()>) {
-    // SAFETY: as the caller promises.
+unsafe fn edit(txn: *mut d_engine_txn, change: impl FnOnce(&mut d_engine_txn) -> Fallible<()>) {
+    // SAFETY: guaranteed by the caller.
     let Some(txn) = unsafe { txn.as_mut() }.filter(|txn| txn.error.is_none()) else { return };
-    if let Err(error) = caught(|| change(txn)) {
+    if let Err(error) = catch_panic(|| change(txn)) {
         txn.error = Some((error.code(), error.message().into_owned()));
     }
 }
@@ -88,7 +85,7 @@ unsafe fn edit(txn: *mut d_engine_txn, change: impl FnOnce(&mut d_engine_txn) ->
 unsafe fn add_condition(
     txn: *mut d_engine_txn,
     relation: i32,
-    condition: impl FnOnce() -> Checked<(d_engine_bytes, Target)>,
+    condition: impl FnOnce() -> Fallible<(d_engine_bytes, Target)>,
 ) {
     let change = |txn: &mut d_engine_txn| {
         if txn.is_otherwise {
@@ -102,28 +99,28 @@ unsafe fn add_condition(
             _ => return invalid(&format!("{relation} is not a relation: use equal, not equal, less or greater")),
         };
         let (key, target) = condition()?;
-        // SAFETY: as the caller promises.
+        // SAFETY: guaranteed by the caller.
         let key = unsafe { key.to_bytes() }?;
         txn.request.compare.push(v1::Compare { key, relation: relation.into(), target: Some(target) });
         Ok(())
     };
-    // SAFETY: as the caller promises.
+    // SAFETY: guaranteed by the caller.
     unsafe { edit(txn, change) };
 }
 
 /// # Safety
 /// As for [`edit`].
-unsafe fn add_operation(txn: *mut d_engine_txn, operation: impl FnOnce(&mut d_engine_txn) -> Checked<Operation>) {
+unsafe fn add_operation(txn: *mut d_engine_txn, operation: impl FnOnce(&mut d_engine_txn) -> Fallible<Operation>) {
     let change = |txn: &mut d_engine_txn| {
         let operation = v1::TxnOperation { operation: Some(operation(txn)?) };
         if txn.is_otherwise { &mut txn.request.otherwise } else { &mut txn.request.then }.push(operation);
         Ok(())
     };
-    // SAFETY: as the caller promises.
+    // SAFETY: guaranteed by the caller.
     unsafe { edit(txn, change) };
 }
 
-fn reject_timeout(timeout_ms: u64) -> Checked<()> {
+fn reject_timeout(timeout_ms: u64) -> Fallible<()> {
     if timeout_ms != 0 {
         return invalid("an operation of a transaction has a timeout: pass it to d_engine_txn_commit instead");
     }
@@ -145,7 +142,7 @@ pub unsafe extern "C" fn d_engine_txn_if_value(
     relation: i32,
     value: d_engine_bytes,
 ) {
-    // SAFETY: the transaction was not freed and has one user, and what is given lives until this returns.
+    // SAFETY: the transaction was not freed and is not shared, and the arguments are valid for reads.
     unsafe { add_condition(txn, relation, || Ok((key, Target::Value(value.to_bytes()?)))) };
 }
 
@@ -206,7 +203,7 @@ pub unsafe extern "C" fn d_engine_txn_if_held(txn: *mut d_engine_txn, lock: *con
             if opened.key.is_empty() {
                 return invalid("a kept lease cannot be the condition of a transaction: attach the keys to it instead");
             }
-            Ok((d_engine_bytes::of(&opened.key), Target::CreateRevision(opened.revision)))
+            Ok((d_engine_bytes::to_answer(&opened.key), Target::CreateRevision(opened.revision)))
         });
     }
 }
@@ -229,12 +226,12 @@ pub unsafe extern "C" fn d_engine_txn_put(
     value: d_engine_bytes,
     options: *const d_engine_put_options,
 ) {
-    // SAFETY: as for `d_engine_txn_if_value`; the options have the size that they say.
+    // SAFETY: as for `d_engine_txn_if_value`; the options are valid for their stated size.
     unsafe {
         add_operation(txn, |_| {
-            let given = self::options(options)?;
-            reject_timeout(given.timeout_ms)?;
-            Ok(Operation::Put(given.request(key, value)?))
+            let options = read_options(options)?;
+            reject_timeout(options.timeout_ms)?;
+            Ok(Operation::Put(options.request(key, value)?))
         });
     }
 }
@@ -257,10 +254,10 @@ pub unsafe extern "C" fn d_engine_txn_range(
     // SAFETY: as for `d_engine_txn_put`.
     unsafe {
         add_operation(txn, |_| {
-            let given = self::options(options)?;
-            reject_timeout(given.timeout_ms)?;
-            let mut range = given.request(keys)?;
-            if range.read.take().unwrap_or_default() != v1::ReadOptions::default() || given.through_compaction != 0 {
+            let options = read_options(options)?;
+            reject_timeout(options.timeout_ms)?;
+            let mut range = options.request(keys)?;
+            if range.read.take().unwrap_or_default() != v1::ReadOptions::default() || options.through_compaction != 0 {
                 return invalid("a range in a transaction takes only the options limit, descending and keys_only");
             }
             Ok(Operation::Range(range))
@@ -278,7 +275,7 @@ pub unsafe extern "C" fn d_engine_txn_delete(
     // SAFETY: as for `d_engine_txn_put`.
     unsafe {
         add_operation(txn, |_| {
-            let d_engine_delete_options { timeout_ms, return_previous, .. } = self::options(options)?;
+            let d_engine_delete_options { timeout_ms, return_previous, .. } = read_options(options)?;
             reject_timeout(timeout_ms)?;
             Ok(Operation::Delete(v1::DeleteRequest { key: key.to_bytes()?, return_previous, session: None }))
         });
@@ -295,7 +292,7 @@ pub unsafe extern "C" fn d_engine_txn_delete_range(
     // SAFETY: as for `d_engine_txn_put`.
     unsafe {
         add_operation(txn, |_| {
-            let d_engine_delete_options { timeout_ms, return_previous, .. } = self::options(options)?;
+            let d_engine_delete_options { timeout_ms, return_previous, .. } = read_options(options)?;
             reject_timeout(timeout_ms)?;
             let range = Some(keys.to_deletion()?);
             Ok(Operation::DeleteRange(v1::DeleteRangeRequest { range, return_previous, session: None }))
@@ -315,9 +312,9 @@ pub unsafe extern "C" fn d_engine_txn_increment(
     // SAFETY: as for `d_engine_txn_put`.
     unsafe {
         add_operation(txn, |_| {
-            let given = self::options(options)?;
-            reject_timeout(given.timeout_ms)?;
-            Ok(Operation::Increment(given.request(key, delta)?))
+            let options = read_options(options)?;
+            reject_timeout(options.timeout_ms)?;
+            Ok(Operation::Increment(options.request(key, delta)?))
         });
     }
 }
@@ -328,17 +325,17 @@ pub unsafe extern "C" fn d_engine_txn_increment(
 pub unsafe extern "C" fn d_engine_txn_nest(txn: *mut d_engine_txn, nested: *const d_engine_txn) {
     // SAFETY: as for `d_engine_txn_if_value`. The copy is made first, because both may be the same transaction.
     unsafe {
-        let copy = caught(|| {
+        let copy = catch_panic(|| {
             let nested = deref(nested)?;
-            Ok((nested.checked()?, nested.levels + 1))
+            Ok((nested.checked()?, nested.depth + 1))
         });
         add_operation(txn, |txn| {
-            let (request, levels) = copy?;
+            let (request, depth) = copy?;
             // Copying and encoding are recursive, so the server's check would be too late.
-            if levels >= TXN_DEPTH_MAX {
+            if depth >= TXN_DEPTH_MAX {
                 return invalid(&format!("transactions are nested to a depth of more than {TXN_DEPTH_MAX}"));
             }
-            txn.levels = txn.levels.max(levels);
+            txn.depth = txn.depth.max(depth);
             Ok(Operation::Txn(request))
         });
     }
@@ -355,17 +352,17 @@ pub unsafe extern "C" fn d_engine_txn_commit(
     options: *const d_engine_txn_options,
     answer: *mut *mut d_engine_answer,
 ) -> i32 {
-    // SAFETY: the client and the transaction were not freed, the options have the size that they say, and the answer has
-    // room.
+    // SAFETY: the client and the transaction were not freed, the options are valid for their stated size, and `answer`
+    // is valid for writes.
     unsafe {
         ffi_call(answer, || {
             let (core, txn) = (deref(client)?.0.get()?, deref(txn)?);
-            let d_engine_txn_options { timeout_ms, min_revision, consistency, .. } = self::options(options)?;
+            let d_engine_txn_options { timeout_ms, min_revision, consistency, .. } = read_options(options)?;
             let read = v1::ReadOptions { consistency, min_revision, revision: 0 };
             let request =
                 v1::TxnRequest { read: (read != v1::ReadOptions::default()).then_some(read), ..txn.checked()? };
-            let reply = ask(core, Request::Protocol(operation::Request::Txn(request)), timeout(timeout_ms))?;
-            // No other reply answers it.
+            let reply = call_blocking(core, operation::Request::Txn(request), timeout(timeout_ms))?;
+            // The request has no other kind of reply.
             let Reply::Protocol(answer::Reply::Txn(response)) = reply else { return Err(d_engine_answer::panicked()) };
             let revision = response.header.unwrap_or_default().revision;
             Ok(txn_answer(&txn.request, response, revision))
@@ -389,17 +386,18 @@ pub unsafe extern "C" fn d_engine_answer_result(
 /// Frees a transaction. Passing null has no effect.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn d_engine_txn_free(txn: *mut d_engine_txn) {
-    // SAFETY: it was made by `d_engine_txn_new`, and is used nowhere any more.
+    // SAFETY: the pointer comes from `d_engine_txn_new`, and is not used again.
     unsafe { free(txn) };
 }
 
 fn txn_answer(request: &v1::TxnRequest, response: v1::TxnResponse, revision: u64) -> Box<d_engine_answer> {
     let (succeeded, has_written) = (response.succeeded, has_write(&response));
     let (skipped, branch) = if succeeded { (0, &request.then) } else { (request.then.len(), &request.otherwise) };
-    let results = branch.iter().zip(response.results).map(|(asked, result)| result_answer(asked, result, revision));
+    let results =
+        branch.iter().zip(response.results).map(|(operation, result)| result_answer(operation, result, revision));
     let results: Vec<_> = iter::repeat_with(|| None).take(skipped).chain(results).collect();
     let mut answer = if results.iter().flatten().any(|result| result.code() == D_ENGINE_INVALID_ARGUMENT) {
-        cut_short()
+        truncated_range_error()
     } else if succeeded {
         Box::default()
     } else {
@@ -411,19 +409,19 @@ fn txn_answer(request: &v1::TxnRequest, response: v1::TxnResponse, revision: u64
     answer
 }
 
-fn result_answer(asked: &v1::TxnOperation, result: v1::TxnResult, revision: u64) -> Option<Box<d_engine_answer>> {
-    use txn_result::Result as Of;
-    let of = |reply| Box::<d_engine_answer>::from(Reply::Protocol(reply));
+fn result_answer(operation: &v1::TxnOperation, result: v1::TxnResult, revision: u64) -> Option<Box<d_engine_answer>> {
+    use txn_result::Result as OpResult;
+    let to_answer = |reply| Box::<d_engine_answer>::from(Reply::Protocol(reply));
     let mut answer = match result.result? {
-        Of::Put(put) => of(answer::Reply::Put(put)),
-        Of::Get(get) => of(answer::Reply::Get(get)),
-        Of::Range(range) if range.more && range.kvs.is_empty() => cut_short(),
-        Of::Range(range) => d_engine_answer::default().at(revision, range.kvs),
-        Of::Delete(delete) => of(answer::Reply::Delete(delete)),
-        Of::DeleteRange(delete) => of(answer::Reply::DeleteRange(delete)),
-        Of::Increment(sum) => of(answer::Reply::Increment(sum)),
-        Of::Txn(response) => {
-            let Some(Operation::Txn(request)) = &asked.operation else { return None };
+        OpResult::Put(put) => to_answer(answer::Reply::Put(put)),
+        OpResult::Get(get) => to_answer(answer::Reply::Get(get)),
+        OpResult::Range(range) if range.more && range.kvs.is_empty() => truncated_range_error(),
+        OpResult::Range(range) => d_engine_answer::default().with_keys(revision, range.kvs),
+        OpResult::Delete(delete) => to_answer(answer::Reply::Delete(delete)),
+        OpResult::DeleteRange(delete) => to_answer(answer::Reply::DeleteRange(delete)),
+        OpResult::Increment(sum) => to_answer(answer::Reply::Increment(sum)),
+        OpResult::Txn(response) => {
+            let Some(Operation::Txn(request)) = &operation.operation else { return None };
             txn_answer(request, response, revision)
         }
     };
@@ -432,7 +430,7 @@ fn result_answer(asked: &v1::TxnOperation, result: v1::TxnResult, revision: u64)
 }
 
 /// Reading keys cannot fail in C, so a range without its keys would look empty unless the commit reported it.
-fn cut_short() -> Box<d_engine_answer> {
+fn truncated_range_error() -> Box<d_engine_answer> {
     let message = "a range does not fit into the response of the transaction, which was applied and whose other \
                    results are complete: set a limit, or read the range with d_engine_range at the answer's revision";
     d_engine_answer::failed(D_ENGINE_INVALID_ARGUMENT, message.to_owned(), D_ENGINE_APPLIED, 0)

@@ -10,7 +10,7 @@ use d_engine_bridge::messages::{ClientRequest, OpenWatch};
 use crate::answer::d_engine_answer;
 use crate::bytes::d_engine_keys;
 use crate::client::{d_engine_client, timeout};
-use crate::ffi::{deref, ffi_call, free, options, out_pointer};
+use crate::ffi::{Fallible, deref, ffi_call, free, out_pointer, read_options};
 use crate::resource::{Resource, open};
 
 /// A watch: it delivers each change of the watched keys exactly once, in order. It survives the loss of its node, of
@@ -54,7 +54,7 @@ pub unsafe extern "C" fn d_engine_watch_open(
     watch: *mut *mut d_engine_watch,
     answer: *mut *mut d_engine_answer,
 ) -> i32 {
-    // SAFETY: what is given lives until this returns, the options have the size that they say, and results have room.
+    // SAFETY: the arguments are valid for reads, the options for their stated size, and the out-pointers for writes.
     unsafe { ffi_call(answer, || open_watch(client, keys, options, watch, ClientRequest::Watch)) }
 }
 
@@ -81,19 +81,19 @@ unsafe fn open_watch(
     options: *const d_engine_watch_options,
     watch: *mut *mut d_engine_watch,
     request: fn(OpenWatch) -> ClientRequest,
-) -> Result<Box<d_engine_answer>, Box<d_engine_answer>> {
-    // SAFETY: as the caller promises.
+) -> Fallible {
+    // SAFETY: guaranteed by the caller.
     unsafe {
         let watch = out_pointer(watch)?;
-        let given = self::options(options)?;
+        let options = read_options(options)?;
         let create = OpenWatch {
             range: Some(keys.to_range()?.into()),
-            from_revision: given.from_revision,
-            previous: given.return_previous,
-            keys_only: given.keys_only,
+            from_revision: options.from_revision,
+            previous: options.return_previous,
+            keys_only: options.keys_only,
             ..OpenWatch::default()
         };
-        open(client, request(create), timeout(given.timeout_ms), watch, d_engine_watch::new)
+        open(client, request(create), timeout(options.timeout_ms), watch, d_engine_watch::new)
     }
 }
 
@@ -106,11 +106,11 @@ pub unsafe extern "C" fn d_engine_watch_next(
     timeout_ms: u64,
     answer: *mut *mut d_engine_answer,
 ) -> i32 {
-    // SAFETY: the watch was not freed, and the answer has room.
+    // SAFETY: the watch was not freed, and `answer` is valid for writes.
     unsafe {
         ffi_call(answer, || {
             let d_engine_watch { resource, seen } = deref(watch)?;
-            let answer = resource.get()?.ask(ClientRequest::NextUpdate, Some(Duration::from_millis(timeout_ms)))?;
+            let answer = resource.get()?.call(ClientRequest::NextUpdate, Some(Duration::from_millis(timeout_ms)))?;
             seen.fetch_max(answer.revision, Ordering::Relaxed);
             Ok(answer)
         })
@@ -124,13 +124,13 @@ pub unsafe extern "C" fn d_engine_watch_next(
 pub unsafe extern "C" fn d_engine_watch_cursor(watch: *const d_engine_watch) -> u64 {
     // SAFETY: the watch was not freed.
     let Ok(d_engine_watch { resource, seen }) = (unsafe { deref(watch) }) else { return 0 };
-    let passed = resource.get().ok().and_then(Resource::cursor).map_or(0, Revision::get);
-    passed.max(seen.load(Ordering::Relaxed))
+    let cursor = resource.get().ok().and_then(Resource::cursor).map_or(0, Revision::get);
+    cursor.max(seen.load(Ordering::Relaxed))
 }
 
 /// Ends and frees a watch that no thread uses any more. Passing null has no effect.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn d_engine_watch_free(watch: *mut d_engine_watch) {
-    // SAFETY: it was made by `d_engine_watch_open`, and is used nowhere any more.
+    // SAFETY: the pointer comes from `d_engine_watch_open`, and is not used again.
     unsafe { free(watch) };
 }

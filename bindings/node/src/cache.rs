@@ -31,26 +31,28 @@ pub(crate) fn share(env: &Env, generations: Generations) -> Result<Option<ArrayB
 #[derive(Debug, Default)]
 pub struct NativeScan {
     view: CacheView,
-    /// What all pages have in common: the stamp, or the failure.
-    blank: Opened,
-    /// The range from the first key of the next page on. `None` after the last page.
+    /// The fields that all pages share: the stamp, or the failure.
+    template: Opened,
+    /// The range that is not read yet. `None` after the last page.
     rest: Option<KeyRange>,
 }
 
 impl NativeScan {
     pub(crate) fn new(core: &ClientCore, handle: u64, range: KeyRange) -> Self {
         match core.read_cache_range(handle, &range) {
-            Ok((view, stamp)) => Self { view, blank: stamp.into(), rest: Some(range) },
-            Err(failure) => Self { blank: Opened { failure: Some(failure), ..Opened::default() }, ..Self::default() },
+            Ok((view, stamp)) => Self { view, template: stamp.into(), rest: Some(range) },
+            Err(failure) => {
+                Self { template: Opened { failure: Some(failure), ..Opened::default() }, ..Self::default() }
+            }
         }
     }
 
     fn page(&mut self) -> Opened {
-        let mut page = self.blank.clone();
+        let mut page = self.template.clone();
         let Some(rest) = self.rest.take() else { return page };
         let kvs = match self.view.range(&rest) {
             Ok(kvs) => kvs,
-            Err(error) => return Opened { failure: Some(codes::message(&error)), ..page },
+            Err(error) => return Opened { failure: Some(codes::encode(&error)), ..page },
         };
         let mut bytes = 0;
         for kv in kvs {
@@ -68,9 +70,6 @@ impl NativeScan {
 #[napi]
 impl NativeScan {
     /// The next page, an encoded `Opened` with the stamp of the range, or with a failure. It has no keys at the end.
-    ///
-    /// # Errors
-    /// JavaScript has no memory for the result.
     #[napi]
     pub fn next_page<'env>(&mut self, env: &'env Env) -> Result<BufferSlice<'env>> {
         BufferSlice::copy_from(env, self.page().encode_to_vec())

@@ -58,7 +58,7 @@ impl NativeClient {
         let opened = ClientOptions::from_bytes(options)
             .and_then(|options| options.open_with(|builder| builder.environment_from(environment)));
         let core = opened.map(Arc::new).map_err(|error| match error {
-            OpenError::Refused(error) => rejected(&error),
+            OpenError::Bridge(error) => rejected(&error),
             OpenError::Options(error) => Error::new(error.kind().number().to_string(), error),
         })?;
         // The responses that wait for the event loop are bounded by the operations that JavaScript has submitted.
@@ -95,7 +95,6 @@ impl NativeClient {
     }
 
     /// Whether closing the client has interrupted a request.
-    #[must_use]
     #[napi]
     pub fn interrupted(&self) -> bool {
         self.shared.interrupted.load(Ordering::SeqCst)
@@ -115,14 +114,12 @@ impl NativeClient {
 
     /// Begins a block, for which closing the client waits. Returns an encoded `OperationError` if the resource is no
     /// longer held.
-    #[must_use]
     #[napi]
     pub fn begin_work(&self, handle: i64) -> Option<Buffer> {
         self.shared.core.begin_work(handle.cast_unsigned()).map(|error| error.encode_to_vec().into())
     }
 
     /// Ends a block with the fields of an `EndBlock`, and releases in the background. Returns an encoded `Verdict`.
-    #[must_use]
     #[napi]
     pub fn end_block(&self, handle: i64, end: i32, error: String, candidate: i64) -> Buffer {
         let (handle, candidate) = (handle.cast_unsigned(), candidate.cast_unsigned());
@@ -130,53 +127,42 @@ impl NativeClient {
     }
 
     /// Takes the next log record, an encoded `Noticed`. It also works after the queue has closed.
-    #[must_use]
     #[napi]
     pub fn take_notice(&self) -> Option<Buffer> {
         self.shared.core.notices().take().map(|notice| notice.encode_to_vec().into())
     }
 
     /// The state of a lease, a lock or a leadership: "held", "released", or the name of the reason for its loss.
-    #[must_use]
     #[napi]
     pub fn hold_state(&self, handle: i64) -> &'static str {
         self.shared.core.hold_state(handle.cast_unsigned()).name()
     }
 
     /// The encoded `OperationError` of a lease, a lock or a leadership that is lost.
-    #[must_use]
     #[napi]
     pub fn hold_error(&self, handle: i64) -> Option<Buffer> {
         self.shared.core.hold_error(handle.cast_unsigned()).map(|error| error.encode_to_vec().into())
     }
 
     /// The state of a registration, numbered as in `StateChange`. `hold_error` returns the cause of a problem.
-    #[must_use]
     #[napi]
     pub fn registration_state(&self, handle: i64) -> u32 {
         self.shared.core.registration_state(handle.cast_unsigned()) as u32
     }
 
     /// The revision up to which a watch has no undelivered changes; 0 once the watch has ended.
-    #[must_use]
     #[napi]
     pub fn cursor(&self, handle: i64) -> u64 {
         self.shared.core.cursor(handle.cast_unsigned()).map_or(0, Revision::get)
     }
 
     /// Reads a key of a cache. Returns an encoded `Opened`, with the stamp and the key if it exists, or with a failure.
-    ///
-    /// # Errors
-    /// JavaScript has no memory for the result.
     #[napi]
     pub fn cache_get<'env>(&self, env: &'env Env, handle: i64, key: &[u8]) -> Result<BufferSlice<'env>> {
         BufferSlice::copy_from(env, self.shared.core.cached_key(handle.cast_unsigned(), key).encode_to_vec())
     }
 
     /// Reads the keys of a cache from `start` to `end`. Returns an encoded `Opened`, with the keys or with a failure.
-    ///
-    /// # Errors
-    /// JavaScript has no memory for the result.
     #[napi]
     pub fn cache_range<'a>(&self, env: &'a Env, handle: i64, start: &[u8], end: &[u8]) -> Result<BufferSlice<'a>> {
         let read = self.shared.core.cached(handle.cast_unsigned(), &KeyRange::between(start.to_vec(), end.to_vec()));
@@ -184,44 +170,36 @@ impl NativeClient {
     }
 
     /// The same as `cache_range`, in pages.
-    #[must_use]
     #[napi]
     pub fn cache_scan(&self, handle: i64, start: &[u8], end: &[u8]) -> NativeScan {
         NativeScan::new(&self.shared.core, handle.cast_unsigned(), KeyRange::between(start.to_vec(), end.to_vec()))
     }
 
     /// The generations of a cache, which JavaScript must only load. `null` if the runtime cannot share them.
-    ///
-    /// # Errors
-    /// JavaScript has no memory for the result.
     #[napi]
     pub fn cache_generations<'env>(&self, env: &'env Env, handle: i64) -> Result<Option<ArrayBuffer<'env>>> {
         cache::share(env, self.shared.core.cache_generations(handle.cast_unsigned()))
     }
 
     /// The encoded `OperationError` of a cache that has ended.
-    #[must_use]
     #[napi]
     pub fn cache_error(&self, handle: i64) -> Option<Buffer> {
         self.shared.core.cache_error(handle.cast_unsigned()).map(|error| error.encode_to_vec().into())
     }
 
     /// The revision that a cache has reached; 0 once it is closed.
-    #[must_use]
     #[napi]
     pub fn cache_revision(&self, handle: i64) -> u64 {
         self.shared.core.cache(handle.cast_unsigned()).map_or(0, |cache| cache.revision().get())
     }
 
     /// Whether a cache has loaded. False once it is closed.
-    #[must_use]
     #[napi]
     pub fn is_cache_loaded(&self, handle: i64) -> bool {
         self.shared.core.cache(handle.cast_unsigned()).is_some_and(|cache| cache.is_loaded())
     }
 
     /// Whether a cache receives changes at the moment.
-    #[must_use]
     #[napi]
     pub fn cache_state(&self, handle: i64) -> &'static str {
         match self.shared.core.cache(handle.cast_unsigned()).map(|cache| cache.state()) {
@@ -232,7 +210,6 @@ impl NativeClient {
     }
 
     /// The leader of the cluster, if the client knows one.
-    #[must_use]
     #[napi]
     pub fn leader(&self) -> Option<NativeLeader> {
         self.shared.core.client().leader().map(|leader| NativeLeader {
@@ -244,7 +221,6 @@ impl NativeClient {
     }
 
     /// The counters of the client.
-    #[must_use]
     #[napi]
     pub fn stats(&self) -> NativeStats {
         let stats = self.shared.core.client().stats();
@@ -266,7 +242,7 @@ impl Drop for NativeClient {
     fn drop(&mut self) {
         // No JavaScript runs any more, so its blocks would never end.
         self.shared.core.abandon_work();
-        // With no time for its requests, they would be interrupted, and the locks kept until they expire.
+        // With a zero timeout, its requests would be interrupted, and the locks kept until they expire.
         self.close(None, Vec::new());
     }
 }

@@ -64,19 +64,19 @@ from_python! {
 
 type Object<'py> = Bound<'py, PyAny>;
 
-/// Converts a reply into the object that a call returns, or the error that it raises. The second result is what a
-/// signal handler has raised meanwhile, such as `SystemExit`.
+/// Converts a reply into the object that a call returns, or the error that it raises. The second result is the
+/// exception that a signal handler has raised meanwhile, such as `SystemExit`.
 ///
-/// Signal handlers run whenever Python code does, also in the constructors of these objects. The object is then made
-/// again, so that no answer is lost. Only an error may be replaced by an exception of the handler, as one is raised
-/// anyway.
+/// Signal handlers run whenever Python code does, including the constructors of these objects. The conversion is then
+/// repeated, so that no answer is lost. Only an error reply may be replaced by the handler's exception, because the
+/// call raises in either case.
 pub(crate) fn object<'py>(
     py: Python<'py>,
     core: &Arc<ClientCore>,
     reply: &Reply,
 ) -> (PyResult<Object<'py>>, Option<PyErr>) {
     let handle = match reply {
-        // Made only once, as its resource ends with it.
+        // Created outside the repeated conversion, because dropping a handle closes its resource.
         Reply::Client(ClientReply::Opened(opened)) if opened.handle != 0 => {
             match Bound::new(py, Handle::new(core, opened.handle)) {
                 Ok(handle) => Some(handle),
@@ -86,15 +86,15 @@ pub(crate) fn object<'py>(
         _ => None,
     };
     let is_error = matches!(reply, Reply::Protocol(answer::Reply::Error(_)));
-    match make(py, reply, handle.clone()) {
+    match convert(py, reply, handle.clone()) {
         Err(raised) if !is_error || !raised.is_instance_of::<PyException>(py) => {
-            (make(py, reply, handle), Some(raised))
+            (convert(py, reply, handle), Some(raised))
         }
-        made => (made, None),
+        converted => (converted, None),
     }
 }
 
-fn make<'py>(py: Python<'py>, reply: &Reply, handle: Option<Bound<'py, Handle>>) -> PyResult<Object<'py>> {
+fn convert<'py>(py: Python<'py>, reply: &Reply, handle: Option<Bound<'py, Handle>>) -> PyResult<Object<'py>> {
     match reply {
         Reply::Protocol(reply) => protocol(py, reply),
         Reply::Client(ClientReply::Opened(opened)) => self::opened(py, opened, handle),
@@ -113,7 +113,7 @@ fn make<'py>(py: Python<'py>, reply: &Reply, handle: Option<Bound<'py, Handle>>)
         Reply::Client(ClientReply::LockStatus(status)) => {
             lock_status_class(py)?.call1((claimants(py, &status.holders)?, claimants(py, &status.waiters)?))
         }
-        Reply::Client(ClientReply::Jobs(listed)) => Ok(jobs(py, &listed.jobs)?.into_any()),
+        Reply::Client(ClientReply::Jobs(reply)) => Ok(jobs(py, &reply.jobs)?.into_any()),
         Reply::Client(ClientReply::Done(_) | ClientReply::Noticed(_) | ClientReply::Closed(_)) => {
             Ok(py.None().into_bound(py))
         }
@@ -195,7 +195,7 @@ fn get<'py>(py: Python<'py>, get: &v1::GetResponse) -> PyResult<Object<'py>> {
     get_class(py)?.call1((header(py, get.header)?, optional_key_value(py, get.kv.as_ref())?))
 }
 
-/// An attempt that has to be repeated has only read the key.
+/// An attempt that must be retried has only read the key.
 fn updated<'py>(py: Python<'py>, updated: &Updated) -> PyResult<Object<'py>> {
     let (header, kv) = (header(py, updated.header)?, optional_key_value(py, updated.kv.as_ref())?);
     if updated.again {
@@ -302,13 +302,11 @@ fn leader<'py>(py: Python<'py>, leader: Option<&v1::LeaderHint>) -> PyResult<Opt
     leader.transpose()
 }
 
-/// The leader that a client knows.
 pub(crate) fn known_leader<'py>(py: Python<'py>, leader: &KnownLeader) -> PyResult<Object<'py>> {
     let KnownLeader { id, client_address, application_address, term } = leader;
     leader_class(py)?.call1((id.get(), client_address, application_address, term.get()))
 }
 
-/// The statistics of a client.
 pub(crate) fn stats<'py>(py: Python<'py>, stats: &Stats) -> PyResult<Object<'py>> {
     let counts = [
         stats.calls,
@@ -433,10 +431,10 @@ fn run_record<'py>(py: Python<'py>, last: &LastRun) -> PyResult<Object<'py>> {
 
 fn update<'py>(py: Python<'py>, update: &Update) -> PyResult<Object<'py>> {
     let events = PyList::empty(py);
-    let nothing = v1::KeyValue::default();
+    let empty = v1::KeyValue::default();
     for event in &update.events {
         let previous = optional_key_value(py, event.previous.as_ref())?;
-        let kv = event.kv.as_ref().unwrap_or(&nothing);
+        let kv = event.kv.as_ref().unwrap_or(&empty);
         events.append(if event.kind() == Kind::Delete {
             delete_event_class(py)?.call1((PyBytes::new(py, &kv.key), kv.mod_revision, previous))?
         } else {
@@ -474,41 +472,39 @@ pub(crate) fn operation_error(error: &v1::OperationError) -> PyErr {
     })
 }
 
-/// An error of the client.
 pub(crate) fn client_error(error: &Error) -> PyErr {
-    operation_error(&codes::message(error))
+    operation_error(&codes::encode(error))
 }
 
-/// An error of the bridge.
 pub(crate) fn error(error: BridgeError) -> PyErr {
     // The bridge's message asks for a new client, which Python does not need.
-    let BridgeError::Forked { made_in, used_in } = error else { return operation_error(&error.into()) };
-    Python::attach(|py| match used_after_fork(py).and_then(|make| make.call1((made_in, used_in))) {
+    let BridgeError::Forked { created_in, used_in } = error else { return operation_error(&error.into()) };
+    Python::attach(|py| match used_after_fork(py).and_then(|make| make.call1((created_in, used_in))) {
         Ok(error) => PyErr::from_value(error),
         Err(error) => error,
     })
 }
 
 pub(crate) fn invalid_argument(message: &str) -> PyErr {
-    not_sent(ErrorKind::InvalidArgument.number(), message.to_owned())
+    local_error(ErrorKind::InvalidArgument.number(), message.to_owned())
 }
 
 pub(crate) fn unrecognized() -> PyErr {
-    not_sent(ErrorKind::Unrecognized.number(), "this version does not know the type of the response".to_owned())
+    local_error(ErrorKind::Unrecognized.number(), "this version does not know the type of the response".to_owned())
 }
 
-/// A batch of answers that cannot be decoded, so that the calls are unknown.
-pub(crate) fn unreadable(error: DecodeError) -> PyErr {
-    not_sent(ErrorKind::Internal.number(), format!("the library's responses cannot be decoded: {error}"))
+/// The error for a batch of answers that cannot be decoded, and so cannot be matched to its calls.
+pub(crate) fn decode_error(error: DecodeError) -> PyErr {
+    local_error(ErrorKind::Internal.number(), format!("the library's responses cannot be decoded: {error}"))
 }
 
-fn not_sent(code: i32, message: String) -> PyErr {
+fn local_error(code: i32, message: String) -> PyErr {
     let detail = v1::ErrorDetail { code, outcome: v1::Outcome::NotApplied.into(), ..v1::ErrorDetail::default() };
     operation_error(&v1::OperationError { detail: Some(detail), message })
 }
 
-/// The error that says what became of a call after its cancellation. `writes`: whether its request writes.
-pub(crate) fn after_cancelling(py: Python<'_>, writes: bool, answer: PyResult<Object<'_>>) -> PyErr {
+/// The error that reports the outcome of a cancelled call. `writes` is whether its request is a write.
+pub(crate) fn cancellation_error(py: Python<'_>, writes: bool, answer: PyResult<Object<'_>>) -> PyErr {
     match answer.and_then(|answer| cancelled_too_late(py)?.call1((writes, answer))) {
         Ok(error) => PyErr::from_value(error),
         Err(error) => error,

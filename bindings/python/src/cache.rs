@@ -1,4 +1,4 @@
-//! Reads of a cache, which reuse what earlier reads have decoded.
+//! Cache reads, which memoize their decoded results.
 //!
 //! See "Reading a cache" in `docs/internals/clients.md`.
 
@@ -23,13 +23,13 @@ type Object<'py> = Bound<'py, PyAny>;
 pub(crate) struct CacheReader {
     handle: Py<Handle>,
     generations: Generations,
-    /// The [`Kept`] results by `str`. In one dictionary with those by `bytes`, lookups would fail under `python -bb`.
+    /// The [`Kept`] results for `str` keys. Mixing them with `bytes` keys would make lookups fail under `python -bb`.
     by_text: Py<PyDict>,
     by_bytes: Py<PyDict>,
     round: AtomicU64,
 }
 
-/// A key that a dictionary can hold: exactly `str` or `bytes`. A buffer can change, and a subclass can redefine equality.
+/// A safe dictionary key: exactly `str` or `bytes`. A buffer can change, and a subclass can redefine equality.
 enum Key<'py> {
     Text(Bound<'py, PyString>),
     Bytes(Bound<'py, PyBytes>),
@@ -95,7 +95,7 @@ impl Entry {
 
 impl CacheReader {
     /// The dictionary for this type of key, and the key in it.
-    fn place<'a, 'py>(&'a self, key: &'a Key<'py>) -> (&'a Bound<'py, PyDict>, &'a Object<'py>) {
+    fn dict_and_key<'a, 'py>(&'a self, key: &'a Key<'py>) -> (&'a Bound<'py, PyDict>, &'a Object<'py>) {
         match key {
             Key::Text(text) => (self.by_text.bind(text.py()), text.as_any()),
             Key::Bytes(bytes) => (self.by_bytes.bind(bytes.py()), bytes.as_any()),
@@ -104,7 +104,7 @@ impl CacheReader {
 
     /// The result of an earlier read, if it is still current.
     fn kept<'py>(&self, key: &Key<'py>) -> PyResult<Option<Bound<'py, Kept>>> {
-        let (results, id) = self.place(key);
+        let (results, id) = self.dict_and_key(key);
         let kept = results.get_item(id)?.and_then(|kept| kept.cast_into_exact::<Kept>().ok());
         Ok(kept.filter(|kept| self.generations.is_current(kept.get().slot, kept.get().generation)))
     }
@@ -123,7 +123,7 @@ impl CacheReader {
         let entry = found.map(|kv| Entry::new(py, kv));
         let converted = entry.as_ref().map(convert);
         if generation != 0 {
-            let (results, id) = self.place(key);
+            let (results, id) = self.dict_and_key(key);
             results.set_item(id, Kept { slot, generation, entry })?;
         }
         Ok(converted)
@@ -197,7 +197,7 @@ impl CacheSnapshot {
     fn keys<'py>(&self, py: Python<'py>, after: Option<Data>, limit: usize) -> PyResult<Bound<'py, PyList>> {
         let skipped = usize::from(after.is_some());
         let rest = after.map_or_else(KeyRange::all, |Data(key)| KeyRange::from(key));
-        let kvs = self.view.range(&rest).map_err(|error| operation_error(&d_engine_bridge::codes::message(&error)))?;
+        let kvs = self.view.range(&rest).map_err(|error| operation_error(&d_engine_bridge::codes::encode(&error)))?;
         let keys = PyList::empty(py);
         for kv in kvs.skip(skipped).take(limit) {
             keys.append(PyBytes::new(py, &kv.key))?;

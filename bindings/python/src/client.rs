@@ -18,13 +18,12 @@ use crate::queue::Queue;
 use crate::requests::{self, Request};
 use crate::trace::current_span;
 
-/// How often a waiting thread lets Python handle signals.
-const SIGNALS: Duration = Duration::from_millis(50);
+const SIGNAL_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 #[pyclass(frozen, module = "d_engine._native")]
 pub(crate) struct Client {
     connector: Arc<Connector>,
-    /// The prefix that keys leave out.
+    /// The namespace prefix, which keys omit.
     namespace: Option<Bytes>,
 }
 
@@ -63,10 +62,11 @@ impl Client {
         ignore_environment: bool,
     ) -> PyResult<Self> {
         let text = |text: &str| Bytes::copy_from_slice(text.as_bytes());
-        // More than the largest limit is no limit.
+        // A limit above the maximum means no limit.
         let limit = |Number(limit)| u32::try_from(limit).unwrap_or(u32::MAX);
-        let millis =
-            |given: Option<Seconds>| given.filter(|given| !given.0.is_zero()).map_or(0, |given| given.as_millis());
+        let millis = |timeout: Option<Seconds>| {
+            timeout.filter(|timeout| !timeout.0.is_zero()).map_or(0, |timeout| timeout.as_millis())
+        };
         let options = ClientOptions {
             endpoints: endpoints.into_iter().map(Bytes::from).collect(),
             only_endpoints,
@@ -115,10 +115,10 @@ impl Client {
         let (reply, raised) = wait(py, core.io_thread(), call, || cancel.cancel())?;
         let (answer, raised_since) = answers::object(py, core, &reply);
         let Some(raised) = raised.or(raised_since) else { return answer };
-        if let (Ok(given), Some(late)) = (&answer, late) {
-            late.call1((given,))?;
+        if let (Ok(result), Some(late)) = (&answer, late) {
+            late.call1((result,))?;
         }
-        raised.set_cause(py, Some(answers::after_cancelling(py, request.writes(), answer)));
+        raised.set_cause(py, Some(answers::cancellation_error(py, request.writes(), answer)));
         Err(raised)
     }
 
@@ -178,35 +178,35 @@ impl Client {
         let Some(core) = self.connector.opened() else { return Ok(true) };
         let timeout = timeout.map(|Seconds(timeout)| timeout);
         let inside: Vec<u64> = inside.into_iter().filter_map(|handle| handle.get().number_in(core)).collect();
-        let (ended, raised) =
+        let (result, raised) =
             wait(py, core.io_thread(), core.close_inside(timeout, &inside), || core.client().abort())?;
-        raised.map_or(Ok(ended), Err)
+        raised.map_or(Ok(result), Err)
     }
 }
 
-/// Runs `work` on this thread, and lets Python handle signals meanwhile. If a signal handler raises something, such as
-/// `KeyboardInterrupt`, `give_up` is called and has to end the work soon. Returns the result of the work, and what was
-/// raised.
+/// Runs `work` on this thread, and lets Python handle signals meanwhile. If a signal handler raises an exception, such
+/// as `KeyboardInterrupt`, this calls `cancel`, which must end the work soon. Returns the work's result and the
+/// exception.
 fn wait<T: Send>(
     py: Python<'_>,
     io_thread: &IoThread,
     work: impl Future<Output = T> + Send,
-    give_up: impl Fn(),
+    cancel: impl Fn(),
 ) -> PyResult<(T, Option<PyErr>)> {
     let mut work = pin!(work);
     let mut raised = None;
     loop {
         // Attaching to the interpreter may wait for other threads, so it is done only for signals and at the end.
-        let polled = py.detach(|| io_thread.poll_for(SIGNALS, work.as_mut())).map_err(error)?;
+        let polled = py.detach(|| io_thread.poll_for(SIGNAL_CHECK_INTERVAL, work.as_mut())).map_err(error)?;
         // Also at the end: otherwise Python would handle signals after the return, and drop the result.
         if raised.is_none()
             && let Err(signal) = py.check_signals()
         {
-            give_up();
+            cancel();
             raised = Some(signal);
         }
-        if let Poll::Ready(ended) = polled {
-            return Ok((ended, raised));
+        if let Poll::Ready(result) = polled {
+            return Ok((result, raised));
         }
     }
 }

@@ -17,26 +17,26 @@ from_python! {
     forward_log = "d_engine._log" "forward",
 }
 
-/// What a client and its namespaces share.
+/// The state that a client and its namespaces share.
 pub(crate) struct Connector {
     options: ClientOptions,
-    /// The list has the client of each ancestor of this process that opened one, and then that of this process.
-    cores: Link,
-    /// A child inherits it.
+    /// A linked list of the clients that this process's ancestors have opened, followed by this process's own.
+    cores: NextNode,
+    /// A forked child inherits the flag.
     is_closed: AtomicBool,
 }
 
-/// It is set without leaving the interpreter, so no thread can fork meanwhile. Reading it takes no lock.
-type Link = OnceLock<Box<Entry>>;
+/// A link is set while attached to the interpreter, so no thread can fork halfway. Reading it takes no lock.
+type NextNode = OnceLock<Box<Node>>;
 
-struct Entry {
+struct Node {
     core: ForkGuard<Arc<ClientCore>>,
-    next: Link,
+    next: NextNode,
 }
 
 impl Connector {
     pub(crate) fn new(options: ClientOptions) -> Self {
-        Self { options, cores: Link::new(), is_closed: AtomicBool::new(false) }
+        Self { options, cores: NextNode::new(), is_closed: AtomicBool::new(false) }
     }
 
     /// The client of this process, which is opened if necessary. That sends no request.
@@ -52,7 +52,7 @@ impl Connector {
             let core = self.open()?;
             let log = Log::new(core.notices().clone())?;
             // A thread that loses the race drops its client.
-            if end.set(Box::new(Entry { core: ForkGuard::new(Arc::new(core)), next: Link::new() })).is_ok() {
+            if end.set(Box::new(Node { core: ForkGuard::new(Arc::new(core)), next: NextNode::new() })).is_ok() {
                 forward_log(py)?.call1((log,))?;
             }
         }
@@ -64,17 +64,17 @@ impl Connector {
     }
 
     /// The client of this process, or else the end of the list.
-    fn find(&self) -> Result<&Arc<ClientCore>, &Link> {
+    fn find(&self) -> Result<&Arc<ClientCore>, &NextNode> {
         let (mut last, mut end) = (None, &self.cores);
-        while let Some(entry) = end.get() {
-            (last, end) = (Some(entry), &entry.next);
+        while let Some(node) = end.get() {
+            (last, end) = (Some(node), &node.next);
         }
-        last.and_then(|entry| entry.core.get().ok()).ok_or(end)
+        last.and_then(|node| node.core.get().ok()).ok_or(end)
     }
 
     fn open(&self) -> PyResult<ClientCore> {
         self.options.open().map_err(|failure| match failure {
-            OpenError::Refused(cause) => error(cause),
+            OpenError::Bridge(cause) => error(cause),
             OpenError::Options(cause) => answers::client_error(&cause),
         })
     }

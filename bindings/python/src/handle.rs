@@ -12,7 +12,8 @@ use pyo3::prelude::*;
 use crate::answers::{self, error};
 use crate::input::Data;
 
-/// An open resource. Unless it is adopted, it ends with the last Python reference, without waiting for the servers.
+/// An open resource. Unless it is adopted, dropping the last Python reference closes it without waiting for the
+/// servers.
 #[pyclass(frozen, module = "d_engine._native")]
 pub(crate) struct Handle {
     core: ForkGuard<Arc<ClientCore>>,
@@ -30,7 +31,6 @@ impl Handle {
         Arc::ptr_eq(self.core.get().ok()?, core).then_some(self.number)
     }
 
-    /// The handle's number in messages.
     pub(crate) fn number(&self) -> PyResult<u64> {
         self.core.get().map_err(error)?;
         Ok(self.number)
@@ -78,7 +78,7 @@ impl Handle {
         self.core.get().map_or(HoldState::Lost(LossReason::ClientClosed), |core| core.hold_state(self.number)).name()
     }
 
-    /// Whether it was really lost. Unlike `hold_state`, this ignores the loss by which a closing client stops work.
+    /// Whether the hold is lost. Unlike `hold_state`, this ignores the loss that a closing client reports to stop work.
     fn is_lost(&self) -> bool {
         self.core.get().is_ok_and(|core| core.is_lost(self.number))
     }
@@ -112,8 +112,8 @@ impl Handle {
         answers::verdict(py, &core.end_block(self.end_request(end, error, candidate)?))
     }
 
-    /// Notes that the application has received the resource, which then outlives this handle while it is needed. The
-    /// result of an interrupted call must not: nothing would ever release it.
+    /// Marks the resource as received by the application, so that it outlives this handle while it is in use. The
+    /// result of an interrupted call is not adopted, because nothing would ever release it.
     fn adopt(&self) {
         self.is_adopted.store(true, Ordering::Relaxed);
     }

@@ -1,4 +1,4 @@
-//! Converts arguments from Python. Their errors say what is wanted; pyo3 adds the name of the argument.
+//! Converts Python arguments. An error says what was expected, and pyo3 adds the argument's name.
 
 use std::time::Duration;
 
@@ -22,7 +22,7 @@ impl<'py> FromPyObject<'_, 'py> for Data {
             return Ok(Self(Bytes::copy_from_slice(bytes.as_bytes())));
         }
         let Ok(buffer) = PyMemoryView::from(&object) else {
-            return Err(wrong("a key or a value must be str, bytes or another buffer", &object)?);
+            return Err(type_error("a key or a value must be str, bytes or another buffer", &object)?);
         };
         check_buffer(&object, &buffer)?;
         let bytes = buffer.call_method0("tobytes")?;
@@ -32,14 +32,14 @@ impl<'py> FromPyObject<'_, 'py> for Data {
 
 /// Rejects buffers whose memory is not what the caller means to store: a single number, and pointers.
 fn check_buffer(object: &Bound<'_, PyAny>, buffer: &Bound<'_, PyMemoryView>) -> PyResult<()> {
-    // In the syntax of the module `struct`, as PEP 3118 extends it. The names of fields stand between colons.
+    // The format has the syntax of `struct`, as PEP 3118 extends it. Field names are enclosed in colons.
     let format: String = buffer.getattr("format")?.extract()?;
     if format.split(':').step_by(2).any(|types| types.contains(['O', 'P', 'z', '&']) || types.ends_with('Z')) {
         let message = "a key or a value cannot be a buffer of objects or pointers: serialize its contents first";
         return Err(PyTypeError::new_err(message));
     }
-    // Only numpy's scalars: they come out of arithmetic by accident, whereas one of ctypes is an encoding on purpose.
-    // numpy exports a date as 8 bytes, so the object is asked, and not its buffer.
+    // Only numpy's scalars are rejected: they come out of arithmetic by accident, whereas a ctypes scalar is a
+    // deliberate encoding. numpy exports a date as 8 bytes, so this checks the object's `ndim`, not the buffer's.
     let is_scalar = object.getattr("ndim").and_then(|ndim| ndim.extract::<usize>()).is_ok_and(|ndim| ndim == 0);
     if is_scalar && !format.starts_with("T{") && !format.ends_with(['s', 'x']) {
         let name = object.get_type().name()?;
@@ -49,7 +49,7 @@ fn check_buffer(object: &Bound<'_, PyAny>, buffer: &Bound<'_, PyMemoryView>) -> 
     Ok(())
 }
 
-/// The first key and the one after the last, `None` if there is no limit.
+/// The start (inclusive) and the end (exclusive) of a range. `None` means no end.
 pub(crate) struct Between(pub(crate) Data, pub(crate) Option<Data>);
 
 impl<'py> FromPyObject<'_, 'py> for Between {
@@ -70,7 +70,7 @@ impl<'py> FromPyObject<'_, 'py> for Between {
     }
 }
 
-/// A number without a sign: a revision, the id of a lease, a limit. Whatever has an `__index__` will do.
+/// An unsigned integer, such as a revision, a lease ID or a limit. Any object with `__index__` is accepted.
 pub(crate) struct Number(pub(crate) u64);
 
 impl<'py> FromPyObject<'_, 'py> for Number {
@@ -82,12 +82,12 @@ impl<'py> FromPyObject<'_, 'py> for Number {
             Err(error) if error.is_instance_of::<PyOverflowError>(object.py()) => {
                 Err(PyValueError::new_err(format!("a number must be from 0 to {}, not {}", u64::MAX, object.str()?)))
             }
-            Err(_) => Err(wrong("a number must be int", &object)?),
+            Err(_) => Err(type_error("a number must be int", &object)?),
         }
     }
 }
 
-/// A number with a sign: the delta or a bound of a counter.
+/// A signed integer: the delta or a bound of a counter.
 pub(crate) struct Signed(pub(crate) i64);
 
 impl<'py> FromPyObject<'_, 'py> for Signed {
@@ -97,43 +97,42 @@ impl<'py> FromPyObject<'_, 'py> for Signed {
         match object.extract::<i64>() {
             Ok(number) => Ok(Self(number)),
             Err(error) if error.is_instance_of::<PyOverflowError>(object.py()) => {
-                let (min, max, given) = (i64::MIN, i64::MAX, object.str()?);
+                let (min, max, value) = (i64::MIN, i64::MAX, object.str()?);
                 Err(PyValueError::new_err(format!(
-                    "a counter's delta and bounds must be from {min} to {max}, not {given}"
+                    "a counter's delta and bounds must be from {min} to {max}, not {value}"
                 )))
             }
-            Err(_) => Err(wrong("a counter's delta and bounds must be int", &object)?),
+            Err(_) => Err(type_error("a counter's delta and bounds must be int", &object)?),
         }
     }
 }
 
-/// What an iterable contains, such as the conditions of a transaction. `wanted` is the beginning of the error.
-pub(crate) fn listed<'py, T>(given: &Bound<'py, PyAny>, wanted: &str) -> PyResult<Vec<PyRef<'py, T>>>
+/// Collects the items of an iterable, such as a transaction's conditions. `expected` begins the error message.
+pub(crate) fn extract_list<'py, T>(value: &Bound<'py, PyAny>, expected: &str) -> PyResult<Vec<PyRef<'py, T>>>
 where
     T: PyClass,
 {
-    let Ok(items) = given.try_iter() else { return Err(wrong(wanted, given)?) };
+    let Ok(items) = value.try_iter() else { return Err(type_error(expected, value)?) };
     items
         .map(|item| {
             let item = item?;
             match item.cast::<T>() {
                 Ok(item) => Ok(item.borrow()),
-                Err(_) => Err(wrong(wanted, &item)?),
+                Err(_) => Err(type_error(expected, &item)?),
             }
         })
         .collect()
 }
 
-fn wrong(wanted: &str, given: &Bound<'_, PyAny>) -> PyResult<PyErr> {
-    Ok(PyTypeError::new_err(format!("{wanted}, not {}", given.get_type().name()?)))
+fn type_error(expected: &str, value: &Bound<'_, PyAny>) -> PyResult<PyErr> {
+    Ok(PyTypeError::new_err(format!("{expected}, not {}", value.get_type().name()?)))
 }
 
-/// A duration: seconds, or a `timedelta`. One that is too long to count has no end.
+/// A duration: seconds, or a `timedelta`. One that overflows is infinite.
 pub(crate) struct Seconds(pub(crate) Duration);
 
 impl Seconds {
-    /// The duration as it is sent. Less than a millisecond counts as one, since 0 stands for none; the server then
-    /// refuses it and names the minimum.
+    /// At least 1, because 0 means none in a message. The server then rejects it and names the minimum.
     pub(crate) fn as_millis(&self) -> u64 {
         u64::try_from(self.0.as_millis()).unwrap_or(u64::MAX).max(1)
     }
@@ -146,7 +145,7 @@ impl<'py> FromPyObject<'_, 'py> for Seconds {
         let seconds = match object.extract::<f64>() {
             Ok(seconds) => seconds,
             Err(_) if object.hasattr("total_seconds")? => object.call_method0("total_seconds")?.extract()?,
-            Err(_) => return Err(wrong("a duration must be seconds or a timedelta", &object)?),
+            Err(_) => return Err(type_error("a duration must be seconds or a timedelta", &object)?),
         };
         if seconds.is_nan() || seconds < 0.0 {
             return Err(PyValueError::new_err(format!("a duration must be 0 seconds or more, not {seconds}")));

@@ -6,8 +6,8 @@
 //! - `client` makes single blocking calls, `queue` many calls for an event loop.
 //! - `connector` opens a client again in a forked child. A `handle` stays with the process that opened it.
 //! - `cache` reads a cache, and keeps the decoded results.
-//! - No thread of the bridge ever attaches to the interpreter, so nothing here can keep a process from ending. Every
-//!   wait detaches, so that other Python threads go on.
+//! - No thread of the bridge ever attaches to the interpreter, so nothing here can keep a process from exiting. Every
+//!   wait detaches, so that other Python threads can run.
 
 use pyo3::prelude::*;
 

@@ -42,7 +42,7 @@ impl Wake for Pipe {
 }
 
 impl Log {
-    /// It does not keep the client alive.
+    /// The log does not keep the client alive.
     pub(crate) fn new(notices: Notices) -> PyResult<Self> {
         let (reader, writer) = ready::pipe()?;
         let (pipe, next) = (Arc::new(Pipe { reader, writer }), Mutex::new(next_of(notices.clone())));

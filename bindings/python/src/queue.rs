@@ -13,7 +13,7 @@ use prost::Message;
 use pyo3::prelude::*;
 use pyo3::types::PyList;
 
-use crate::answers::{error, object, unreadable, unrecognized};
+use crate::answers::{decode_error, error, object, unrecognized};
 use crate::input::Seconds;
 use crate::requests::Request;
 use crate::trace::current_span;
@@ -31,7 +31,7 @@ struct Inner {
     queue: BridgeQueue,
     unsent: Mutex<Vec<Operation>>,
     core: Arc<ClientCore>,
-    /// The prefix that keys leave out.
+    /// The namespace prefix, which keys omit.
     namespace: Option<Bytes>,
 }
 
@@ -70,25 +70,25 @@ impl Queue {
         Ok(id)
     }
 
-    /// Cancels a call with the next `send`. It still has an answer, soon.
+    /// Cancels a call with the next `send`. The call still gets an answer.
     fn cancel(&self, id: u64) -> PyResult<()> {
         let request = Some(operation::Request::Cancel(CancelOperation {}));
         self.inner()?.unsent.lock().push(Operation { id, request, ..Operation::default() });
         Ok(())
     }
 
-    /// Starts all submitted calls together, since each start wakes another thread. Appends the errors of those that
-    /// were refused, as `drain` does.
+    /// Starts all submitted calls in one batch, since each start wakes another thread. Appends the errors of rejected
+    /// calls, as `drain` does.
     fn send<'py>(&self, py: Python<'py>, answers: &Bound<'py, PyAny>) -> PyResult<()> {
         let Inner { queue, unsent, .. } = self.inner()?;
         let unsent = std::mem::take(&mut *unsent.lock());
         let calls: Vec<u64> = unsent.iter().filter(|operation| !is_cancel(operation)).map(|call| call.id).collect();
         if let Err(error) = queue.begin(unsent) {
-            let refused = PyList::empty(py);
+            let rejected = PyList::empty(py);
             for id in calls {
-                refused.append((id, self::error(error.clone()).into_value(py)))?;
+                rejected.append((id, self::error(error.clone()).into_value(py)))?;
             }
-            answers.call_method1("extend", (refused,))?;
+            answers.call_method1("extend", (rejected,))?;
         }
         Ok(())
     }
@@ -97,15 +97,15 @@ impl Queue {
     /// raised. Returns false when there will be no more answers. Raises `Internal` if the answers cannot be read, and
     /// so are lost.
     ///
-    /// What a signal handler raises meanwhile is raised at the end. The answers are appended rather than returned, as
-    /// they would be lost then.
+    /// An exception from a signal handler is raised at the end. It would lose a return value, so the answers are
+    /// appended instead.
     fn drain<'py>(&self, py: Python<'py>, answers: &Bound<'py, PyAny>) -> PyResult<bool> {
         let Inner { queue, core, .. } = self.inner()?;
         let answered = match queue.drain(Duration::ZERO) {
             Drained::Answers(encoded) if encoded.len() > INLINE_BYTES_MAX => {
-                py.detach(move || Answers::decode(&encoded[..])).map_err(unreadable)?.answers
+                py.detach(move || Answers::decode(&encoded[..])).map_err(decode_error)?.answers
             }
-            Drained::Answers(encoded) => Answers::decode(&encoded[..]).map_err(unreadable)?.answers,
+            Drained::Answers(encoded) => Answers::decode(&encoded[..]).map_err(decode_error)?.answers,
             Drained::Nothing => Vec::new(),
             Drained::Ended => return Ok(false),
         };
@@ -134,7 +134,7 @@ impl Queue {
         self.inner.get().is_err()
     }
 
-    /// Refuses further calls, unless the queue is inherited. The queue ends after the last answer.
+    /// Rejects further calls, unless the queue is inherited. The queue ends after the last answer.
     fn close(&self) {
         if let Ok(inner) = self.inner.get() {
             inner.queue.close();

@@ -18,21 +18,15 @@ use pyo3::types::{PyBytes, PyString};
 
 use crate::answers;
 use crate::handle::Handle;
-use crate::input::{Between, Data, Number, Seconds, Signed, listed};
+use crate::input::{Between, Data, Number, Seconds, Signed, extract_list};
 
 /// The request of an operation. It can be sent several times.
 #[pyclass(frozen, generic, module = "d_engine._native")]
 pub(crate) struct Request(pub(crate) BridgeRequest);
 
-impl From<operation::Request> for Request {
-    fn from(request: operation::Request) -> Self {
-        Self(BridgeRequest::Protocol(request))
-    }
-}
-
-impl From<ClientRequest> for Request {
-    fn from(request: ClientRequest) -> Self {
-        Self(BridgeRequest::Client(request))
+impl<R: Into<BridgeRequest>> From<R> for Request {
+    fn from(request: R) -> Self {
+        Self(request.into())
     }
 }
 
@@ -66,41 +60,41 @@ impl Request {
         self.claim().is_some_and(|claim| !claim.now)
     }
 
-    /// Whether the request can have an effect that outlasts its call. Resources end with their answer, but a lease
-    /// lives on for its time to live.
+    /// Whether the request can have an effect that outlasts its call. A resource is closed when its answer is dropped,
+    /// but a lease stays for its TTL.
     pub(crate) fn writes(&self) -> bool {
-        use operation::Request as Of;
+        use operation::Request as Op;
         match &self.0 {
             BridgeRequest::Protocol(request) => match request {
-                Of::Put(_)
-                | Of::Delete(_)
-                | Of::DeleteRange(_)
-                | Of::CompareAndSwap(_)
-                | Of::Increment(_)
-                | Of::Txn(_)
-                | Of::LeaseGrant(_)
-                | Of::LeaseRenew(_)
-                | Of::LeaseRevoke(_)
-                | Of::SessionRegister(_)
-                | Of::SessionRenew(_)
-                | Of::SessionClose(_)
-                | Of::Compact(_)
-                | Of::ChangeMember(_)
-                | Of::TransferLeadership(_)
-                | Of::ChangeAccess(_)
-                | Of::ChangeHistory(_) => true,
-                Of::Get(_)
-                | Of::GetMany(_)
-                | Of::Range(_)
-                | Of::LeaseTimeToLive(_)
-                | Of::LeaseList(_)
-                | Of::Members(_)
-                | Of::Status(_)
-                | Of::Login(_)
-                | Of::ShowAccess(_)
-                | Of::History(_)
-                | Of::ShowHistory(_)
-                | Of::Cancel(_) => false,
+                Op::Put(_)
+                | Op::Delete(_)
+                | Op::DeleteRange(_)
+                | Op::CompareAndSwap(_)
+                | Op::Increment(_)
+                | Op::Txn(_)
+                | Op::LeaseGrant(_)
+                | Op::LeaseRenew(_)
+                | Op::LeaseRevoke(_)
+                | Op::SessionRegister(_)
+                | Op::SessionRenew(_)
+                | Op::SessionClose(_)
+                | Op::Compact(_)
+                | Op::ChangeMember(_)
+                | Op::TransferLeadership(_)
+                | Op::ChangeAccess(_)
+                | Op::ChangeHistory(_) => true,
+                Op::Get(_)
+                | Op::GetMany(_)
+                | Op::Range(_)
+                | Op::LeaseTimeToLive(_)
+                | Op::LeaseList(_)
+                | Op::Members(_)
+                | Op::Status(_)
+                | Op::Login(_)
+                | Op::ShowAccess(_)
+                | Op::History(_)
+                | Op::ShowHistory(_)
+                | Op::Cancel(_) => false,
             },
             BridgeRequest::Client(request) => {
                 matches!(
@@ -124,16 +118,15 @@ pub(crate) struct Condition(v1::Compare);
 
 #[pymethods]
 impl Condition {
-    /// Otherwise `if guard.still_held:` would run in any case.
+    /// Otherwise `if guard.still_held:` would always be true.
     fn __bool__(&self) -> PyResult<bool> {
         Err(PyTypeError::new_err("only the server can evaluate a condition: use it in a transaction"))
     }
 }
 
-/// Consistency, minimum revision and revision of a read. A tuple, as its errors are those of its items.
+/// The consistency, minimum revision and revision of a read. A tuple passes on its items' conversion errors unchanged.
 type Read = (Option<String>, Option<Number>, Option<Number>);
 
-/// Parses a consistency.
 pub(crate) fn consistency(name: &str) -> PyResult<v1::Consistency> {
     match name {
         "linearizable" => Ok(v1::Consistency::Linearizable),
@@ -155,12 +148,16 @@ fn read_options((consistency, min_revision, revision): Read) -> PyResult<Option<
     }))
 }
 
-/// In messages, 0 stands for no number.
-fn number(given: Option<Number>) -> u64 {
-    given.map_or(0, |Number(number)| number)
+/// In messages, 0 means none.
+fn number(value: Option<Number>) -> u64 {
+    value.map_or(0, |Number(number)| number)
 }
 
-/// A choice of keys: one, those with a prefix, or those between two.
+fn millis(duration: Option<Seconds>) -> u64 {
+    duration.map_or(0, |duration| duration.as_millis())
+}
+
+/// Selects keys: a single key, a prefix, or a range.
 type Keys = (Option<Data>, Option<Data>, Option<Between>);
 
 fn key_range(keys: Keys) -> PyResult<v1::KeyRange> {
@@ -183,7 +180,7 @@ fn put(key: Data, value: Data, lease: Option<Number>, ttl: Option<Seconds>, retu
         value: value.0,
         lease: number(lease),
         return_previous,
-        ttl_ms: ttl.map_or(0, |ttl| ttl.as_millis()),
+        ttl_ms: millis(ttl),
         session: None,
     })
     .into()
@@ -196,7 +193,7 @@ fn get(key: Data, read: Read) -> PyResult<Request> {
 
 #[pyfunction]
 fn get_many(keys: &Bound<'_, PyAny>, read: Read) -> PyResult<Request> {
-    // The keys would be its letters.
+    // Iterating over it would yield its characters as keys.
     if keys.is_instance_of::<PyString>() || keys.is_instance_of::<PyBytes>() {
         return Err(PyTypeError::new_err("get_many takes several keys, such as [\"a\", \"b\"]; for one, use get"));
     }
@@ -249,7 +246,7 @@ fn history_page(
     if matches!(keys, (None, None, None)) {
         return Err(PyTypeError::new_err("choose the keys of the history: by key, prefix= or between="));
     }
-    // Servers take a limit of 0 for no limit.
+    // Servers treat a limit of 0 as no limit.
     if matches!(limit, Some(Number(0))) {
         return Err(PyValueError::new_err("a history needs a limit of 1 or more: for no limit, pass None"));
     }
@@ -325,8 +322,7 @@ fn compare_and_swap(
 
 /// A conditional put that still lacks its condition.
 fn write(key: Data, value: Data, lease: Option<Number>, ttl: Option<Seconds>) -> WriteIf {
-    let ttl_ms = ttl.map_or(0, |ttl| ttl.as_millis());
-    WriteIf { key: key.0, value: Some(value.0), lease: number(lease), ttl_ms, ..WriteIf::default() }
+    WriteIf { key: key.0, value: Some(value.0), lease: number(lease), ttl_ms: millis(ttl), ..WriteIf::default() }
 }
 
 #[pyfunction]
@@ -349,7 +345,7 @@ fn delete_if(key: Data, if_revision: Number) -> Request {
 
 #[pyfunction]
 fn begin_update(key: Data, ttl: Option<Seconds>) -> Request {
-    ClientRequest::BeginUpdate(BeginUpdate { key: key.0, ttl_ms: ttl.map_or(0, |ttl| ttl.as_millis()) }).into()
+    ClientRequest::BeginUpdate(BeginUpdate { key: key.0, ttl_ms: millis(ttl) }).into()
 }
 
 /// One attempt of an update, which writes `value`, or else deletes or keeps the key.
@@ -370,7 +366,7 @@ fn increment(key: Data, delta: Signed, min: Option<Signed>, max: Option<Signed>,
         delta: delta.0,
         min: min.map(|Signed(min)| min),
         max: max.map(|Signed(max)| max),
-        ttl_ms: ttl.map_or(0, |ttl| ttl.as_millis()),
+        ttl_ms: millis(ttl),
         session: None,
     })
     .into()
@@ -383,20 +379,21 @@ fn txn(
     otherwise: &Bound<'_, PyAny>,
     read: Read,
 ) -> PyResult<Request> {
-    let when = listed::<Condition>(when, "when= takes a list of conditions from d_engine.op")?;
+    let when = extract_list::<Condition>(when, "when= takes a list of conditions from d_engine.op")?;
     let operations = "then= and otherwise= take lists of operations from d_engine.op";
-    let (then, otherwise) = (listed::<Request>(then, operations)?, listed::<Request>(otherwise, operations)?);
+    let (then, otherwise) =
+        (extract_list::<Request>(then, operations)?, extract_list::<Request>(otherwise, operations)?);
     Ok(operation::Request::Txn(v1::TxnRequest {
         compare: when.iter().map(|condition| condition.0.clone()).collect(),
-        then: then.iter().map(|request| step(request)).collect::<PyResult<_>>()?,
-        otherwise: otherwise.iter().map(|request| step(request)).collect::<PyResult<_>>()?,
+        then: then.iter().map(|request| txn_operation(request)).collect::<PyResult<_>>()?,
+        otherwise: otherwise.iter().map(|request| txn_operation(request)).collect::<PyResult<_>>()?,
         read: read_options(read)?,
         session: None,
     })
     .into())
 }
 
-fn step(request: &Request) -> PyResult<v1::TxnOperation> {
+fn txn_operation(request: &Request) -> PyResult<v1::TxnOperation> {
     let operation = match &request.0 {
         BridgeRequest::Protocol(operation::Request::Put(put)) => Operation::Put(put.clone()),
         BridgeRequest::Protocol(operation::Request::Get(get)) => Operation::Get(get.clone()),
@@ -505,7 +502,7 @@ fn watch(
         no_puts,
         no_deletes,
         keys_only,
-        // Python's watch passes it on only if the program wants it, but remembers the revision.
+        // Python's watch tracks the revision, and yields progress only if the application asks for it.
         progress: true,
     };
     Ok(if snapshot { ClientRequest::WatchFromSnapshot(watch) } else { ClientRequest::Watch(watch) }.into())
@@ -525,7 +522,7 @@ fn keep_lease(ttl: Seconds, id: Option<Number>) -> Request {
 
 fn claim(name: Data, value: Option<Data>, ttl: Option<Seconds>) -> Claim {
     let value = value.map(|Data(value)| value).unwrap_or_default();
-    Claim { name: name.0, value, ttl_ms: ttl.map_or(0, |ttl| ttl.as_millis()), ..Claim::default() }
+    Claim { name: name.0, value, ttl_ms: millis(ttl), ..Claim::default() }
 }
 
 #[pyfunction]
@@ -549,11 +546,6 @@ fn candidate(name: Data, value: Data, ttl: Option<Seconds>) -> Request {
 }
 
 #[pyfunction]
-fn next_term(candidate: &Handle) -> PyResult<Request> {
-    Ok(ClientRequest::NextTerm(HandleId { handle: candidate.number()? }).into())
-}
-
-#[pyfunction]
 fn once(
     name: Data,
     times: (u64, u64),
@@ -563,7 +555,7 @@ fn once(
     policy: (bool, bool, bool),
 ) -> Request {
     let ((scheduled_ms, next_ms), (overlap, takeover, manual)) = (times, policy);
-    let [ttl_ms, retention_ms] = [ttl, retention].map(|duration| duration.map_or(0, |duration| duration.as_millis()));
+    let [ttl_ms, retention_ms] = [ttl, retention].map(millis);
     let (name, label) = (name.0, label.into());
     let claim = ClaimRun { name, scheduled_ms, ttl_ms, label, overlap, takeover, next_ms, retention_ms, manual };
     ClientRequest::Once(claim).into()
@@ -597,28 +589,8 @@ fn observe(name: Data) -> Request {
 }
 
 #[pyfunction]
-fn next_update(watch: &Handle) -> PyResult<Request> {
-    Ok(ClientRequest::NextUpdate(HandleId { handle: watch.number()? }).into())
-}
-
-#[pyfunction]
-fn next_leader(observer: &Handle) -> PyResult<Request> {
-    Ok(ClientRequest::NextLeader(HandleId { handle: observer.number()? }).into())
-}
-
-#[pyfunction]
-fn lost(held: &Handle) -> PyResult<Request> {
-    Ok(ClientRequest::Lost(HandleId { handle: held.number()? }).into())
-}
-
-#[pyfunction]
 fn reach(cache: &Handle, revision: Number) -> PyResult<Request> {
     Ok(ClientRequest::Reach(Reach { handle: cache.number()?, revision: revision.0 }).into())
-}
-
-#[pyfunction]
-fn release(held: &Handle) -> PyResult<Request> {
-    Ok(ClientRequest::Release(HandleId { handle: held.number()? }).into())
 }
 
 #[pyfunction]
@@ -627,19 +599,8 @@ fn proclaim(leadership: &Handle, value: Data) -> PyResult<Request> {
 }
 
 #[pyfunction]
-fn watch_cache(cache: &Handle) -> PyResult<Request> {
-    Ok(ClientRequest::WatchCache(HandleId { handle: cache.number()? }).into())
-}
-
-#[pyfunction]
 fn register(key: Data, value: Data, ttl: Option<Seconds>) -> Request {
-    let ttl_ms = ttl.map_or(0, |ttl| ttl.as_millis());
-    ClientRequest::Register(Register { key: key.0, value: value.0, ttl_ms }).into()
-}
-
-#[pyfunction]
-fn wait_registered(registration: &Handle) -> PyResult<Request> {
-    Ok(ClientRequest::WaitRegistered(HandleId { handle: registration.number()? }).into())
+    ClientRequest::Register(Register { key: key.0, value: value.0, ttl_ms: millis(ttl) }).into()
 }
 
 #[pyfunction]
@@ -654,60 +615,38 @@ fn next_state(registration: &Handle, known: Option<&str>) -> PyResult<Request> {
     Ok(ClientRequest::NextState(NextState { handle: registration.number()?, known }).into())
 }
 
+/// Defines the requests whose only argument is a handle.
+macro_rules! handle_requests {
+    ($($name:ident($argument:ident) => $request:ident,)*) => {$(
+        #[pyfunction]
+        fn $name($argument: &Handle) -> PyResult<Request> {
+            Ok(ClientRequest::$request(HandleId { handle: $argument.number()? }).into())
+        }
+    )*};
+}
+
+handle_requests! {
+    next_term(candidate) => NextTerm,
+    next_update(watch) => NextUpdate,
+    next_leader(observer) => NextLeader,
+    lost(held) => Lost,
+    release(held) => Release,
+    watch_cache(cache) => WatchCache,
+    wait_registered(registration) => WaitRegistered,
+}
+
 pub(crate) fn add(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_class::<Request>()?;
     module.add_class::<Condition>()?;
-    for function in [
-        wrap_pyfunction!(put, module)?,
-        wrap_pyfunction!(get, module)?,
-        wrap_pyfunction!(get_many, module)?,
-        wrap_pyfunction!(range, module)?,
-        wrap_pyfunction!(range_page, module)?,
-        wrap_pyfunction!(history_page, module)?,
-        wrap_pyfunction!(delete, module)?,
-        wrap_pyfunction!(delete_range, module)?,
-        wrap_pyfunction!(compare_and_swap, module)?,
-        wrap_pyfunction!(put_if, module)?,
-        wrap_pyfunction!(delete_if, module)?,
-        wrap_pyfunction!(begin_update, module)?,
-        wrap_pyfunction!(commit_update, module)?,
-        wrap_pyfunction!(increment, module)?,
-        wrap_pyfunction!(txn, module)?,
-        wrap_pyfunction!(compare, module)?,
-        wrap_pyfunction!(grant_lease, module)?,
-        wrap_pyfunction!(renew_lease, module)?,
-        wrap_pyfunction!(revoke_lease, module)?,
-        wrap_pyfunction!(lease_time_to_live, module)?,
-        wrap_pyfunction!(lease_page, module)?,
-        wrap_pyfunction!(readiness, module)?,
-        wrap_pyfunction!(members, module)?,
-        wrap_pyfunction!(status, module)?,
-        wrap_pyfunction!(watch, module)?,
-        wrap_pyfunction!(cache, module)?,
-        wrap_pyfunction!(keep_lease, module)?,
-        wrap_pyfunction!(lock, module)?,
-        wrap_pyfunction!(lock_status, module)?,
-        wrap_pyfunction!(campaign, module)?,
-        wrap_pyfunction!(candidate, module)?,
-        wrap_pyfunction!(next_term, module)?,
-        wrap_pyfunction!(once, module)?,
-        wrap_pyfunction!(jobs, module)?,
-        wrap_pyfunction!(finish, module)?,
-        wrap_pyfunction!(end_block, module)?,
-        wrap_pyfunction!(ask_leader, module)?,
-        wrap_pyfunction!(observe, module)?,
-        wrap_pyfunction!(next_update, module)?,
-        wrap_pyfunction!(next_leader, module)?,
-        wrap_pyfunction!(lost, module)?,
-        wrap_pyfunction!(reach, module)?,
-        wrap_pyfunction!(release, module)?,
-        wrap_pyfunction!(proclaim, module)?,
-        wrap_pyfunction!(watch_cache, module)?,
-        wrap_pyfunction!(register, module)?,
-        wrap_pyfunction!(wait_registered, module)?,
-        wrap_pyfunction!(next_state, module)?,
-    ] {
-        module.add_function(function)?;
+    macro_rules! add_functions {
+        ($($function:ident)*) => { $(module.add_function(wrap_pyfunction!($function, module)?)?;)* };
+    }
+    add_functions! {
+        put get get_many range range_page history_page delete delete_range compare_and_swap put_if delete_if
+        begin_update commit_update increment txn compare grant_lease renew_lease revoke_lease lease_time_to_live
+        lease_page readiness members status watch cache keep_lease lock lock_status campaign candidate next_term once
+        jobs finish end_block ask_leader observe next_update next_leader lost reach release proclaim watch_cache
+        register wait_registered next_state
     }
     Ok(())
 }

@@ -10,9 +10,9 @@ use prost::Message;
 
 /// An encoded `AnswerBatch`, from which the host takes whole answers.
 #[derive(Debug, Default)]
-pub(crate) struct Waiting(Bytes);
+pub(crate) struct PendingAnswers(Bytes);
 
-impl Waiting {
+impl PendingAnswers {
     pub(crate) fn new(answers: Vec<u8>) -> Self {
         Self(answers.into())
     }
@@ -21,31 +21,31 @@ impl Waiting {
         self.0.is_empty()
     }
 
-    /// Moves as many answers as fit to the start of `room`, and returns their size. If not even the first one fits, it
-    /// returns the size of that, and moves nothing.
-    pub(crate) fn take(&mut self, room: &mut [u8]) -> usize {
-        let mut fits = 0;
-        while fits < self.0.len() {
-            let next = fits + size(&self.0[fits..]);
-            if next > room.len() {
+    /// Moves as many answers as fit to the start of `buffer`, and returns their size. If the first one does not fit,
+    /// returns its size and moves nothing.
+    pub(crate) fn take(&mut self, buffer: &mut [u8]) -> usize {
+        let mut end = 0;
+        while end < self.0.len() {
+            let next = end + size(&self.0[end..]);
+            if next > buffer.len() {
                 break;
             }
-            fits = next;
+            end = next;
         }
-        if fits == 0 {
+        if end == 0 {
             return size(&self.0);
         }
-        room[..fits].copy_from_slice(&self.0.split_to(fits));
-        fits
+        buffer[..end].copy_from_slice(&self.0.split_to(end));
+        end
     }
 
-    /// Replaces the first answer, for which the host has no room, with an error that has this message. Returns the handle
-    /// of the resource that the answer has opened.
-    pub(crate) fn refuse(&mut self, message: String) -> Option<u64> {
-        let refused = Answers::decode(self.0.split_to(size(&self.0))).ok()?.answers.pop()?;
-        let id = refused.id;
-        let (reply, opened) = match (refused.reply, refused.client_reply) {
-            // Later updates would leave a gap, so the watch cannot go on.
+    /// Replaces the first answer, which is too large for the host, with an error that has this message. Returns the
+    /// handle of the resource that the answer has opened.
+    pub(crate) fn reject_first(&mut self, message: String) -> Option<u64> {
+        let rejected = Answers::decode(self.0.split_to(size(&self.0))).ok()?.answers.pop()?;
+        let id = rejected.id;
+        let (reply, opened) = match (rejected.reply, rejected.client_reply) {
+            // Later updates would leave a gap, so the watch must end.
             (_, Some(ClientReply::Update(_))) => {
                 let lost = Update { revision: u64::MAX, ..Update::default() };
                 (Answer { id, client_reply: Some(ClientReply::Update(lost)), ..Answer::default() }, None)
@@ -65,11 +65,11 @@ impl Waiting {
                         | Reply::LeaseList(_),
                     ) => Outcome::NotApplied,
                     _ if is_page => Outcome::NotApplied,
-                    // What was opened ends again.
+                    // The caller closes the resource again.
                     _ if opened.is_some() => Outcome::NotApplied,
                     _ => Outcome::Unknown,
                 };
-                let error = codes::reply(ErrorKind::ResourceExhausted, outcome, &message);
+                let error = codes::error_reply(ErrorKind::ResourceExhausted, outcome, &message);
                 (Answer { id, reply: Some(error), ..Answer::default() }, opened)
             }
         };
@@ -80,7 +80,7 @@ impl Waiting {
     }
 }
 
-/// Size of the first answer of a batch, with the key of its field, which is one byte, and its length.
+/// The size of a batch's first answer, including its one-byte field key and its length prefix.
 fn size(answers: &[u8]) -> usize {
     let mut rest = answers.get(1..).unwrap_or_default();
     prost::decode_length_delimiter(&mut rest).map_or(answers.len(), |length| answers.len() - rest.len() + length)
@@ -104,33 +104,33 @@ mod tests {
         Answer { id, client_reply: Some(opened), ..Answer::default() }
     }
 
-    fn waiting(answers: &[Answer]) -> Waiting {
-        Waiting::new(Answers { answers: answers.to_vec() }.encode_to_vec())
+    fn pending(answers: &[Answer]) -> PendingAnswers {
+        PendingAnswers::new(Answers { answers: answers.to_vec() }.encode_to_vec())
     }
 
     /// Takes all that fits at once.
-    fn taken(waiting: &mut Waiting, room: usize) -> Vec<Answer> {
-        let mut room = vec![0; room];
-        let size = waiting.take(&mut room);
-        Answers::decode(&room[..size]).unwrap().answers
+    fn taken(pending: &mut PendingAnswers, buffer: usize) -> Vec<Answer> {
+        let mut buffer = vec![0; buffer];
+        let size = pending.take(&mut buffer);
+        Answers::decode(&buffer[..size]).unwrap().answers
     }
 
     #[test]
     fn whole_answers_are_taken_as_far_as_they_fit() {
         let (small, large) = (get(1, 10), get(2, 5000));
-        let mut waiting = waiting(&[small.clone(), small.clone(), large.clone()]);
-        assert_eq!(taken(&mut waiting, 100), [small.clone(), small]);
-        let size = waiting.take(&mut [0; 100]);
+        let mut pending = pending(&[small.clone(), small.clone(), large.clone()]);
+        assert_eq!(taken(&mut pending, 100), [small.clone(), small]);
+        let size = pending.take(&mut [0; 100]);
         assert!(size > 5000, "{size} bytes are not those of the next answer");
-        assert_eq!(taken(&mut waiting, size), [large]);
-        assert!(waiting.is_empty());
+        assert_eq!(taken(&mut pending, size), [large]);
+        assert!(pending.is_empty());
     }
 
     #[test]
-    fn an_answer_without_room_fails_alone() {
-        let mut waiting = waiting(&[get(1, 5000), get(2, 10)]);
-        assert_eq!(waiting.refuse("too large".to_owned()), None);
-        let answers = taken(&mut waiting, 1000);
+    fn an_oversized_answer_fails_alone() {
+        let mut pending = pending(&[get(1, 5000), get(2, 10)]);
+        assert_eq!(pending.reject_first("too large".to_owned()), None);
+        let answers = taken(&mut pending, 1000);
         let Some(Reply::Error(OperationError { detail: Some(detail), message })) = &answers[0].reply else {
             panic!("no error: {:?}", answers[0]);
         };
@@ -140,11 +140,11 @@ mod tests {
     }
 
     #[test]
-    fn a_write_without_room_for_its_answer_may_have_been_applied() {
+    fn a_write_with_an_oversized_answer_may_have_been_applied() {
         let put = Answer { id: 1, reply: Some(Reply::Put(PutResponse::default())), ..Answer::default() };
-        let mut waiting = waiting(&[put]);
-        waiting.refuse(String::new());
-        let answers = taken(&mut waiting, 1000);
+        let mut pending = pending(&[put]);
+        pending.reject_first(String::new());
+        let answers = taken(&mut pending, 1000);
         let Some(Reply::Error(OperationError { detail: Some(detail), .. })) = &answers[0].reply else {
             panic!("no error: {:?}", answers[0]);
         };
@@ -152,10 +152,10 @@ mod tests {
     }
 
     #[test]
-    fn a_history_page_without_room_is_safe_to_request_again() {
-        let mut waiting = waiting(&[opened(1, ClientReply::HistoryPage(HistoryPage::default()))]);
-        waiting.refuse(String::new());
-        let answers = taken(&mut waiting, 1000);
+    fn an_oversized_history_page_is_safe_to_request_again() {
+        let mut pending = pending(&[opened(1, ClientReply::HistoryPage(HistoryPage::default()))]);
+        pending.reject_first(String::new());
+        let answers = taken(&mut pending, 1000);
         let Some(Reply::Error(OperationError { detail: Some(detail), .. })) = &answers[0].reply else {
             panic!("no error: {:?}", answers[0]);
         };
@@ -163,16 +163,16 @@ mod tests {
     }
 
     #[test]
-    fn a_resource_ends_whose_answer_had_no_room() {
-        let mut waiting = waiting(&[opened(1, ClientReply::Opened(Opened { handle: 7, ..Opened::default() }))]);
-        assert_eq!(waiting.refuse(String::new()), Some(7));
+    fn a_resource_with_an_oversized_answer_is_closed() {
+        let mut pending = pending(&[opened(1, ClientReply::Opened(Opened { handle: 7, ..Opened::default() }))]);
+        assert_eq!(pending.reject_first(String::new()), Some(7));
     }
 
     #[test]
-    fn a_watch_learns_that_an_update_had_no_room() {
-        let mut waiting = waiting(&[opened(1, ClientReply::Update(Update { revision: 3, ..Update::default() }))]);
-        assert_eq!(waiting.refuse(String::new()), None);
+    fn a_watch_learns_that_an_update_was_oversized() {
+        let mut pending = pending(&[opened(1, ClientReply::Update(Update { revision: 3, ..Update::default() }))]);
+        assert_eq!(pending.reject_first(String::new()), None);
         let lost = Update { revision: u64::MAX, ..Update::default() };
-        assert_eq!(taken(&mut waiting, 1000), [opened(1, ClientReply::Update(lost))]);
+        assert_eq!(taken(&mut pending, 1000), [opened(1, ClientReply::Update(lost))]);
     }
 }

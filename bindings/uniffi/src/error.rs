@@ -1,4 +1,4 @@
-//! Errors that are no answers: the library did not take what it was given.
+//! The errors that functions return when they reject their input. The errors of operations are answers.
 
 use d_engine_bridge::{BridgeError, OpenError};
 
@@ -17,7 +17,7 @@ pub enum NativeError {
 
 impl From<BridgeError> for NativeError {
     fn from(error: BridgeError) -> Self {
-        // For somebody who makes calls, and does not see the queue.
+        // These messages are for the application, which does not see the queue.
         let text = match &error {
             BridgeError::Closed => "the client was closed".to_owned(),
             BridgeError::Full { .. } => "the client has too many requests in flight: send fewer at a time".to_owned(),
@@ -33,7 +33,7 @@ impl From<BridgeError> for NativeError {
 impl From<OpenError> for NativeError {
     fn from(error: OpenError) -> Self {
         match error {
-            OpenError::Refused(error) => error.into(),
+            OpenError::Bridge(error) => error.into(),
             OpenError::Options(error) => Self::Refused { code: error.kind().number(), text: error.to_string() },
         }
     }

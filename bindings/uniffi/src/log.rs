@@ -10,7 +10,6 @@ pub struct NativeLog(pub(crate) Notices, pub(crate) IoThread);
 #[uniffi::export]
 impl NativeLog {
     /// Waits for the next record, an encoded `Noticed`. There is none once the client has ended and all were taken.
-    #[must_use]
     pub fn next_record(&self) -> Option<Vec<u8>> {
         Some(self.1.run(self.0.next()).ok()??.encode_to_vec())
     }

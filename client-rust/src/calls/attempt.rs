@@ -23,13 +23,11 @@ use crate::connection::{
 use crate::protocol::{Cause, Failure, Unary, frame, transport_failure};
 use crate::topology::Route;
 
-/// How long a cancelled call waits for its node to report the outcome.
 const CANCEL_TIMEOUT: Duration = Duration::from_millis(100);
 /// How often a request is retried with a new token. A node that rejects this many in a row accepts none, as behind a
 /// proxy that removes tokens.
 const REAUTH_RETRIES_MAX: u32 = 4;
 
-/// Fails if the request has a password that the connection may not carry.
 fn check_may_send(request: &impl Unary, connection: &Connection) -> Result<(), Failure> {
     if request.has_password() { connection.channel.check_may_send_secrets() } else { Ok(()) }
 }
@@ -113,7 +111,6 @@ impl Shared {
         Err(Failure::NotSent(Cause::text("the connection closed twice before the request could be sent")))
     }
 
-    /// Returns the connection to a node, and connects if there is none.
     pub(super) async fn connection(
         &self,
         address: &Address,
@@ -181,7 +178,6 @@ impl Shared {
         failure.is_rejected_with(ErrorCode::Unauthenticated) && self.network.connections.can_log_in()
     }
 
-    /// Sends a request to one node, once, as a unary call.
     async fn attempt_unary<R: Unary>(
         &self,
         target: Target<'_>,
@@ -287,7 +283,6 @@ impl Shared {
         }
     }
 
-    /// Records an answer, and checks that it comes from this cluster.
     pub(crate) fn record_answer(
         &self,
         address: &Address,
@@ -369,7 +364,6 @@ fn is_timeout(status: &tonic::Status) -> bool {
 pub(crate) struct Target<'a> {
     pub(crate) shared: &'a Shared,
     pub(crate) route: Arc<Route>,
-    /// Whether the node must forward leader-only requests to the leader.
     forward: bool,
     /// Whether the node may work on the request until the call ends, even after the attempt has timed out.
     outlives_attempt: bool,
@@ -431,7 +425,6 @@ impl<'a> Target<'a> {
         }
     }
 
-    /// Records the answer, and checks that it comes from this cluster.
     fn answered(&self, header: Option<&v1::ResponseHeader>, latency: Duration) -> Result<(), Failure> {
         if header.is_some_and(|header| self.route.record_if_expected(header, latency)) {
             return Ok(());

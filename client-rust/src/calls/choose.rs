@@ -14,25 +14,20 @@ use crate::protocol::{Cause, Failure};
 use crate::topology::{Pick, Rejection, Route, ServedBy};
 use crate::types::{Error, ErrorKind, Leader, NO_LEADER, Outcome};
 
-/// Why no node could be chosen.
 pub(crate) enum NoRoute {
     Ended(WaitError),
-    /// Every node that answers rejects this client.
     Rejected(Rejection),
 }
 
-/// The conclusion that a failed attempt allows about the cluster's leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ClusterHint {
     Nothing,
-    /// The leader may have changed, so the member list should be refreshed.
+    /// The leader may have changed.
     RefreshMembers,
-    /// The node named another leader.
     NewLeader,
 }
 
 impl Shared {
-    /// Waits until a node is available, and returns its address.
     pub(crate) async fn choose(
         &self,
         served_by: ServedBy,
@@ -40,7 +35,6 @@ impl Shared {
         deadline: &Deadline<'_>,
     ) -> Result<Address, NoRoute> {
         loop {
-            // Created before the choice, so that no change after it is missed.
             let changed = self.changed.notified();
             let now = Instant::now();
             if now >= deadline.at {
@@ -113,7 +107,6 @@ impl Shared {
         (Arc::new(state.topology.route_to(address, connection(address))), can_retry)
     }
 
-    /// Returns the route to a specific node, regardless of its health.
     pub(super) fn route(&self, address: &Address) -> Arc<Route> {
         Arc::new(self.state.lock().topology.route_to(address, self.network.connections.ready(address)))
     }

@@ -28,7 +28,6 @@ use crate::protocol::Idempotency;
 use crate::topology::ServedBy;
 use crate::types::{Error, ErrorKind, LossReason};
 
-/// How many leases are revoked at the same time.
 const REVOCATIONS_MAX: usize = 64;
 /// How many claimants of one client join one queue at the same time. A burst of tasks would otherwise join out of key
 /// order, and each would have to read the keys of most of the others.
@@ -50,13 +49,13 @@ pub(crate) const CLEANUP_TIMEOUT: Duration = Duration::from_secs(3600);
 pub(crate) struct Claims {
     entries: Mutex<HashMap<ClaimId, Arc<Entry>>>,
     last_id: AtomicU64,
-    /// Cancelled before the first lock is released. From then on, nothing counts as held.
+    /// Cancelled when closing the client ends all claims and kept leases, before the first lock is released.
     ended: CancellationToken,
-    /// Cancelled when the client begins to close, and at the latest with `ended`.
+    /// Cancelled when the client begins to close, which ends its registrations. At the latest, it is cancelled with
+    /// `ended`.
     closing: CancellationToken,
     join_limiters: Vec<Arc<Semaphore>>,
     pub(crate) job_limiter: Arc<Semaphore>,
-    /// The names of the entries whose release has begun.
     releasing: Mutex<BTreeMap<ClaimId, Bytes>>,
 }
 
@@ -74,7 +73,6 @@ struct Entry {
     /// Whether a revocation may have been sent. It is locked during a release, so that releases of one claim run one at
     /// a time.
     revoking: Arc<tokio::sync::Mutex<bool>>,
-    /// Whether a task retries the release.
     is_retried: AtomicBool,
     /// Whether the one release after the client was closed has failed.
     is_given_up: AtomicBool,
@@ -115,7 +113,6 @@ impl Claims {
         self.insert(hold, false, None)
     }
 
-    /// Adds the lease of registrations.
     pub(crate) fn add_registration(&self, hold: Arc<Hold>) -> ClaimId {
         self.insert(hold, true, None)
     }
@@ -191,12 +188,10 @@ impl Claims {
         self.entries.lock().values().any(|entry| entry.is_registration)
     }
 
-    /// Cancelled when the client begins to close, which ends its registrations.
     pub(crate) fn closing(&self) -> &CancellationToken {
         &self.closing
     }
 
-    /// Cancelled when closing the client ends all claims and kept leases.
     pub(crate) fn ended(&self) -> &CancellationToken {
         &self.ended
     }
@@ -208,13 +203,10 @@ impl Shared {
         self.revoke_claims(|entry| entry.is_registration, deadline).await;
     }
 
-    /// Gives up all locks and leaderships, and releases those under which no work is running.
     pub(super) async fn end_claims(self: &Arc<Self>, deadline: Instant) {
         self.claims.ended.cancel();
-        let mut working: BTreeSet<u64> = self.work.holds().iter().map(|hold| hold.lease.get()).collect();
-        if !guard!("running-work") {
-            working.clear();
-        }
+        let holds = self.work.holds().into_iter().filter(|_| guard!("running-work"));
+        let working: BTreeSet<u64> = holds.map(|hold| hold.lease.get()).collect();
         self.revoke_claims(|entry| !entry.is_registration && !working.contains(&entry.hold.lease.get()), deadline)
             .await;
     }

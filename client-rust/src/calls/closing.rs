@@ -28,10 +28,8 @@ const DEREGISTRATION_LEAD_MAX: Duration = Duration::from_secs(1);
 /// How long work has to end after the client was closed without a timeout.
 const WORK_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The deadlines for closing a client.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct CloseDeadlines {
-    /// The deadline for running work and requests.
     pub(crate) work: Instant,
     /// The deadline for deregistrations and releases, if it is later than `work`.
     pub(crate) releases: Instant,
@@ -46,7 +44,7 @@ impl CloseDeadlines {
 }
 
 impl Shared {
-    /// Closes the client. Returns true if all work and all requests have finished.
+    /// Returns true if all work and all requests have finished.
     pub(crate) async fn close_gracefully(self: &Arc<Self>, by: CloseDeadlines) -> bool {
         let left = |until: Instant| until.saturating_duration_since(Instant::now());
         if self.closed().is_cancelled() {

@@ -50,7 +50,6 @@ const FALLBACK_PERIOD: Duration = Duration::from_secs(30);
 /// A stream that was served for this long counts as working: earlier failures no longer lengthen the backoff.
 const STABLE_AFTER: Duration = Duration::from_secs(1);
 
-/// The state of the control stream, as the rest of the client sees it.
 #[derive(Debug, Default)]
 pub(crate) struct ControlState {
     /// Whether the cluster supports control streams, even if none is open at the moment.
@@ -58,7 +57,6 @@ pub(crate) struct ControlState {
     pub(super) open: Option<ControlPeer>,
 }
 
-/// The member at the other end of the stream.
 #[derive(Debug)]
 pub(super) struct ControlPeer {
     pub(super) address: Address,
@@ -68,7 +66,6 @@ pub(super) struct ControlPeer {
     pub(super) has_led: bool,
 }
 
-/// The reason why a control stream ended.
 enum StreamEnd {
     Failed(Failure),
     /// The member runs a custom state machine, or it or a proxy denies the stream to this client.
@@ -78,7 +75,6 @@ enum StreamEnd {
     Leaderless,
 }
 
-/// Keeps a control stream open, from the moment at which the cluster is found.
 pub(super) async fn run_control_stream(shared: Arc<Shared>) {
     loop {
         let changed = shared.changed.notified();
@@ -99,7 +95,6 @@ pub(super) async fn run_control_stream(shared: Arc<Shared>) {
     }
 }
 
-/// The retry state that is kept from one control stream to the next.
 #[derive(Default)]
 struct ReconnectState {
     /// The addresses that have failed since a stream last worked, or since all addresses were last tried.
@@ -199,7 +194,6 @@ async fn run_without_stream(shared: &Shared) {
     }
 }
 
-/// A renewal in flight.
 struct Pending {
     renewal: Renewal,
     sent: Moment,
@@ -207,7 +201,6 @@ struct Pending {
     timeout: Duration,
 }
 
-/// One stream to one member.
 struct ControlStream {
     shared: Arc<Shared>,
     address: Address,
@@ -224,9 +217,7 @@ struct ControlStream {
     leaderless_at: Option<Instant>,
     /// When the member last responded while it knew a leader.
     last_served: Option<Instant>,
-    /// Whether one of the [`PROXY_RETRIES`] is left.
     has_retry: bool,
-    /// The latency of the fastest response.
     round_trip: Option<Duration>,
     /// A random factor for timeouts, so that the clients of one member do not all leave at once.
     jitter: f64,

@@ -1,5 +1,4 @@
-//! The deadline of a call, together with its cancellation and the closing of the client. It is independent of the work
-//! that is awaited.
+//! Deadlines, which are independent of the work that is awaited.
 
 use std::time::Duration;
 
@@ -9,22 +8,18 @@ use tokio_util::sync::CancellationToken;
 use crate::protocol::Failure;
 use crate::types::Error;
 
-/// The deadline of a call or an attempt, its cancellation, and the closing of the client.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Deadline<'a> {
     pub(crate) at: Instant,
     /// The deadline of the whole call, if `at` is the deadline of an attempt. Invariant: not before `at`.
     pub(crate) call_ends: Instant,
     cancel: Option<&'a CancellationToken>,
-    /// Cancelled when the client is closed.
     closed: &'a CancellationToken,
 }
 
-/// Why waiting ended early.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum WaitError {
     Deadline,
-    /// The client was closed.
     Closed,
     Cancelled,
 }
@@ -34,12 +29,10 @@ impl<'a> Deadline<'a> {
         Self { at, call_ends: at, cancel, closed }
     }
 
-    /// This deadline, but no later than `at`.
     pub(crate) fn sooner(self, at: Instant) -> Self {
         Self { at: self.at.min(at), ..self }
     }
 
-    /// The deadline of the whole call, rather than that of one attempt.
     pub(crate) fn of_call(self) -> Self {
         Self { at: self.call_ends, ..self }
     }
@@ -52,7 +45,6 @@ impl<'a> Deadline<'a> {
         self.cancel.is_some_and(CancellationToken::is_cancelled)
     }
 
-    /// Resolves when the call is cancelled; never, if nothing can cancel it.
     pub(crate) async fn cancelled(&self) {
         match self.cancel {
             Some(cancel) => cancel.cancelled().await,
@@ -73,7 +65,6 @@ impl<'a> Deadline<'a> {
 }
 
 impl WaitError {
-    /// The failure of an attempt that lasted `after`.
     pub(crate) fn failure(self, sent: bool, after: Duration) -> Failure {
         match self {
             Self::Deadline => Failure::TimedOut { sent, after },
@@ -82,10 +73,10 @@ impl WaitError {
         }
     }
 
-    /// The error of a call that was waiting to be sent; `late` creates the one for a passed deadline.
-    pub(crate) fn error(self, operation: &'static str, late: impl FnOnce() -> Error) -> Error {
+    /// The error of a call that was waiting to be sent.
+    pub(crate) fn error(self, operation: &'static str, on_timeout: impl FnOnce() -> Error) -> Error {
         match self {
-            Self::Deadline => late(),
+            Self::Deadline => on_timeout(),
             Self::Closed => Error::closed(operation),
             Self::Cancelled => Error::cancelled(operation),
         }

@@ -16,7 +16,7 @@ use super::call::{ATTEMPT_TIMEOUT_DIVISOR, CallPolicy, FailedAttempt, LARGE_REQU
 use super::deadline::Deadline;
 use super::in_flight::Permit;
 use super::late::late_reply;
-use super::observed::{ObservedCall, failed};
+use super::observed::{ObservedCall, failed_end};
 use super::obsolete::SHORT_ATTEMPT;
 use super::session::SequenceNumber;
 use super::shared::Shared;
@@ -24,11 +24,9 @@ use crate::connection::{Expiry, OperationHandle, Pipeline, Reply};
 use crate::observe::End;
 use crate::protocol::{Failure, Idempotency, Unary, frame};
 
-/// An attempt on the fast path.
 pub(super) struct FastAttempt<'a> {
     pub(super) submitted: OperationHandle,
     target: Target<'a>,
-    /// The sequence number in the session, and the time when the request was sent.
     number: Option<(SequenceNumber, Moment)>,
     permit: Permit<'a>,
     pub(super) begun: Instant,
@@ -85,7 +83,6 @@ impl<'a> FastAttempt<'a> {
             && self.idempotency(policy) != Idempotency::NotIdempotent
     }
 
-    /// Like [`reply_or_interrupt`](Self::reply_or_interrupt), for an attempt that may become obsolete.
     pub(super) async fn reply_unless_obsolete(
         &mut self,
         policy: CallPolicy,
@@ -128,7 +125,7 @@ impl<'a> FastAttempt<'a> {
             }
             Some(Err(failure)) => {
                 let number = self.number.as_ref().map(|(number, _)| number);
-                observed.fast_attempt_ends(Some(failed(&failure, policy.idempotency(number))));
+                observed.fast_attempt_ends(Some(failed_end(&failure, policy.idempotency(number))));
                 Err(Some(failure))
             }
             None => {

@@ -30,7 +30,6 @@ pub(crate) async fn while_held<T>(
     result.filter(|_| hold.state() == HoldState::Held)
 }
 
-/// Makes a stream [cooperate](exclusive::poll_cooperatively).
 pub(crate) fn cooperative<T: 'static>(mut items: BoxStream<'static, T>) -> BoxStream<'static, T> {
     let mut has_yielded = false;
     stream::poll_fn(move |cx| exclusive::poll_cooperatively(&mut has_yielded, cx, |cx| items.poll_next_unpin(cx)))

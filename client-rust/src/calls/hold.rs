@@ -46,10 +46,8 @@ pub(crate) const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// The largest key and value that travel with each renewal. The holder of larger ones reads its key instead.
 const HOLDER_BYTES_MAX: usize = 4 << 10;
 
-/// A guard that marks a hold as in use; see [`Hold::begin_use`].
 pub(crate) type HoldUse = watch::Receiver<()>;
 
-/// The client-side state of one lease and of the lock or leadership that depends on it; see the module documentation.
 #[derive(Debug)]
 pub(crate) struct Hold {
     pub(crate) lease: LeaseId,
@@ -75,7 +73,6 @@ pub(crate) struct Hold {
 }
 
 impl Hold {
-    /// A lease whose last confirmed renewal was sent at `confirmed`.
     pub(crate) fn new(lease: LeaseId, ttl: Duration, confirmed: Moment, closed: CancellationToken) -> Self {
         let validity = Mutex::new(Validity {
             ttl,
@@ -104,12 +101,10 @@ impl Hold {
         hold
     }
 
-    /// Limits the [`renewal_ttl`](Self::renewal_ttl).
     pub(crate) fn with_renewal_ttl_max(self, renewal_ttl_max: Duration) -> Self {
         Self { renewal_ttl_max, ..self }
     }
 
-    /// Brings the validity up to date, reads or changes it, and publishes the resulting state.
     fn read<T>(&self, act: impl FnOnce(&mut Validity, Moment) -> T) -> T {
         let mut validity = self.validity.lock();
         let now = Moment::now();
@@ -131,7 +126,6 @@ impl Hold {
         self.read(|validity, _| validity.state)
     }
 
-    /// Whether a closing client has told the work under this hold to stop.
     pub(super) fn is_stopped(&self) -> bool {
         self.validity.lock().is_stopped
     }
@@ -141,7 +135,6 @@ impl Hold {
         self.read(|validity, now| now.since(validity.confirmed) >= validity.ttl)
     }
 
-    /// Marks the hold as in use until the result is dropped.
     pub(crate) fn begin_use(&self) -> HoldUse {
         self.uses.subscribe()
     }
@@ -248,7 +241,6 @@ impl Hold {
         })
     }
 
-    /// The message that renews this lease on the control stream.
     pub(super) fn renewal(&self, id: u64, now: Moment) -> v1::Renewal {
         let key = self.key.get().filter(|key| key.key.len() + key.value.len() <= HOLDER_BYTES_MAX);
         let holder = key.map(|key| v1::LockHolder {
@@ -261,7 +253,6 @@ impl Hold {
         v1::Renewal { id, lease: self.lease.get(), holder }
     }
 
-    /// Records that a renewal sent at `sent` was confirmed.
     pub(crate) fn confirm(&self, sent: Moment, ttl: Duration) {
         self.read(|validity, now| validity.confirm(sent, ttl, now));
         self.renewed.notify_waiters();
@@ -276,7 +267,6 @@ impl Hold {
         self.end(HoldState::Lost(reason));
     }
 
-    /// Tells the work under this hold that the client is closing.
     pub(super) fn stop_work(&self) {
         self.read(|validity, _| validity.is_stopped |= validity.state == HoldState::Held);
     }
@@ -335,7 +325,6 @@ impl Hold {
     }
 }
 
-/// How long the lease is certain to live.
 #[derive(Debug)]
 struct Validity {
     ttl: Duration,
@@ -359,7 +348,6 @@ impl Validity {
         (self.confirmed + self.ttl).max(self.exclusive_from)
     }
 
-    /// The state at `now`.
     fn at(&mut self, now: Moment) -> LeaseState {
         let age = now.since(self.confirmed);
         self.has_lapsed |= age >= self.ttl;
@@ -373,7 +361,6 @@ impl Validity {
         }
     }
 
-    /// Leaves `Held` for `state`. Returns false if it had been left before.
     fn end(&mut self, state: HoldState) -> bool {
         let was_held = self.state == HoldState::Held;
         if was_held {

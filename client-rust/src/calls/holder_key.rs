@@ -30,7 +30,6 @@ pub(crate) struct HolderKey {
     pub(crate) lease: LeaseId,
 }
 
-/// The result of reading the holder's key.
 pub(crate) enum KeyState {
     /// The key was the holder's at this revision.
     Present(Revision),
@@ -103,7 +102,6 @@ impl HolderKey {
         Ok(!self.is_in(&creation))
     }
 
-    /// Finds out why the key is gone.
     pub(crate) async fn diagnose(&self, shared: &Arc<Shared>) -> LossReason {
         let deadline = shared.deadline(Instant::now() + DIAGNOSIS_TIMEOUT);
         let lease = v1::LeaseTimeToLiveRequest { lease: self.lease.get(), ..Default::default() };

@@ -34,28 +34,22 @@ const CLOSING: u64 = 1 << 63;
 const CALL: u64 = 1 << 32;
 const BYTES: u64 = CALL - 1;
 
-/// The limits of one client, and the counts of its calls and bytes in flight.
 #[derive(Debug)]
 pub(crate) struct InFlight {
     calls_max: u32,
     bytes_max: u32,
     /// Calls and bytes in flight, encoded as described at [`CALL`]. Invariant: within both limits.
     taken: AtomicU64,
-    /// Number of [reservations](Reservation), which do not count towards the limits.
     reserved: AtomicU32,
-    /// Number of [reads of several pages](CountedRead).
     reads: AtomicU32,
-    /// Number of writes that are in flight or queued.
     writes: AtomicU32,
     /// Number of calls in the queues. As long as there are any, new calls have to queue, too.
     waiting: AtomicU32,
     /// The queue that new calls join. An older queue lasts as long as calls wait in it.
     queue: Mutex<Arc<WaitQueue>>,
-    /// Wakes the heads of the queues when a call has ended.
     freed: Notify,
 }
 
-/// A FIFO queue of calls that wait for a permit.
 #[derive(Debug)]
 struct WaitQueue {
     /// Held by the head of the queue.
@@ -63,12 +57,10 @@ struct WaitQueue {
     progress: Mutex<HeadProgress>,
 }
 
-/// When the head of a queue has tried to get a permit.
 #[derive(Debug)]
 struct HeadProgress {
     /// When it became the head.
     since: Instant,
-    /// When it last tried.
     tried_at: Instant,
 }
 
@@ -81,7 +73,6 @@ impl WaitQueue {
         })
     }
 
-    /// Whether the head is not polled, or there is none.
     fn is_stalled(&self) -> bool {
         self.progress.lock().tried_at.elapsed() >= SUSPECT_AFTER
     }
@@ -111,13 +102,13 @@ impl WaitQueue {
 /// The share of the limits that one call takes, until dropped.
 #[derive(Debug)]
 pub(crate) struct Permit<'a> {
-    of: &'a InFlight,
+    in_flight: &'a InFlight,
     taken: u64,
 }
 
 impl Drop for Permit<'_> {
     fn drop(&mut self) {
-        self.of.free(self.taken);
+        self.in_flight.free(self.taken);
     }
 }
 
@@ -127,10 +118,7 @@ pub(crate) struct Reservation(Arc<InFlight>);
 
 impl Drop for Reservation {
     fn drop(&mut self) {
-        self.0.reserved.fetch_sub(1, Ordering::SeqCst);
-        if self.0.is_closing() {
-            self.0.freed.notify_waiters();
-        }
+        self.0.count_down(&self.0.reserved);
     }
 }
 
@@ -139,14 +127,10 @@ pub(crate) struct CountedRead(Arc<InFlight>);
 
 impl Drop for CountedRead {
     fn drop(&mut self) {
-        self.0.reads.fetch_sub(1, Ordering::SeqCst);
-        if self.0.is_closing() {
-            self.0.freed.notify_waiters();
-        }
+        self.0.count_down(&self.0.reads);
     }
 }
 
-/// Counts a write, until dropped.
 pub(super) struct CountedWrite<'a>(&'a AtomicU32);
 
 impl Drop for CountedWrite<'_> {
@@ -155,15 +139,11 @@ impl Drop for CountedWrite<'_> {
     }
 }
 
-/// Counts a call as queued, until dropped.
 struct Waiter<'a>(&'a InFlight);
 
 impl Drop for Waiter<'_> {
     fn drop(&mut self) {
-        self.0.waiting.fetch_sub(1, Ordering::SeqCst);
-        if self.0.is_closing() {
-            self.0.freed.notify_waiters();
-        }
+        self.0.count_down(&self.0.waiting);
     }
 }
 
@@ -192,9 +172,15 @@ impl InFlight {
         }
     }
 
-    /// Rejects new calls.
     pub(crate) fn stop_admitting(&self) {
         self.taken.fetch_or(CLOSING, Ordering::SeqCst);
+    }
+
+    fn count_down(&self, counter: &AtomicU32) {
+        counter.fetch_sub(1, Ordering::SeqCst);
+        if self.is_closing() {
+            self.freed.notify_waiters();
+        }
     }
 
     fn is_closing(&self) -> bool {
@@ -216,7 +202,6 @@ impl InFlight {
         self.drain_until(|| self.is_released(), timeout).await;
     }
 
-    /// Counts a read of several pages, unless the client is closing.
     pub(crate) fn count_read(self: &Arc<Self>) -> Option<CountedRead> {
         self.reads.fetch_add(1, Ordering::SeqCst);
         let read = CountedRead(Arc::clone(self));
@@ -226,7 +211,7 @@ impl InFlight {
 
     /// A permit for the next page of a [`CountedRead`]. It needs no limit, because no further read can begin.
     pub(super) fn permit_while_closing(&self) -> Permit<'_> {
-        Permit { of: self, taken: 0 }
+        Permit { in_flight: self, taken: 0 }
     }
 
     /// Counts a call before it asks for its permit, unless it is a read or is going to be rejected.
@@ -246,7 +231,6 @@ impl InFlight {
         calls(self.taken.load(Ordering::SeqCst)) > 0
     }
 
-    /// The bytes of all requests in flight.
     pub(super) fn bytes(&self) -> u64 {
         self.taken.load(Ordering::SeqCst) & BYTES
     }
@@ -260,7 +244,6 @@ impl InFlight {
         self.stop_admitting();
         let over = async {
             loop {
-                // Created before the check, so that no call that ends after it is missed.
                 let freed = self.freed.notified();
                 if is_over() {
                     return;
@@ -286,16 +269,14 @@ impl InFlight {
             fits.then(|| taken + CALL + bytes)
         };
         self.taken.fetch_update(Ordering::SeqCst, Ordering::SeqCst, add).ok()?;
-        Some(Permit { of: self, taken: CALL + bytes })
+        Some(Permit { in_flight: self, taken: CALL + bytes })
     }
 
-    /// Delays the graceful closing of the client, while a lease is being revoked.
     pub(crate) fn reserve(self: &Arc<Self>) -> Reservation {
         self.reserved.fetch_add(1, Ordering::SeqCst);
         Reservation(Arc::clone(self))
     }
 
-    /// Returns a permit for a call with a request of `bytes`, if one is available now.
     pub(super) fn try_permit(&self, operation: &'static str, bytes: usize) -> Result<Option<Permit<'_>>, Error> {
         let permit = if self.waiting.load(Ordering::SeqCst) == 0 { self.take(bytes) } else { None };
         // Checked after taking the permit: if `CLOSING` is set later, this call is already counted and will be waited
@@ -303,7 +284,6 @@ impl InFlight {
         if self.is_closing() { Err(Error::closed(operation)) } else { Ok(permit) }
     }
 
-    /// Waits for a permit for a call with a request of `bytes`.
     pub(super) async fn permit(
         &self,
         operation: &'static str,
@@ -314,15 +294,14 @@ impl InFlight {
         if self.is_closing() {
             return Err(Error::closed(operation));
         }
-        let late = |ended: WaitError| ended.error(operation, || self.overload_error(operation));
+        let to_error = |ended: WaitError| ended.error(operation, || self.overload_error(operation));
         loop {
             let queue = self.queue();
-            let Some(_first) = queue.first(deadline).await.map_err(late)? else { continue };
-            return self.wait_for_capacity(&queue, bytes, deadline).await.map_err(late);
+            let Some(_first) = queue.first(deadline).await.map_err(to_error)? else { continue };
+            return self.wait_for_capacity(&queue, bytes, deadline).await.map_err(to_error);
         }
     }
 
-    /// Returns the queue to join.
     fn queue(&self) -> Arc<WaitQueue> {
         let mut queue = self.queue.lock();
         if queue.is_stalled() {
@@ -342,7 +321,6 @@ impl InFlight {
         }
     }
 
-    /// Waits for a permit, as the head of a queue.
     async fn wait_for_capacity(
         &self,
         queue: &Arc<WaitQueue>,
@@ -353,7 +331,6 @@ impl InFlight {
         loop {
             let now = Instant::now();
             self.record_progress(queue, HeadProgress { since, tried_at: now });
-            // Created before the check, so that no call that ends after it is missed.
             let freed = self.freed.notified();
             if let Some(permit) = self.take(bytes) {
                 return Ok(permit);
@@ -365,7 +342,6 @@ impl InFlight {
         }
     }
 
-    /// The error of a call that got no permit in time.
     fn overload_error(&self, operation: &'static str) -> Error {
         let (calls_max, bytes_max) = (self.calls_max, self.bytes_max);
         let reason = if calls(self.taken.load(Ordering::SeqCst)) >= u64::from(calls_max) {

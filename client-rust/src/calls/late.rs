@@ -21,7 +21,6 @@ pub(super) type LateReply<T> = BoxFuture<'static, Option<Result<T, Failure>>>;
 /// The result of an attempt: its response and, where that is needed, the time at which it was sent.
 pub(super) type AttemptResult<T> = Result<(T, Option<Moment>), (Arc<Route>, Failure)>;
 
-/// Keeps waiting for a pipelined operation, unless no further reply can come.
 pub(super) fn late_reply<R: Unary>(mut submitted: OperationHandle) -> Option<LateReply<R::Reply>> {
     if submitted.is_over() {
         return None;

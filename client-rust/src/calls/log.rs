@@ -16,7 +16,6 @@ const REPEAT_AFTER: Duration = Duration::from_secs(60);
 /// The most warnings within that time. One outage may cost a client thousands of leases.
 const WARNINGS_MAX: usize = 32;
 
-/// When each recent warning was logged, by subject.
 #[derive(Debug, Default)]
 pub(super) struct RecentWarnings(BTreeMap<String, Instant>);
 
@@ -34,7 +33,6 @@ impl RecentWarnings {
 
 /// Observers are called here, so the caller must hold no lock.
 impl Shared {
-    /// Reports an event that belongs to no call, to observers and the log.
     pub(crate) fn notice(&self, notice: &Notice) {
         let info = |text: &str| self.log(&LogRecord { is_warning: false, text, notice: Some(notice) });
         match notice {
@@ -51,7 +49,6 @@ impl Shared {
         self.settings.observers.notice(notice);
     }
 
-    /// Reports the current leader, after it has changed.
     pub(crate) fn notice_leader(&self) {
         let leader = self.state.lock().topology.leader().cloned();
         if let Some(leader) = leader {

@@ -9,11 +9,10 @@
 //!                                               └───────────────────────────────────────────────────────┘
 //! ```
 //!
-//! `retry` decides whether another attempt may follow; `session` gives a write a sequence number so that it is applied
-//! only once. Calls are independent of the request's meaning. Nothing here outlives a call except the state that all
-//! calls of a client share (`shared`). That state includes the client's leases and locks (`hold`, `holder_key`,
-//! `claims`), because `closing` the client releases them. `control` renews those leases and receives changes of the
-//! leader and the members; `refresh` polls for such changes when the control stream is not enough.
+//! Calls are independent of the request's meaning. Nothing here outlives a call except the state that all calls of a
+//! client share (`shared`). That includes the client's leases and locks, because closing the client releases them.
+//!
+//! Every wait on a `Notify` creates its future before it checks the condition, so that no notification is missed.
 
 mod attempt;
 mod call;
@@ -36,6 +35,7 @@ mod refresh;
 mod renewals;
 mod restore;
 mod retry;
+mod retry_loop;
 mod running_work;
 mod scope;
 mod session;

@@ -15,13 +15,11 @@ use crate::types::Error;
 
 const PACKAGE: &str = "d_engine.v1.";
 
-/// The end of a failed attempt.
-pub(super) fn failed(failure: &Failure, idempotency: Idempotency) -> End {
+pub(super) fn failed_end(failure: &Failure, idempotency: Idempotency) -> End {
     End::Failed { kind: failure.kind(), outcome: failure.outcome(idempotency) }
 }
 
 impl Shared {
-    /// Reports the start of a call.
     pub(crate) fn observe<R: Unary>(&self, internal: bool) -> ObservedCall<'_> {
         let id = self.counters.observed.next();
         if internal {
@@ -57,22 +55,18 @@ pub(crate) struct ObservedCall<'a> {
 }
 
 impl ObservedCall<'_> {
-    /// The span of the call.
     pub(crate) fn span(&self) -> Span {
         self.span.clone()
     }
 
-    /// Whether the client makes the call for itself.
     pub(crate) fn is_internal(&self) -> bool {
         self.call.internal
     }
 
-    /// Records that the call succeeded.
     pub(crate) fn succeeded(&mut self) {
         self.end = End::Ok;
     }
 
-    /// Records how the call ended.
     pub(crate) fn ends<T>(&mut self, result: &Result<T, Error>) {
         self.end = match result {
             Ok(_) => End::Ok,
@@ -80,24 +74,20 @@ impl ObservedCall<'_> {
         };
     }
 
-    /// Whether attempts need spans.
     pub(crate) fn is_traced(&self) -> bool {
         !self.span.is_disabled() || exported(&self.span).is_some()
     }
 
-    /// Replaces the span that an observer returned.
     pub(crate) fn set_parent(&mut self, parent: TraceContext) {
         self.trace = Some(parent);
     }
 
-    /// The span that the caller or an observer named.
     pub(crate) fn trace(&self) -> Option<v1::TraceContext> {
         self.trace?.to_wire()
     }
 
-    /// Records the start of an attempt on the fast path.
     pub(crate) fn fast_attempt_begins(&mut self, address: &Address) {
-        self.begins_attempt();
+        self.count_attempt();
         self.fast_attempt = self.started.is_some().then(|| address.clone());
     }
 
@@ -108,7 +98,7 @@ impl ObservedCall<'_> {
             (Some(address), Some(end)) => self.attempt_ended(&address, self.started, end),
             (_, None) => {
                 self.attempts -= 1;
-                self.shared.counters.attempts.take_back();
+                self.shared.counters.attempts.subtract();
             }
             (None, Some(_)) => {}
         }
@@ -121,15 +111,13 @@ impl ObservedCall<'_> {
         }
     }
 
-    /// Counts an attempt.
-    fn begins_attempt(&mut self) {
+    fn count_attempt(&mut self) {
         self.attempts = self.attempts.saturating_add(1);
         self.shared.counters.attempts.add();
     }
 
-    /// Records the start of an attempt, and returns its guard.
     pub(crate) fn attempt<'a>(&'a mut self, address: &'a Address) -> ObservedAttempt<'a> {
-        self.begins_attempt();
+        self.count_attempt();
         let span = tracing::debug_span!(
             "d_engine_attempt",
             otel.name = %format_args!("{PACKAGE}{}", self.call.method),
@@ -181,7 +169,6 @@ pub(crate) struct ObservedAttempt<'a> {
 }
 
 impl ObservedAttempt<'_> {
-    /// The span of the attempt.
     pub(crate) fn span(&self) -> Span {
         self.span.clone()
     }
@@ -191,9 +178,8 @@ impl ObservedAttempt<'_> {
         exported(&self.span).or_else(|| self.call.trace?.to_wire())
     }
 
-    /// Records how the attempt ended.
     pub(crate) fn ends<T>(mut self, result: &Result<T, Failure>, idempotency: Idempotency) {
-        self.end = result.as_ref().map_or_else(|failure| failed(failure, idempotency), |_| End::Ok);
+        self.end = result.as_ref().map_or_else(|failure| failed_end(failure, idempotency), |_| End::Ok);
     }
 }
 
@@ -210,12 +196,10 @@ fn note_end(span: &Span, end: End) {
     }
 }
 
-/// The text before the last `separator`, or nothing.
 fn before(text: &str, separator: char) -> &str {
     text.rsplit_once(separator).map_or("", |(before, _)| before)
 }
 
-/// The text after the last `separator`, or everything.
 fn after(text: &str, separator: char) -> &str {
     text.rsplit_once(separator).map_or(text, |(_, after)| after)
 }

@@ -50,7 +50,7 @@ impl Shared {
         }
         let grace_ends = begun + grace.dropped_connection;
         loop {
-            // Created before the check, so that no change after it is missed. Each refresh ends with a notification.
+            // Each refresh ends with a notification.
             let changed = self.changed.notified();
             let ready = ready();
             let is_dropped = used.as_ref().is_some_and(|used| ready.as_ref().is_none_or(|now| !Arc::ptr_eq(now, used)));
@@ -60,7 +60,6 @@ impl Shared {
                 return Failure::TimedOut { sent: true, after: begun.elapsed() };
             }
             if is_in_grace {
-                // Either way, the state has to be checked again.
                 let _ = timeout_at(grace_ends, changed).await;
             } else {
                 changed.await;

@@ -21,11 +21,10 @@ pub(super) const UNREACHABLE_TIMEOUT: Duration = Duration::from_millis(200);
 /// The start of the current outage, and the number of leader changes that the client had seen by then.
 pub(super) type Outage = Option<(Instant, u64)>;
 
-/// Counts the watches and kept leases of a client.
 #[derive(Debug, Default)]
 pub(crate) struct Dependents(Arc<()>);
 
-/// Counts as one of the [`Dependents`] until it is dropped.
+/// A watch or a kept lease holds one, so that [`Dependents`] counts it.
 pub(crate) type Dependent = Arc<()>;
 
 impl Dependents {

@@ -22,7 +22,6 @@ use crate::protocol::Failure;
 use crate::topology::Rejection;
 use crate::types::ErrorKind;
 
-/// The longest time between two rounds without a control stream.
 const REFRESH_PERIOD: Duration = Duration::from_secs(30);
 /// The period while only one address is known: if that node is lost, no other node can report the members that joined
 /// it.
@@ -44,14 +43,11 @@ const FAILOVER_TIME: Duration = Duration::from_secs(1);
 /// Upper bound for the gap after `FAILOVER_TIME`. The gap then grows and is random, because the requests of thousands
 /// of clients may be what keeps the nodes from electing a leader.
 const REFRESH_GAP_MAX: Duration = Duration::from_secs(1);
-/// How long a round waits for more answers after the first.
 const STRAGGLER_TIMEOUT: Duration = Duration::from_millis(100);
 /// A request for the member list gets twice as long as the last such request to that node took, up to this limit.
 const QUERY_TIMEOUT_MAX: Duration = Duration::from_secs(8);
-/// How often unused connections are closed.
 const SWEEP_PERIOD: Duration = Duration::from_secs(5);
 
-/// Runs a round whenever one is requested or due.
 pub(super) async fn run_refresh_loop(guard: CloseOnDrop) {
     let CloseOnDrop(shared) = &guard;
     let mut queries = MemberQueries {
@@ -150,12 +146,10 @@ pub(super) async fn sweep(shared: Arc<Shared>) {
     }
 }
 
-/// The time between two rounds while another node forwards to the leader, for a `round` that is counted from 1.
 fn period_while_forwarded(round: u32) -> Duration {
     REFRESH_PERIOD_FORWARDED.saturating_mul(1 << (round - 1).min(16)).min(REFRESH_PERIOD_NODE_DOWN)
 }
 
-/// The gap between two rounds after searching for a leader for this long.
 fn gap_without_leader(searched_for: Duration, rng: &mut fastrand::Rng) -> Duration {
     let bound = REFRESH_GAP_MAX.min(searched_for / 5);
     if searched_for < FAILOVER_TIME { REFRESH_GAP } else { bound.mul_f64(rng.f64()).max(REFRESH_GAP) }

@@ -11,7 +11,6 @@ use tokio::sync::{Notify, mpsc};
 
 use super::hold::Hold;
 
-/// The result of a renewal.
 pub(crate) enum Renewed {
     /// The result of a request that was sent at this moment.
     Answered(Moment, v1::RenewalResult),
@@ -39,7 +38,6 @@ impl Renewal {
 
 /// The queue of renewals. It has at most one awaited entry for each kept lease.
 pub(crate) struct Renewals {
-    /// See [`Hold::until_renewal`].
     pub(crate) origin: Moment,
     queue: Mutex<VecDeque<Renewal>>,
     added: Notify,
@@ -74,13 +72,11 @@ impl Renewals {
         }
     }
 
-    /// Returns renewals without a result to the front of the queue.
     pub(super) fn put_back(&self, renewals: impl Iterator<Item = Renewal>) {
         let mut queue = self.queue.lock();
         *queue = renewals.chain(queue.drain(..)).filter(Renewal::is_awaited).collect();
     }
 
-    /// The shortest TTL of the leases whose renewals are queued.
     pub(super) fn shortest_ttl(&self) -> Option<Duration> {
         self.queue.lock().iter().filter(|renewal| renewal.is_awaited()).map(|renewal| renewal.hold.renewal_ttl()).min()
     }

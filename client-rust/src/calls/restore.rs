@@ -17,7 +17,6 @@ impl Shared {
         Generation(self.restores.load(Ordering::Acquire))
     }
 
-    /// Fails if the client has followed a restore since `begun`.
     pub(crate) fn check_generation(&self, operation: &'static str, begun: Generation) -> Result<(), Error> {
         if self.generation() == begun {
             return Ok(());

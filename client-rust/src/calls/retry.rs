@@ -11,12 +11,9 @@ use tokio::time::Instant;
 
 use crate::protocol::{Failure, Idempotency};
 
-/// The next step after a failed attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Decision {
-    /// Report the failure.
     GiveUp,
-    /// Resend the request.
     Retry {
         /// Whether to prefer a node that was not tried yet.
         elsewhere: bool,
@@ -27,7 +24,6 @@ pub(crate) enum Decision {
 
 const ELSEWHERE: Decision = Decision::Retry { elsewhere: true, at_least: Duration::ZERO };
 
-/// Decides what to do after a failed attempt.
 pub(crate) fn decide(failure: &Failure, idempotency: Idempotency) -> Decision {
     let repeatable = idempotency != Idempotency::NotIdempotent;
     match failure {
@@ -84,7 +80,6 @@ pub(crate) struct RetryBudget {
     /// Invariant: 0.0 <= tokens <= `CAPACITY`.
     tokens: f64,
     refilled: Instant,
-    /// The number of calls that were counted.
     calls: u64,
 }
 
@@ -109,7 +104,6 @@ impl RetryBudget {
         self.tokens >= 1.0
     }
 
-    /// Takes a token for one retry; returns false if there is none.
     pub(crate) fn withdraw(&mut self, now: Instant, calls: u64) -> bool {
         let granted = self.has_token(now, calls);
         if granted {

@@ -13,7 +13,7 @@ use super::shared::Shared;
 /// See [`LockGuard::begin_work`](crate::LockGuard::begin_work).
 #[must_use = "dropping it ends the work"]
 pub struct WorkGuard {
-    of: RunningWork,
+    registry: RunningWork,
     id: u64,
     _use: HoldUse,
 }
@@ -22,7 +22,7 @@ impl WorkGuard {
     /// Keeps closing the client from waiting more than a second for this work. Call it before the work itself closes the
     /// client. Its lock can still be released afterwards.
     pub fn skip_wait(&self) {
-        self.of.0.send_modify(|state| {
+        self.registry.0.send_modify(|state| {
             if let Some(work) = state.running.get_mut(&self.id) {
                 work.is_awaited = false;
             }
@@ -32,7 +32,7 @@ impl WorkGuard {
 
 impl Drop for WorkGuard {
     fn drop(&mut self) {
-        self.of.0.send_modify(|state| drop(state.running.remove(&self.id)));
+        self.registry.0.send_modify(|state| drop(state.running.remove(&self.id)));
     }
 }
 
@@ -42,7 +42,6 @@ impl fmt::Debug for WorkGuard {
     }
 }
 
-/// The registry of running work; see the module documentation. Clones share it.
 #[derive(Clone, Default)]
 pub(crate) struct RunningWork(watch::Sender<State>);
 
@@ -58,7 +57,6 @@ struct Work {
 }
 
 impl RunningWork {
-    /// The holds under which work is running.
     pub(super) fn holds(&self) -> Vec<Arc<Hold>> {
         self.0.borrow().running.values().map(|work| Arc::clone(&work.hold)).collect()
     }
@@ -68,12 +66,10 @@ impl RunningWork {
         self.0.borrow().running.values().filter(|work| work.is_awaited).map(|work| Arc::clone(&work.hold)).collect()
     }
 
-    /// Resolves when no work is running, awaited or not.
     pub(super) async fn all_ended(&self) {
         let _ = self.0.subscribe().wait_for(|state| state.running.is_empty()).await;
     }
 
-    /// Resolves when no work is left to wait for.
     pub(super) async fn ended(&self) {
         let _ = self.0.subscribe().wait_for(|state| !state.running.values().any(|work| work.is_awaited)).await;
     }
@@ -92,6 +88,6 @@ impl Shared {
         if self.claims.closing().is_cancelled() {
             hold.stop_work();
         }
-        WorkGuard { of: self.work.clone(), id, _use: hold.begin_use() }
+        WorkGuard { registry: self.work.clone(), id, _use: hold.begin_use() }
     }
 }

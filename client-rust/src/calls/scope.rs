@@ -10,22 +10,17 @@ use super::settings::bounded;
 use crate::observe::TraceContext;
 use crate::protocol::Namespace;
 
-/// The namespace, cancellation, deadline and parent span of a client handle.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Scope {
-    /// The namespace of the keys.
     pub(crate) namespace: Namespace,
     pub(crate) cancel: Option<CancellationToken>,
-    /// The deadline of all calls.
     ends_at: Option<Instant>,
-    /// The parent of the servers' spans.
     pub(crate) trace: Option<TraceContext>,
     /// Whether the calls are the pages of a [`CountedRead`](super::CountedRead), which a closing client accepts.
     pub(crate) is_counted_read: bool,
 }
 
 impl Scope {
-    /// This scope with the nested namespace `prefix`.
     pub(crate) fn in_namespace(self, prefix: &Bytes) -> Self {
         Self { namespace: self.namespace.nested(prefix), ..self }
     }
@@ -38,18 +33,15 @@ impl Scope {
         Self { trace: Some(parent), ..self }
     }
 
-    /// This scope, with all calls ending `budget` from now at the latest.
     pub(crate) fn within(self, budget: Duration) -> Self {
         let ends_at = Instant::now() + bounded(budget);
         Self { ends_at: Some(self.ends_at.map_or(ends_at, |sooner| sooner.min(ends_at))), ..self }
     }
 
-    /// This scope's namespace, with the cancellation and deadline of `other`.
     pub(crate) fn with_limits_of(self, other: &Self) -> Self {
         Self { namespace: self.namespace, ..other.clone() }
     }
 
-    /// This scope without cancellation, deadline and parent span.
     pub(crate) fn detached(self) -> Self {
         Self { cancel: None, ends_at: None, trace: None, is_counted_read: false, ..self }
     }

@@ -54,17 +54,14 @@ pub(crate) struct Sessions {
     registering: Arc<tokio::sync::Mutex<()>>,
 }
 
-/// One session.
 #[derive(Debug)]
 pub(crate) struct Session {
     id: SessionId,
     ttl: Duration,
     sequences: Mutex<SequenceWindow>,
-    /// Wakes calls that wait for a sequence number.
     window_advanced: Notify,
 }
 
-/// The state of a sequence number that was assigned to a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum SequenceState {
     InFlight,
@@ -74,7 +71,6 @@ enum SequenceState {
     Rejected,
 }
 
-/// The sequence numbers of a session.
 #[derive(Debug)]
 struct SequenceWindow {
     /// Every call up to this number has ended.
@@ -87,7 +83,6 @@ struct SequenceWindow {
     rejected_since: Option<Moment>,
     /// When the last answered call was sent.
     confirmed: Moment,
-    /// Whether no more numbers are assigned.
     retired: bool,
 }
 
@@ -127,7 +122,6 @@ impl SequenceWindow {
         self.window.iter().filter(|number| **number == wanted).count()
     }
 
-    /// Records how the call with this number ended. Returns by how much the window advanced.
     fn end(&mut self, sequence: u64, end: SequenceState) -> u64 {
         let before = self.acknowledged_through;
         let index = usize::try_from(sequence - before - 1).unwrap_or(usize::MAX);
@@ -142,10 +136,8 @@ impl SequenceWindow {
     }
 }
 
-/// The result of requesting a sequence number from a session.
 enum Assignment {
     Assigned(SequenceNumber),
-    /// Too many calls are in flight.
     Full,
     /// The session has expired or may have, or a few calls block all others. New calls need another session.
     Retired,
@@ -186,17 +178,14 @@ pub(crate) struct SequenceNumber {
     call: v1::SessionCall,
     /// When the answered attempt was sent.
     answered: Option<Moment>,
-    /// The state of the number after this is dropped.
     end: SequenceState,
 }
 
 impl SequenceNumber {
-    /// The session fields of the request, the same for every attempt.
     pub(crate) fn call(&self) -> v1::SessionCall {
         self.call
     }
 
-    /// Records that an attempt was answered which was sent at `sent`.
     pub(crate) fn confirm(&mut self, sent: Moment) {
         self.answered = Some(sent);
     }
@@ -223,14 +212,12 @@ impl Sessions {
         self.current.lock().clone()
     }
 
-    /// Stops assigning sequence numbers from `session`.
     fn retire(&self, session: &Arc<Session>) {
         self.current.lock().take_if(|used| Arc::ptr_eq(used, session));
         session.sequences.lock().retired = true;
         session.window_advanced.notify_waiters();
     }
 
-    /// Records that the server reported the session of this sequence number as expired.
     pub(crate) fn expired(&self, number: &SequenceNumber) {
         self.retire(&number.session);
     }
@@ -247,7 +234,6 @@ impl Sessions {
 }
 
 impl Shared {
-    /// Returns a sequence number, if one is available without waiting.
     pub(super) fn try_sequence_number(&self) -> Option<SequenceNumber> {
         match self.sessions.current()?.assign(Moment::now()) {
             Assignment::Assigned(number) => Some(number),
@@ -255,7 +241,6 @@ impl Shared {
         }
     }
 
-    /// Waits for a sequence number, for a call that was not sent yet.
     pub(crate) async fn sequence_number(
         self: &Arc<Self>,
         operation: &'static str,
@@ -264,13 +249,12 @@ impl Shared {
         let mut recheck_after = SUSPECT_AFTER;
         loop {
             let session = self.session(operation, deadline).await?;
-            // Created before the check, so that no number that becomes free after it is missed.
             let window_advanced = session.window_advanced.notified();
             match session.assign(Moment::now()) {
                 Assignment::Assigned(number) => return Ok(number),
                 Assignment::Retired => self.sessions.retire(&session),
                 Assignment::Full => {
-                    let late = || {
+                    let on_timeout = || {
                         let window = limits::SESSION_WINDOW_CALLS;
                         let message = format!(
                             "the oldest write in flight has not finished in time, and a session allows only {window} \
@@ -285,7 +269,7 @@ impl Shared {
                     // doubles, because thousands of calls may wait.
                     match deadline.sooner(Instant::now() + recheck_after).wait(window_advanced).await {
                         Err(WaitError::Deadline) if Instant::now() < deadline.at => recheck_after *= 2,
-                        waited => waited.map_err(|ended| ended.error(operation, late))?,
+                        waited => waited.map_err(|ended| ended.error(operation, on_timeout))?,
                     }
                 }
             }
@@ -318,17 +302,16 @@ impl Shared {
         }
     }
 
-    /// Returns the session for new calls, and registers one if there is none. Calls that come in the meantime wait for
-    /// that registration.
+    /// Calls that arrive during a registration wait for it.
     async fn registered(
         self: &Arc<Self>,
         operation: &'static str,
         deadline: &Deadline<'_>,
     ) -> Result<Arc<Session>, Error> {
         let begun = Instant::now();
-        let late = || self.no_node_error(operation, ServedBy::Leader, begun.elapsed());
+        let on_timeout = || self.no_node_error(operation, ServedBy::Leader, begun.elapsed());
         let registering = deadline.wait(Arc::clone(&self.sessions.registering).lock_owned()).await;
-        let registering = registering.map_err(|ended| ended.error(operation, late))?;
+        let registering = registering.map_err(|ended| ended.error(operation, on_timeout))?;
         if let Some(session) = self.sessions.current() {
             return Ok(session);
         }

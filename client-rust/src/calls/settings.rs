@@ -7,10 +7,8 @@ use crate::connection::{ConnectTimeouts, Credentials, InProcessNode, Security};
 use crate::observe::Observers;
 use crate::types::Consistency;
 
-/// The longest timeout; longer ones are reduced to it.
 const TIMEOUT_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// The options of a client.
 #[derive(Clone, Debug)]
 pub(crate) struct Settings {
     pub(crate) call_timeout: Duration,
@@ -23,7 +21,6 @@ pub(crate) struct Settings {
     pub(crate) in_process: Option<Arc<InProcessNode>>,
     pub(crate) monotonic_reads: bool,
     pub(crate) follow_restore: bool,
-    /// See [`Hold::renewal_ttl`](super::Hold::renewal_ttl).
     pub(crate) renewal_ttl_max: Duration,
     pub(crate) calls_in_flight_max: u32,
     pub(crate) bytes_in_flight_max: u32,

@@ -32,7 +32,6 @@ use crate::observe::Counters;
 use crate::topology::{RouteCache, Topology};
 use crate::types::{Error, ErrorKind, LOGIN_TIMED_OUT, Leader, Member, NO_LEADER, Outcome};
 
-/// The state that all calls and all clones of one client share.
 pub(crate) struct Shared {
     pub(crate) settings: Settings,
     pub(crate) network: Arc<Network>,
@@ -55,12 +54,10 @@ pub(crate) struct Shared {
     pub(crate) changed: Notify,
     /// Notified after each refresh in which only nodes of another cluster or epoch responded.
     pub(crate) cluster_replaced: Notify,
-    /// The number of restores that the client has followed; see [`Generation`](super::Generation).
     pub(super) restores: AtomicU32,
     /// The leases that registrations share, by TTL. Their type belongs to a higher layer.
     pub(crate) registration_leases: Mutex<BTreeMap<Duration, Weak<dyn Any + Send + Sync>>>,
     pub(crate) counters: Counters,
-    /// The highest revision that callers have seen.
     pub(crate) max_revision_seen: AtomicU64,
     /// Whether the client was closed because its runtime ended.
     runtime_ended: AtomicBool,
@@ -72,7 +69,6 @@ pub(crate) struct State {
     pub(crate) control: ControlState,
     pub(crate) budget: RetryBudget,
     pub(crate) rng: fastrand::Rng,
-    /// See [`Shared::is_unreachable`].
     pub(super) is_unreachable: bool,
 }
 
@@ -91,7 +87,6 @@ impl Drop for CloseOnDrop {
 }
 
 impl Shared {
-    /// Starts the background tasks that find and follow the cluster.
     pub(crate) fn start(seeds: Vec<Address>, settings: Settings, login: Option<Login>, runtime: &Handle) -> Arc<Self> {
         let mut tasks = Tasks::new(runtime);
         let routes = RouteCache::default();
@@ -160,17 +155,14 @@ impl Shared {
         self.network.connections.retain(|_| false);
     }
 
-    /// Cancelled when the client is closed.
     pub(crate) fn closed(&self) -> &CancellationToken {
         &self.network.tasks.closed
     }
 
-    /// A deadline for the client's internal requests.
     pub(crate) fn deadline(&self, at: Instant) -> Deadline<'_> {
         Deadline::new(at, None, self.closed())
     }
 
-    /// The address of a request to one particular node.
     pub(crate) fn address_of(&self, operation: &'static str, address: &str) -> Result<Address, Error> {
         match &self.settings.in_process {
             None => Address::parse(address).map_err(|message| Error::invalid(operation, message)),
@@ -212,12 +204,10 @@ impl Shared {
         error
     }
 
-    /// How long to wait before the next attempt, after this number of failures in a row.
     pub(crate) fn backoff(&self, failures: u32) -> Duration {
         backoff(failures, &mut self.state.lock().rng)
     }
 
-    /// Records a revision that a caller has seen.
     pub(crate) fn record_revision(&self, revision: u64) {
         // Most responses have no newer revision, and a load leaves the cache line shared.
         if revision > self.max_revision_seen.load(Ordering::Relaxed) {
@@ -225,7 +215,6 @@ impl Shared {
         }
     }
 
-    /// Updates the members and the leader from the answer of a node.
     pub(crate) fn update_members(&self, response: &v1::MembersResponse) {
         let is_new_leader = {
             let mut state = self.state.lock();

@@ -41,10 +41,8 @@ pub struct Client {
     is_view: bool,
 }
 
-/// Stops the background tasks when the last clone is dropped.
 struct Owner {
     shared: Arc<Shared>,
-    /// Whether [`Client::abort`] was called.
     closing: AtomicBool,
 }
 
@@ -287,7 +285,6 @@ impl Client {
         &self.owner.shared
     }
 
-    /// The namespace, cancellation and deadline of this handle's calls.
     pub(crate) fn scope(&self) -> &Scope {
         &self.scope
     }
@@ -297,7 +294,6 @@ impl Client {
         self.scoped(Scope::detached)
     }
 
-    /// The same client, with the cancellation and deadline of `other`.
     pub(crate) fn with_limits_of(&self, other: &Self) -> Self {
         self.scoped(|scope| scope.with_limits_of(&other.scope))
     }
@@ -320,7 +316,6 @@ impl Client {
         self.scope.limit(None).unwrap_or(self.settings().call_timeout)
     }
 
-    /// The deadline of a call that starts now.
     pub(crate) fn deadline(&self, timeout: Duration) -> Deadline<'_> {
         let at = Instant::now() + self.scope.budget(timeout);
         Deadline::new(at, self.scope.cancel.as_ref(), self.shared().closed())
@@ -330,7 +325,6 @@ impl Client {
         &self.owner.shared.settings
     }
 
-    /// Makes a call.
     pub(crate) fn call<'a, R: Unary>(
         &'a self,
         request: &'a mut R,
@@ -339,7 +333,6 @@ impl Client {
         self.shared().call(&self.scope, request, policy)
     }
 
-    /// Fetches the member list from a node, and updates the topology.
     pub(crate) async fn ask_members(&self, timeout: Duration) -> Result<v1::MembersResponse, Error> {
         let policy = CallPolicy { served_by: ServedBy::Any, idempotency: Idempotency::NoSideEffects, timeout };
         let response = self.call(&mut v1::MembersRequest {}, policy).await?;

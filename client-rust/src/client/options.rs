@@ -53,14 +53,12 @@ const fn number(default: u64) -> u32 {
 #[must_use = "a builder does nothing until `build` or `connect`"]
 pub struct ClientBuilder {
     endpoints: Vec<String>,
-    /// `None`: not set.
     only_endpoints: Option<bool>,
     environment: Option<Environment>,
     runtime: Option<Handle>,
     settings: Settings,
 }
 
-/// Where the environment variables come from.
 #[derive(Clone)]
 enum Environment {
     Process,
@@ -383,7 +381,6 @@ impl ClientBuilder {
         Ok(())
     }
 
-    /// Fills the unset options from the environment variables that `variable` looks up.
     fn apply_environment(&mut self, variable: impl Fn(&'static str) -> Option<OsString>) -> Result<(), String> {
         if self.endpoints.is_empty() {
             let named = variable(variables::ENDPOINTS).unwrap_or_default();

@@ -1,4 +1,4 @@
-//! The address of a node.
+//! Parses and normalizes the addresses of nodes.
 
 use std::fmt;
 use std::sync::Arc;
@@ -10,7 +10,6 @@ use d_engine_common::{secret, variables};
 pub(crate) struct Address(Arc<str>);
 
 impl Address {
-    /// Accepts `host:port`, `[v6]:port`, and the same after `http://` or `https://`.
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
         let bare = text.trim();
         let bare = bare.strip_prefix("http://").or_else(|| bare.strip_prefix("https://")).unwrap_or(bare);

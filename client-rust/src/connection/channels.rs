@@ -54,7 +54,6 @@ pub(super) const CUMULATIVE_SILENCE_MAX: Duration = Duration::from_secs(1);
 /// Upper bound for [`Connection::silence_allowed`]. A handshake may have been slow for a reason that has passed.
 const SILENCE_ALLOWED_MAX: Duration = Duration::from_secs(4);
 
-/// A channel, the bytes that it has received, and how long its handshake took.
 type Connected = (AuthChannel, ReceiveCounter, Duration);
 type Connecting = Shared<BoxFuture<'static, Result<Connected, Failure>>>;
 
@@ -73,7 +72,6 @@ impl Slot {
     }
 }
 
-/// A channel with its pipeline.
 #[derive(Debug)]
 pub(crate) struct Connection {
     pub(crate) channel: AuthChannel,
@@ -99,14 +97,12 @@ impl Connection {
         })
     }
 
-    /// A connection to nowhere.
     #[cfg(test)]
     pub(crate) fn dangling() -> Arc<Self> {
         let channel = AuthChannel::new(Endpoint::from_static("http://nowhere:1").connect_lazy(), false);
         Self::new((channel, ReceiveCounter::default(), Duration::ZERO), 0)
     }
 
-    /// The bytes received so far, to be compared with a later value.
     pub(crate) fn received_bytes(&self) -> ReceivedBytes {
         ReceivedBytes(self.receive_counter.bytes())
     }
@@ -116,7 +112,6 @@ impl Connection {
         SILENCE_ALLOWED_MAX.min(2 * *self.round_trip.lock())
     }
 
-    /// Records how long a request took.
     pub(crate) fn note_response(&self, latency: Duration) {
         let mut round_trip = self.round_trip.lock();
         *round_trip = latency.min(*round_trip);
@@ -142,7 +137,6 @@ impl Connection {
     }
 }
 
-/// The number of bytes received on a connection until some moment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ReceivedBytes(pub(super) u64);
 
@@ -152,13 +146,11 @@ impl ReceivedBytes {
     }
 }
 
-/// The channels of a client.
 pub(crate) struct Connections {
     timeouts: ConnectTimeouts,
     security: Security,
     /// `None`: the client has no user.
     login: Option<Arc<Login>>,
-    /// Whether passwords and tokens may go to other hosts without TLS.
     allows_clear_text: bool,
     /// If set, every connection leads to this node, and no socket is ever opened.
     in_process: Option<Arc<InProcessNode>>,
@@ -199,17 +191,14 @@ impl Connections {
         }
     }
 
-    /// Connects to the node in this process instead of the network, if there is one.
     pub(crate) fn with_in_process(self, in_process: Option<Arc<InProcessNode>>) -> Self {
         Self { in_process, ..self }
     }
 
-    /// Sets whether passwords and tokens may go to other hosts without TLS.
     pub(crate) fn with_clear_text(self, allows_clear_text: bool) -> Self {
         Self { allows_clear_text, ..self }
     }
 
-    /// The connection to `address`, if there is one.
     pub(crate) fn ready(&self, address: &Address) -> Option<Arc<Connection>> {
         match self.slots.lock().by_address.get(address) {
             Some(Slot::Ready(connection)) => Some(Arc::clone(connection)),
@@ -320,12 +309,10 @@ impl Connections {
         async move { connecting.await.ok().flatten().unwrap_or_else(|| Err(gone())) }.boxed().shared()
     }
 
-    /// Whether the client has credentials with which it can authenticate.
     pub(crate) fn can_log_in(&self) -> bool {
         self.login.is_some()
     }
 
-    /// Whether requests are waiting for a login.
     pub(crate) fn is_logging_in(&self) -> bool {
         self.login.as_ref().is_some_and(|login| login.is_under_way())
     }
@@ -351,7 +338,6 @@ impl Connections {
         connection.pipeline.drain();
     }
 
-    /// Replaces the client's token before it expires, for as long as the client runs.
     pub(crate) async fn keep_token_fresh(&self) {
         let Some(login) = &self.login else { return };
         let open_channels = || {
@@ -378,7 +364,6 @@ impl Connections {
         connection.pipeline.drain();
     }
 
-    /// [Discards](Self::discard) the connection to `address`, if there is one.
     pub(crate) fn close(&self, address: &Address) {
         if let Some(connection) = self.ready(address) {
             return self.discard(address, &connection);
@@ -391,7 +376,6 @@ impl Connections {
         }
     }
 
-    /// Closes the connections to all addresses for which `keep` returns false.
     pub(crate) fn retain(&self, keep: impl Fn(&Address) -> bool) {
         self.dialers.lock().retain(|address, _| keep(address));
         let discarded: Vec<_> = self.slots.lock().by_address.extract_if(.., |address, _| !keep(address)).collect();
@@ -472,7 +456,6 @@ mod tests {
         )
     }
 
-    /// Greets every client that connects, and keeps the connections open.
     async fn greet(listener: TcpListener) {
         let mut greeted: Vec<TcpStream> = Vec::new();
         while let Ok((mut stream, _)) = listener.accept().await {

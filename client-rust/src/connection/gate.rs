@@ -21,7 +21,6 @@ const WAITING: u8 = 0;
 const PASSED: u8 = 1;
 const CLOSED: u8 = 2;
 
-/// The gate of one request.
 #[derive(Debug, Default)]
 pub(crate) struct Gate(AtomicU8);
 
@@ -42,7 +41,6 @@ impl Gate {
     }
 }
 
-/// A request body behind its gate.
 #[derive(Debug)]
 struct Gated {
     body: tonic::body::Body,
@@ -71,7 +69,6 @@ impl Body for Gated {
     }
 }
 
-/// A channel for one request, whose body passes `gate`.
 #[derive(Debug)]
 pub(crate) struct GatedChannel {
     pub(crate) channel: AuthChannel,

@@ -22,12 +22,10 @@ use crate::protocol::Cause;
 /// unreachable host then takes few sockets.
 const UNACCEPTED_WAITS_MAX: u32 = 3;
 
-/// How long connecting may take.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ConnectTimeouts {
     /// The time until requests try another node.
     pub(crate) wait: Duration,
-    /// The time until the handshake is aborted.
     pub(crate) handshake: Duration,
 }
 
@@ -104,7 +102,6 @@ mod tests {
 
     use super::*;
 
-    /// The seconds at which handshakes begin, while none ends.
     async fn starts(is_accepted: bool) -> Vec<u64> {
         let (begun, starts) = (Instant::now(), Mutex::new(Vec::new()));
         let open = |_, flag: Arc<AtomicBool>| {

@@ -20,7 +20,6 @@ use tonic::codegen::Service;
 use tonic::codegen::http::{Request, Response};
 use tonic::transport::Channel;
 
-/// How many frames of a response are read before other tasks get a turn.
 const FRAMES_PER_TURN: u8 = 8;
 
 type Serve = dyn Fn(Request<Body>) -> BoxFuture<'static, Response<Body>> + Send + Sync;
@@ -46,7 +45,6 @@ impl fmt::Debug for InProcessNode {
     }
 }
 
-/// Carries requests to one node.
 #[derive(Clone, Debug)]
 pub(crate) enum NodeChannel {
     Network(Channel),
@@ -81,7 +79,6 @@ impl Service<Request<Body>> for NodeChannel {
 /// its task would otherwise neither enforce deadlines nor let the tasks run that it has woken.
 struct Yielding {
     body: Body,
-    /// Frames read since the task last yielded.
     frames: u8,
 }
 

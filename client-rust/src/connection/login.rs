@@ -36,23 +36,19 @@ use crate::types::{ErrorKind, LOGIN_TIMED_OUT};
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// For how long a rejected password is not sent again. All calls during that time fail with the same rejection.
 const REJECTED_FOR: Duration = Duration::from_secs(3);
-/// The bounds of the pause after a failed attempt to replace a token early.
 const REFRESH_PAUSE_MIN: Duration = Duration::from_millis(100);
 const REFRESH_PAUSE_MAX: Duration = Duration::from_secs(60);
 /// The assumed lifetime of a token that comes without one. Members up to 0.8.0 report none, but their tokens expire when
 /// the last member is upgraded: all clients that had kept one would log in together at the next failover.
 const UNREPORTED_TTL: Duration = Duration::from_mins(5);
-/// Added to the error of a user whose name has a colon.
 const COLON_HINT: &str = " (name:password is split only if no separate password or password file is set)";
 
-/// The user name and password, from the application or its environment.
 #[derive(Clone, Default)]
 pub(crate) struct Credentials {
     pub(crate) user: Option<String>,
     pub(crate) password: Option<Password>,
 }
 
-/// A password, or the file that has it.
 #[derive(Clone)]
 pub(crate) enum Password {
     Text(String),
@@ -119,7 +115,6 @@ impl Password {
     }
 }
 
-/// The first line of a text, unless more than blank lines follow it.
 fn only_line(text: &str) -> Option<&str> {
     let (first, rest) = text.split_once(['\r', '\n']).unwrap_or((text, ""));
     rest.trim().is_empty().then_some(first)
@@ -140,7 +135,6 @@ impl fmt::Debug for Password {
     }
 }
 
-/// The credentials and the token that all connections of a client share.
 pub(crate) struct Login {
     user: String,
     password: Password,
@@ -173,7 +167,6 @@ impl Token {
 
 #[derive(Default)]
 struct State {
-    /// How many logins have succeeded.
     logins: u64,
     /// The last password that was rejected, with the rejection. The password is empty if it could not be read.
     rejected: Option<(String, Instant, Failure)>,
@@ -206,7 +199,6 @@ impl Login {
         Ok(AuthChannel { logins: state.logins, ..rejected })
     }
 
-    /// Whether a login is under way that connections wait for.
     pub(super) fn is_under_way(&self) -> bool {
         self.state.try_lock().is_err()
     }
@@ -300,7 +292,6 @@ impl State {
         rejection
     }
 
-    /// Fails if this password was rejected a moment ago.
     fn check(&self, password: &str) -> Result<(), Failure> {
         match &self.rejected {
             Some((rejected, at, rejection)) if rejected == password && at.elapsed() < REJECTED_FOR => {
@@ -311,7 +302,6 @@ impl State {
     }
 }
 
-/// The header value that a client with credentials sends while it has no token.
 fn no_token(user: &str) -> HeaderValue {
     HeaderValue::from_static(if user == "root" { WILL_LOG_IN } else { MUST_LOG_IN })
 }
@@ -354,7 +344,6 @@ impl AuthChannel {
         Self { channel: NodeChannel::InProcess(node), login: None, logins: 0, withholds_secrets: false }
     }
 
-    /// Fails if the channel may not carry a password.
     pub(crate) fn check_may_send_secrets(&self) -> Result<(), Failure> {
         if self.withholds_secrets { Err(withheld()) } else { Ok(()) }
     }

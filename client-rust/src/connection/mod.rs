@@ -62,9 +62,7 @@ pub(crate) const SUSPECT_AFTER: Duration = Duration::from_millis(300);
 /// itself, and ends streams that are idle for about a minute.
 pub(crate) const PING_PERIOD: Duration = Duration::from_secs(10);
 
-/// All connections of a client, and the tasks and streams on them.
 pub(crate) struct Network {
-    /// The background tasks, which end with the client.
     pub(crate) tasks: Tasks,
     pub(crate) connections: Connections,
     pub(crate) watches: WatchLinks,

@@ -9,7 +9,6 @@ use d_engine_common::variables;
 use super::transport::Io;
 use crate::protocol::Cause;
 
-/// No security: connections are not encrypted.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Security {
     /// An environment variable that requests TLS. Building the client then fails, rather than connecting without TLS.

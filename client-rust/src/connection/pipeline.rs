@@ -14,61 +14,52 @@
 //! The queue has no limit of its own: the client limits the calls in flight (`calls::in_flight`), and operations of
 //! callers that are gone are removed. The pipeline knows nothing of sessions, retries, or the choice of a node.
 
+mod stream;
+
 use std::collections::{HashMap, VecDeque};
 use std::hash::{BuildHasherDefault, Hasher};
-use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll, Waker};
+use std::task::Waker;
 use std::time::Duration;
 
 use bytes::Bytes;
 use d_engine_proto::fields::Malformed;
-use d_engine_proto::{EncodedCodec, ErrorCode, limits};
-use futures_util::Stream;
+use d_engine_proto::limits;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
-use tonic::client::Grpc;
-use tonic::codegen::http::uri::PathAndQuery;
 
+use self::stream::PipelineTask;
 use super::address::Address;
 use super::channels::{CUMULATIVE_SILENCE_MAX, Connection, ReceivedBytes};
 use super::throughput::Throughput;
-use super::{Network, REPLY_BYTES_MAX, SUSPECT_AFTER};
+use super::{Network, SUSPECT_AFTER};
 use crate::protocol::frame::{self, ENVELOPE_BYTES, Received};
-use crate::protocol::{Cause, Failure, non_grpc_failure, stream_failure};
+use crate::protocol::{Cause, Failure};
 
-const METHOD: &str = "/d_engine.v1.Pipeline/Exchange";
-/// Minimum time between two searches for expired operations.
 const SWEEP_GAP: Duration = Duration::from_millis(1);
 
-/// The reply to a submitted operation.
 #[derive(Debug)]
 pub(crate) enum Reply {
-    /// The encoded answer, and when it arrived.
     Answer(Bytes, Instant),
     Failed(Failure),
     /// The node has no pipeline, so nothing was executed. Use a unary call.
     Unary,
 }
 
-/// When an operation times out.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Expiry {
     /// The deadline of the attempt, which is extended while a response may be arriving.
     pub(crate) attempt: Instant,
-    /// The deadline that is sent to the node.
     pub(crate) node: Instant,
     /// The deadline of the whole call, which is never extended.
     pub(crate) call: Instant,
 }
 
-/// Why an operation cannot be put into a pipeline.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum SubmitError {
     /// The pipeline accepts no more operations. The next connection has a new one.
     Closed,
-    /// The node has no pipeline.
     Unary,
 }
 
@@ -84,7 +75,6 @@ pub(crate) struct Pipeline {
 struct PipelineState {
     phase: Phase,
     last_id: u64,
-    /// Operations without a reply, by id.
     pending: HashMap<u64, Pending, BuildHasherDefault<IdHasher>>,
     /// The second slots of operations that have timed out, until their handles take them.
     late: HashMap<u64, oneshot::Receiver<Reply>, BuildHasherDefault<IdHasher>>,
@@ -106,30 +96,23 @@ struct PipelineState {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Phase {
-    /// Not opened yet.
     #[default]
     Idle,
     Open,
-    /// Accepts no more operations; those it has are sent and answered.
     Draining,
     Ended,
-    /// The node has no pipeline.
     Unary,
 }
 
 #[derive(Debug)]
 struct Queued {
     id: u64,
-    /// See [`frame::operation`].
     operation: Vec<u8>,
     deadline: Instant,
 }
 
-/// The result of [`PipelineState::sweep`].
 struct Sweep {
-    /// The operations that were removed, each with whether it was sent.
     expired: Vec<(Pending, bool)>,
-    /// Whether an answer is overdue.
     is_overdue: bool,
 }
 
@@ -147,7 +130,6 @@ struct Pending {
 }
 
 impl Pipeline {
-    /// Queues an operation, encoded by [`frame::operation`], in the pipeline of `connection`.
     pub(crate) fn submit(
         network: &Arc<Network>,
         address: &Address,
@@ -192,7 +174,6 @@ impl Pipeline {
         Ok(OperationHandle { connection, received_bytes, id, reply, over: false })
     }
 
-    /// Accepts no more operations, and ends the pipeline once those it has are answered.
     pub(crate) fn drain(&self) {
         let sender = {
             let mut state = self.state.lock();
@@ -261,7 +242,6 @@ impl Pipeline {
         read.map(|()| draining)
     }
 
-    /// Removes an operation that was not sent. Returns false if it was.
     fn withdraw(&self, id: u64) -> bool {
         let withdrawn = {
             let mut state = self.state.lock();
@@ -375,12 +355,10 @@ impl PipelineState {
         self.last_id
     }
 
-    /// Whether a pending operation was not sent yet.
     fn is_queued(&self, id: u64) -> bool {
         self.queue.front().is_some_and(|first| first.id <= id)
     }
 
-    /// Removes an operation that was answered, and returns its slot.
     fn answered(&mut self, id: u64) -> Option<oneshot::Sender<Reply>> {
         if self.is_queued(id) {
             return None;
@@ -407,7 +385,6 @@ impl PipelineState {
         }
     }
 
-    /// Removes expired operations, and sets when to sweep again.
     fn sweep(&mut self, now: Instant) -> Sweep {
         let expired = self.take_expired(now);
         let begun =
@@ -419,7 +396,7 @@ impl PipelineState {
         Sweep { expired, is_overdue }
     }
 
-    /// Removes the operations whose deadline has passed, each with whether it was sent.
+    /// Returns each expired operation with whether it was sent.
     fn take_expired(&mut self, now: Instant) -> Vec<(Pending, bool)> {
         let is_expired = |pending: &Pending| pending.deadline <= now;
         let ids: Vec<_> = self.pending.iter().filter(|(_, pending)| is_expired(pending)).map(|(id, _)| *id).collect();
@@ -439,7 +416,6 @@ impl PipelineState {
         ids.into_iter().filter_map(take_out).collect()
     }
 
-    /// Moves the content of the next message into `batch`, which is empty.
     fn take(&mut self, batch: &mut Batch) {
         std::mem::swap(&mut self.cancels, &mut batch.cancels);
         batch.bytes = batch.cancels.len() * ENVELOPE_BYTES;
@@ -473,7 +449,6 @@ impl Queued {
     }
 }
 
-/// The content of one message.
 #[derive(Debug, Default)]
 struct Batch {
     cancels: Vec<u64>,
@@ -482,7 +457,6 @@ struct Batch {
 }
 
 impl Batch {
-    /// Encodes the message, and empties the batch but keeps its memory.
     fn message(&mut self, now: Instant) -> Vec<u8> {
         let mut message = Vec::with_capacity(self.bytes);
         self.cancels.drain(..).for_each(|id| frame::cancel(&mut message, id));
@@ -496,7 +470,6 @@ impl Batch {
     }
 }
 
-/// Sends a reply. The caller may be gone.
 fn send_reply(slot: oneshot::Sender<Reply>, reply: Reply) {
     let _ = slot.send(reply);
 }
@@ -571,142 +544,6 @@ impl Drop for OperationHandle {
         let pipeline = &self.connection.pipeline;
         if !self.over && !pipeline.withdraw(self.id) {
             pipeline.cancel(self.id, true);
-        }
-    }
-}
-
-/// The request side of the stream.
-struct Outgoing {
-    pipeline: Arc<Pipeline>,
-    batch: Batch,
-}
-
-impl Stream for Outgoing {
-    type Item = Vec<u8>;
-
-    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        let Self { pipeline, batch } = &mut *self;
-        {
-            let mut state = pipeline.state.lock();
-            if matches!(state.phase, Phase::Ended | Phase::Unary) {
-                return Poll::Ready(None);
-            }
-            if state.queue.is_empty() && state.cancels.is_empty() {
-                if state.phase == Phase::Draining {
-                    return Poll::Ready(None);
-                }
-                state.sender = Some(cx.waker().clone());
-                return Poll::Pending;
-            }
-            if !std::mem::replace(&mut state.yielded, true) {
-                // The first operation woke this task, maybe before other callers that are about to submit theirs. They
-                // go first, so that one message takes them all. Callers that are not ready to run are not waited for.
-                drop(state);
-                cx.waker().wake_by_ref();
-                return Poll::Pending;
-            }
-            state.yielded = false;
-            state.take(batch);
-        }
-        Poll::Ready(Some(batch.message(Instant::now())))
-    }
-}
-
-/// The task of a pipeline. However it ends, every operation gets a reply.
-struct PipelineTask {
-    network: Arc<Network>,
-    address: Address,
-    connection: Arc<Connection>,
-}
-
-/// Why a stream ended.
-enum StreamEnd {
-    /// Operations that were put into messages may have been applied.
-    Lost(Cause),
-    /// The node rejected the stream.
-    Rejected(Failure),
-    NotSent(Cause),
-    Unary,
-}
-
-impl PipelineTask {
-    async fn run(self) {
-        let Self { network, address, connection } = &self;
-        let pipeline = &connection.pipeline;
-        let end = tokio::select! {
-            biased;
-            () = network.tasks.closed.cancelled() => {
-                return pipeline.fail(&Failure::Closed { sent: false }, &Failure::Closed { sent: true });
-            }
-            end = self.run_stream() => end,
-            () = pipeline.enforce_deadlines(network, address, connection) => {
-                StreamEnd::Lost(Cause::text("the stream was drained"))
-            }
-        };
-        match end {
-            StreamEnd::Unary => {
-                tracing::debug!(%address, "the node does not support pipelining: using unary requests");
-                pipeline.end(Phase::Unary, || Reply::Unary, || Reply::Unary);
-            }
-            StreamEnd::NotSent(cause) => self.fail(cause.clone(), &Failure::Lost(cause)),
-            StreamEnd::Lost(cause) => self.fail(cause.clone(), &Failure::Lost(cause)),
-            StreamEnd::Rejected(failure) => self.fail(Cause::text(failure.message()), &failure),
-        }
-    }
-
-    /// Ends the pipeline. The connection is discarded first, so that the next operation uses a new one and not this
-    /// pipeline.
-    fn fail(&self, queued: Cause, sent: &Failure) {
-        tracing::debug!(address = %self.address, cause = sent.message(), "a stream of operations ended");
-        self.network.connections.discard(&self.address, &self.connection);
-        self.connection.pipeline.fail(&Failure::NotSent(queued), sent);
-    }
-
-    async fn run_stream(&self) -> StreamEnd {
-        let pipeline = &self.connection.pipeline;
-        let mut grpc = Grpc::new(self.connection.channel.clone()).max_decoding_message_size(REPLY_BYTES_MAX);
-        if let Err(error) = grpc.ready().await {
-            return StreamEnd::NotSent(Cause::of(&error));
-        }
-        let operations = tonic::Request::new(Outgoing { pipeline: Arc::clone(pipeline), batch: Batch::default() });
-        let mut answers = match grpc.streaming(operations, PathAndQuery::from_static(METHOD), EncodedCodec).await {
-            Ok(answers) => answers.into_inner(),
-            Err(status) => {
-                return match stream_failure(status) {
-                    Failure::Lost(cause) => StreamEnd::Lost(cause),
-                    failure if failure.code() == Some(ErrorCode::Unsupported) => StreamEnd::Unary,
-                    failure => StreamEnd::Rejected(failure),
-                };
-            }
-        };
-        loop {
-            match answers.message().await {
-                Ok(Some(message)) => match pipeline.deliver(&message) {
-                    Ok(false) => {}
-                    Ok(true) => {
-                        self.network.connections.discard(&self.address, &self.connection);
-                        pipeline.drain();
-                    }
-                    Err(malformed) => return StreamEnd::Lost(Cause::of(&malformed)),
-                },
-                Ok(None) => return StreamEnd::Lost(Cause::text("the node closed the stream of operations")),
-                Err(status) => {
-                    return match non_grpc_failure(&status) {
-                        Some(failure) => StreamEnd::Rejected(failure),
-                        // Whatever the status says, operations may have been applied.
-                        None => StreamEnd::Lost(Cause::of_status(status)),
-                    };
-                }
-            }
-        }
-    }
-}
-
-impl Drop for PipelineTask {
-    fn drop(&mut self) {
-        if !self.connection.pipeline.is_over() {
-            let cause = Cause::text("the client's runtime has shut down");
-            self.fail(cause.clone(), &Failure::Lost(cause));
         }
     }
 }

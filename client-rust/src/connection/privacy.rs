@@ -18,7 +18,6 @@ pub fn allows_clear_text(endpoints: &[impl AsRef<str>]) -> bool {
     endpoints.iter().any(|endpoint| endpoint.as_ref().trim().starts_with("http://"))
 }
 
-/// The failure of a request that would have sent a password in clear text.
 pub(super) fn withheld() -> Failure {
     Failure::LoginFailed(ErrorKind::InvalidArgument, WITHHELD.to_owned())
 }

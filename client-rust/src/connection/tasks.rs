@@ -9,11 +9,9 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-/// The tasks of one client. Cheap to clone.
 #[derive(Clone, Debug)]
 pub(crate) struct Tasks {
     pub(crate) runtime: Handle,
-    /// Cancelled when the client is closed, which ends all tasks.
     pub(crate) closed: CancellationToken,
     tracker: TaskTracker,
 }
@@ -60,7 +58,6 @@ impl Tasks {
     }
 }
 
-/// See [`Tasks::with_runtime`].
 pub(crate) struct WithRuntime<F> {
     /// `None` if the caller has a runtime.
     runtime: Option<Handle>,

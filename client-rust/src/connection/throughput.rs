@@ -14,7 +14,6 @@ const BYTES_PER_SECOND_MIN: u128 = 16 << 10;
 /// How long a busy period counts after its start. A slow link may pause for most of that time.
 const REMEMBERED_FOR: Duration = Duration::from_secs(1);
 
-/// The receive rate of one connection, sampled now and then.
 #[derive(Debug)]
 pub(super) struct Throughput {
     received_bytes: ReceivedBytes,

@@ -1,10 +1,10 @@
-//! Leases: their keys are deleted when no client keeps the lease alive. `requests` grants, renews and revokes leases;
-//! `keeper` keeps one alive and tracks its remaining time.
+//! Leases: their keys are deleted when no client keeps the lease alive.
 //!
 //! A lost lease is never granted again automatically: its keys are gone, and applications that relied on them have to
 //! know.
 
 mod keeper;
+mod renewal;
 mod requests;
 
 pub use keeper::{KeepAlive, KeepLease, LeaseKeeper};

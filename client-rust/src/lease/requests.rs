@@ -278,9 +278,7 @@ impl LeasePages {
         self.next = self.next.take().and_then(|request| request.after_page(&page));
         Ok(Some(page))
     }
-}
 
-impl LeasePages {
     /// The pages as a stream, which ends with the last page or the first error.
     pub fn into_stream(self) -> impl Stream<Item = Result<LeasesResponse, Error>> + Send + 'static {
         stream::try_unfold(self, |mut pages| async move { Ok(pages.next().await?.map(|page| (page, pages))) })

@@ -1,6 +1,4 @@
-//! Observers: they receive events about calls, attempts and other changes.
-//!
-//! They only listen, and influence nothing.
+//! Observers, which receive events about calls, attempts and other changes.
 
 use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -12,7 +10,6 @@ use tokio::time::Instant;
 
 use crate::types::{Error, ErrorKind, Leader, Outcome};
 
-/// The largest number of observers of one client.
 pub(crate) const OBSERVERS_MAX: usize = 8;
 
 /// Receives events about a client's requests, for metrics and tracing.
@@ -178,11 +175,9 @@ impl TraceContext {
     }
 }
 
-/// The observers of a client.
 #[derive(Clone, Default)]
 pub(crate) struct Observers {
     all: Vec<Arc<dyn Observer>>,
-    /// The observers that want calls and attempts reported.
     of_calls: Vec<Arc<dyn Observer>>,
 }
 
@@ -207,7 +202,6 @@ impl Observers {
         self.all.len()
     }
 
-    /// Reports an event that belongs to no call.
     pub(crate) fn notice(&self, notice: &Notice) {
         report_each(&self.all, |observer| observer.noticed(notice));
     }
@@ -216,7 +210,6 @@ impl Observers {
         report_each(&self.all, |observer| observer.logged(record));
     }
 
-    /// Reports an event of a call.
     pub(crate) fn report_call(&self, report: impl Fn(&dyn Observer)) {
         report_each(&self.of_calls, report);
     }

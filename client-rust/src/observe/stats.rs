@@ -41,7 +41,6 @@ pub struct Stats {
 pub(crate) struct Counters {
     /// All calls that have begun, the client's own included.
     pub(crate) observed: Counter,
-    /// The calls that the client has made on its own behalf.
     pub(crate) internal: Counter,
     /// The calls in `observed` that have ended.
     pub(crate) observed_ended: Counter,
@@ -66,12 +65,10 @@ impl Counter {
         self.0.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Reverses one [`add`](Self::add).
-    pub(crate) fn take_back(&self) {
+    pub(crate) fn subtract(&self) {
         self.0.fetch_sub(1, Ordering::Relaxed);
     }
 
-    /// Adds one, and returns the previous value.
     pub(crate) fn next(&self) -> u64 {
         self.0.fetch_add(1, Ordering::Relaxed)
     }
@@ -82,7 +79,6 @@ impl Counter {
 }
 
 impl Counters {
-    /// Calls that the application has begun.
     pub(crate) fn calls(&self) -> u64 {
         // `internal` is read first, so that it never exceeds `observed`.
         let internal = self.internal.get();

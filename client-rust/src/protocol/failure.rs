@@ -9,7 +9,7 @@ use d_engine_proto::{DetailedStatus, ErrorCode, v1};
 
 use crate::types::{Error, ErrorKind, Leader, Outcome};
 
-/// The failure of one attempt, classified by whether the request may have been sent.
+/// The failure of one attempt. `sent` says whether anything of the request may have been sent.
 #[derive(Clone, Debug)]
 pub(crate) enum Failure {
     /// No byte of the request's message was sent, nor will be.
@@ -17,39 +17,30 @@ pub(crate) enum Failure {
     /// The request was sent, at least in part. Then the connection broke, or the response did not come from a d-engine
     /// server.
     Lost(Cause),
-    /// No answer within the time of the attempt.
     TimedOut {
-        /// Whether anything of the request may have been sent.
         sent: bool,
-        /// How long the attempt lasted.
         after: Duration,
     },
-    /// A d-engine server answered with an error.
     ServerError(Box<DetailedStatus>),
     /// The request was not sent, because the client's password was rejected or cannot be read, or because a password
     /// may not be sent over this connection.
     LoginFailed(ErrorKind, String),
     /// A node of another cluster or restore epoch answered, so its answer must be ignored.
     WrongCluster(String),
-    /// The client was closed during the attempt.
     Closed {
-        /// Whether anything of the request may have been sent.
         sent: bool,
     },
     /// The caller cancelled the call, and no node reported the outcome in time.
     Cancelled {
-        /// Whether anything of the request may have been sent.
         sent: bool,
     },
 }
 
-/// The human-readable reason why a connection or a request failed.
 #[derive(Clone, Debug)]
 pub(crate) struct Cause {
     pub(crate) message: String,
     /// Whether something other than a gRPC server has answered.
     pub(crate) is_wrong_port: bool,
-    /// Whether the server has found the client's certificate on a revocation list.
     pub(crate) is_revoked: bool,
 }
 
@@ -58,7 +49,6 @@ impl Cause {
         Self { message: message.into(), is_wrong_port: false, is_revoked: false }
     }
 
-    /// Something other than a gRPC server answers; `what` describes it.
     pub(crate) fn wrong_port(what: &str) -> Self {
         let message = format!(
             "{what} responds there, which does not speak gRPC: use the client port, not the monitoring port or the \
@@ -96,7 +86,6 @@ pub(crate) enum Idempotency {
 }
 
 impl Failure {
-    /// Whether a d-engine server has answered with this error.
     pub(crate) fn is_rejected_with(&self, code: ErrorCode) -> bool {
         matches!(self, Self::ServerError(status) if status.code() == Some(code))
     }
@@ -120,7 +109,6 @@ impl Failure {
         }
     }
 
-    /// The kind of the error that the caller sees.
     pub(crate) fn kind(&self) -> ErrorKind {
         match self {
             Self::NotSent(_) | Self::Lost(_) => ErrorKind::Unavailable,
@@ -133,7 +121,6 @@ impl Failure {
         }
     }
 
-    /// The error code of the server, if it answered with an error.
     pub(crate) fn code(&self) -> Option<ErrorCode> {
         match self {
             Self::ServerError(status) => status.code(),
@@ -141,7 +128,6 @@ impl Failure {
         }
     }
 
-    /// The human-readable cause.
     pub(crate) fn message(&self) -> &str {
         match self {
             Self::NotSent(cause) | Self::Lost(cause) => &cause.message,
@@ -154,7 +140,6 @@ impl Failure {
         }
     }
 
-    /// Converts this into the error that the caller sees.
     pub(crate) fn into_error(self, operation: &'static str, idempotency: Idempotency, endpoint: &str) -> Error {
         let error = Error::new(operation, self.kind(), self.outcome(idempotency), self.message()).at(endpoint);
         match self {
@@ -189,7 +174,6 @@ pub fn explain_no_grpc(status: &tonic::Status) -> Option<String> {
     non_grpc_failure(status).map(|failure| failure.message().to_owned())
 }
 
-/// Classifies the status with which a stream ended.
 pub(crate) fn stream_failure(status: tonic::Status) -> Failure {
     match DetailedStatus::from_status(&status) {
         Some(detailed) => Failure::ServerError(Box::new(detailed)),

@@ -61,7 +61,6 @@ fn put_request<R: Unary>(operation: &mut Vec<u8>, request: &R) {
     message::encode(R::TAG, request, operation);
 }
 
-/// Appends an operation to a message, with its id and its remaining time.
 pub(crate) fn send(message: &mut Vec<u8>, operation: &[u8], id: u64, timeout_us: u64) {
     put_message(message, OPERATIONS, |sent| {
         put_number(sent, ID, id);
@@ -70,7 +69,6 @@ pub(crate) fn send(message: &mut Vec<u8>, operation: &[u8], id: u64, timeout_us:
     });
 }
 
-/// Appends the cancellation of an operation to a message.
 pub(crate) fn cancel(message: &mut Vec<u8>, id: u64) {
     put_message(message, OPERATIONS, |sent| {
         put_number(sent, ID, id);
@@ -78,16 +76,12 @@ pub(crate) fn cancel(message: &mut Vec<u8>, id: u64) {
     });
 }
 
-/// A part of a message from the node.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Received {
-    /// The answer to the operation with this id.
     Answer(u64, Bytes),
-    /// The node is stopping.
     Draining,
 }
 
-/// Splits a message into its parts.
 pub(crate) fn received(message: &Bytes) -> impl Iterator<Item = Result<Received, Malformed>> {
     Fields::of(message).filter_map(|field| match field {
         Ok((ANSWERS, Field::Bytes(answer))) => {
@@ -114,7 +108,6 @@ fn id(answer: &[u8]) -> Result<u64, Malformed> {
     Ok(0)
 }
 
-/// Decodes an answer into `reply`, which is empty.
 pub(crate) fn reply<R: Unary>(reply: &mut R::Reply, answer: &Bytes) -> Result<(), Failure> {
     match read::<R>(reply, answer) {
         Some(Ok(true)) => Ok(()),

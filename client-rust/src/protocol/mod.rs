@@ -1,5 +1,4 @@
-//! The wire format: requests with their replies (`unary`), pipeline messages that carry many of them (`frame`), the
-//! mapping of keys to and from a namespace (`namespace`), and the ways in which an exchange fails (`failure`).
+//! The wire format of requests, replies and failures.
 //!
 //! Pure: it works on bytes and messages, never sends anything, and does not decide what a reply means for the caller.
 

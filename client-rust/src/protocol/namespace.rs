@@ -14,7 +14,6 @@ use crate::types::KeyRange;
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Namespace(Option<Bytes>);
 
-/// Why a request cannot be confined to a namespace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Unconfined {
     /// Without a namespace the server rejects an empty key; in a namespace it would become the prefix itself.
@@ -36,7 +35,6 @@ impl std::fmt::Display for Unconfined {
 }
 
 impl Namespace {
-    /// The namespace `prefix` within this one.
     pub(crate) fn nested(&self, prefix: &Bytes) -> Self {
         Self(Some(self.join(prefix)))
     }
@@ -53,7 +51,6 @@ impl Namespace {
         self.prefix().is_empty()
     }
 
-    /// Adds the prefix to a key.
     pub(crate) fn prefix_key(&self, key: &mut Bytes) -> Result<(), Unconfined> {
         if self.is_whole_store() {
             // The server rejects an empty key itself.
@@ -78,7 +75,6 @@ impl Namespace {
         range.start = self.join(&start);
     }
 
-    /// Adds the prefix to a range whose keys or history are deleted.
     fn prefix_deletion(&self, range: &mut v1::KeyRange) -> Result<(), Unconfined> {
         if range.end.is_empty() && self.0.as_ref().is_some_and(Bytes::is_empty) {
             return Err(Unconfined::EmptyPrefix);
@@ -103,7 +99,6 @@ impl Namespace {
         }
     }
 
-    /// Strips the prefix from the keys of `kvs`.
     pub(crate) fn strip_kvs<'a>(&self, kvs: impl IntoIterator<Item = &'a mut v1::KeyValue>) {
         for kv in kvs {
             self.strip_key(&mut kv.key);
@@ -111,17 +106,13 @@ impl Namespace {
     }
 }
 
-/// A request to whose keys the prefix of a namespace is added.
 pub(crate) trait AddPrefix {
-    /// Adds the prefix to all keys and ranges.
     fn add_prefix(&mut self, _: &Namespace) -> Result<(), Unconfined> {
         Ok(())
     }
 }
 
-/// An answer from whose keys the prefix of a namespace is stripped.
 pub(crate) trait StripPrefix {
-    /// Strips the prefix from all keys.
     fn strip_prefix(&mut self, _: &Namespace) {}
 }
 

@@ -6,13 +6,9 @@ use prost::Message as _;
 
 use super::namespace::{AddPrefix, StripPrefix, Unconfined};
 
-/// The request of a unary call.
 pub(crate) trait Unary: prost::Message + AddPrefix + Clone + 'static {
-    /// The type of the reply.
     type Reply: prost::Message + StripPrefix + Default + 'static;
-    /// The name of the operation in errors and traces.
     const OPERATION: &'static str;
-    /// The path of the gRPC method.
     const PATH: &'static str;
     /// The method without the package, such as `Kv/Put`.
     const METHOD: &'static str = Self::PATH.split_at("/d_engine.v1.".len()).1;
@@ -26,17 +22,13 @@ pub(crate) trait Unary: prost::Message + AddPrefix + Clone + 'static {
     fn decode_reply(reply: &mut Self::Reply, answer: &Bytes, bytes: &[u8]) -> Option<()> {
         reply.merge(answer.slice_ref(bytes)).ok()
     }
-    /// The header of a reply.
     fn header(reply: &Self::Reply) -> Option<&v1::ResponseHeader>;
-    /// The request's session fields, if it can use a session.
     fn session(&mut self) -> Option<&mut Option<v1::SessionCall>> {
         None
     }
-    /// The request's read options, if it is a read.
     fn read_options(&mut self) -> Option<&mut Option<v1::ReadOptions>> {
         None
     }
-    /// Whether the request contains a password or a password hash.
     fn has_password(&self) -> bool {
         false
     }

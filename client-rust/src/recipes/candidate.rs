@@ -12,7 +12,7 @@ use d_engine_proto::limits;
 
 use super::claimant::printable;
 use super::election::{Election, Leadership};
-use super::queue::{is_recoverable, pause};
+use super::waits::{is_recoverable, pause};
 use crate::connection::FAILED_PERIOD;
 use crate::types::{Error, ErrorKind, HoldState, IntoBytes};
 
@@ -28,7 +28,6 @@ pub struct Candidate {
     election: Election,
     value: Bytes,
     elected: Moment,
-    /// The longest pause after the last failure.
     backoff: Duration,
     next_campaign: Moment,
 }

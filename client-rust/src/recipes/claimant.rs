@@ -14,7 +14,6 @@ use crate::types::{Error, KeyValue};
 
 /// The text before and after the number of permits in the marker. Clients of all versions must agree on it.
 const MARKER: (&str, &str) = ("d-engine semaphore, ", " permits: ");
-/// Characters of a name or a description that an error message shows.
 const SHOWN_CHARS_MAX: usize = 400;
 
 /// A client that holds a lock or a semaphore, or waits for it.
@@ -41,7 +40,6 @@ impl LockClaimant {
         Self { key: kv.key, lease: kv.lease, token, permits, description: kv.value.slice(start..) }
     }
 
-    /// The claimant as an error message names it.
     pub(super) fn display_name(&self) -> String {
         match self.lease {
             _ if !self.description.is_empty() => printable(&self.description),

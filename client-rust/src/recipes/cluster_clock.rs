@@ -5,7 +5,7 @@ use std::time::SystemTime;
 use d_engine_common::clock::Moment;
 
 use super::job::{from_unix_ms, unix_ms};
-use super::queue::pause;
+use super::waits::pause;
 use crate::client::Client;
 use crate::types::{Error, ErrorKind, Outcome};
 
@@ -32,7 +32,6 @@ impl ClusterClock {
         Err(Error::new(operation, kind, Outcome::NotApplied, message))
     }
 
-    /// The current time, in whole milliseconds.
     pub(super) fn now(self) -> SystemTime {
         from_unix_ms(unix_ms(self.time + Moment::now().since(self.read_at)))
     }

@@ -10,10 +10,11 @@ use d_engine_proto::{Epoch, LeaseId};
 use futures_util::stream::{self, BoxStream};
 use futures_util::{Stream, StreamExt};
 
+use super::claim::{Claim, ClaimRequest};
 use super::claimant::value_of;
 use super::fencing::FencingToken;
 use super::lock::CLAIM_TTL;
-use super::queue::{Claim, ClaimRequest, Queue};
+use super::queue::Queue;
 use crate::calls::{WorkGuard, cooperative};
 use crate::client::Client;
 use crate::requests::{Compare, Op, Txn};

@@ -137,7 +137,6 @@ impl RunRecord {
     }
 }
 
-/// The keys of one job.
 #[derive(Clone, Debug)]
 pub(super) struct JobKeys {
     pub(super) record: Bytes,
@@ -152,7 +151,6 @@ impl JobKeys {
         Self { record: format!("{PREFIX}{name}{RECORD_SUFFIX}").into(), history, holders }
     }
 
-    /// A range that contains all keys of the job.
     pub(super) fn range(&self) -> KeyRange {
         KeyRange::between(&self.record, self.holders.range().end())
     }

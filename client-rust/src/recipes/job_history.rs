@@ -44,7 +44,6 @@ impl MissReason {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct History {
     pub(super) last_success: Option<SystemTime>,
-    /// The latest `MISSED_MAX` times without a result.
     pub(super) missed: BTreeMap<SystemTime, MissReason>,
     next: Option<SystemTime>,
     /// The scheduled times of the runs whose records were replaced while they ran, by their tokens.
@@ -52,7 +51,6 @@ pub(super) struct History {
 }
 
 impl History {
-    /// Updates the history from the last run's record and the keys of the runs in progress.
     pub(super) fn update(&mut self, last: &RunRecord, holders: &[&KeyValue]) {
         self.missed.remove(&last.scheduled);
         match last.status {
@@ -83,7 +81,6 @@ impl History {
         self.next = next.or(self.next).filter(|next| *next > scheduled);
     }
 
-    /// Records the end of a run whose record was replaced.
     pub(super) fn finish(&mut self, run: &RunRecord) {
         self.overlapped.remove(&run.token.revision);
         if run.status == RunStatus::Succeeded {
@@ -99,7 +96,6 @@ impl History {
         }
     }
 
-    /// Describes the missed times that `known` lacks, for the winner of `scheduled`.
     pub(super) fn warning(&self, known: &Self, scheduled: SystemTime) -> Option<String> {
         let found = self.missed.iter().filter(|(time, _)| !known.missed.contains_key(time)).map(|(time, reason)| {
             let seconds = scheduled.duration_since(*time).unwrap_or_default().as_secs_f64();

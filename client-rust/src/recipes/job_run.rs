@@ -8,12 +8,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use d_engine_common::clock::Moment;
 
+use super::claim::lease_ended;
 use super::claimant::printable;
 use super::cluster_clock::ClusterClock;
 use super::job::{JobKeys, RunRecord, RunStatus, store};
 use super::job_history::History;
 use super::lock::LockGuard;
-use super::queue::{lease_ended, pause};
+use super::waits::pause;
 use crate::calls::{CLEANUP_TIMEOUT, Hold, HoldUse, KeyState, bounded};
 use crate::client::Client;
 use crate::lease::LeaseKeeper;

@@ -5,15 +5,16 @@ use std::time::Duration;
 use bytes::Bytes;
 use d_engine_proto::{LeaseId, defaults};
 
+use super::claim::{Claim, ClaimRequest};
 use super::claimant::{LockStatus, this_process, value_of};
 use super::fencing::FencingToken;
-use super::queue::{Claim, ClaimRequest, Queue, within};
+use super::queue::Queue;
+use super::waits::within;
 use crate::calls::WorkGuard;
 use crate::client::Client;
 use crate::requests::Compare;
 use crate::types::{Error, ErrorKind, HoldState, IntoBytes};
 
-/// Default TTL of the lease of a lock or a leadership.
 pub(crate) const CLAIM_TTL: Duration = Duration::from_millis(defaults::CLIENT_LOCK_TTL_MS);
 
 /// Size of a semaphore's value. Every claimant reads the values of the holders.
@@ -135,7 +136,6 @@ impl Lock {
         Ok(LockStatus::of_keys(read.kvs, read.header.epoch))
     }
 
-    /// Validates the options, and builds the request.
     fn request(&self) -> Result<ClaimRequest, Error> {
         let invalid = |message: String| Err(Error::invalid(OPERATION, message));
         let permits = self.permits;

@@ -1,12 +1,11 @@
-//! Locks, semaphores and elections. A claimant has a `queue_entry` in a `queue`: a key under a lease that is kept
-//! alive. `queue_join` writes that key, and the claimant then watches the keys of those just before it. The winner of a
-//! scheduled `job` holds such a key too; see `once`. A `registration` keeps a key present for service discovery. An
-//! `update` changes one key with a function.
+//! Locks, semaphores, elections, scheduled jobs, registrations and updates. The first four share one design: a claimant
+//! has a key in a `queue`, under a lease that is kept alive.
 //!
 //! The recipes use only requests, leases and watches, as any application could. Only `cluster_clock` queries particular
 //! nodes.
 
 mod candidate;
+mod claim;
 mod claimant;
 mod cluster_clock;
 mod election;
@@ -24,6 +23,7 @@ mod queue_join;
 mod registration;
 mod update;
 mod update_steps;
+mod waits;
 
 pub use candidate::Candidate;
 pub use claimant::{LockClaimant, LockStatus};

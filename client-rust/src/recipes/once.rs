@@ -13,8 +13,8 @@ use std::time::{Duration, SystemTime};
 use bytes::Bytes;
 use d_engine_common::clock::Moment;
 use d_engine_proto::{Epoch, LeaseId, Revision};
-use tokio::sync::OwnedSemaphorePermit;
 
+use super::claim::{Claim, ClaimRequest, wait_for_deletion};
 use super::claimant::{printable, this_process};
 use super::cluster_clock::ClusterClock;
 use super::fencing::FencingToken;
@@ -22,10 +22,10 @@ use super::job::{JobKeys, RunRecord, RunStatus, UNIX_MS_MAX, from_unix_ms, store
 use super::job_history::{History, MissReason};
 use super::job_run::JobRun;
 use super::lock::{CLAIM_TTL, LockGuard, check_label};
-use super::queue::{Claim, ClaimRequest, is_recoverable, is_zero, pause, wait_for_deletion, with_outage, within};
+use super::waits::{acquire_slot, is_recoverable, is_zero, pause, with_outage, within};
 use crate::calls::CLEANUP_TIMEOUT;
 use crate::client::Client;
-use crate::requests::{Compare, Op, Relation, Txn};
+use crate::requests::{Compare, Op, Relation, Txn, is_consistency_rejected};
 use crate::types::{Consistency, Error, ErrorKind, KeyValue, Outcome};
 
 const OPERATION: &str = "once";
@@ -113,17 +113,14 @@ impl SkipReason {
     }
 }
 
-/// The caller's next step after it has read the job's keys.
 enum Step {
     Skip(SkipReason, RunRecord),
     /// Record with this transaction that an earlier run blocks the time, and skip it.
     Blocked(Txn, RunRecord),
-    /// Wait until this key of a run is deleted.
     Wait(Bytes),
     Start(Start),
 }
 
-/// A run that the caller tries to win.
 struct Start {
     /// Has the conditions that the job's keys are unchanged, and writes the history.
     txn: Txn,
@@ -134,14 +131,12 @@ struct Start {
     warning: Option<String>,
 }
 
-/// The state that a claim keeps from one read to the next.
 #[derive(Default)]
 struct Progress {
     seen: Revision,
     /// The leases of this claim's transactions that may have won although their responses were lost. Their work never
     /// started.
     unused_leases: Vec<LeaseId>,
-    /// The error that is being retried.
     outage: Option<Error>,
 }
 
@@ -243,9 +238,10 @@ impl Once {
         }
         let mut progress = Progress::default();
         let contest = Box::pin(async { Ok(self.contend(&mut progress).await) });
-        let result = within(&self.client, OPERATION, self.timeout, contest).await.unwrap_or_else(|late| {
-            let late = late.with_message("timed out: the winner was still running, or the cluster did not respond");
-            Err(with_outage(late, progress.outage.take()))
+        let result = within(&self.client, OPERATION, self.timeout, contest).await.unwrap_or_else(|timed_out| {
+            let timed_out =
+                timed_out.with_message("timed out: the winner was still running, or the cluster did not respond");
+            Err(with_outage(timed_out, progress.outage.take()))
         });
         let result =
             result.map_err(|error| if progress.unused_leases.is_empty() { error } else { error.in_doubt() })?;
@@ -263,8 +259,9 @@ impl Once {
         let may_wait = (self.timeout.is_some() || self.takeover || self.manual) && !is_zero(self.timeout);
         let begun = Moment::now();
         loop {
-            let mut join_slot =
-                self.acquire_join_slot(if may_wait { LIMITER_TIMEOUT } else { self.client.call_timeout() }).await;
+            let timeout = if may_wait { LIMITER_TIMEOUT } else { self.client.call_timeout() };
+            let limiter = Arc::clone(&self.client.shared().claims.job_limiter);
+            let mut join_slot = acquire_slot(&self.client, limiter, timeout).await;
             let step = self.next_step(progress).await;
             progress.outage = None;
             let round = match step {
@@ -283,8 +280,8 @@ impl Once {
                     let deadline = self.client.deadline(Duration::MAX);
                     let deleted = Box::pin(deadline.wait(wait_for_deletion(&self.client, &key, progress.seen)));
                     let waited = self.client.shared().network.tasks.with_runtime(deleted).await;
-                    let late = || Error::deadline_exceeded(OPERATION);
-                    waited.map_err(|ended| ended.error(OPERATION, late))?.map(|()| None)
+                    let timed_out = || Error::deadline_exceeded(OPERATION);
+                    waited.map_err(|ended| ended.error(OPERATION, timed_out))?.map(|()| None)
                 }
                 Ok(Step::Start(start)) => self.start(start, progress).await,
                 Err(error) => Err(error),
@@ -304,21 +301,11 @@ impl Once {
         }
     }
 
-    /// Waits for the limiter of concurrent claims. The limiter only prevents an overload, so a claim that has waited
-    /// too long continues without a slot. If the client was closed or the wait cancelled, the next request fails for
-    /// that reason.
-    async fn acquire_join_slot(&self, timeout: Duration) -> Option<OwnedSemaphorePermit> {
-        let (shared, deadline) = (self.client.shared(), self.client.deadline(timeout));
-        let acquiring = deadline.wait(Arc::clone(&shared.claims.job_limiter).acquire_owned());
-        shared.network.tasks.with_runtime(Box::pin(acquiring)).await.ok().and_then(Result::ok)
-    }
-
     async fn next_step(&self, progress: &mut Progress) -> Result<Step, Error> {
         let range = self.client.range(self.keys.range()).min_revision(progress.seen);
         // A stale read could show a run that has ended, and this time would be skipped for nothing.
         let read = match range.clone().consistency(Consistency::Linearizable).await {
-            // The servers may enforce another consistency.
-            Err(error) if error.kind() == ErrorKind::FailedPrecondition && !error.is_permission_denied() => range.await,
+            Err(error) if is_consistency_rejected(&error) => range.await,
             read => read,
         };
         let read = read.map_err(|error| {
@@ -455,7 +442,6 @@ impl Once {
         Ok(OnceResult::Skipped { reason, record })
     }
 
-    /// Returns the cluster's clock, and how far `time` is ahead of it.
     async fn compare_with_clock(&self, time: SystemTime) -> Result<(ClusterClock, Duration), Error> {
         let clock = ClusterClock::read(&self.client, OPERATION).await?;
         Ok((clock, time.duration_since(clock.now()).unwrap_or_default()))

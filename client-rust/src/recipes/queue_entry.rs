@@ -24,15 +24,15 @@ use d_engine_proto::v1::{self, txn_operation::Operation, txn_result};
 use d_engine_proto::{Epoch, LeaseId, Revision, limits};
 use tokio::sync::OwnedSemaphorePermit;
 
+use super::claim::{ClaimRequest, lease_ended};
 use super::claimant::{LockClaimant, LockStatus, printable};
 use super::fencing::FencingToken;
-use super::queue::{ClaimRequest, Queue, lease_ended};
+use super::queue::Queue;
 use crate::calls::JOINING_MAX;
 use crate::client::Client;
 use crate::requests::write;
 use crate::types::{Consistency, Error, ErrorKind, Header, KeyRange, KeyValue, Outcome};
 
-/// Greater keys that the joining transaction lists.
 const GREATER_KEYS_MAX: u64 = 100;
 /// A claimant with a larger key and value lists nothing when it joins, as the transaction or its response could be too
 /// large.
@@ -41,10 +41,9 @@ const JOIN_BYTES_MAX: usize = 4096;
 const KEY_METADATA_BYTES_MAX: u64 = 64;
 /// The extra keys that a claimant reads, because its own key and those of later claimants are among the results.
 const SPARE_KEYS: u64 = 8;
-/// Holders that an error message names.
 const NAMED_MAX: usize = 3;
 
-/// One claimant's entry in a queue. The [`Claim`](super::queue::Claim) keeps its key alive.
+/// One claimant's entry in a queue. The [`Claim`](super::claim::Claim) keeps its key alive.
 #[derive(Debug)]
 pub(super) struct QueueEntry {
     client: Client,
@@ -57,7 +56,6 @@ pub(super) struct QueueEntry {
     greater_keys: Option<Vec<Bytes>>,
     /// The earlier claimants that the joining transaction has listed, until they are first used.
     listed: Option<Blockers>,
-    /// The latest revision at which the queue was read.
     pub(super) seen: Revision,
     /// The revision of the latest read that found this claimant's key; 0 before the first.
     pub(super) present_at: Revision,
@@ -76,7 +74,6 @@ pub(super) struct Blockers {
     revision: Revision,
 }
 
-/// The result of writing a claimant's key.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Joined {
     Created,
@@ -95,7 +92,6 @@ impl QueueEntry {
         Self { lease, key: request.queue.key(lease), join_slot, ..Self::unjoined(client.uncancelled(), request) }
     }
 
-    /// Whether the claimant may use [`put_and_list`](Self::put_and_list).
     pub(super) fn can_list(request: &ClaimRequest) -> bool {
         request.queue.name().len() + request.value.len() <= JOIN_BYTES_MAX
     }
@@ -199,7 +195,6 @@ impl QueueEntry {
         self.request.permits as usize
     }
 
-    /// The number of earlier claimants that are watched.
     fn window(&self) -> usize {
         2 * self.permits() - 1
     }
@@ -208,7 +203,6 @@ impl QueueEntry {
         kvs.into_iter().filter(|kv| kv.create_revision < self.token.revision && self.queue().is_entry(kv))
     }
 
-    /// The earlier claimants among these keys, in the order of the queue.
     fn claimants(&self, kvs: Vec<KeyValue>) -> Vec<LockClaimant> {
         let mut claimants: Vec<_> = self.earlier(kvs).map(|kv| LockClaimant::of(kv, self.token.epoch)).collect();
         claimants.sort_by_key(|claimant| claimant.token);
@@ -256,7 +250,6 @@ impl QueueEntry {
         Ok(Blockers { claimants, is_complete: is_complete && unread == 0, revision: self.seen })
     }
 
-    /// Whether these earlier claimants are enough to keep this one waiting.
     async fn must_wait_for(&self, blockers: &Blockers) -> Result<bool, Error> {
         if blockers.claimants.iter().all(|claimant| claimant.permits == self.request.permits) {
             return Ok(blockers.claimants.len() >= self.permits());
@@ -294,7 +287,7 @@ impl QueueEntry {
             // Many other keys may lie below the name.
             limit = limits::RANGE_PAGE_KEYS_MAX.min(8 * limit);
         }
-        if !guard!("own-key", present_at.is_some()) {
+        if guard!("own-key") && present_at.is_none() {
             return Err(lease_ended());
         }
         self.present_at = present_at.unwrap_or(self.present_at);
@@ -367,7 +360,6 @@ impl QueueEntry {
         Ok(LockStatus::of(first).holders)
     }
 
-    /// The error message that says that the name is held, and by whom.
     pub(super) async fn describe_holders(&self, blockers: &Blockers) -> String {
         // That the name was held is certain, even if its holders cannot be read or have left since.
         let holders = self.holders(blockers).await.unwrap_or_default();

@@ -9,12 +9,12 @@ use d_engine_common::clock::Moment;
 use d_engine_common::guard;
 use d_engine_proto::{LeaseId, Revision};
 use futures_util::future::{OptionFuture, join};
-use tokio::sync::OwnedSemaphorePermit;
 
+use super::claim::{Claim, ClaimRequest};
 use super::lease_id::draw_lease_id;
 use super::pending_key::PendingKey;
-use super::queue::{Claim, ClaimRequest};
 use super::queue_entry::{Joined, QueueEntry};
+use super::waits::acquire_slot;
 use crate::client::Client;
 use crate::lease::LeaseKeeper;
 use crate::types::{Error, ErrorKind, Outcome};
@@ -38,7 +38,8 @@ pub(super) async fn join_queue(
     }
     let mut lists = QueueEntry::can_list(request);
     for _ in 0..DRAWS_MAX {
-        let join_slot = join_slot(client, request).await;
+        let limiter = client.shared().claims.join_limiter(request.queue.name());
+        let join_slot = acquire_slot(client, limiter, client.call_timeout()).await;
         let mut entry = QueueEntry::new(client, request, draw_lease_id(), join_slot);
         let (claim, early) = match grant(client, request, &mut entry, lists).await {
             Err(error) if error.kind() == ErrorKind::LeaseExists => continue,
@@ -62,14 +63,6 @@ pub(super) async fn join_queue(
     }
     let message = format!("each of {DRAWS_MAX} random lease IDs, or the key for it, was already in use");
     Err(Error::new(request.operation, ErrorKind::LeaseExists, Outcome::NotApplied, message))
-}
-
-/// The limiter only saves work, so a claimant that has waited too long continues without a slot. If the client was
-/// closed or the wait cancelled, the next call fails for that reason.
-async fn join_slot(client: &Client, request: &ClaimRequest) -> Option<OwnedSemaphorePermit> {
-    let (shared, deadline) = (client.shared(), client.deadline(client.call_timeout()));
-    let acquiring = deadline.wait(shared.claims.join_limiter(request.queue.name()).acquire_owned());
-    shared.network.tasks.with_runtime(Box::pin(acquiring)).await.ok().and_then(Result::ok)
 }
 
 /// Grants the entry's lease and, if it `lists` the queue, writes its key at the same time. Also returns the result of
@@ -110,7 +103,7 @@ async fn grant(
         // The write has overtaken the grant.
         Some(Err(error)) if error.kind() == ErrorKind::LeaseNotFound => None,
         // The key was attached to an earlier lease with this ID, and was deleted with it.
-        Some(Ok(Joined::Created)) if !guard!("grant-first", granted_at < entry.token.revision) => {
+        Some(Ok(Joined::Created)) if guard!("grant-first") && granted_at >= entry.token.revision => {
             Some(Ok(Joined::Collided))
         }
         joined => joined,

@@ -1,4 +1,4 @@
-//! Read-modify-write of one key with a function of the application. `update_steps` has the steps around that function.
+//! Read-modify-write of one key with a function of the application.
 
 use std::fmt;
 use std::future::IntoFuture;

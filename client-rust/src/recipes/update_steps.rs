@@ -71,8 +71,8 @@ impl UpdateSteps {
         let (write_reserve, write_reserve_max) = (Duration::ZERO, client.call_timeout() / 10);
         let turn = client.shared().update_turns.take(client.scope().namespace.join(&key));
         let turn = client.deadline(Duration::MAX).wait(turn).await.map_err(|ended| {
-            let late = || timed_out(&key, "while it waited for this client's other updates of that key");
-            client.shared().explain(ended.error(OPERATION, late))
+            let on_timeout = || timed_out(&key, "while it waited for this client's other updates of that key");
+            client.shared().explain(ended.error(OPERATION, on_timeout))
         })?;
         let read = read_key(&client, &key).await?;
         Ok(Self { client, key, ttl, read, conflicts: 0, pauses_end_at, write_reserve, write_reserve_max, _turn: turn })

@@ -87,7 +87,7 @@ impl IntoFuture for ConditionalWrite {
 }
 
 /// A transaction that applies `write` if the key has the `expected` property, and otherwise reads the key.
-pub(super) fn write_or_read(key: Bytes, expected: Target, write: Operation) -> v1::TxnRequest {
+pub(crate) fn write_or_read(key: Bytes, expected: Target, write: Operation) -> v1::TxnRequest {
     let branch = |operation| vec![v1::TxnOperation { operation: Some(operation) }];
     v1::TxnRequest {
         compare: vec![v1::Compare { key: key.clone(), relation: Relation::Equal.into(), target: Some(expected) }],

@@ -1,60 +1,34 @@
 //! Atomic counters.
 
-use std::future::IntoFuture;
 use std::time::Duration;
 
 use d_engine_proto::v1;
-use futures_util::future::BoxFuture;
 
-use super::write::{ttl_ms, write};
+use super::write::{ttl_ms, write_request};
 use crate::client::Client;
-use crate::types::{Error, Header, IntoBytes};
+use crate::types::{Header, IntoBytes};
 
-/// An increment of a counter; await it to send it.
-#[derive(Clone, Debug)]
-#[must_use = "a request is sent when awaited"]
-pub struct Increment {
-    client: Client,
-    request: v1::IncrementRequest,
-    timeout: Duration,
-}
+write_request! {
+    /// An increment of a counter; await it to send it.
+    Increment(IncrementRequest) -> IncrementResponse {
+        /// Fails with `OutOfBounds`, and changes nothing, if the new value would be less than `min`.
+        pub fn min(mut self, min: i64) -> Self {
+            self.request.min = Some(min);
+            self
+        }
 
-impl Increment {
-    /// Fails with `OutOfBounds`, and changes nothing, if the new value would be less than `min`.
-    pub fn min(mut self, min: i64) -> Self {
-        self.request.min = Some(min);
-        self
-    }
+        /// Fails with `OutOfBounds`, and changes nothing, if the new value would be greater than `max`.
+        pub fn max(mut self, max: i64) -> Self {
+            self.request.max = Some(max);
+            self
+        }
 
-    /// Fails with `OutOfBounds`, and changes nothing, if the new value would be greater than `max`.
-    pub fn max(mut self, max: i64) -> Self {
-        self.request.max = Some(max);
-        self
-    }
-
-    /// Gives the key a TTL, from 100 milliseconds to a year, if this increment creates it. An existing key keeps its
-    /// TTL or lease, or stays without one.
-    pub fn ttl(mut self, ttl: Duration) -> Self {
-        self.request.ttl_ms = ttl_ms(ttl);
-        self
-    }
-
-    /// Sets the timeout of this request, including retries.
-    pub fn timeout(mut self, timeout: Duration) -> Self {
-        self.timeout = timeout;
-        self
-    }
-}
-
-impl IntoFuture for Increment {
-    type Output = Result<IncrementResponse, Error>;
-    type IntoFuture = BoxFuture<'static, Self::Output>;
-
-    fn into_future(mut self) -> Self::IntoFuture {
-        Box::pin(async move {
-            let response = write(&self.client, &mut self.request, self.timeout).await;
-            response.map(IncrementResponse::from)
-        })
+        /// Gives the key a TTL, from 100 milliseconds to a year, if this increment creates it. An existing key keeps
+        /// its TTL or lease, or stays without one.
+        pub fn ttl(mut self, ttl: Duration) -> Self {
+            self.request.ttl_ms = ttl_ms(ttl);
+            self
+        }
     }
 }
 
@@ -104,6 +78,6 @@ impl Client {
     /// - `InvalidArgument` if `min` is greater than `max`.
     pub fn increment(&self, key: impl IntoBytes, delta: i64) -> Increment {
         let request = v1::IncrementRequest { key: key.into_bytes(), delta, ..Default::default() };
-        Increment { client: self.clone(), request, timeout: self.call_timeout() }
+        Increment::of(self, request)
     }
 }

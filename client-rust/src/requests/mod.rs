@@ -22,6 +22,7 @@ mod txn;
 mod write;
 
 pub use conditional::ConditionalWrite;
+pub(crate) use conditional::write_or_read;
 pub use counter::{Increment, IncrementResponse};
 pub use history::{History, HistoryPage, HistoryPages, HistoryResponse};
 pub use history_rules::{ChangeHistory, ChangeHistoryResponse, HistoryRulesResponse};

@@ -65,7 +65,6 @@ fn prepare_branch(branch: &mut [v1::TxnOperation], reads: &mut Vec<KeyRange>) ->
     Ok(())
 }
 
-/// Whether the server's page ended before the range or the request's limit did.
 pub(super) fn is_cut_short(request: &v1::RangeRequest, response: &v1::RangeResponse) -> bool {
     response.more && (request.limit == 0 || (response.kvs.len() as u64) < request.limit)
 }
@@ -86,7 +85,6 @@ pub(super) fn mark_cut_ranges(request: &v1::TxnRequest, response: &mut v1::TxnRe
     }
 }
 
-/// Whether the transaction has a range read, in any branch.
 pub(super) fn has_range(txn: &v1::TxnRequest) -> bool {
     txn.then.iter().chain(&txn.otherwise).any(|operation| match &operation.operation {
         Some(Operation::Range(_)) => true,

@@ -14,7 +14,6 @@ use crate::protocol::Idempotency;
 use crate::topology::ServedBy;
 use crate::types::{Consistency, Error, ErrorKind, Header, IntoBytes, KeyValue};
 
-/// The options that all reads share.
 #[derive(Clone, Debug)]
 pub(crate) struct ReadOptions {
     pub(crate) consistency: Option<Consistency>,
@@ -61,7 +60,6 @@ pub(crate) fn is_consistency_rejected(error: &Error) -> bool {
     error.kind() == ErrorKind::FailedPrecondition && !error.is_permission_denied()
 }
 
-/// The nodes that may serve a read.
 pub(crate) fn served_by(consistency: Option<Consistency>) -> ServedBy {
     match consistency {
         Some(Consistency::Lease) => ServedBy::Leader,

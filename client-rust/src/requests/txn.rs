@@ -101,7 +101,6 @@ impl Compare {
 #[derive(Clone, Debug, PartialEq)]
 pub struct Op {
     operation: txn_operation::Operation,
-    /// Why an option was rejected.
     misuse: Option<&'static str>,
 }
 
@@ -256,7 +255,6 @@ pub(crate) fn is_read_only(txn: &v1::TxnRequest) -> bool {
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Txn {
     request: v1::TxnRequest,
-    /// Why an option of one of its operations was rejected.
     misuse: Option<&'static str>,
 }
 

@@ -1,7 +1,7 @@
 //! Writes of single keys and key ranges.
 //!
-//! A write uses the client's session (`session`), so that it can be sent until it is answered, and is applied once. If
-//! its outcome stays unknown nevertheless, the error says so.
+//! A write uses the client's session, so it is retried until it gets a response, and is applied once. If its outcome
+//! stays unknown nevertheless, the error says so.
 
 use std::future::IntoFuture;
 use std::time::Duration;
@@ -63,7 +63,6 @@ macro_rules! write_request {
 }
 pub(crate) use write_request;
 
-/// Sends a write.
 pub(crate) fn write<'a, R: Unary>(
     client: &'a Client,
     request: &'a mut R,
@@ -285,7 +284,6 @@ impl From<v1::CompareAndSwapResponse> for CompareAndSwapResponse {
 }
 
 impl From<v1::TxnResponse> for CompareAndSwapResponse {
-    /// Converts the response to a transaction that writes a key, or else reads it.
     fn from(mut response: v1::TxnResponse) -> Self {
         let current = match response.results.pop().and_then(|result| result.result) {
             Some(v1::txn_result::Result::Get(get)) => get.kv.map(KeyValue::from),

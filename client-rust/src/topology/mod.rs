@@ -1,5 +1,4 @@
-//! Node selection: the client's view of the members, the leader and the health of each address (`view`), and a cache of
-//! routes that is valid until that view changes (`routes`).
+//! Node selection: the client's view of the cluster, and a cache of routes that is valid until that view changes.
 //!
 //! Pure: time and randomness are passed in. It never sends a request itself.
 

@@ -17,7 +17,6 @@ use crate::connection::{Address, Connection};
 /// that it has recovered: reads go to the nearest node.
 const PENALTY_DURATION: Duration = Duration::from_secs(30);
 
-/// Which nodes may serve a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ServedBy {
     /// Only the leader: writes and lease reads. If it cannot be reached, another node forwards them to it.
@@ -45,12 +44,10 @@ pub(crate) struct EndpointStats {
 }
 
 impl EndpointStats {
-    /// Counts an attempt as in flight; [`end`](Self::end) is its counterpart.
     pub(crate) fn begin(&self) {
         self.in_flight.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Counts an attempt as over.
     pub(crate) fn end(&self) {
         self.in_flight.fetch_sub(1, Ordering::Relaxed);
         self.idle_sweeps.store(0, Ordering::Relaxed);
@@ -87,7 +84,6 @@ impl EndpointStats {
         self.penalty_ns.fetch_max(nanoseconds(wait), Ordering::Relaxed) == 0
     }
 
-    /// Clears the penalty once its time is over.
     pub(crate) async fn clear_penalty(self: Arc<Self>) {
         tokio::time::sleep(PENALTY_DURATION).await;
         self.penalty_ns.store(0, Ordering::Relaxed);
@@ -103,17 +99,14 @@ fn nanoseconds(duration: Duration) -> u64 {
     u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX >> 3).clamp(1, u64::MAX >> 3)
 }
 
-/// The identity behind an answer: cluster, restore epoch and node.
 pub(crate) type Identity = (u64, u64, u32);
 
-/// The route to one node, as known when the node was chosen.
 #[derive(Debug)]
 pub(crate) struct Route {
     pub(crate) address: Address,
     /// `None` if there was no connection yet.
     pub(crate) connection: Option<Arc<Connection>>,
     pub(crate) stats: Arc<EndpointStats>,
-    /// The identity that has answered at the address.
     pub(crate) identity: Option<Identity>,
     /// Whether this is the leader's address, and always reaches the leader.
     pub(crate) is_leader: bool,
@@ -122,7 +115,6 @@ pub(crate) struct Route {
 }
 
 impl Route {
-    /// Whether the node must forward leader-only requests to the leader.
     pub(crate) fn forwards(&self, served_by: ServedBy) -> bool {
         !self.is_leader && served_by != ServedBy::Any
     }
@@ -139,17 +131,14 @@ impl Route {
     }
 }
 
-/// The routes for the first attempt of a call.
 #[derive(Debug)]
 pub(crate) struct Routes {
     pub(crate) leader: Option<Arc<Route>>,
     /// The node that forwards to a leader which cannot be reached.
     pub(crate) forwarder: Option<Arc<Route>>,
-    /// All nodes that have not failed.
     pub(crate) any: Vec<Arc<Route>>,
 }
 
-/// A cache for [`Routes`]. Clones share it.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct RouteCache(Arc<ArcSwapOption<Routes>>);
 
@@ -163,7 +152,6 @@ impl RouteCache {
         self.0.store(None);
     }
 
-    /// The route for the first attempt of a call.
     pub(crate) fn get(&self, served_by: ServedBy) -> Option<Arc<Route>> {
         let routes = self.0.load();
         let routes = routes.as_ref()?;

@@ -1,5 +1,4 @@
-//! The client's view of the cluster, and the choice of the node for each attempt. Pure: time and randomness are passed
-//! in.
+//! The client's view of the cluster, and the choice of the node for each attempt.
 //!
 //! The topology learns from three sources: the seeds, which are never forgotten, the member lists that nodes report,
 //! and the result of each attempt at an address. A hint about the leader counts only if its term is newer than the one
@@ -29,22 +28,17 @@ use super::routes::{EndpointStats, Route, RouteCache, Routes, ServedBy};
 use crate::connection::{Address, Connection, backoff};
 use crate::types::{Error, ErrorKind, Leader, Member, Outcome};
 
-/// Where to send the next attempt.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Pick {
-    /// This node.
     Node(Address),
     /// No node now. Choose again when the topology changes, or at this moment.
     Wait(Option<Instant>),
 }
 
-/// The identity and health of the node at one address.
 #[derive(Debug, Default)]
 struct Node {
-    /// The node that answered there.
     id: Option<NodeId>,
     stats: Arc<EndpointStats>,
-    /// Failures in a row.
     failures: u32,
     /// The end of the backoff: the node is not chosen before this moment. Invariant: only set after a failure.
     avoid_until: Option<Instant>,
@@ -66,8 +60,7 @@ impl Node {
     }
 }
 
-/// The known members, leader and addresses; see the module documentation.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Topology {
     seeds: Vec<Address>,
     /// Whether the client uses only the seeds. Each seed may lead to any member, and to a different member each time.
@@ -95,7 +88,6 @@ pub(crate) struct Topology {
     forwarder: Option<Address>,
     /// The earliest moment at which another call may probe whether a node forwards to the leader.
     next_forward_probe: Option<Instant>,
-    /// The last choice for [`ServedBy::Sticky`].
     sticky_node: Option<Address>,
     routes: RouteCache,
 }
@@ -104,7 +96,6 @@ pub(crate) struct Topology {
 #[derive(Clone, Debug)]
 pub(crate) struct Rejection {
     pub(crate) kind: ErrorKind,
-    /// Whether the client lacks a permission.
     pub(crate) is_denial: bool,
     pub(crate) message: String,
 }
@@ -115,7 +106,6 @@ impl Rejection {
     }
 }
 
-/// An answer came from another cluster or another restore epoch.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct WrongCluster(pub(crate) String);
 
@@ -123,7 +113,6 @@ pub(crate) struct WrongCluster(pub(crate) String);
 /// reaches a quorum.
 const NOT_LEADER_HOLDOFF: Duration = Duration::from_millis(100);
 
-/// The time between two calls that probe whether a node forwards to the leader.
 const FORWARD_PROBE_GAP: Duration = Duration::from_millis(100);
 
 /// How long a node may be without a leader before the client tries another, at least. An election takes less.
@@ -138,33 +127,13 @@ const LEADER_IDLE_SWEEPS: u32 = 4;
 impl Topology {
     pub(crate) fn new(seeds: Vec<Address>, only_seeds: bool, routes: RouteCache) -> Self {
         let nodes = seeds.iter().map(|seed| (seed.clone(), Node::default())).collect();
-        Self {
-            seeds,
-            only_seeds,
-            local: None,
-            members: BTreeMap::new(),
-            nodes,
-            leader: None,
-            term: Term(0),
-            ignore_hints_until: None,
-            cluster_id: None,
-            epoch: None,
-            restored: None,
-            rejection: None,
-            leader_changes: 0,
-            forwarder: None,
-            next_forward_probe: None,
-            sticky_node: None,
-            routes,
-        }
+        Self { seeds, only_seeds, nodes, routes, ..Self::default() }
     }
 
-    /// The topology of a client that uses only the node in its process.
     pub(crate) fn in_process(routes: RouteCache) -> Self {
         Self { local: Some(Address::in_process()), ..Self::new(vec![Address::in_process()], true, routes) }
     }
 
-    /// The leader, if one is known.
     pub(crate) fn leader(&self) -> Option<&Leader> {
         self.leader.as_ref().map(|(leader, _)| leader)
     }
@@ -174,7 +143,6 @@ impl Topology {
         Epoch(self.epoch.unwrap_or(0))
     }
 
-    /// How often a leader of a newer term took the place of one known before.
     pub(crate) fn leader_changes(&self) -> u64 {
         self.leader_changes
     }
@@ -193,12 +161,10 @@ impl Topology {
         if self.members.contains_key(&leader.id) { None } else { address.as_ref() }
     }
 
-    /// Whether a member list is known.
     pub(crate) fn has_members(&self) -> bool {
         !self.members.is_empty()
     }
 
-    /// Whether any node has named the members or a leader.
     pub(crate) fn is_discovered(&self) -> bool {
         self.has_members() || self.leader.is_some()
     }
@@ -213,7 +179,6 @@ impl Topology {
         self.local.as_ref().filter(|_| self.leader.is_some())
     }
 
-    /// Whether the leader has failed, and another node forwards to it meanwhile.
     pub(crate) fn leader_is_forwarded_to(&self) -> bool {
         !self.leader_answers() && !self.only_seeds && self.usable_forwarder().is_some()
     }
@@ -238,7 +203,6 @@ impl Topology {
         self.local.is_none() && advertisers.max(usize::from(is_hinted)) != 1
     }
 
-    /// Whether a node at another address than `address` is known to lead.
     pub(crate) fn leads_elsewhere(&self, address: &Address) -> bool {
         self.leader.is_some() && !self.leader_addresses().any(|known| known == address)
     }
@@ -407,7 +371,6 @@ impl Topology {
         self.nodes.iter().filter(move |(address, node)| is_known(address) && !is_redundant(address, node))
     }
 
-    /// Whether `address` is that of a member.
     fn is_listed(&self, address: &Address) -> bool {
         self.members.values().flatten().any(|member| member == address)
     }
@@ -427,17 +390,14 @@ impl Topology {
         self.nodes.get(address).is_none_or(|node| node.available(now))
     }
 
-    /// Whether the node at `address` has failed, and has not answered since.
     pub(crate) fn has_failed(&self, address: &Address) -> bool {
         self.nodes.get(address).is_some_and(Node::has_failed)
     }
 
-    /// Whether the node at `address` has answered, and has not failed since.
     pub(crate) fn has_answered(&self, address: &Address) -> bool {
         self.nodes.get(address).is_some_and(|node| node.id.is_some() && !node.has_failed())
     }
 
-    /// Whether any member or seed has failed, and has not answered since.
     pub(crate) fn has_failed_node(&self) -> bool {
         self.addresses().iter().any(|address| self.has_failed(address))
     }
@@ -446,7 +406,6 @@ impl Topology {
         self.nodes.get(address).and_then(|node| node.avoid_until)
     }
 
-    /// The route to a node; `connection` is the existing one, if any.
     pub(crate) fn route_to(&mut self, address: &Address, connection: Option<Arc<Connection>>) -> Route {
         let node = self.nodes.entry(address.clone()).or_default();
         let identity = self.cluster_id.zip(self.epoch).zip(node.id);
@@ -473,7 +432,6 @@ impl Topology {
         self.routes.set(Routes { leader, forwarder, any });
     }
 
-    /// Records an answer: the identity behind it and its latency.
     pub(crate) fn record_answer(
         &mut self,
         address: &Address,
@@ -524,7 +482,6 @@ impl Topology {
         Ok(())
     }
 
-    /// Whether a restored cluster has answered since this cluster last did.
     pub(crate) fn has_seen_restore(&self) -> bool {
         self.restored.is_some()
     }
@@ -579,19 +536,16 @@ impl Topology {
         })
     }
 
-    /// Records that every node that responded has rejected this client.
     pub(crate) fn set_rejection(&mut self, rejection: Rejection) {
         self.rejection = Some(rejection);
         // Makes the next response update the topology, which clears the rejection.
         self.nodes.values().for_each(|node| node.stats.set_healthy(false));
     }
 
-    /// Why the nodes reject this client, if none that answers serves it.
     pub(crate) fn rejection(&self) -> Option<&Rejection> {
         self.rejection.as_ref()
     }
 
-    /// The human-readable reason for each address whose last attempt failed.
     pub(crate) fn problems(&self) -> Vec<String> {
         let failed = self.nodes.iter().filter(|(_, node)| !node.problem.is_empty());
         failed.map(|(address, node)| format!("{address}: {}", node.problem)).collect()
@@ -615,7 +569,6 @@ impl Topology {
         true
     }
 
-    /// The address, if it is well-formed and may be used.
     fn usable(&self, address: &str) -> Option<Address> {
         Address::parse(address).ok().filter(|address| !self.only_seeds || self.seeds.contains(address))
     }

@@ -25,7 +25,6 @@ impl Consistency {
         }
     }
 
-    /// The inverse of [`to_wire`](Self::to_wire).
     pub(crate) fn from_wire(choice: v1::Consistency) -> Option<Self> {
         match choice {
             v1::Consistency::Unspecified => None,

@@ -155,7 +155,6 @@ impl Error {
         self
     }
 
-    /// The message with the node's address, for the log.
     pub(crate) fn cause(&self) -> String {
         let Inner { message, endpoint, .. } = &*self.0;
         endpoint.as_ref().map_or_else(|| message.clone(), |endpoint| format!("{message} (at {endpoint})"))
@@ -206,7 +205,6 @@ impl Error {
         )
     }
 
-    /// Reports the error as one of `operation`, with `need` as the context before its message.
     pub(crate) fn for_operation(mut self, operation: &'static str, need: &str) -> Self {
         self.0.message = format!("{need}: {}", self.0.message);
         self.0.operation = operation;
@@ -226,7 +224,6 @@ impl Error {
         self
     }
 
-    /// Adds how long and how often the call was tried.
     pub(crate) fn with_retry_summary(mut self, effort: String) -> Self {
         self.0.message = format!("{} (after {effort})", self.0.message);
         self
@@ -247,7 +244,6 @@ impl Error {
         self
     }
 
-    /// Adds the server's advice about retries.
     pub(crate) fn with_retry(mut self, safe: bool, after: Duration) -> Self {
         (self.0.retry_safe, self.0.retry_after) = (safe, after);
         self
@@ -258,7 +254,6 @@ impl Error {
         self
     }
 
-    /// Replaces the message.
     pub(crate) fn with_message(mut self, message: &str) -> Self {
         message.clone_into(&mut self.0.message);
         self

@@ -85,9 +85,7 @@ impl From<v1::KeyValue> for KeyValue {
 /// was not set: delete with [`all`](Self::all) or [`from`](Self::from) instead. Ranges with the same bounds are equal.
 #[derive(Clone, Debug, Default)]
 pub struct KeyRange {
-    /// The first key. Empty: no lower bound.
     pub(crate) start: Bytes,
-    /// The first key after the range. Empty: no upper bound.
     pub(crate) end: Bytes,
     /// Whether the caller has asked for a range without an end, rather than passed an empty value.
     is_open: bool,
@@ -163,7 +161,6 @@ impl KeyRange {
         &self.end
     }
 
-    /// The range of a protocol message.
     pub(crate) fn of(message: Option<&v1::KeyRange>) -> Self {
         message.map(|range| Self::between(&range.start, &range.end)).unwrap_or_default()
     }

@@ -12,7 +12,6 @@ pub(crate) const LOGIN_TIMED_OUT: &str = "authentication timed out";
 /// Begins the message of a request for which nodes responded, but named no leader.
 pub(crate) const NO_LEADER: &str = "no leader was found";
 
-/// The words of a cause, and its remedy.
 type Cause = (&'static [&'static str], &'static str);
 
 /// The first match counts.

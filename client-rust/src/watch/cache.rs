@@ -5,33 +5,32 @@
 //! the differences as changes. The map is persistent, so taking a view of it is nearly free. The task builds the next view
 //! beside the current one and then swaps them, so no read waits for an update.
 
-use std::collections::VecDeque;
+mod changes;
+mod task;
+
 use std::fmt;
-use std::future::{IntoFuture, poll_fn};
-use std::pin::Pin;
+use std::future::IntoFuture;
 use std::sync::{Arc, OnceLock};
-use std::task::{Context, Poll};
 use std::time::Duration;
 
-use d_engine_common::exclusive::{can_wait, checkpoint};
+use d_engine_common::exclusive::checkpoint;
 use d_engine_proto::Revision;
+use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use futures_util::stream::{self, BoxStream};
-use futures_util::{FutureExt, Stream, StreamExt};
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::{broadcast, watch};
 use tokio::task::AbortHandle;
 
+pub use self::changes::CacheChanges;
+use self::task::{EndOnDrop, run_cache};
 use super::cache_generations::CacheGenerations;
 use super::cache_view::{CacheChange, CacheView};
 use super::snapshot::{SnapshotWatch, SnapshotWatchCall};
 use super::stream::WatchStream;
-use crate::calls::{Generation, cooperative};
 use crate::client::Client;
-use crate::connection::{FAILED_PERIOD, Tasks};
+use crate::connection::Tasks;
 use crate::types::{Consistency, Error, ErrorKind, IntoBytes, KeyRange, KeyValue, Outcome, WatchEvent};
 
-/// How many updates a reader of changes may lag behind.
 const CHANGES_MAX: usize = 1024;
 
 /// A view of this many keys is built in a few milliseconds.
@@ -139,7 +138,6 @@ pub struct Cache {
     owner: Arc<Owner>,
 }
 
-/// Stops the task when the last clone is dropped.
 struct Owner {
     inner: Arc<CacheInner>,
     task: AbortHandle,
@@ -155,7 +153,6 @@ impl Drop for Owner {
     }
 }
 
-/// The state that readers and the task share.
 struct CacheInner {
     /// Locked for writing only to swap in the next view.
     view: RwLock<CacheView>,
@@ -178,7 +175,6 @@ struct Status {
     error: Option<Error>,
 }
 
-/// The changes of one update, and the view after them.
 struct Batch {
     changes: Vec<CacheChange>,
     view: CacheView,
@@ -325,7 +321,6 @@ impl Cache {
         self.owner.inner.generations.get_or_init(|| Arc::new(CacheGenerations::new()))
     }
 
-    /// Returns a receiver for changes of `revision` and `state`.
     pub(crate) fn watch_status(&self) -> CacheStatus {
         CacheStatus(self.owner.inner.status.subscribe())
     }
@@ -339,7 +334,6 @@ impl fmt::Debug for Cache {
     }
 }
 
-/// A receiver for changes of a cache's status.
 pub(crate) struct CacheStatus(watch::Receiver<Status>);
 
 impl CacheStatus {
@@ -352,122 +346,7 @@ impl CacheStatus {
     }
 }
 
-/// The changes of a cache, one by one. The stream ends only when the cache is dropped or its client is closed. While the
-/// cache has an [error](Cache::error), the stream waits, and then delivers the difference.
-///
-/// A reader that falls far behind does not get every intermediate change, but the differences between the last change
-/// that it read and the current state, marked as [`merged`](CacheChange::merged). Applied in order, the changes always
-/// lead to the state of the cache.
-#[must_use = "changes do nothing unless they are read"]
-pub struct CacheChanges {
-    /// Each with whether it is the last of its update.
-    changes: BoxStream<'static, (CacheChange, bool)>,
-    /// The changes that a dropped [`next_batch`](Self::next_batch) had already taken.
-    begun: VecDeque<CacheChange>,
-}
-
-impl CacheChanges {
-    /// The next change, or `None` when the stream has ended.
-    ///
-    /// It is safe to drop the future.
-    pub async fn next(&mut self) -> Option<CacheChange> {
-        StreamExt::next(self).await
-    }
-
-    /// The next changes up to the end of a revision, so that no transaction is split, or `None` when the stream has ended.
-    ///
-    /// It is safe to drop the future.
-    pub async fn next_batch(&mut self) -> Option<Vec<CacheChange>> {
-        loop {
-            let (change, is_last) = self.changes.next().await?;
-            self.begun.push_back(change);
-            if is_last {
-                return Some(std::mem::take(&mut self.begun).into());
-            }
-            if self.begun.len().is_multiple_of(INLINE_KEYS_MAX) {
-                yield_once().await;
-            }
-        }
-    }
-}
-
-impl Stream for CacheChanges {
-    type Item = CacheChange;
-
-    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<CacheChange>> {
-        match self.begun.pop_front() {
-            Some(change) => Poll::Ready(Some(change)),
-            None => self.changes.poll_next_unpin(cx).map(|next| next.map(|(change, _)| change)),
-        }
-    }
-}
-
-impl fmt::Debug for CacheChanges {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("CacheChanges").finish_non_exhaustive()
-    }
-}
-
-/// Lets other tasks run. Tokio's `yield_now` would hang synchronous code in a task.
-async fn yield_once() {
-    let mut has_yielded = false;
-    poll_fn(|context| {
-        if std::mem::replace(&mut has_yielded, true) || !can_wait(context) {
-            return Poll::Ready(());
-        }
-        context.waker().wake_by_ref();
-        Poll::Pending
-    })
-    .await;
-}
-
-/// A reader of changes.
-struct ChangeReader {
-    batches: broadcast::Receiver<Arc<Batch>>,
-    /// The state after the changes that were taken from the channel.
-    seen: CacheView,
-    /// Whether the channel has dropped batches after `seen`.
-    behind: bool,
-    pending: VecDeque<CacheChange>,
-    tasks: Tasks,
-}
-
-impl ChangeReader {
-    fn changes(self) -> BoxStream<'static, (CacheChange, bool)> {
-        stream::unfold(self, |mut reader| async move {
-            loop {
-                if let Some(change) = reader.pending.pop_front() {
-                    return Some(((change, reader.pending.is_empty()), reader));
-                }
-                match reader.batches.recv().await {
-                    Ok(batch) => {
-                        let keys =
-                            if reader.behind { reader.seen.len() + batch.view.len() } else { batch.changes.len() };
-                        let tasks = reader.tasks.clone();
-                        reader = without_blocking(&tasks, keys, move || reader.take(&batch)).await.ok()?;
-                    }
-                    Err(broadcast::error::RecvError::Lagged(_)) => reader.behind = true,
-                    Err(broadcast::error::RecvError::Closed) => return None,
-                }
-            }
-        })
-        .fuse()
-        .boxed()
-    }
-
-    fn take(mut self, batch: &Batch) -> Self {
-        if std::mem::take(&mut self.behind) {
-            self.pending.extend(self.seen.changes_to(&batch.view));
-        } else {
-            self.pending.extend(batch.changes.iter().cloned());
-        }
-        self.seen = batch.view.clone();
-        self
-    }
-}
-
 impl CacheInner {
-    /// Applies an update in one step.
     fn apply<'a>(&self, revision: Revision, events: impl Iterator<Item = &'a WatchEvent>) {
         let before = self.view.read().clone();
         let mut view = before.clone();
@@ -479,7 +358,6 @@ impl CacheInner {
         drop(before);
     }
 
-    /// Replaces the content by a new list, in one step.
     fn replace(&self, view: CacheView) {
         let (before, revision) = (self.view.read().clone(), view.revision);
         let batch = Arc::new(Batch { changes: before.changes_to(&view), view });
@@ -503,24 +381,15 @@ impl CacheInner {
         if let Some(readers) = changes.as_ref().and_then(OnceLock::get)
             && !batch.changes.is_empty()
         {
-            // Fails only if there is no reader.
             let _ = readers.send(Arc::clone(batch));
         }
     }
 
-    /// Returns the current view, and all changes after it.
     fn subscribe(&self) -> (CacheView, CacheChanges) {
         let channel = self.changes.lock();
         let view = self.view.read().clone();
-        let changes = match &*channel {
-            Some(channel) => {
-                let batches = channel.get_or_init(|| broadcast::Sender::new(CHANGES_MAX)).subscribe();
-                let (seen, tasks) = (view.clone(), self.tasks.clone());
-                ChangeReader { batches, seen, behind: false, pending: VecDeque::new(), tasks }.changes()
-            }
-            None => stream::empty().boxed(),
-        };
-        (view, CacheChanges { changes: cooperative(changes), begun: VecDeque::new() })
+        let subscribe = |sender: &OnceLock<_>| sender.get_or_init(|| broadcast::Sender::new(CHANGES_MAX)).subscribe();
+        (view.clone(), CacheChanges::new(channel.as_ref().map(subscribe), view, self.tasks.clone()))
     }
 
     fn set_live(&self, live: bool) {
@@ -537,44 +406,6 @@ impl CacheInner {
     }
 }
 
-/// Ends the cache when dropped, so that it ends however its task does.
-struct EndOnDrop(Arc<CacheInner>);
-
-impl Drop for EndOnDrop {
-    fn drop(&mut self) {
-        self.0.fail(closed());
-        // Afterwards, so that a reader whose changes have ended finds the error.
-        *self.0.changes.lock() = None;
-    }
-}
-
-/// The task of a cache. Without a `watch`, the cache has yet to load.
-async fn run_cache(guard: EndOnDrop, client: Client, list: SnapshotWatchCall, mut watch: Option<WatchStream>) {
-    let inner = &guard.0;
-    loop {
-        let generation = client.shared().generation();
-        let first_attempt = match watch {
-            Some(watch) => Err(follow(inner, watch).await),
-            None => unless_closing(&client, list.clone()).await,
-        };
-        inner.set_live(false);
-        let snapshot = match first_attempt {
-            Ok(snapshot) => Some(snapshot),
-            Err(error) => relist(inner, &client, &list, error, generation).await,
-        };
-        let Some(SnapshotWatch { revision, kvs, watch: next }) = snapshot else { return };
-        let (keys, shared) = (kvs.len() + inner.view.read().len(), Arc::clone(inner));
-        let range = list.range.clone();
-        if without_blocking(&inner.tasks, keys, move || shared.replace(CacheView::of(range, revision, kvs)))
-            .await
-            .is_err()
-        {
-            return;
-        }
-        watch = Some(next);
-    }
-}
-
 /// Runs `work` on so many keys. If that takes long, it gets a thread of its own: the client's runtime may have only one,
 /// which also renews leases.
 async fn without_blocking<T: Send + 'static>(
@@ -588,76 +419,6 @@ async fn without_blocking<T: Send + 'static>(
     // From a task, so that the thread inherits the signal mask of the runtime, and not that of the caller.
     let task = tasks.spawn(async { tokio::task::spawn_blocking(work).await });
     task.await.flatten().map_err(|_| closed())
-}
-
-/// Applies updates until the watch ends.
-async fn follow(inner: &Arc<CacheInner>, mut watch: WatchStream) -> Error {
-    let mut live = watch.live();
-    loop {
-        let now = *live.borrow_and_update();
-        inner.set_live(now);
-        tokio::select! {
-            update = watch.next() => match update {
-                Some(Ok(update)) => {
-                    // First, so that a caller who waits for this update after a resume finds the cache fresh.
-                    inner.set_live(*live.borrow());
-                    let (keys, shared) = (update.events.len(), Arc::clone(inner));
-                    let apply = move || shared.apply(update.revision, update.events.iter());
-                    if let Err(error) = without_blocking(&inner.tasks, keys, apply).await {
-                        return error;
-                    }
-                }
-                Some(Err(error)) => return error,
-                None => return closed(),
-            },
-            Ok(()) = live.changed() => {}
-        }
-    }
-}
-
-/// Reads the range again after `error`, until that succeeds or the client is closed. Within one `generation`, the cache
-/// never goes back in time.
-async fn relist(
-    inner: &CacheInner,
-    client: &Client,
-    list: &SnapshotWatchCall,
-    mut error: Error,
-    generation: Generation,
-) -> Option<SnapshotWatch> {
-    let (shared, mut retries) = (client.shared(), 0_u32);
-    loop {
-        let mut pause = shared.backoff(retries);
-        retries = retries.saturating_add(1);
-        if error.kind() == ErrorKind::Closed {
-            return None;
-        } else if error.kind().is_transient() || awaits_restore(client, &error) {
-            tracing::debug!(%error, "a cache reloads its keys");
-        } else {
-            let start = String::from_utf8_lossy(list.range.start());
-            let subject = format!("the cache of the keys from {start:?} is no longer updated, and keeps retrying");
-            shared.warn(&subject, &error.cause());
-            inner.fail(error.for_operation("cache", "the cache is no longer updated, and keeps retrying"));
-            pause += FAILED_PERIOD;
-        }
-        shared.closed().run_until_cancelled(tokio::time::sleep(pause)).await;
-        let seen = if shared.generation() == generation { inner.status.borrow().revision } else { Revision(0) };
-        match unless_closing(client, list.clone().min_revision(seen)).await {
-            Ok(snapshot) => return Some(snapshot),
-            Err(next) => error = next,
-        }
-    }
-}
-
-/// Reads the range, unless the client is closing. A close waits for the application's requests, and this read is not
-/// one of them. In an outage, it would delay the exit.
-async fn unless_closing(client: &Client, list: SnapshotWatchCall) -> Result<SnapshotWatch, Error> {
-    client.shared().claims.closing().run_until_cancelled(list.into_future()).await.unwrap_or_else(|| Err(closed()))
-}
-
-/// Whether to keep retrying while another cluster responds. An empty cluster may run at the same addresses until the
-/// backup is restored.
-fn awaits_restore(client: &Client, error: &Error) -> bool {
-    error.kind() == ErrorKind::WrongCluster && client.settings().follow_restore
 }
 
 fn not_loaded() -> Error {

@@ -1,5 +1,6 @@
 //! Tests of how a cache applies updates and passes on their changes.
 
+use std::future::poll_fn;
 use std::pin::pin;
 
 use super::*;

@@ -105,7 +105,6 @@ impl CacheView {
         differences.collect()
     }
 
-    /// Applies one event.
     pub(super) fn apply(&mut self, event: &WatchEvent) -> CacheChange {
         let (key, before, after) = match event {
             WatchEvent::Put { kv, .. } => {

@@ -1,11 +1,11 @@
-//! Watches: `stream` resumes a watch wherever it breaks, `snapshot` lists the keys before watching them, and `cache`
-//! keeps a local copy of both.
+//! Watches, and the snapshots and caches that are built on them.
 //!
 //! Every change is delivered exactly once. If that is impossible, the watch ends with an error that says so.
 
 mod cache;
 mod cache_generations;
 mod cache_view;
+mod resume;
 mod snapshot;
 mod stream;
 

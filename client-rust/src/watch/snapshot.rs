@@ -89,10 +89,7 @@ impl SnapshotWatchCall {
         }
         Ok(SnapshotWatch { revision, kvs, watch: watch.await? })
     }
-}
 
-impl SnapshotWatchCall {
-    /// This request, with a client that has no cancellation and no deadline.
     pub(crate) fn uncancelled(self) -> Self {
         Self { client: self.client.uncancelled(), ..self }
     }

@@ -1,5 +1,6 @@
-//! The end of a block. For every language, this decides what is recorded and released, and whether the block reports the
-//! result of its work or an error.
+//! Ends blocks. A *block* is application code that runs under a lock, a leadership, a run or a lease, such as Python's
+//! `with client.lock(…)`. For every language, this module decides what is recorded and released, and whether the block
+//! reports the result of its work or an error.
 
 use std::pin::pin;
 use std::task::Poll;
@@ -14,8 +15,7 @@ use crate::codes;
 use crate::messages::{EndBlock, Verdict, WorkEnd};
 use crate::poll::poll_for;
 
-/// How long the end of a block waits for its release after the client was closed.
-const LAST_RELEASE: Duration = Duration::from_secs(1);
+const RELEASE_WAIT_AFTER_CLOSE: Duration = Duration::from_secs(1);
 
 impl Handles {
     /// Records the result of a run, releases, and returns the verdict. After `cancel`, the release continues in the
@@ -27,7 +27,7 @@ impl Handles {
         let reported = self.hold_state(handle);
         let was_stopped = reported.loss().is_some();
         let end = match block.end() {
-            WorkEnd::Stopped if was_stopped && !self.has_ended_itself(handle) => WorkEnd::Cancelled,
+            WorkEnd::Stopped if was_stopped && !self.ended_voluntarily(handle) => WorkEnd::Cancelled,
             WorkEnd::Stopped => WorkEnd::Returned,
             end => end,
         };
@@ -37,7 +37,7 @@ impl Handles {
             WorkEnd::None | WorkEnd::Cancelled | WorkEnd::Stopped => None,
         };
         let is_run = matches!(self.find(handle), Ok((Resource::Run(_), _)));
-        // A release that has failed is retried anyway. Closing the client would wait for a second one.
+        // A failed release is retried in the background, and a second one would delay a closing client.
         let released =
             if self.is_releasing(handle) { None } else { Some(self.release(handle, result, None, cancel).await) };
         // The release may be the first to learn of a loss.
@@ -66,17 +66,16 @@ impl Handles {
         Verdict { error, ..Verdict::default() }
     }
 
-    /// Like [`end_block`](Self::end_block), but waits for the release only after the client was closed, because the
-    /// process may then be about to exit.
+    /// Like [`end_block`](Self::end_block), but waits for the release only if the client is closed.
     pub(crate) fn end_block_now(&self, block: &EndBlock) -> Verdict {
         let cancel = CancellationToken::new();
         let mut ending = pin!(self.end_block(block, &cancel));
-        let timeout = if self.notices.has_ended() { LAST_RELEASE } else { Duration::ZERO };
+        let timeout = if self.notices.has_ended() { RELEASE_WAIT_AFTER_CLOSE } else { Duration::ZERO };
         if let Poll::Ready(verdict) = poll_for(timeout, ending.as_mut()) {
             return verdict;
         }
         cancel.cancel();
-        // It waits for nothing but the release.
+        // The release is the only thing that it awaits.
         ending.now_or_never().unwrap_or_default()
     }
 

@@ -4,17 +4,18 @@ use std::panic::resume_unwind;
 use std::sync::Arc;
 use std::time::Duration;
 
-use d_engine_client::{CancellationToken, Client, Election, Error, ErrorKind, Leadership, Once, OnceResult};
+use d_engine_client::{CancellationToken, Client, Election, Error, ErrorKind, Leadership, Lock, Once, OnceResult};
 use tokio::sync::Mutex as AsyncMutex;
 use tokio::task::JoinSet;
 
 use super::{Handles, Resource, ResourceError};
+use crate::builder::{BuilderExt, optional_millis};
 use crate::messages::{Claim, ClientReply, Handle, Opened};
 use crate::once;
-use crate::replies::held;
+use crate::replies::opened_hold;
 
-/// Time within which a cancelled call ends. It waits for its node's answer for half of it.
-const CANCELLED: Duration = Duration::from_millis(200);
+/// How long a cancelled call may take to return. It waits up to half of this for the node's response.
+const CANCEL_GRACE_PERIOD: Duration = Duration::from_millis(200);
 
 impl Handles {
     pub(super) async fn lock(
@@ -26,19 +27,15 @@ impl Handles {
     ) -> Result<ClientReply, ResourceError> {
         // The client rejects numbers that are too large.
         let permits = permits.map_or(1, |permits| u32::try_from(permits).unwrap_or(u32::MAX));
-        let mut lock = client.semaphore(name, permits).label(String::from_utf8_lossy(&label));
-        if !value.is_empty() {
-            lock = lock.value(value);
-        }
-        if ttl_ms != 0 {
-            lock = lock.ttl(Duration::from_millis(ttl_ms));
-        }
-        if let Some(timeout) = timeout {
-            lock = lock.timeout(timeout);
-        }
+        let lock = client
+            .semaphore(name, permits)
+            .label(String::from_utf8_lossy(&label))
+            .with_if(!value.is_empty(), |lock| lock.value(value))
+            .with_some(optional_millis(ttl_ms), Lock::ttl)
+            .with_some(timeout, Lock::timeout);
         self.claim(cancel, async move {
             let guard = if now { lock.acquire_now().await? } else { lock.acquire().await? };
-            Ok((held(guard.token(), guard.lease(), guard.key()), Some(Resource::Lock(Arc::new(guard)))))
+            Ok((opened_hold(guard.token(), guard.lease(), guard.key()), Some(Resource::Lock(Arc::new(guard)))))
         })
         .await
     }
@@ -50,17 +47,14 @@ impl Handles {
         timeout: Option<Duration>,
         cancel: CancellationToken,
     ) -> Result<ClientReply, ResourceError> {
-        let mut election = election(client, &claim);
-        if let Some(timeout) = timeout {
-            election = election.timeout(timeout);
-        }
+        let election = election(client, &claim).with_some(timeout, Election::timeout);
         self.claim(cancel, async move { election.campaign(claim.value).await.map(elected) }).await
     }
 
     pub(super) fn candidate(&self, client: &Client, claim: &Claim) -> ClientReply {
-        // It outlives this request and its cancellation.
+        // The candidate outlives this request and its cancellation.
         let candidate = election(&client.cancelled_by(CancellationToken::new()), claim).candidate(&claim.value);
-        self.opened(Resource::Candidate(Arc::new(AsyncMutex::new(candidate))), Opened::default())
+        self.insert(Resource::Candidate(Arc::new(AsyncMutex::new(candidate))), Opened::default())
     }
 
     pub(super) async fn next_term(
@@ -90,9 +84,10 @@ impl Handles {
             let result = request.claim().await?;
             let last_run = Some(once::last_run(&result));
             Ok(match result {
-                OnceResult::Won(run) => {
-                    (Opened { last_run, ..held(run.token(), run.lease(), run.key()) }, Some(Resource::Run(run.into())))
-                }
+                OnceResult::Won(run) => (
+                    Opened { last_run, ..opened_hold(run.token(), run.lease(), run.key()) },
+                    Some(Resource::Run(run.into())),
+                ),
                 OnceResult::Skipped { .. } => (Opened { last_run, ..Opened::default() }, None),
             })
         });
@@ -123,35 +118,33 @@ impl Handles {
                 biased;
                 _ = closing.wait_for(|closing| *closing) => Err(ResourceError::Closed),
                 claimed = claim => match claimed {
-                    Ok((opened, Some(resource))) => Ok(handles.opened(resource, opened)),
+                    Ok((opened, Some(resource))) => Ok(handles.insert(resource, opened)),
                     Ok((opened, None)) => Ok(ClientReply::Opened(opened)),
                     Err(error) => Err(ResourceError::Call(error)),
                 },
-                // Another client holds the lock, and the claim behind it is still being withdrawn. That goes on in the
+                // Another client holds the lock, and withdrawing this claim takes long. That continues in the
                 // background.
-                () = overdue(&cancel) => Err(ResourceError::Cancelled),
+                () = cancel_grace_expired(&cancel) => Err(ResourceError::Cancelled),
             }
         });
         match task.join_next().await {
             Some(Ok(claimed)) => claimed,
-            Some(Err(fault)) if fault.is_panic() => resume_unwind(fault.into_panic()),
+            Some(Err(error)) if error.is_panic() => resume_unwind(error.into_panic()),
             _ => Err(ResourceError::Closed),
         }
     }
 }
 
-/// Resolves when a call should have ended after its cancellation.
-async fn overdue(cancel: &CancellationToken) {
+async fn cancel_grace_expired(cancel: &CancellationToken) {
     cancel.cancelled().await;
-    tokio::time::sleep(CANCELLED).await;
+    tokio::time::sleep(CANCEL_GRACE_PERIOD).await;
 }
 
 fn election(client: &Client, claim: &Claim) -> Election {
-    let election = client.election(&claim.name);
-    if claim.ttl_ms == 0 { election } else { election.ttl(Duration::from_millis(claim.ttl_ms)) }
+    client.election(&claim.name).with_some(optional_millis(claim.ttl_ms), Election::ttl)
 }
 
 fn elected(leadership: Leadership) -> (Opened, Option<Resource>) {
-    let opened = held(leadership.token(), leadership.lease(), leadership.key());
+    let opened = opened_hold(leadership.token(), leadership.lease(), leadership.key());
     (opened, Some(Resource::Leadership(Arc::new(leadership))))
 }

@@ -7,7 +7,6 @@ use futures_util::FutureExt;
 
 use super::{Entry, Handles, Resource};
 
-/// The state of the host's use of a held resource: open, running a block, or released.
 #[derive(Debug)]
 pub(super) enum Usage {
     Open,
@@ -16,21 +15,13 @@ pub(super) enum Usage {
 }
 
 impl Handles {
-    /// Returns whether the block may run.
     pub(crate) fn begin_work(&self, handle: u64) -> bool {
         let mut entries = self.entries.lock();
         let Some(entry) = entries.get_mut(&handle) else { return false };
-        let work = match &entry.resource {
-            Resource::Lock(lock) => lock.begin_work(),
-            Resource::Run(run) => run.begin_work(),
-            Resource::Leadership(leadership) => leadership.begin_work(),
-            Resource::Lease(lease) => lease.begin_work(),
-            _ => return false,
-        };
+        let work = match_hold!(&entry.resource, |held| held.begin_work(), return false);
         work.map(|work| entry.usage = Usage::Working(work)).is_ok()
     }
 
-    /// Whether a release has begun.
     pub(super) fn is_releasing(&self, handle: u64) -> bool {
         self.entries.lock().get(&handle).is_some_and(|entry| matches!(entry.usage, Usage::Released))
     }
@@ -48,11 +39,11 @@ impl Handles {
         }
     }
 
-    pub(crate) fn skip_wait(&self, blocks: &[u64]) {
+    pub(crate) fn exclude_from_close_wait(&self, blocks: &[u64]) {
         for &handle in blocks {
-            // Work that closes the client in its cleanup, after it was told to stop, was cut short all the same.
+            // If the work was already told to stop and closes the client in its cleanup, it was still interrupted.
             if self.hold_state(handle) == HoldState::Held {
-                self.note_own_end(handle);
+                self.mark_voluntary_end(handle);
             }
             if let Some(Entry { usage: Usage::Working(work), .. }) = self.entries.lock().get(&handle) {
                 work.skip_wait();
@@ -60,21 +51,20 @@ impl Handles {
         }
     }
 
-    /// Records that a block closes its own client, or has finished its run.
-    pub(super) fn note_own_end(&self, handle: u64) {
+    pub(super) fn mark_voluntary_end(&self, handle: u64) {
         if let Some(entry) = self.entries.lock().get_mut(&handle) {
-            entry.has_ended_itself = true;
+            entry.ended_voluntarily = true;
         }
     }
 
-    pub(super) fn has_ended_itself(&self, handle: u64) -> bool {
-        self.entries.lock().get(&handle).is_some_and(|entry| entry.has_ended_itself)
+    pub(super) fn ended_voluntarily(&self, handle: u64) -> bool {
+        self.entries.lock().get(&handle).is_some_and(|entry| entry.ended_voluntarily)
     }
 
     pub(crate) fn detach(self: &Arc<Self>, handle: u64) {
         let handles = Arc::clone(self);
         let mut forget = Box::pin(async move {
-            handles.unneeded(handle).await;
+            handles.wait_until_unused(handle).await;
             handles.forget(handle);
         });
         if forget.as_mut().now_or_never().is_none() {
@@ -82,7 +72,7 @@ impl Handles {
         }
     }
 
-    async fn unneeded(&self, handle: u64) {
+    async fn wait_until_unused(&self, handle: u64) {
         if self.hold_state(handle) == HoldState::Held {
             let _ = self.lost(handle).await;
         } else if let Some(registration) = self.registration(handle) {
@@ -93,9 +83,9 @@ impl Handles {
         } else if self.cache(handle).is_some() {
             let follows =
                 |entry: &&Entry| matches!(entry.resource, Resource::CacheChanges(_, cache) if cache == handle);
-            let subscription = || self.entries.lock().values().find(follows).map(|entry| entry.gone.clone());
-            while let Some(gone) = subscription() {
-                gone.cancelled().await;
+            let subscription = || self.entries.lock().values().find(follows).map(|entry| entry.forgotten.clone());
+            while let Some(forgotten) = subscription() {
+                forgotten.cancelled().await;
             }
         }
     }

@@ -7,6 +7,7 @@ use d_engine_client::{CancellationToken, Change, Client, Commit, UpdateResponse,
 use tokio::sync::Mutex as AsyncMutex;
 
 use super::{Handles, Resource, ResourceError};
+use crate::builder::optional_millis;
 use crate::messages::{BeginUpdate, ClientReply, CommitUpdate, Opened, UpdateAction, Updated, key_value};
 use crate::replies;
 
@@ -17,11 +18,10 @@ impl Handles {
         BeginUpdate { key, ttl_ms }: BeginUpdate,
         timeout: Option<Duration>,
     ) -> Result<ClientReply, ResourceError> {
-        let ttl = (ttl_ms != 0).then(|| Duration::from_millis(ttl_ms));
-        let steps = UpdateSteps::begin(client, key, ttl, timeout).await?;
+        let steps = UpdateSteps::begin(client, key, optional_millis(ttl_ms), timeout).await?;
         let (revision, kv) = (steps.read().header.revision.get(), steps.read().kv.clone());
         let opened = Opened { revision, kvs: kv.map(key_value).into_iter().collect(), ..Opened::default() };
-        Ok(self.opened(Resource::Update(Arc::new(AsyncMutex::new(steps))), opened))
+        Ok(self.insert(Resource::Update(Arc::new(AsyncMutex::new(steps))), opened))
     }
 
     pub(super) async fn commit_update(
@@ -43,7 +43,7 @@ impl Handles {
         let commit = steps.commit(change).await;
         let again = matches!(commit, Ok(Commit::Again));
         if !again {
-            // The next update of the key need not wait for the host.
+            // Forget it at once, so that the next update of the key need not wait for the host.
             self.forget(handle);
         }
         let (header, changed, kv) = match commit? {

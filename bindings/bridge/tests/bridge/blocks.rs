@@ -7,10 +7,10 @@ use d_engine_bridge::messages::{
     Claim, ClientReply, ClientRequest, Close, Closed, EndBlock, Handle, Reply, Verdict, WorkEnd,
 };
 use d_engine_client::{CancellationToken, ErrorKind};
-use d_engine_fake_nodes::fake_store::{self, FakeStore, soon};
+use d_engine_fake_nodes::fake_store::{FakeStore, soon};
 use d_engine_fake_nodes::{Behaviour, FakeNode, eventually};
 
-use crate::resources::{TTL_MS, ask, ask_until, core_of, error, lock, open};
+use crate::resources::{TTL_MS, call, call_until, error, lock, open, setup};
 
 const ENDS: [WorkEnd; 5] = [WorkEnd::None, WorkEnd::Returned, WorkEnd::Failed, WorkEnd::Cancelled, WorkEnd::Stopped];
 
@@ -33,9 +33,7 @@ impl Block {
     }
 
     async fn begin(is_term: bool) -> Self {
-        let store = FakeStore::new();
-        let nodes = fake_store::nodes(1, &store);
-        let core = core_of(fake_store::client(&nodes));
+        let (store, nodes, core) = setup();
         let (request, candidate) = if is_term {
             let claim = Claim { name: "election".into(), ttl_ms: TTL_MS, ..Claim::default() };
             let candidate = open(&core, ClientRequest::Candidate(claim)).await;
@@ -53,19 +51,19 @@ impl Block {
     }
 
     async fn end(&self, end: WorkEnd) -> Verdict {
-        match ask(&self.core, ClientRequest::EndBlock(self.request(end)), None).await {
+        match call(&self.core, ClientRequest::EndBlock(self.request(end)), None).await {
             Reply::Client(ClientReply::Verdict(verdict)) => verdict,
             other => panic!("{other:?}"),
         }
     }
 
     async fn told_to_stop(&self) {
-        soon("it is told to stop", ask(&self.core, ClientRequest::Lost(self.held), None)).await;
+        soon("it is told to stop", call(&self.core, ClientRequest::Lost(self.held), None)).await;
     }
 
     async fn close(&self, cancel: CancellationToken) -> Reply {
         let close = Close { timeout_ms: Some(TTL_MS), inside: Vec::new() };
-        soon("the close", ask_until(&self.core, ClientRequest::Close(close), None, cancel)).await
+        soon("the close", call_until(&self.core, ClientRequest::Close(close), None, cancel)).await
     }
 
     /// Ends the work once a closing client has told it to stop.
@@ -154,7 +152,7 @@ async fn a_term_is_finished_only_if_its_work_returns_while_it_leads() {
 
         let closed = Block::of_term().await;
         assert_eq!(closed.end_while_closing(end).await, again(false), "{end:?}");
-        let next = ask(&closed.core, ClientRequest::NextTerm(Handle { handle: closed.candidate }), None).await;
+        let next = call(&closed.core, ClientRequest::NextTerm(Handle { handle: closed.candidate }), None).await;
         assert_eq!(error(&next), Some(ErrorKind::Closed));
     }
 }
@@ -169,5 +167,5 @@ async fn a_cancelled_close_stops_waiting_for_a_block() {
     let (closed, ()) = tokio::join!(block.close(cancel.clone()), cancellation);
     assert_eq!(closed, Reply::Client(ClientReply::Closed(Closed { finished: false })));
     assert_eq!(block.store.leases().len(), 1, "its work is still running");
-    assert_eq!(error(&ask(&block.core, lock(), Some(Duration::ZERO)).await), Some(ErrorKind::Closed));
+    assert_eq!(error(&call(&block.core, lock(), Some(Duration::ZERO)).await), Some(ErrorKind::Closed));
 }

@@ -7,10 +7,10 @@ use d_engine_bridge::messages::{ClientRequest, Reach};
 use d_engine_bridge::{ClientCore, Stamp};
 use d_engine_client::KeyRange;
 use d_engine_fake_nodes::TIMEOUT;
-use d_engine_fake_nodes::fake_store::{self, FakeStore, put};
+use d_engine_fake_nodes::fake_store::{FakeStore, put};
 use d_engine_proto::v1;
 
-use crate::resources::{ask, core_of, error, open};
+use crate::resources::{call, error, open, setup};
 
 async fn open_cache(core: &ClientCore) -> u64 {
     open(core, ClientRequest::Cache(v1::KeyRange::default())).await.handle
@@ -19,7 +19,7 @@ async fn open_cache(core: &ClientCore) -> u64 {
 /// Writes a key, and waits until the cache has the change.
 async fn write(store: &FakeStore, core: &ClientCore, handle: u64, key: &str) {
     let revision = store.apply(&[put(key, "value")]);
-    assert_eq!(error(&ask(core, ClientRequest::Reach(Reach { handle, revision }), Some(TIMEOUT)).await), None);
+    assert_eq!(error(&call(core, ClientRequest::Reach(Reach { handle, revision }), Some(TIMEOUT)).await), None);
 }
 
 fn stamps(core: &ClientCore, handle: u64, key: &str) -> [Stamp; 2] {
@@ -34,9 +34,7 @@ fn kept_stamps(core: &ClientCore, handle: u64, key: &str) -> [Stamp; 2] {
 
 #[tokio::test]
 async fn a_kept_key_survives_changes_of_other_keys_but_a_range_does_not() {
-    let store = FakeStore::new();
-    let nodes = fake_store::nodes(1, &store);
-    let core = core_of(fake_store::client(&nodes));
+    let (store, _nodes, core) = setup();
     let handle = open_cache(&core).await;
     let (generations, kept) = (core.cache_generations(handle), kept_stamps(&core, handle, "key"));
     let are_current = || kept.map(|stamp| generations.is_current(stamp.slot, stamp.generation));
@@ -50,9 +48,7 @@ async fn a_kept_key_survives_changes_of_other_keys_but_a_range_does_not() {
 
 #[tokio::test]
 async fn nothing_is_kept_of_a_cache_that_changes_between_all_reads() {
-    let store = FakeStore::new();
-    let nodes = fake_store::nodes(1, &store);
-    let core = core_of(fake_store::client(&nodes));
+    let (store, _nodes, core) = setup();
     let handle = open_cache(&core).await;
     for _ in 0..3 {
         write(&store, &core, handle, "key").await;
@@ -62,9 +58,7 @@ async fn nothing_is_kept_of_a_cache_that_changes_between_all_reads() {
 
 #[tokio::test]
 async fn closing_a_cache_or_its_client_invalidates_before_it_returns() {
-    let store = FakeStore::new();
-    let nodes = fake_store::nodes(1, &store);
-    let core = core_of(fake_store::client(&nodes));
+    let (_store, _nodes, core) = setup();
     let (first, second) = (open_cache(&core).await, open_cache(&core).await);
     let [first_is_current, second_is_current] = [first, second].map(|handle| {
         let (generations, kept) = (core.cache_generations(handle), kept_stamps(&core, handle, "key"));
@@ -83,9 +77,7 @@ async fn closing_a_cache_or_its_client_invalidates_before_it_returns() {
 #[tokio::test]
 async fn reads_of_arbitrary_keys_and_ranges_keep_a_bounded_amount() {
     const KEY_BYTES: usize = 1000;
-    let store = FakeStore::new();
-    let nodes = fake_store::nodes(1, &store);
-    let core = core_of(fake_store::client(&nodes));
+    let (_store, _nodes, core) = setup();
     let handle = open_cache(&core).await;
     let mut kept_per_round = HashMap::new();
     for number in 0..5000 {

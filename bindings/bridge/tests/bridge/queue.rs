@@ -8,8 +8,8 @@ use std::sync::mpsc::{SyncSender, sync_channel};
 use std::time::Duration;
 
 use d_engine_bridge::{
-    BridgeError, Core, Drained, ForkGuard, IoThread, OPERATIONS_MAX, Queue, Request as Of, Submission, Submitter,
-    messages,
+    BridgeError, Core, Drained, ForkGuard, IoThread, OPERATIONS_MAX, Queue, Request as BridgeRequest, Submission,
+    Submitter, messages,
 };
 use d_engine_client::{Bytes, CancellationToken, ErrorKind};
 use d_engine_proto::ErrorCode;
@@ -38,7 +38,7 @@ impl Core for Echo {
 
     async fn call(&self, submission: Submission, cancel: CancellationToken) -> messages::Reply {
         match submission.request {
-            Of::Protocol(Request::Get(v1::GetRequest { key, .. })) => {
+            BridgeRequest::Protocol(Request::Get(v1::GetRequest { key, .. })) => {
                 assert!(key != "panic", "as asked for");
                 let value = if key == "long" { Bytes::from(vec![7; LONG]) } else { Bytes::new() };
                 let kv = v1::KeyValue { key, value, ..v1::KeyValue::default() };
@@ -111,9 +111,9 @@ fn code(reply: &Reply) -> i32 {
 
 /// Whether the descriptor of the queue is readable, or becomes so in time.
 fn is_readable(queue: &Queue, timeout_ms: i32) -> bool {
-    let mut look = libc::pollfd { fd: queue.descriptor(), events: libc::POLLIN, revents: 0 };
-    // SAFETY: it points to one `pollfd`.
-    unsafe { libc::poll(&raw mut look, 1, timeout_ms) == 1 }
+    let mut check = libc::pollfd { fd: queue.descriptor(), events: libc::POLLIN, revents: 0 };
+    // SAFETY: the pointer is valid for one `pollfd`.
+    unsafe { libc::poll(&raw mut check, 1, timeout_ms) == 1 }
 }
 
 fn open() -> Queue {
@@ -130,7 +130,7 @@ fn in_child(work: impl FnOnce() -> bool) -> bool {
 fn after_fork(child: libc::pid_t, work: impl FnOnce() -> bool) -> bool {
     assert!(child >= 0, "no fork");
     if child == 0 {
-        // SAFETY: nothing precedes these calls. The alarm ends a child that hangs.
+        // SAFETY: these calls have no preconditions. The alarm ends a child that hangs.
         unsafe {
             libc::alarm(60);
             let worked = std::panic::catch_unwind(std::panic::AssertUnwindSafe(work)).unwrap_or(false);
@@ -152,7 +152,7 @@ fn every_operation_has_one_answer() {
     let queue = open();
     let count = 10_000;
     for from in (1..count).step_by(100) {
-        submit(&queue, (from..from + 100).map(|id| (id, get(&id.to_string())))).expect("room");
+        submit(&queue, (from..from + 100).map(|id| (id, get(&id.to_string())))).unwrap();
     }
     let mut open: HashSet<u64> = (1..=count).collect();
     while !open.is_empty() {
@@ -170,10 +170,10 @@ fn thousands_of_cancellations_are_answered() {
     let queue = open();
     for round in 0..20 {
         let ids = round * 1000 + 1..(round + 1) * 1000 + 1;
-        submit(&queue, ids.clone().map(|id| (id, put()))).expect("room");
+        submit(&queue, ids.clone().map(|id| (id, put()))).unwrap();
         // Some cancellations come twice, some have no operation, and some come before the driver has seen the
         // operation.
-        submit(&queue, ids.clone().chain(ids.clone()).chain([u64::MAX]).map(|id| (id, cancel()))).expect("room");
+        submit(&queue, ids.clone().chain(ids.clone()).chain([u64::MAX]).map(|id| (id, cancel()))).unwrap();
         let mut open: HashSet<u64> = ids.collect();
         while !open.is_empty() {
             for (id, reply) in drain(&queue) {
@@ -184,11 +184,11 @@ fn thousands_of_cancellations_are_answered() {
     }
 }
 
-/// Such as the answer to `WatchFromSnapshot` of a large store.
+/// The answer to `WatchFromSnapshot` on a large store is an example.
 #[test]
 fn an_answer_may_be_very_long() {
     let queue = open();
-    submit(&queue, [(1, get("long"))]).expect("room");
+    submit(&queue, [(1, get("long"))]).unwrap();
     let (id, reply) = drain(&queue).remove(0);
     let Reply::Get(v1::GetResponse { kv: Some(kv), .. }) = reply else { panic!("no value") };
     assert_eq!((id, kv.value.len()), (1, LONG));
@@ -198,13 +198,13 @@ fn an_answer_may_be_very_long() {
 #[test]
 fn a_panic_is_an_answer() {
     let queue = open();
-    submit(&queue, [(1, get("panic"))]).expect("room");
+    submit(&queue, [(1, get("panic"))]).unwrap();
     assert_eq!(code(&drain(&queue)[0].1), ErrorCode::Internal.number());
     assert!(echoes(&queue, 2), "the others go on");
 }
 
 #[test]
-fn a_batch_with_a_malformed_operation_is_refused_as_a_whole() {
+fn a_batch_with_a_malformed_operation_is_rejected_as_a_whole() {
     let queue = open();
     assert!(matches!(queue.submit(b"nonsense"), Err(BridgeError::Malformed(_))));
     assert!(matches!(submit(&queue, [(1, get("key")), (0, get("key"))]), Err(BridgeError::Malformed(_))));
@@ -212,17 +212,17 @@ fn a_batch_with_a_malformed_operation_is_refused_as_a_whole() {
 }
 
 #[test]
-fn a_full_queue_refuses_and_takes_cancellations() {
+fn a_full_queue_accepts_only_cancellations() {
     let queue = open();
     let many = u64::try_from(OPERATIONS_MAX).expect("it fits");
-    submit(&queue, (1..=many).map(|id| (id, put()))).expect("room");
+    submit(&queue, (1..=many).map(|id| (id, put()))).unwrap();
     assert_eq!(submit(&queue, [(many + 1, put())]), Err(BridgeError::Full { operations: OPERATIONS_MAX }));
-    let refused = queue.submit_and_wait(&batch([(many + 1, get("key"))]), TIMEOUT);
-    assert_eq!(refused, Err(BridgeError::Full { operations: OPERATIONS_MAX }));
-    let refused = submit(&queue, [(many + 1, put()), (7, cancel())]);
-    assert_eq!(refused, Err(BridgeError::Full { operations: OPERATIONS_MAX }), "but the cancellation was taken");
+    let rejected = queue.submit_and_wait(&batch([(many + 1, get("key"))]), TIMEOUT);
+    assert_eq!(rejected, Err(BridgeError::Full { operations: OPERATIONS_MAX }));
+    let rejected = submit(&queue, [(many + 1, put()), (7, cancel())]);
+    assert_eq!(rejected, Err(BridgeError::Full { operations: OPERATIONS_MAX }), "but the cancellation was taken");
     assert_eq!(drain(&queue).len(), 1);
-    submit(&queue, [(many + 1, put())]).expect("room again");
+    submit(&queue, [(many + 1, put())]).unwrap();
 }
 
 #[test]
@@ -234,7 +234,7 @@ fn a_full_queue_accepts_one_wait_for_each_handle() {
         ..messages::Operation::default()
     };
     let many = u64::try_from(OPERATIONS_MAX).expect("it fits");
-    queue.begin([wait(many + 1, 1)]).expect("room");
+    queue.begin([wait(many + 1, 1)]).unwrap();
     submit(&queue, (1..=many).map(|id| (id, put()))).expect("the wait does not count");
     assert_eq!(queue.begin([wait(many + 2, 1)]), Err(BridgeError::Full { operations: OPERATIONS_MAX }));
 
@@ -252,7 +252,7 @@ fn a_full_queue_accepts_one_wait_for_each_handle() {
 #[test]
 fn a_closed_queue_answers_what_is_in_flight_and_ends() {
     let queue = open();
-    submit(&queue, [(1, put())]).expect("room");
+    submit(&queue, [(1, put())]).unwrap();
     queue.close();
     queue.close();
     assert_eq!(submit(&queue, [(2, put())]), Err(BridgeError::Closed));
@@ -275,7 +275,7 @@ fn an_event_loop_sees_when_to_drain() {
     let readable = |timeout_ms| is_readable(&queue, timeout_ms);
     assert!(!readable(0));
     for id in 1..100 {
-        submit(&queue, [(id, get("key"))]).expect("room");
+        submit(&queue, [(id, get("key"))]).unwrap();
         assert!(readable(60_000));
         assert!(readable(0), "until it was drained");
         assert_eq!(drain(&queue).len(), 1);
@@ -288,13 +288,12 @@ fn an_event_loop_sees_when_to_drain() {
 #[test]
 fn a_waiting_submitter_gets_its_own_response_past_the_queue() {
     let queue = open();
-    let call =
-        |id, key| decode(queue.submit_and_wait(&batch([(id, get(key))]), TIMEOUT).expect("room").expect("in time"));
+    let call = |id, key| decode(queue.submit_and_wait(&batch([(id, get(key))]), TIMEOUT).unwrap().expect("in time"));
     assert_eq!(call(1, "key")[0].0, 1);
     assert_eq!(code(&call(2, "panic")[0].1), ErrorCode::Internal.number());
     assert!(!is_readable(&queue, 0), "no event loop is woken");
 
-    submit(&queue, [(3, get("key"))]).expect("room");
+    submit(&queue, [(3, get("key"))]).unwrap();
     assert!(is_readable(&queue, 60_000));
     assert_eq!(call(4, "key")[0].0, 4);
     assert_eq!(drain(&queue)[0].0, 3, "other responses stay in the queue");
@@ -328,7 +327,7 @@ fn a_closed_queue_ends_only_after_the_request_of_a_waiting_submitter() {
         let (report, calls) = sync_channel(1);
         let queue = Queue::open(Held(report)).expect("a queue");
         std::thread::scope(|scope| {
-            let submitter = scope.spawn(|| queue.submit_and_wait(&batch([(1, get("key"))]), timeout).expect("room"));
+            let submitter = scope.spawn(|| queue.submit_and_wait(&batch([(1, get("key"))]), timeout).unwrap());
             let release = calls.recv_timeout(TIMEOUT).expect("the call begins").drop_guard();
             queue.close();
             assert_eq!(queue.drain(Duration::ZERO), Drained::Nothing, "it is still in flight");
@@ -349,20 +348,20 @@ fn a_closed_queue_ends_only_after_the_request_of_a_waiting_submitter() {
 #[test]
 fn a_child_gets_an_error_for_what_it_inherited_and_works_on_its_own() {
     let queue = ForkGuard::new(open());
-    let of_parent = queue.get().expect("at home");
+    let of_parent = queue.get().unwrap();
     assert!(echoes(of_parent, 1));
-    submit(of_parent, [(2, put())]).expect("room");
+    submit(of_parent, [(2, put())]).unwrap();
     for _ in 0..20 {
         let worked = in_child(|| {
             // As a finalizer of the host does in the child.
-            let refused = matches!(queue.get(), Err(BridgeError::Forked { .. }));
+            let rejected = matches!(queue.get(), Err(BridgeError::Forked { .. }));
             let inherited = std::mem::ManuallyDrop::new(&queue);
-            refused && inherited.get().is_err() && echoes(&open(), 1) && in_child(|| echoes(&open(), 1))
+            rejected && inherited.get().is_err() && echoes(&open(), 1) && in_child(|| echoes(&open(), 1))
         });
         assert!(worked, "the child");
         assert!(echoes(of_parent, 3), "the parent goes on");
     }
-    submit(of_parent, [(2, cancel())]).expect("room");
+    submit(of_parent, [(2, cancel())]).unwrap();
     assert_eq!(drain(of_parent)[0].0, 2, "also what was in flight during the forks");
 }
 
@@ -381,13 +380,13 @@ fn a_fork_that_runs_no_fork_handlers_is_detected() {
 #[test]
 fn a_child_may_drop_what_it_inherited() {
     let mut queue = Some(ForkGuard::new(open()));
-    submit(queue.as_ref().and_then(|queue| queue.get().ok()).expect("at home"), [(1, put())]).expect("room");
+    submit(queue.as_ref().and_then(|queue| queue.get().ok()).unwrap(), [(1, put())]).unwrap();
     assert!(in_child(|| {
         drop(queue.take());
         echoes(&open(), 1)
     }));
     let queue = queue.expect("the parent's is untouched");
-    assert!(echoes(queue.get().expect("at home"), 2));
+    assert!(echoes(queue.get().unwrap(), 2));
 }
 
 #[test]

@@ -10,7 +10,7 @@ use d_engine_bridge::messages::{
 use d_engine_bridge::{Backlog, ClientCore, Core, IoThread, Notices, Queue, Request, Submission};
 use d_engine_client::{Bytes, CancellationToken, Client, ErrorKind, KeyRange, Revision};
 use d_engine_fake_nodes::fake_store::{self, FakeStore, put};
-use d_engine_fake_nodes::{Behaviour, TIMEOUT, client, cluster, eventually};
+use d_engine_fake_nodes::{Behaviour, FakeNode, TIMEOUT, client, cluster, eventually};
 use d_engine_proto::v1::{self, answer, operation};
 use futures_util::FutureExt;
 use parking_lot::Mutex;
@@ -22,11 +22,18 @@ pub(crate) fn core_of(client: Client) -> ClientCore {
     ClientCore::new(client, Notices::default(), IoThread::next().unwrap())
 }
 
-pub(crate) async fn ask(core: &ClientCore, operation: ClientRequest, timeout: Option<Duration>) -> Reply {
-    ask_until(core, operation, timeout, CancellationToken::new()).await
+pub(crate) fn setup() -> (FakeStore, Vec<FakeNode>, ClientCore) {
+    let store = FakeStore::new();
+    let nodes = fake_store::nodes(1, &store);
+    let core = core_of(fake_store::client(&nodes));
+    (store, nodes, core)
 }
 
-pub(crate) async fn ask_until(
+pub(crate) async fn call(core: &ClientCore, operation: ClientRequest, timeout: Option<Duration>) -> Reply {
+    call_until(core, operation, timeout, CancellationToken::new()).await
+}
+
+pub(crate) async fn call_until(
     core: &ClientCore,
     operation: ClientRequest,
     timeout: Option<Duration>,
@@ -37,7 +44,7 @@ pub(crate) async fn ask_until(
 }
 
 pub(crate) async fn open(core: &ClientCore, operation: ClientRequest) -> Handle {
-    match ask(core, operation, Some(TIMEOUT)).await {
+    match call(core, operation, Some(TIMEOUT)).await {
         Reply::Client(ClientReply::Opened(opened)) => Handle { handle: opened.handle },
         other => panic!("{other:?}"),
     }
@@ -65,21 +72,19 @@ pub(crate) fn error(reply: &Reply) -> Option<ErrorKind> {
 /// The first one to get the error may be another reader, or may have been cancelled at that moment.
 #[tokio::test]
 async fn every_reader_is_told_why_a_watch_or_an_observer_has_ended() {
-    let store = FakeStore::new();
-    let nodes = fake_store::nodes(1, &store);
-    let core = core_of(fake_store::client(&nodes));
+    let (store, _nodes, core) = setup();
     let watch = open(&core, ClientRequest::Watch(OpenWatch::default())).await;
     // The change that it waits for is no longer in the history.
     store.compact(2);
     for _ in 0..2 {
-        let ended = ask(&core, ClientRequest::NextUpdate(watch), Some(TIMEOUT)).await;
+        let ended = call(&core, ClientRequest::NextUpdate(watch), Some(TIMEOUT)).await;
         assert_eq!(error(&ended), Some(ErrorKind::Compacted), "{ended:?}");
     }
 
     // What the observer waits for comes after that.
     store.apply(&[put("key", "value")]);
     let observer = open(&core, ClientRequest::Observe(Claim { name: "boss".into(), ..Claim::default() })).await;
-    let next = || ask(&core, ClientRequest::NextLeader(observer), Some(TIMEOUT));
+    let next = || call(&core, ClientRequest::NextLeader(observer), Some(TIMEOUT));
     assert_eq!(error(&next().await), None, "nobody leads");
     core.close_within(Duration::ZERO).await;
     for _ in 0..2 {
@@ -89,21 +94,21 @@ async fn every_reader_is_told_why_a_watch_or_an_observer_has_ended() {
 
 /// A host that stores its position needs the cursor, also if no client changes its keys for hours.
 #[tokio::test]
-async fn a_watch_tells_how_far_it_is_and_wakes_only_those_who_want_to_know() {
+async fn a_watch_advances_its_cursor_and_reports_progress_only_on_request() {
     let store = FakeStore::new();
     let nodes = fake_store::nodes(1, &store);
     nodes[0].set(|script| script.bookmarks = true);
     let core = core_of(fake_store::client(&nodes));
     let range = Some(v1::KeyRange { start: "key".into(), end: "kez".into() });
     let quiet = open(&core, ClientRequest::Watch(OpenWatch { range: range.clone(), ..OpenWatch::default() })).await;
-    let curious = OpenWatch { range, progress: true, ..OpenWatch::default() };
-    let curious = open(&core, ClientRequest::WatchFromSnapshot(curious)).await;
+    let with_progress = OpenWatch { range, progress: true, ..OpenWatch::default() };
+    let with_progress = open(&core, ClientRequest::WatchFromSnapshot(with_progress)).await;
     let revision = store.apply(&[put("another", "value")]);
-    let progress = ask(&core, ClientRequest::NextUpdate(curious), Some(TIMEOUT)).await;
+    let progress = call(&core, ClientRequest::NextUpdate(with_progress), Some(TIMEOUT)).await;
     assert_eq!(progress, Reply::Client(ClientReply::Update(Update { revision, events: Vec::new() })));
     let cursor = || core.cursor(quiet.handle).map(Revision::get);
     tokio::select! {
-        reply = ask(&core, ClientRequest::NextUpdate(quiet), None) => panic!("{reply:?}"),
+        reply = call(&core, ClientRequest::NextUpdate(quiet), None) => panic!("{reply:?}"),
         () = eventually("the cursor moves", || cursor() == Some(revision)) => {}
     }
     core.forget(quiet.handle);
@@ -117,11 +122,11 @@ async fn a_release_that_timed_out_is_completed_by_the_next_one() {
     for operation in [lease(), lock()] {
         let held = open(&core, operation).await;
         nodes[0].behave(Behaviour::Silent);
-        let released = ask(&core, ClientRequest::Release(held), Some(Duration::from_millis(50))).await;
+        let released = call(&core, ClientRequest::Release(held), Some(Duration::from_millis(50))).await;
         assert!(error(&released).is_some() && !core.is_held(held.handle), "{released:?}");
         nodes[0].behave(Behaviour::Serve);
         for _ in 0..2 {
-            assert_eq!(ask(&core, ClientRequest::Release(held), Some(TIMEOUT)).await, done());
+            assert_eq!(call(&core, ClientRequest::Release(held), Some(TIMEOUT)).await, done());
             assert_eq!(nodes[0].store().lock().leases.len(), 0);
         }
     }
@@ -129,12 +134,12 @@ async fn a_release_that_timed_out_is_completed_by_the_next_one() {
 
 /// After the error, the host might never try again.
 #[tokio::test]
-async fn a_lock_that_was_released_in_vain_is_free_soon_after_the_outage() {
+async fn a_lock_whose_release_failed_is_free_soon_after_the_outage() {
     let nodes = cluster(1);
     let core = core_of(client(&[&nodes[0]], TIMEOUT));
     let held = open(&core, lock()).await;
     nodes[0].behave(Behaviour::Silent);
-    let released = ask(&core, ClientRequest::Release(held), Some(Duration::from_millis(50))).await;
+    let released = call(&core, ClientRequest::Release(held), Some(Duration::from_millis(50))).await;
     assert!(error(&released).is_some(), "{released:?}");
     nodes[0].behave(Behaviour::Serve);
     eventually("others can have it", || nodes[0].store().lock().leases.is_empty()).await;
@@ -153,7 +158,7 @@ async fn an_attempt_at_a_lock_ends_when_it_is_cancelled() {
         eventually("it asks who holds the lock", || operations() > begun).await;
         cancel.cancel();
     };
-    let ends = async { tokio::join!(ask_until(&core, attempt, None, cancel.clone()), cancellation) };
+    let ends = async { tokio::join!(call_until(&core, attempt, None, cancel.clone()), cancellation) };
     let (reply, ()) = tokio::time::timeout(TIMEOUT, ends).await.unwrap();
     assert_eq!(error(&reply), Some(ErrorKind::Cancelled));
 }
@@ -164,7 +169,7 @@ async fn a_lock_that_is_forgotten_right_before_its_client_closes_is_released() {
     let nodes = cluster(1);
     let core = core_of(client(&[&nodes[0]], TIMEOUT));
     let held = open(&core, lock()).await;
-    let mut lost = Box::pin(ask(&core, ClientRequest::Lost(held), None));
+    let mut lost = Box::pin(call(&core, ClientRequest::Lost(held), None));
     assert!(lost.as_mut().now_or_never().is_none());
     core.forget(held.handle);
     core.close_within(Duration::ZERO).await;
@@ -172,10 +177,10 @@ async fn a_lock_that_is_forgotten_right_before_its_client_closes_is_released() {
     assert_eq!(lost.await, done());
 }
 
-/// A fake of a busy machine, on which the driver of a queue does not run until a permit comes.
-struct Late(Arc<ClientCore>, Mutex<Receiver<()>>);
+/// Simulates a busy machine: the queue's driver does not run until it receives a permit.
+struct Delayed(Arc<ClientCore>, Mutex<Receiver<()>>);
 
-impl Core for Late {
+impl Core for Delayed {
     async fn call(&self, submission: Submission, cancel: CancellationToken) -> Reply {
         self.1.lock().recv().unwrap();
         self.0.call(submission, cancel).await
@@ -196,7 +201,7 @@ async fn an_operation_that_is_submitted_right_before_its_client_closes_has_time_
     let nodes = fake_store::nodes(1, &store);
     let core = Arc::new(core_of(fake_store::client(&nodes)));
     let (permit, permits) = sync_channel(1);
-    let queue = Queue::open(Late(Arc::clone(&core), Mutex::new(permits))).unwrap();
+    let queue = Queue::open(Delayed(Arc::clone(&core), Mutex::new(permits))).unwrap();
     let put = operation::Request::Put(v1::PutRequest { key: "key".into(), ..v1::PutRequest::default() });
     queue.begin([Operation { id: 1, request: Some(put), ..Operation::default() }]).unwrap();
     let mut closed = Box::pin(core.close_within(TIMEOUT));
@@ -206,60 +211,54 @@ async fn an_operation_that_is_submitted_right_before_its_client_closes_has_time_
     assert_eq!(store.list(&v1::KeyRange::default(), store.revision()).len(), 1);
 }
 
-/// Otherwise it would get the lock when no caller can use it any more, and others would wait for its time to live.
+/// Otherwise it would get the lock when no caller can use it any more, and others would wait for its TTL.
 #[tokio::test]
-async fn a_client_that_is_closed_leaves_the_queues_in_which_it_stands() {
-    let store = FakeStore::new();
-    let nodes = fake_store::nodes(1, &store);
-    let core = core_of(fake_store::client(&nodes));
+async fn closing_a_client_withdraws_its_pending_claims() {
+    let (store, _nodes, core) = setup();
     open(&core, lease()).await;
     let held = open(&core, lock()).await;
-    let mut waiting = Box::pin(ask(&core, lock(), None));
-    let places = || store.list(&v1::KeyRange::default(), store.revision()).len();
+    let mut waiting = Box::pin(call(&core, lock(), None));
+    let claimants = || store.list(&v1::KeyRange::default(), store.revision()).len();
     tokio::select! {
         reply = &mut waiting => panic!("two have the lock: {reply:?}"),
-        () = eventually("it stands in the queue", || places() == 2) => {}
+        () = eventually("it stands in the queue", || claimants() == 2) => {}
     }
     // From here on no thread polls the waiting call: its thread may be the one that closes the client, in a signal
     // handler.
     core.close_within(Duration::ZERO).await;
-    assert_eq!((places(), store.leases().len()), (0, 1), "the lease that it kept lasts for its time to live");
+    assert_eq!((claimants(), store.leases().len()), (0, 1), "the lease that it kept lasts for its time to live");
     assert!(!core.is_held(held.handle));
     assert_eq!(error(&waiting.await), Some(ErrorKind::Closed));
-    let newcomer = ask(&core, lock(), None).now_or_never().unwrap();
+    let newcomer = call(&core, lock(), None).now_or_never().unwrap();
     assert_eq!(error(&newcomer), Some(ErrorKind::Closed));
 }
 
 #[tokio::test]
-async fn a_look_whether_a_lock_is_lost_waits_for_nothing() {
+async fn a_check_for_loss_with_a_zero_timeout_does_not_wait() {
     let nodes = cluster(1);
     let core = core_of(client(&[&nodes[0]], TIMEOUT));
     let held = open(&core, lock()).await;
-    let look = || ask(&core, ClientRequest::Lost(held), Some(Duration::ZERO)).now_or_never().unwrap();
-    assert!(error(&look()).is_some(), "it is held");
+    let check = || call(&core, ClientRequest::Lost(held), Some(Duration::ZERO)).now_or_never().unwrap();
+    assert!(error(&check()).is_some(), "it is held");
     core.forget(held.handle);
-    assert_eq!(look(), done());
+    assert_eq!(check(), done());
 }
 
 #[tokio::test]
 async fn a_detached_cache_lives_as_long_as_its_subscription() {
-    let store = FakeStore::new();
-    let nodes = fake_store::nodes(1, &store);
-    let core = core_of(fake_store::client(&nodes));
+    let (store, _nodes, core) = setup();
     let cache = open(&core, ClientRequest::Cache(v1::KeyRange::default())).await;
     let changes = open(&core, ClientRequest::WatchCache(cache)).await;
     core.detach(cache.handle);
     store.apply(&[put("key", "value")]);
-    assert_eq!(error(&ask(&core, ClientRequest::NextUpdate(changes), Some(TIMEOUT)).await), None);
+    assert_eq!(error(&call(&core, ClientRequest::NextUpdate(changes), Some(TIMEOUT)).await), None);
     core.detach(changes.handle);
     eventually("the cache is freed", || core.cache(cache.handle).is_none()).await;
 }
 
 #[tokio::test]
 async fn a_detached_lock_keeps_its_client_until_it_is_lost() {
-    let store = FakeStore::new();
-    let nodes = fake_store::nodes(1, &store);
-    let core = core_of(fake_store::client(&nodes));
+    let (store, nodes, core) = setup();
     let notices = core.notices().clone();
     core.detach(open(&core, lock()).await.handle);
     drop(core);
@@ -289,9 +288,7 @@ async fn a_cache_that_was_closed_fails_every_read() {
 
 #[tokio::test]
 async fn the_cursor_of_leases_leads_through_all_pages_up_to_the_limit() {
-    let store = FakeStore::new();
-    let nodes = fake_store::nodes(1, &store);
-    let core = core_of(fake_store::client(&nodes));
+    let (store, _nodes, core) = setup();
     for _ in 0..5 {
         open(&core, lease()).await;
     }
@@ -299,7 +296,7 @@ async fn the_cursor_of_leases_leads_through_all_pages_up_to_the_limit() {
         let request = Some(v1::LeaseListRequest { limit, ..v1::LeaseListRequest::default() });
         let (mut cursor, mut listed) = (Bytes::new(), Vec::new());
         loop {
-            let reply = ask(&core, ClientRequest::LeasePage(LeasePage { request, cursor }), None).await;
+            let reply = call(&core, ClientRequest::LeasePage(LeasePage { request, cursor }), None).await;
             let Reply::Client(ClientReply::Page(page)) = reply else { panic!("{reply:?}") };
             listed.extend(page.leases.iter().map(|summary| summary.lease));
             cursor = page.cursor.into();
@@ -310,7 +307,7 @@ async fn the_cursor_of_leases_leads_through_all_pages_up_to_the_limit() {
         assert_eq!(listed, store.leases()[..expected]);
     }
     let malformed = ClientRequest::LeasePage(LeasePage { request: None, cursor: "1-x-1".into() });
-    assert_eq!(error(&ask(&core, malformed, None).await), Some(ErrorKind::InvalidArgument));
+    assert_eq!(error(&call(&core, malformed, None).await), Some(ErrorKind::InvalidArgument));
 }
 
 #[tokio::test]
@@ -320,6 +317,6 @@ async fn a_watch_rejects_options_that_it_cannot_apply() {
     let nothing = ClientRequest::Watch(OpenWatch { no_puts: true, no_deletes: true, ..OpenWatch::default() });
     let filtered = ClientRequest::WatchFromSnapshot(OpenWatch { keys_only: true, ..OpenWatch::default() });
     for request in [nothing, filtered] {
-        assert_eq!(error(&ask(&core, request, None).await), Some(ErrorKind::InvalidArgument));
+        assert_eq!(error(&call(&core, request, None).await), Some(ErrorKind::InvalidArgument));
     }
 }

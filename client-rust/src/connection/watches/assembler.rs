@@ -19,12 +19,10 @@ impl Assembler {
         Self { delivered: Revision(first.get().saturating_sub(1)), partial: Vec::new() }
     }
 
-    /// The number of events of the incomplete revision.
     pub(super) fn buffered(&self) -> usize {
         self.partial.len()
     }
 
-    /// Takes events, and returns the revisions that they complete.
     pub(super) fn events(&mut self, batch: EventBatch) -> Result<Option<WatchUpdate>, &'static str> {
         let first = batch.events.first().map(WatchEvent::revision);
         let events = if self.partial.is_empty() && !batch.incomplete && first > Some(self.delivered) {

@@ -36,17 +36,14 @@ const PING: v1::WatchRequest = v1::WatchRequest { watch_id: 0, action: None };
 /// How many watches share one decoded message. Each watch changes the message's reference count, and if all watches
 /// shared one count, the CPU cores would contend for its cache line.
 const SHARERS_MAX: usize = 256;
-/// How many messages are read at once, if they have arrived.
 const ANSWERS_AT_ONCE: usize = 16;
 /// A reader yields after it has assembled this many events of one revision. Its thread may also renew leases.
 const EVENTS_PER_POLL_MAX: usize = 4096;
 
-/// The links of a client, by the node they lead to.
 #[derive(Default)]
 pub(crate) struct WatchLinks(Mutex<BTreeMap<Address, Arc<Link>>>);
 
 impl WatchLinks {
-    /// Returns a node with an established link that is not in `tried`.
     pub(crate) fn established(&self, tried: &[Address]) -> Option<Address> {
         let links = self.0.lock();
         let mut working = links.iter().filter(|(_, link)| link.state.lock().phase == Phase::Established);
@@ -95,13 +92,10 @@ impl WatchLinks {
     }
 }
 
-/// One stream of watches.
 #[derive(Default)]
 struct Link {
     state: Mutex<LinkState>,
-    /// Wakes the request side of the stream.
     requests: Notify,
-    /// Wakes the task once no watch is left.
     idle: Notify,
 }
 
@@ -123,7 +117,6 @@ struct LinkState {
 /// The watches that a message names, except those that have ended.
 #[derive(Default)]
 struct Recipients {
-    /// The ids as in the message.
     ids: Vec<u64>,
     /// Sorted by namespace and id, since the watches of one reader were mostly opened one after the other.
     list: Vec<Recipient>,
@@ -140,7 +133,6 @@ enum Phase {
     #[default]
     Opening,
     Established,
-    /// The link accepts no more watches.
     Ended,
 }
 
@@ -173,7 +165,6 @@ impl LinkState {
         removed
     }
 
-    /// Removes a watch, and cancels it on the node.
     fn cancel(&mut self, link: &Link, id: u64) {
         if !self.remove(link, id) {
             return;
@@ -206,7 +197,6 @@ impl LinkState {
 }
 
 impl Link {
-    /// Opens the stream and delivers its messages, until it breaks.
     async fn serve(self: &Arc<Self>, network: &Network, address: &Address) -> Failure {
         let connection = match network.connections.get(address).await {
             Ok(connection) => connection,
@@ -339,7 +329,6 @@ impl Link {
         }
     }
 
-    /// Ends the remaining watches.
     fn end(&self, failure: &Failure) {
         let mut wakes = WakeBatch::default();
         let mut state = self.state.lock();
@@ -353,7 +342,6 @@ impl Link {
     }
 }
 
-/// Whether a watch ends because the client has no valid token.
 fn is_unauthenticated(answer: &v1::WatchResponse) -> bool {
     let Some(Kind::Ended(v1::WatchEnded { error: Some(error), .. })) = &answer.kind else { return false };
     error.code == ErrorCode::Unauthenticated.number()
@@ -424,7 +412,6 @@ pub(crate) struct Subscription {
 pub(crate) enum Delivery {
     Created(v1::WatchCreated),
     Update(WatchUpdate),
-    /// The last delivery.
     Ended(EndReason),
 }
 

@@ -13,7 +13,6 @@ use parking_lot::Mutex;
 use crate::protocol::{Cause, Failure, Namespace, StripPrefix as _};
 use crate::types::{KeyValue, WatchEvent, WatchEvents};
 
-/// Default limit for the bytes that wait for a reader.
 pub(crate) const MAILBOX_BYTES_MAX: u32 = 4 << 20;
 /// The bytes that an event counts in a mailbox in addition to its keys and values.
 const EVENT_BYTES: usize = 128;
@@ -24,11 +23,9 @@ pub(super) enum WatchMessage {
     Created(Box<v1::WatchCreated>),
     Events(EventBatch),
     Bookmark(Revision),
-    /// The last message.
     Ended(Box<EndReason>),
 }
 
-/// Why a watch on a link ended.
 #[derive(Clone, Debug)]
 pub(crate) enum EndReason {
     /// Its reader was too slow.
@@ -42,12 +39,10 @@ impl EndReason {
     }
 }
 
-/// The events of one message.
 #[derive(Clone, Debug)]
 pub(super) struct EventBatch {
     /// In the order of revisions.
     pub(super) events: WatchEvents,
-    /// The size of the events in a mailbox.
     bytes: u32,
     /// Whether the last revision continues in the next message.
     pub(super) incomplete: bool,
@@ -105,13 +100,9 @@ pub(super) struct Mailbox(Mutex<MailboxState>);
 const _: () = assert!(size_of::<Mailbox>() == 64);
 
 struct MailboxState {
-    /// Wakes the task that polled the mailbox last.
     reader: Waker,
-    /// Whether the reader waits to be woken.
     sleeps: bool,
-    /// The limit for the bytes that wait.
     bytes_max: u32,
-    /// The next message.
     message: Option<WatchMessage>,
     /// The messages after it; `None` as long as the reader keeps up.
     backlog: Option<Box<Backlog>>,
@@ -223,7 +214,6 @@ impl MailboxState {
 }
 
 impl WatchEvent {
-    /// The size of the event in a mailbox.
     fn bytes(&self) -> usize {
         let size = |kv: &KeyValue| kv.key.len() + kv.value.len();
         let now = match self {

@@ -15,7 +15,7 @@ use super::OPERATION;
 use super::registrar::Registrar;
 use super::status::{RegistrationState, Status};
 use crate::client::Client;
-use crate::recipes::queue::{with_outage, within};
+use crate::recipes::waits::{with_outage, within};
 use crate::types::{Error, ErrorKind, IntoBytes, Outcome};
 
 /// An upper bound for what the transaction that writes a key contains besides keys and the value.
@@ -85,7 +85,7 @@ impl Register {
         match within(&caller, OPERATION, timeout, cancel.run_until_cancelled(written).map(Ok)).await {
             Ok(Some(written)) => written.map(|()| registration),
             Ok(None) => Err(Error::cancelled(OPERATION)),
-            Err(late) => Err(with_outage(late.with_message("timed out before the key was written"), outage)),
+            Err(timed_out) => Err(with_outage(timed_out.with_message("timed out before the key was written"), outage)),
         }
     }
 }

@@ -26,7 +26,8 @@ use crate::observe::Notice;
 use crate::protocol::Idempotency;
 use crate::recipes::lease_id::draw_lease_id;
 use crate::recipes::pending_key::PendingKey;
-use crate::recipes::queue::{is_recoverable, pause};
+use crate::recipes::waits::{is_recoverable, pause};
+use crate::requests::write_or_read;
 use crate::types::{Error, ErrorKind, HoldState, LossReason, Outcome};
 
 /// The key is read again after one to two of these periods without a change. No watch reports that a server was rolled back.
@@ -39,11 +40,9 @@ const WARN_AFTER: Duration = Duration::from_secs(4);
 /// ones were applied by then.
 const UNCONFIRMED_MAX: usize = 8;
 
-/// The background task of one registration; see the module documentation.
 pub(super) struct Registrar {
     client: Client,
     key: Bytes,
-    /// The key with the prefix of the namespace.
     full_key: Bytes,
     /// Whether the first write, too, leaves another owner's version alone.
     if_absent: bool,
@@ -60,20 +59,17 @@ pub(super) struct Registrar {
     pending: Option<PendingKey>,
 }
 
-/// The key as of a revision.
 struct KeyRead {
     kv: Option<v1::KeyValue>,
     revision: Revision,
 }
 
 impl KeyRead {
-    /// 0 if the key does not exist.
     fn mod_revision(&self) -> Revision {
         Revision(self.kv.as_ref().map_or(0, |kv| kv.mod_revision))
     }
 }
 
-/// The result of a conditional write.
 enum Swap {
     Applied(Revision),
     Conflict(KeyRead),
@@ -273,14 +269,7 @@ impl Registrar {
 
     /// Applies `write` if the key was last changed at the revision `expected`, and reads the key otherwise.
     async fn swap(&self, expected: Revision, write: Operation) -> Result<Swap, Error> {
-        let key = self.full_key.clone();
-        let target = Some(v1::compare::Target::ModRevision(expected.get()));
-        let request = v1::TxnRequest {
-            compare: vec![v1::Compare { key: key.clone(), relation: v1::compare::Relation::Equal.into(), target }],
-            then: vec![v1::TxnOperation { operation: Some(write) }],
-            otherwise: vec![v1::TxnOperation { operation: Some(Operation::Get(v1::GetRequest { key, read: None })) }],
-            ..Default::default()
-        };
+        let request = write_or_read(self.full_key.clone(), v1::compare::Target::ModRevision(expected.get()), write);
         let mut response = background_call(&self.client, request, Idempotency::NotIdempotent).await?;
         let revision = Revision(response.header.unwrap_or_default().revision);
         Ok(match response.results.pop().and_then(|result| result.result) {
@@ -391,7 +380,6 @@ impl Registrar {
         }
     }
 
-    /// Publishes the status, and logs a problem when it begins.
     fn report(&self, status: Status) {
         let previous = self.status.send_replace(status.clone());
         match (previous, status) {
@@ -411,7 +399,6 @@ impl Registrar {
         Error::new(OPERATION, ErrorKind::FailedPrecondition, Outcome::NotApplied, message)
     }
 
-    /// Completes a sentence whose object is the key.
     fn describe(&self, beginning: &str) -> String {
         format!("{beginning} the key {:?}", String::from_utf8_lossy(&self.key))
     }

@@ -40,7 +40,6 @@ impl SharedLease {
         lease
     }
 
-    /// The longest time for which a recovering registration waits before a grant.
     pub(super) fn jitter_max(&self) -> Duration {
         JITTER_MAX.min(self.ttl / 4)
     }
@@ -144,7 +143,6 @@ pub(super) async fn background_call<R: Unary>(
         .map(|(reply, _)| reply)
 }
 
-/// A random time below `max`.
 pub(super) fn jitter(client: &Client, max: Duration) -> Duration {
     max.mul_f64(client.shared().state.lock().rng.f64())
 }

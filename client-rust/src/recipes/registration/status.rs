@@ -49,7 +49,6 @@ impl fmt::Display for RegistrationState {
     }
 }
 
-/// A [`RegistrationState`] with its details.
 #[derive(Clone, Debug)]
 pub(super) enum Status {
     Registered {
