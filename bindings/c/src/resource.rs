@@ -8,7 +8,6 @@ use d_engine_bridge::ForkGuard;
 use d_engine_bridge::messages::{ClientReply, ClientRequest, Handle, Opened, Reply};
 use d_engine_proto::v1;
 
-use crate::answer::d_engine_answer;
 use crate::client::{Owner, call_blocking, d_engine_client};
 use crate::ffi::{Fallible, deref};
 

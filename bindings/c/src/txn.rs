@@ -203,7 +203,7 @@ pub unsafe extern "C" fn d_engine_txn_if_held(txn: *mut d_engine_txn, lock: *con
             if opened.key.is_empty() {
                 return invalid("a kept lease cannot be the condition of a transaction: attach the keys to it instead");
             }
-            Ok((d_engine_bytes::to_answer(&opened.key), Target::CreateRevision(opened.revision)))
+            Ok((d_engine_bytes::of(&opened.key), Target::CreateRevision(opened.revision)))
         });
     }
 }
