@@ -15,13 +15,14 @@ impl Consensus {
         // The members as of the last completed membership change.
         let members = self.reported_members();
         let voters = members.iter().filter(|(_, reported)| reported.is_voter);
-        let hellos = self.inner.peers.last_hellos.lock();
         let clocks = voters.map(|(id, _)| {
             if *id == self.node_id() {
                 return Some(milliseconds(unix_time()));
             }
-            let (hello, received) = hellos.get(&id.get())?;
-            Some(hello.unix_time_ms.saturating_add(milliseconds(Moment::now().since(*received))))
+            self.inner.peers.table.get(id.get(), |peer| {
+                let report = peer.report()?;
+                Some(report.unix_time_ms.saturating_add(milliseconds(Moment::now().since(report.received))))
+            })
         });
         median_of_quorum(&clocks.collect::<Vec<_>>())
     }

@@ -26,7 +26,7 @@ impl Consensus {
     /// Records whether the disk is full. While it is, this node reports a health problem, so a healthy leader does not
     /// transfer leadership to it even if it has a higher leader priority.
     pub(crate) fn set_disk_full(&self, is_full: bool) {
-        self.inner.peers.priorities.is_disk_full.store(is_full, Ordering::Relaxed);
+        self.inner.health.is_disk_full.store(is_full, Ordering::Relaxed);
     }
 
     /// Bytes of the commands that this process has applied.

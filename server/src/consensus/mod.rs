@@ -20,6 +20,7 @@
 //! types                  entries and members, as Raft sees them
 //! snapshots              snapshots of the state machine, on disk
 //! log                    the Raft log: writing, applying and purging entries
+//! cluster                what this node knows about the other members
 //! election               elections, the leader lease and leadership transfer
 //! peers                  connections and outgoing requests to the other members
 //! requests               proposals, ReadIndex and forwarding to the leader
@@ -48,6 +49,7 @@
 // begin_alone               the initial state of a new cluster with this node as its only voter
 // replay                    applies the rest of a stopped node's log, committed or not
 
+mod cluster;
 mod cluster_time;
 mod disk_space;
 mod election;

@@ -527,7 +527,7 @@ async fn leadership_is_not_transferred_to_a_voter_that_has_just_stopped() {
     within(follower.consensus.leader_changes().wait_for(Option::is_some)).await.unwrap();
     within(follower.consensus.confirm_read()).await.unwrap();
     within(follower.stop()).await;
-    until("a heartbeat fails", || !leader.inner.peers.latency.is_responding(id)).await;
+    until("a heartbeat fails", || !leader.inner.peers.table.get(id, |peer| peer.responded_to_last_request())).await;
     assert_ne!(within(leader.transfer_leadership(None)).await.unwrap().leader_id, id);
 }
 

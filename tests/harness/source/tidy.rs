@@ -113,6 +113,7 @@ const LAYERINGS: [Layering; 3] = [
             "types",
             "snapshots",
             "log",
+            "cluster",
             "election",
             "peers",
             "requests",

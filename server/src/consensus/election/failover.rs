@@ -36,12 +36,11 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::backoff::ElectionBackoff;
-use super::latency::LatencyTracker;
 use super::leadership::{Leadership, Role};
-use super::priorities::LeaderPriorities;
 use crate::clock::Moment;
 use crate::config::consensus::Timings;
-use crate::consensus::log::Raft;
+use crate::consensus::cluster::PeerTable;
+use crate::consensus::log::{LogWriteTimes, Raft};
 use crate::consensus::types::{TypeConfig, watch_server_state};
 
 /// How often per heartbeat interval a follower that hears nothing from its leader checks whether its own process was
@@ -58,13 +57,10 @@ const LEASELESS_MAX: Duration = Duration::from_secs(10);
 
 /// Decides when this node may campaign, grant a pre-vote, and send as a leader.
 pub(crate) struct Failover {
-    /// The configured timeouts, the measured round trips and disk write times, and access to openraft's metrics.
-    latency: Arc<LatencyTracker>,
-    /// This node's role, term and leader lease, and its promise not to vote.
+    table: Arc<PeerTable>,
     leadership: Arc<Leadership>,
-    /// The members' configured leader priorities, which decide the order of the turns.
-    priorities: Arc<LeaderPriorities>,
-    /// The value last passed to [`Self::set_may_campaign`].
+    log_write_times: Arc<Mutex<LogWriteTimes>>,
+    pub(crate) leader_timeout: Duration,
     may_campaign: AtomicBool,
     /// Delays the next campaign while an earlier election may still finish.
     backoff: Mutex<ElectionBackoff>,
@@ -120,12 +116,13 @@ struct LeaderTimer {
 
 impl Failover {
     pub(crate) fn new(
-        latency: Arc<LatencyTracker>,
+        table: Arc<PeerTable>,
         leadership: Arc<Leadership>,
-        priorities: Arc<LeaderPriorities>,
+        log_write_times: Arc<Mutex<LogWriteTimes>>,
+        leader_timeout: Duration,
     ) -> Self {
         let (may_campaign, backoff, streams, pauses) = Default::default();
-        Self { latency, leadership, priorities, may_campaign, backoff, streams, pauses }
+        Self { table, leadership, log_write_times, leader_timeout, may_campaign, backoff, streams, pauses }
     }
 
     /// Sets whether this node may campaign. It may not while it is not a member, while a promise from before a restart
@@ -172,7 +169,7 @@ impl Failover {
 
     /// Campaigns whenever it is this node's turn. Runs until openraft stops.
     pub(crate) async fn run(self: Arc<Self>, raft: Raft) {
-        let Timings { election_min, election_max, heartbeat, .. } = self.latency.timings;
+        let Timings { election_min, election_max, heartbeat, .. } = self.table.timings;
         let (mut raft_state, mut streams) = (watch_server_state(&raft), self.streams.subscribe());
         loop {
             let (now, check_interval) = (Moment::now(), heartbeat / CHECKS_PER_HEARTBEAT);
@@ -209,27 +206,26 @@ impl Failover {
 
     /// The timeout for the current leader. `None` unless this node follows a leader that has announced no transfer.
     fn leader_timer(&self) -> Option<LeaderTimer> {
-        let (me, leader, heard, membership) = self.latency.with_raft_metrics(|metrics| {
+        let (me, leader, heard, membership) = self.table.with_raft_metrics(|metrics| {
             // `into_inner().0` unwraps openraft's instant into a `Moment`.
             let heard = metrics.last_leader_contact?.into_inner().0;
             Some((metrics.id, *metrics.vote.leader_id(), heard, Arc::clone(&metrics.membership_config)))
         })??;
-        let Timings { election_max, heartbeat, .. } = self.latency.timings;
+        let Timings { election_max, heartbeat, .. } = self.table.timings;
         let timeout = match *self.streams.borrow() {
             // The leader has given up its lease, so there is nothing to wait for.
             LeaderStreams { term, is_transferring: true, .. } if term == leader.term => return None,
             // All streams have closed, so the leader has exited: wait only for the promise.
             LeaderStreams { term, open: 0, .. } if term == leader.term => election_max,
-            _ if !guard!("leader-timeout") => election_max,
-            _ => self.latency.leader_timeout,
+            _ if guard!("leader-timeout") => self.leader_timeout,
+            _ => election_max,
         };
         // The time added for this process's pauses is bounded, so that a node that stalls all the time still campaigns.
-        let paused = self.pauses.lock().since(heard, Moment::now()).min(self.latency.leader_timeout);
+        let paused = self.pauses.lock().since(heard, Moment::now()).min(self.leader_timeout);
         // The promise may end later: a leader on a slow link can have it lengthened, and a restart renews it.
         let ends = (heard + timeout + paused).max(self.leadership.vote_promise.ends_at());
         // `leader` comes from this node's vote, so `voted_for` is the leader's node ID.
-        let turns_before =
-            voters_before(leader.voted_for, me, membership.voter_ids(), |id| self.priorities.priority_of(id));
+        let turns_before = voters_before(leader.voted_for, me, membership.voter_ids(), |id| self.table.priority_of(id));
         Some(LeaderTimer { term: leader.term, heard, ends, turn: turns_before.map(|turns| ends + heartbeat * turns) })
     }
 
@@ -244,13 +240,13 @@ impl Failover {
         }
         // The backoff after an election that produced no leader depends on how slow the disk and the links are.
         let (last_vote_write, round_trip) =
-            (self.latency.log_write_times.lock().last_vote_write, self.latency.quorum_round_trip());
+            (self.log_write_times.lock().last_vote_write, self.table.quorum_round_trip());
         let backoff_ends = self.backoff.lock().earliest_campaign(
             term,
             last_vote_write,
             self.leadership.last_leader_term(),
             round_trip,
-            self.latency.timings,
+            self.table.timings,
         );
         now < backoff_ends && guard!("election-backoff")
     }
@@ -274,9 +270,10 @@ impl Failover {
     /// has the lower ID, this node delays its own campaign until the candidate has had time to win. Otherwise the two
     /// would split the vote.
     pub(crate) fn note_pre_vote_granted(&self, me: u32, candidate: u32, term: u64) {
-        if let Some(round_trip) = self.latency.round_trip_if_slow(candidate).filter(|_| candidate < me) {
-            let last_write_time =
-                self.latency.log_write_times.lock().last_write_duration.min(self.latency.leader_timeout);
+        if let Some(round_trip) =
+            self.table.get(candidate, |peer| peer.latency.round_trip_if_slow()).filter(|_| candidate < me)
+        {
+            let last_write_time = self.log_write_times.lock().last_write_duration.min(self.leader_timeout);
             self.backoff.lock().defer(term, Moment::now() + 2 * (round_trip + last_write_time));
         }
     }
@@ -285,7 +282,7 @@ impl Failover {
     pub(crate) fn must_stop_sending(&self) -> bool {
         let now = Moment::now();
         let Some(began) = self.silence_begins().filter(|begins| *begins <= now) else { return false };
-        let election_time = self.latency.leader_timeout + 2 * self.latency.timings.election_max;
+        let election_time = self.leader_timeout + 2 * self.table.timings.election_max;
         // Silent periods and sending periods of that length alternate, beginning with a silent period.
         let is_silent = (now.since(began).as_nanos() / election_time.as_nanos()).is_multiple_of(2);
         if is_silent {
@@ -300,8 +297,9 @@ impl Failover {
         let lost = self.leadership.quorum_lost_at()?;
         // The silence begins once the heartbeats to a quorum have had no response for `timeout`, and at the latest
         // `LEASELESS_MAX` after the quorum was lost. `quorum_round_trip` is zero unless the quorum needs a slow link.
-        let timeout = self.latency.timings.election_max + 2 * self.latency.quorum_round_trip();
-        let deadline = self.latency.quorum_overdue_since().map(|since| lost.max(since + timeout));
+        let timeout = self.table.timings.election_max + 2 * self.table.quorum_round_trip();
+        let deadline =
+            self.table.with_quorums(|quorums| quorums.overdue_since()).map(|since| lost.max(since + timeout));
         deadline.into_iter().chain([lost + LEASELESS_MAX]).min()
     }
 }

@@ -55,6 +55,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
 use super::freshness::{CommitReport, Freshness};
+use super::manual_transfer::ManualTransfer;
 use super::promise::VotePromise;
 use crate::clock::Moment;
 use crate::config::consensus::Timings;
@@ -122,6 +123,7 @@ pub(crate) struct Leadership {
     /// This node's own promise not to vote. It covers the time after a restart, and any extra time that a leader on a
     /// slow link has requested.
     pub(crate) vote_promise: Arc<VotePromise>,
+    pub(crate) manual_transfer: ManualTransfer,
     /// The last term in which a leader was published; 0: none yet.
     last_leader_term: AtomicU64,
     /// The age of this node's data: the time since the leader reported the latest commit index that is applied here.
@@ -180,6 +182,7 @@ impl Leadership {
             last_contact: AtomicU64::new(0),
             quorum_lost_at: AtomicU64::new(0),
             vote_promise: Arc::default(),
+            manual_transfer: ManualTransfer::default(),
             last_leader_term: AtomicU64::new(0),
             freshness: Mutex::default(),
         }

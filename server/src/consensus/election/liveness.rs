@@ -1,22 +1,17 @@
 //! The leader's view of which members respond, and how far behind their logs are. A member *responds* if the leader has
 //! heard from it within the liveness timeout, which is twice the maximum election timeout.
-//!
-//! `LatencyTracker` holds the configured timeouts, and when each member's last response arrived.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use openraft::RaftMetrics;
 
-use super::latency::LatencyTracker;
 use crate::clock::Moment;
+use crate::consensus::cluster::PeerTable;
 use crate::consensus::types::TypeConfig;
 
 /// The members that respond, this node included, with how many log entries each lacks. `None` unless this node leads.
-pub(crate) fn responsive_members(
-    metrics: &RaftMetrics<TypeConfig>,
-    latency: &LatencyTracker,
-) -> Option<BTreeMap<u32, u64>> {
+pub(crate) fn responsive_members(metrics: &RaftMetrics<TypeConfig>, latency: &PeerTable) -> Option<BTreeMap<u32, u64>> {
     let replication = metrics.replication.as_ref()?;
     let (now, last_index) = (Moment::now(), metrics.last_log_index.unwrap_or(0));
     let members = last_heard(metrics, latency)?.filter_map(|(id, heard_at)| {
@@ -33,14 +28,14 @@ pub(crate) fn responsive_members(
 /// its arrival, which `latency` has recorded. `None` unless this node leads.
 fn last_heard(
     metrics: &RaftMetrics<TypeConfig>,
-    latency: &LatencyTracker,
+    latency: &PeerTable,
 ) -> Option<impl Iterator<Item = (u32, Option<Moment>)>> {
     let others = metrics.heartbeat.as_ref()?.iter().filter(|(id, _)| **id != metrics.id);
     let is_recent = |arrived: &Moment| Moment::now().since(*arrived) < latency.timings.liveness_timeout();
     // `sent` is `None` if the member has acknowledged nothing in this term. `into_inner().0` unwraps it to a `Moment`.
     Some(others.map(move |(id, sent)| {
         let heard_at = sent.and_then(|sent| {
-            let arrived_at = latency.last_acknowledged_at(*id).filter(is_recent);
+            let arrived_at = latency.get(*id, |peer| peer.latency.last_acknowledged_at()).filter(is_recent);
             arrived_at.max(Some(sent.into_inner().0))
         });
         (*id, heard_at)
@@ -55,7 +50,7 @@ pub(crate) struct UnresponsiveMembers(BTreeMap<u32, (Moment, bool)>);
 impl UnresponsiveMembers {
     /// The members that have stopped or resumed responding, each with whether it responds now. Each change is returned
     /// once. Empty unless this node leads.
-    pub(crate) fn changes(&mut self, metrics: &RaftMetrics<TypeConfig>, latency: &LatencyTracker) -> Vec<(u32, bool)> {
+    pub(crate) fn changes(&mut self, metrics: &RaftMetrics<TypeConfig>, latency: &PeerTable) -> Vec<(u32, bool)> {
         let Some(others) = last_heard(metrics, latency) else {
             self.0.clear();
             return Vec::new();

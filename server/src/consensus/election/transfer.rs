@@ -15,14 +15,14 @@ use d_engine_common::{guard, reached};
 use d_engine_proto::NodeId;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::raft::VoteRequest;
+use parking_lot::Mutex;
 
-use super::latency::LatencyTracker;
 use super::leadership::{LeaderInfo, Leadership};
 use super::liveness::{describe_lag, responsive_members};
-use super::priorities::LeaderPriorities;
 use crate::clock::Moment;
 use crate::config::consensus::Timings;
-use crate::consensus::log::Raft;
+use crate::consensus::cluster::{Peer, PeerTable};
+use crate::consensus::log::{LogWriteTimes, Raft};
 use crate::consensus::types::{NO_NODE_ID, RaftVote};
 use crate::limits::LEARNER_LAG_ENTRIES_MAX;
 use crate::metrics::Metrics;
@@ -112,10 +112,8 @@ impl Voters {
 pub(crate) struct LeadershipTransfer {
     pub(crate) raft: Raft,
     pub(crate) leadership: Arc<Leadership>,
-    /// The members' configured leader priorities and reported health, and the operator's last choice of a leader.
-    pub(crate) priorities: Arc<LeaderPriorities>,
-    /// The measured round trips to the members, and the times of this node's disk writes.
-    pub(crate) latency: Arc<LatencyTracker>,
+    pub(crate) table: Arc<PeerTable>,
+    pub(crate) log_write_times: Arc<Mutex<LogWriteTimes>>,
     pub(crate) timings: Timings,
     pub(crate) metrics: Arc<Metrics>,
 }
@@ -203,13 +201,13 @@ impl LeadershipTransfer {
         };
         if successor == me {
             if initiator == Initiator::Operator {
-                self.priorities.note_chosen_by_operator(term, Moment::now());
+                self.leadership.manual_transfer.note_chosen(term, Moment::now());
             }
             return Ok(LeaderInfo { leader_id: me, term });
         }
         if initiator == Initiator::Operator {
             // The request to the successor then says that an operator chose it, so it ignores priorities for a while.
-            self.priorities.note_manual_transfer(term, successor);
+            self.leadership.manual_transfer.note_requested(term, successor);
         }
         tracing::info!(successor, "transferring leadership");
         // The lease of `term` stays suspended for good. That of any later term is suspended until this returns.
@@ -229,7 +227,7 @@ impl LeadershipTransfer {
     /// How long a voter with a disk like this node's needs to store an entry that arrives just after an fsync has
     /// begun: twice the duration of this node's last write. `None` if the minimum election timeout suffices.
     pub(crate) fn slow_disk_append_time(&self) -> Option<Duration> {
-        let time = 2 * self.latency.log_write_times.lock().last_write_duration.min(SYNC_AND_ROUND_TRIP_MAX);
+        let time = 2 * self.log_write_times.lock().last_write_duration.min(SYNC_AND_ROUND_TRIP_MAX);
         (time > self.timings.election_min && guard!("slow-successor")).then_some(time)
     }
 
@@ -266,32 +264,34 @@ impl LeadershipTransfer {
 
     /// How long a successor may take to win the election and apply the first entry of its term.
     fn timeout(&self) -> Duration {
-        let last_write = self.latency.log_write_times.lock().last_write_duration;
+        let last_write = self.log_write_times.lock().last_write_duration;
         // Four election timeouts, plus seven fsyncs with a round trip each: the successor and a voter each store two
         // votes and that entry, which makes six fsyncs, and a seventh may already be in progress.
-        4 * self.timings.election_max + 7 * (last_write + self.latency.quorum_round_trip()).min(SYNC_AND_ROUND_TRIP_MAX)
+        4 * self.timings.election_max + 7 * (last_write + self.table.quorum_round_trip()).min(SYNC_AND_ROUND_TRIP_MAX)
     }
 
     /// The current view of the voters. `None` unless this node leads.
     fn voters(&self) -> Option<Voters> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
-        let live = responsive_members(&metrics, &self.latency)?;
+        let live = responsive_members(&metrics, &self.table)?;
         let ids = metrics.membership_config.membership().get_joint_config().last().cloned().unwrap_or_default();
         // `live` has the members that were heard from within the liveness timeout, so it includes one that has just
         // stopped. A transfer to that member would pause writes, so `is_responding` also requires a response to the
         // last heartbeat or hello.
-        let others =
-            live.iter().filter(|(id, _)| **id != metrics.id && ids.contains(id) && self.latency.is_responding(**id));
+        let others = live.iter().filter(|(id, _)| {
+            **id != metrics.id && ids.contains(id) && self.table.get(**id, Peer::responded_to_last_request)
+        });
         let responding: Vec<(u64, u32)> = others.map(|(id, behind)| (*behind, *id)).collect();
         let term = metrics.current_term;
         drop(metrics);
         // After a failed transfer, writes are paused until any voter takes over, so priority and health are ignored.
         let priorities = match self.leadership.transfer_has_failed(term) {
             true => BTreeMap::new(),
-            false => {
-                responding.iter().filter_map(|(_, id)| Some((*id, self.priorities.priority_if_healthy(*id)?))).collect()
-            }
+            false => responding
+                .iter()
+                .filter_map(|(_, id)| Some((*id, self.table.get(*id, Peer::priority_if_healthy)?)))
+                .collect(),
         };
         Some(Voters { term, ids, responding, priorities })
     }

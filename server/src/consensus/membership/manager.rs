@@ -281,7 +281,7 @@ impl MembershipTask {
 
     /// Logs which members stop responding to this leader, and which respond again.
     fn log_unresponsive(&self, unresponsive: &mut UnresponsiveMembers) {
-        let changes = unresponsive.changes(&self.raft.metrics().borrow_watched(), &self.transfer.latency);
+        let changes = unresponsive.changes(&self.raft.metrics().borrow_watched(), &self.transfer.table);
         for (id, responds) in changes {
             let member = self.raft.metrics().borrow_watched().membership_config.membership().get_node(&id).cloned();
             let address = member.map(|member| self.peers.address_of(id, &member));

@@ -85,7 +85,7 @@ impl MembershipTask {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         // Returns early unless this node leads. A member counts as responsive if `latency` shows a recent response.
-        let responsive_member_lags = responsive_members(&metrics, &self.transfer.latency)?;
+        let responsive_member_lags = responsive_members(&metrics, &self.transfer.table)?;
         let members: BTreeMap<u32, Member> = effective.nodes().map(|(id, member)| (*id, member.clone())).collect();
         let configs = effective.membership().get_joint_config();
         // This node's member record, paired with the addresses at which it is configured to run.

@@ -12,15 +12,16 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use d_engine_common::quorum::Quorum;
 use d_engine_proto::{NodeId, v1};
-use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use crate::clock::Moment;
+use crate::consensus::cluster::{Peer, PeerTable};
 use crate::consensus::types::Membership;
 
 /// How long readiness waits for the connections. This is longer than a cluster's DNS caches keep an address. A link
@@ -31,8 +32,7 @@ const WAIT_MAX: Duration = Duration::from_secs(120);
 pub(crate) struct Connectivity {
     own_process: v1::MemberProcess,
     started: Moment,
-    /// The last hello response of each member that has responded on all connections that this node keeps open to it.
-    reached: Mutex<BTreeMap<u32, v1::HelloResponse>>,
+    table: Arc<PeerTable>,
     /// Whether the check has passed. Once set, the flag stays set: a link that breaks later must not take both of its
     /// ends out of service.
     has_passed: AtomicBool,
@@ -44,38 +44,28 @@ pub(crate) struct Connectivity {
 }
 
 impl Connectivity {
-    pub(super) fn new(id: u32, process: u64) -> Self {
-        let (reached, has_passed, has_received_hello, hello_from_unconnected_peer) = Default::default();
+    pub(super) fn new(id: u32, process: u64, table: Arc<PeerTable>) -> Self {
+        let (has_passed, has_received_hello, hello_from_unconnected_peer) = Default::default();
         Self {
             own_process: v1::MemberProcess { id, process },
             started: Moment::now(),
-            reached,
+            table,
             has_passed,
             has_received_hello,
             hello_from_unconnected_peer,
         }
     }
 
-    /// Records the result of probing member `id`. `hello` is `None` unless the member has responded on all connections
-    /// that this node keeps open to it.
-    pub(super) fn note_probe_result(&self, id: u32, hello: Option<v1::HelloResponse>) {
-        match hello {
-            Some(hello) => self.reached.lock().insert(id, hello),
-            None => self.reached.lock().remove(&id),
-        };
-    }
-
-    pub(super) fn retain_members(&self, is_member: impl Fn(u32) -> bool) {
-        self.reached.lock().retain(|id, _| is_member(*id));
-    }
-
     /// Records a hello from `caller`. Returns, for the response, the processes to which this process is connected,
     /// including itself.
     pub(crate) fn note_hello_and_list_connections(&self, caller: &v1::Route) -> Vec<v1::MemberProcess> {
         self.has_received_hello.fetch_or(caller.from != self.own_process.id, Ordering::Relaxed);
-        let reached = self.reached.lock();
-        let others = reached.iter().map(|(id, hello)| v1::MemberProcess { id: *id, process: hello.process });
-        let report: Vec<_> = others.chain([self.own_process]).collect();
+        let report: Vec<_> = self.table.with_peers(|peers| {
+            let others = peers
+                .iter()
+                .filter_map(|(id, peer)| Some(v1::MemberProcess { id: *id, process: peer.connected_process()? }));
+            others.chain([self.own_process]).collect()
+        });
         // Cluster ID 0 means that the sender belongs to no cluster yet.
         let is_in_a_cluster = caller.cluster_id != 0;
         if is_in_a_cluster && report.iter().all(|known| known.process != caller.from_process) {
@@ -99,51 +89,57 @@ impl Connectivity {
         let uses_host_names =
             membership.members.values().any(|(member, _)| member.peer_address.parse::<SocketAddr>().is_err());
         let voters: Vec<u32> = membership.voters().map(NodeId::get).collect();
-        let Some(problem) =
-            self.missing_link(&voters).filter(|_| uses_host_names && Moment::now().since(self.started) < WAIT_MAX)
+        let Some(problem) = self
+            .table
+            .with_peers(|peers| missing_link(self.own_process, &voters, peers))
+            .filter(|_| uses_host_names && Moment::now().since(self.started) < WAIT_MAX)
         else {
             self.has_passed.store(true, Ordering::Relaxed);
             return None;
         };
         Some(format!("{problem} yet: a DNS cache may have an old address, or a firewall blocks the connection"))
     }
+}
 
-    /// Describes a missing connection between this node and a running voter, in either direction.
-    fn missing_link(&self, voters: &[u32]) -> Option<String> {
-        let reached = self.reached.lock();
-        let reached_count = voters.iter().filter(|id| **id == self.own_process.id || reached.contains_key(id)).count();
-        // A voter counts as down if no reached member reports a connection to it. That evidence suffices only if the
-        // reached voters and this node form a quorum.
-        let is_down = |id: u32| {
-            Quorum::of(voters.len()).is_reached_by(reached_count)
-                && reached.values().flat_map(|hello| &hello.connected).all(|other| other.id != id)
-        };
-        voters.iter().filter(|id| **id != self.own_process.id).find_map(|id| match reached.get(id) {
-            Some(hello) if hello.connected.contains(&self.own_process) => None,
-            // That member lists only itself, so it reaches no other member. It must not keep all the others from being
-            // ready after a cluster restart.
-            Some(hello) if hello.connected.len() == 1 => None,
-            Some(_) => Some(format!("member {id} does not reach this node")),
-            None if is_down(*id) => None,
-            None => Some(format!("this node does not reach member {id}")),
-        })
-    }
+/// Describes a missing connection between this node and a running voter, in either direction.
+fn missing_link(own: v1::MemberProcess, voters: &[u32], peers: &BTreeMap<u32, Peer>) -> Option<String> {
+    let connected = peers.iter().filter(|(_, peer)| peer.connected_process().is_some());
+    let reached: BTreeMap<_, _> = connected.filter_map(|(id, peer)| Some((*id, peer.report()?))).collect();
+    let reached_count = voters.iter().filter(|id| **id == own.id || reached.contains_key(id)).count();
+    // A voter counts as down if no reached member reports a connection to it. That evidence suffices only if the
+    // reached voters and this node form a quorum.
+    let is_down = |id: u32| {
+        Quorum::of(voters.len()).is_reached_by(reached_count)
+            && !reached.values().any(|report| report.is_connected_to(id))
+    };
+    voters.iter().filter(|id| **id != own.id).find_map(|id| match reached.get(id) {
+        Some(report) if report.connected.contains(&own) => None,
+        // That member lists only itself, so it reaches no other member. It must not keep all the others from being
+        // ready after a cluster restart.
+        Some(report) if report.connected.len() == 1 => None,
+        Some(_) => Some(format!("member {id} does not reach this node")),
+        None if is_down(*id) => None,
+        None => Some(format!("this node does not reach member {id}")),
+    })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::consensus::cluster::Report;
 
     /// The missing link that member 1 (process 10) reports. Each response is a member and the processes it reaches.
     /// The first digit of a process ID is its member's ID.
     fn missing(responses: &[(u32, &[u32])]) -> Option<String> {
-        let connectivity = Connectivity::new(1, 10);
+        let mut peers = BTreeMap::<u32, Peer>::new();
         for (id, processes) in responses {
             let connected =
                 processes.iter().map(|it| v1::MemberProcess { id: it / 10, process: (*it).into() }).collect();
-            connectivity.note_probe_result(*id, Some(v1::HelloResponse { connected, ..Default::default() }));
+            let peer = peers.entry(*id).or_default();
+            peer.record_hello(Report { connected, ..Report::default() });
+            peer.record_connections(Some(u64::from(10 * id)));
         }
-        connectivity.missing_link(&[1, 2, 3])
+        missing_link(v1::MemberProcess { id: 1, process: 10 }, &[1, 2, 3], &peers)
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! The [`HealthProblem`]s that make this node a poor leader. A leader that has such a problem transfers
 //! leadership. A follower reports its problem to the leader, which then avoids that follower as a successor.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -14,7 +15,7 @@ use parking_lot::Mutex;
 use super::network::Peers;
 use crate::consensus::election::{HealthProblem, LAG_SAMPLE_INTERVAL, LeaderLag, responsive_members};
 use crate::consensus::failure::FatalError;
-use crate::consensus::log::{Raft, StallMonitor};
+use crate::consensus::log::{LogWriteTimes, Raft, StallMonitor};
 use crate::consensus::snapshots::SnapshotStore;
 
 /// The components of a node that can report a health problem. Clones share them.
@@ -30,30 +31,32 @@ pub(crate) struct NodeHealth {
     pub(crate) snapshots: Weak<SnapshotStore>,
     /// Holds the node's fatal error, if it has one.
     pub(crate) fatal_error: FatalError,
+    pub(crate) log_write_times: Arc<Mutex<LogWriteTimes>>,
+    pub(crate) is_disk_full: Arc<AtomicBool>,
+    pub(crate) is_stopping: Arc<AtomicBool>,
 }
 
 impl NodeHealth {
     /// This node's health problems. A stalled disk comes last, because a hello response reports only the first
     /// problem, and a leader may still choose a successor whose only problem is a stalled disk.
     pub(super) fn problems(&self) -> impl Iterator<Item = HealthProblem> + use<> {
-        // `priorities` has each member's leader priority. It also has the problems that other parts of this node flag,
-        // such as a shutdown or a full disk.
-        let Peers { latency, priorities, failover, replication, .. } = &self.peers;
+        let Peers { table, failover, replication, .. } = &self.peers;
         let has_apply_lag = self.lag.lock().is_slow();
         // A write to the Raft log has been pending for a whole election timeout.
-        let is_disk_stalled = latency.log_write_times.lock().pending_write_duration() >= latency.timings.election_max;
+        let is_disk_stalled = self.log_write_times.lock().pending_write_duration() >= table.timings.election_max;
         let problems = [
             self.stalls.apply_problem().map(|_| HealthProblem::HungStateMachine),
             has_apply_lag.then_some(HealthProblem::ApplyLag),
             // This node reaches a quorum only over slow links, or another voter reaches one faster.
-            latency.quorum_is_slow().then_some(HealthProblem::SlowLinks),
+            table.with_quorums(|quorums| quorums.are_slow()).then_some(HealthProblem::SlowLinks),
             // A node may not campaign just after a restart, or after its disk was rolled back.
             (!failover.may_campaign()).then_some(HealthProblem::Restarted),
             self.fatal_error.failure().borrow().is_some().then_some(HealthProblem::Failed),
             // This node cannot commit entries as the leader, or receives none as a follower.
             replication.problem().map(|_| HealthProblem::ReplicationStalled),
             self.snapshots.upgrade().filter(|it| it.is_current_corrupt()).map(|_| HealthProblem::CorruptSnapshot),
-            priorities.flagged_health_problem(),
+            self.is_stopping.load(Ordering::Relaxed).then_some(HealthProblem::Stopping),
+            self.is_disk_full.load(Ordering::Relaxed).then_some(HealthProblem::FullDisk),
             is_disk_stalled.then_some(HealthProblem::StalledDisk),
         ];
         problems.into_iter().flatten()
@@ -62,10 +65,12 @@ impl NodeHealth {
     /// This node's fitness to lead, for the response to a hello. The field `obstacle` has its first health problem.
     pub(crate) fn health_report(&self) -> v1::Candidacy {
         v1::Candidacy {
-            priority: self.peers.priorities.priority_of(self.peers.local.node_id),
+            priority: self.peers.table.priority_of(self.peers.local.node_id),
             obstacle: self.problems().next().map(|problem| problem.to_string()).unwrap_or_default(),
             applied_index: self.stalls.applied_index(),
-            reachable: self.peers.priorities.reachable_peers(),
+            reachable: self.peers.table.with_peers(|peers| {
+                peers.iter().filter(|(_, peer)| peer.responded_to_last_hello()).map(|(id, _)| *id).collect()
+            }),
         }
     }
 
@@ -115,7 +120,7 @@ impl NodeHealth {
         let metrics = raft.metrics();
         let metrics = metrics.borrow_watched();
         metrics.running_state.as_ref().ok()?;
-        let responsive = responsive_members(&metrics, &self.peers.latency).unwrap_or_default();
+        let responsive = responsive_members(&metrics, &self.peers.table).unwrap_or_default();
         let voters = metrics.membership_config.voter_ids();
         let voters = voters.filter(|id| *id != metrics.id && responsive.contains_key(id)).collect();
         Some((metrics.last_log_index.unwrap_or(0), metrics.local_committed.as_ref().map_or(0, |id| id.index()), voters))
@@ -126,7 +131,8 @@ impl NodeHealth {
     /// apply.
     async fn fetch_applied_index(&self, id: u32) -> (u32, u64, Duration) {
         let applied = self.peers.probe_member(id).await.map_or(0, |hello| hello.applied_index());
-        let round_trip = self.peers.latency.round_trip_if_slow(id).filter(|_| guard!("report-delay"));
+        let round_trip =
+            self.peers.table.get(id, |peer| peer.latency.round_trip_if_slow()).filter(|_| guard!("report-delay"));
         (id, applied, round_trip.unwrap_or_default())
     }
 }

@@ -23,6 +23,7 @@ use d_engine_common::reached;
 use d_engine_proto::v1;
 use futures_util::stream::BoxStream;
 use futures_util::{FutureExt, StreamExt, TryFutureExt};
+use openraft::RaftMetrics;
 use openraft::errors::RPCError;
 use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult};
 use parking_lot::Mutex;
@@ -37,6 +38,7 @@ use super::network::Peers;
 use super::wire::{append_result_from_wire, append_to_wire, unreachable_error};
 use crate::clock::{Moment, milliseconds};
 use crate::config::consensus::Timings;
+use crate::consensus::cluster::fast_round_trip_max;
 use crate::consensus::types::{Member, TypeConfig};
 use crate::limits::{HEARTBEATS_IN_FLIGHT_MAX, lease_ms_below};
 
@@ -108,8 +110,10 @@ impl LeaseHeartbeats {
         sending.await.unwrap_or_else(|status| {
             // Counts as an unanswered heartbeat, even if the failure came before any was sent. A leader that has lost
             // its quorum decides when to go silent (see `exchange`) by how long its heartbeats have been unanswered.
-            peers.latency.note_heartbeat_sent(id, Moment::now());
-            peers.latency.note_failure(id);
+            peers.table.update(id, |peer| {
+                peer.latency.note_heartbeat_sent(Moment::now());
+                peer.latency.note_failure();
+            });
             peers.lease_extensions.discard(id);
             Err(peers.unreachable_error(id, status))
         })
@@ -175,9 +179,14 @@ impl HeartbeatStream {
         // Whether the member's extension is in force, so that the leader may acknowledge on its behalf.
         // During a membership change, the member may be the only voter of the old or the new configuration. A sole
         // voter elects itself without a vote request, so its promise could not stop it, and does not count.
-        let is_covered =
-            || peers.lease_extensions.covers(follower, Moment::now()) && !peers.latency.is_sole_voter(follower.id);
-        let timings @ Timings { heartbeat: interval, .. } = peers.latency.timings;
+        let is_sole_voter = |metrics: &RaftMetrics<TypeConfig>| {
+            metrics.membership_config.get_joint_config().iter().any(|voters| voters.iter().eq([&follower.id]))
+        };
+        let is_covered = || {
+            peers.lease_extensions.covers(follower, Moment::now())
+                && peers.table.with_raft_metrics(is_sole_voter) != Some(true)
+        };
+        let timings @ Timings { heartbeat: interval, .. } = peers.table.timings;
         // The responses to the heartbeats of earlier calls arrive first, and do not answer `request`.
         let mut older_unanswered = self.unanswered.len();
         loop {
@@ -238,7 +247,9 @@ impl HeartbeatStream {
         let openraft_prev_log_id = request.prev_log_id;
         request.prev_log_id = peers.acknowledged.last_log_id(follower).max(openraft_prev_log_id);
         let has_later_prev_log_id = request.prev_log_id > openraft_prev_log_id;
-        let (extension_ms, sent) = (milliseconds(peers.latency.lease_extension_to_request(follower.id)), Moment::now());
+        let extension =
+            peers.table.with_quorums(|quorums| quorums.lease_extension_to_request(follower.id, Moment::now()));
+        let (extension_ms, sent) = (milliseconds(extension), Moment::now());
         let route = Some(peers.route(follower.id, follower.incarnation));
         // The channel has capacity, and the response stream reports a closed stream.
         let _ = self.requests.try_send(v1::AppendRequest { extension_ms, ..append_to_wire(route, request) });
@@ -246,7 +257,7 @@ impl HeartbeatStream {
             (self.last_polled, self.waited) = (sent, Duration::ZERO);
         }
         self.unanswered.push_back(PendingHeartbeat { sent, extension_ms, has_later_prev_log_id });
-        peers.latency.note_heartbeat_sent(follower.id, sent);
+        peers.table.update(follower.id, |peer| peer.latency.note_heartbeat_sent(sent));
     }
 
     /// The next response, if it arrives in time.
@@ -259,7 +270,7 @@ impl HeartbeatStream {
         let (id, response) = (follower.id, timeout_at(until, self.responses.next()).await);
         let now = Moment::now();
         let since_last_poll = now.since(std::mem::replace(&mut self.last_polled, now));
-        if since_last_poll > 2 * peers.latency.timings.heartbeat {
+        if since_last_poll > 2 * peers.table.timings.heartbeat {
             self.last_resumed = now;
         }
         let Ok(response) = response else { return Ok(None) };
@@ -268,17 +279,17 @@ impl HeartbeatStream {
         let PendingHeartbeat { sent, extension_ms, has_later_prev_log_id } =
             self.unanswered.pop_front().ok_or_else(ended)?;
         self.waited = Duration::ZERO;
-        // `peers.latency` derives timeouts from these timings, and detects slow links.
-        let has_more_unanswered = !self.unanswered.is_empty();
-        peers.latency.note_heartbeat_response(id, sent, has_more_unanswered);
-        // A round trip that spans a pause of this process says nothing about the link.
-        if sent >= self.last_resumed {
-            peers.latency.note_round_trip(id, sent);
-            // The member has fast links to a quorum without this leader, and so might be a better leader.
-            if response.has_fast_quorum {
-                peers.latency.note_fast_quorum_report(id);
+        let (awaits_more, timings) = (!self.unanswered.is_empty(), peers.table.timings);
+        peers.table.update(id, |peer| {
+            peer.latency.note_heartbeat_response(sent, now, awaits_more, timings.lease);
+            // A round trip that spans a pause of this process says nothing about the link.
+            if sent >= self.last_resumed {
+                peer.latency.note_round_trip(sent, now, fast_round_trip_max(timings));
+                if response.has_fast_quorum {
+                    peer.latency.note_fast_quorum_report();
+                }
             }
-        }
+        });
         // A promise lasts for the member's own election timeout, which differs from the leader's during a rolling
         // restart with new timeouts. The shortest promise limits the leader lease, so record this one before openraft
         // sees the response.

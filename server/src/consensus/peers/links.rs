@@ -29,7 +29,7 @@ use super::address_book::{AddressBook, Endpoints};
 use super::addresses::Addresses;
 use super::timeouts::LinkTimeout;
 use crate::clock::Moment;
-use crate::consensus::election::TIMEOUT_GROWTH_MAX;
+use crate::consensus::cluster::TIMEOUT_GROWTH_MAX;
 use crate::limits::{
     CONNECTION_WINDOW_BYTES, PEER_MESSAGE_BYTES_MAX, STREAM_WINDOW_BYTES, transfer_time_on_slowest_link,
 };

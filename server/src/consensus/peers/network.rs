@@ -53,9 +53,8 @@ use super::wire::{
     vote_response_from_wire, vote_to_wire,
 };
 use crate::clock::Moment;
-use crate::consensus::election::{
-    Failover, LatencyTracker, LeaderInfo, LeaderPriorities, Leadership, VOTE_TIMEOUT, VotePromiseDurations,
-};
+use crate::consensus::cluster::PeerTable;
+use crate::consensus::election::{Failover, LeaderInfo, Leadership, VOTE_TIMEOUT, VotePromiseDurations};
 use crate::consensus::log::RaftSnapshot;
 use crate::consensus::snapshots::{Snapshot, SnapshotCatchUpTracker};
 use crate::consensus::types::{LogId, Member, RaftVote, TypeConfig, to_log_position};
@@ -93,11 +92,7 @@ pub(crate) struct Peers {
     pub(crate) addresses: Arc<Addresses>,
     /// For each member, the address that was last checked, and the ID of the process that responded there.
     processes: Arc<Mutex<HashMap<u32, (String, u64)>>>,
-    /// The reason for the last failed request to each member.
-    failures: Arc<Mutex<HashMap<u32, String>>>,
-    /// Each member's last response to the periodic hello, and when it arrived. The response has the member's wall-clock
-    /// time, from which its current time is estimated even while the member is down.
-    pub(crate) last_hellos: Arc<Mutex<HashMap<u32, (v1::HelloResponse, Moment)>>>,
+    pub(crate) table: Arc<PeerTable>,
     pub(crate) feature_levels: Arc<PeerFeatureLevels>,
     /// The nodes that this node rejects because of their release.
     pub(crate) too_old: Arc<TooOldNodes>,
@@ -109,10 +104,6 @@ pub(crate) struct Peers {
     pub(crate) announced_commit: Arc<AnnouncedCommit>,
     /// For how long each peer promises to vote for no other node after it has acknowledged this leader.
     pub(crate) promise_durations: Arc<VotePromiseDurations>,
-    /// The members' leader priorities, and which members are healthy enough to lead.
-    pub(crate) priorities: Arc<LeaderPriorities>,
-    /// The measured round trips and disk latency, and the timeouts that follow from them.
-    pub(crate) latency: Arc<LatencyTracker>,
     /// Until when peers on slow links have extended their promise not to vote, so that the leader can keep its lease.
     pub(crate) lease_extensions: Arc<LeaseExtensions>,
     /// Decides when this node may campaign, grant a pre-vote, and send as a leader.
@@ -130,34 +121,33 @@ pub(crate) struct Peers {
 }
 
 impl Peers {
+    #[expect(clippy::too_many_arguments, reason = "each is a component of the node")]
     pub(crate) fn new(
         local: Arc<LocalIdentity>,
         addresses: Addresses,
         links: Links,
-        latency: Arc<LatencyTracker>,
+        table: Arc<PeerTable>,
+        failover: Arc<Failover>,
         leadership: Arc<Leadership>,
         metrics: Arc<Metrics>,
         file_io_gate: FileIoGate,
     ) -> Self {
-        let (addresses, priorities) = (Arc::new(addresses), Arc::<LeaderPriorities>::default());
+        let addresses = Arc::new(addresses);
         Self {
-            connectivity: Arc::new(Connectivity::new(local.node_id, local.process_id)),
-            failover: Arc::new(Failover::new(Arc::clone(&latency), Arc::clone(&leadership), Arc::clone(&priorities))),
+            connectivity: Arc::new(Connectivity::new(local.node_id, local.process_id, Arc::clone(&table))),
+            failover,
             local,
-            latency,
+            table,
             lease_extensions: Arc::default(),
             links: Arc::new(links.restricted_to_allowed_addresses(Arc::clone(&addresses))),
             leadership,
             addresses,
             processes: Arc::default(),
-            last_hellos: Arc::default(),
             feature_levels: Arc::default(),
             too_old: Arc::default(),
             catch_ups: Arc::default(),
-            failures: Arc::default(),
             announced_commit: Arc::default(),
             promise_durations: Arc::default(),
-            priorities,
             acknowledged: Arc::default(),
             force_snapshot_below: Arc::default(),
             replication: Arc::default(),
@@ -184,10 +174,7 @@ impl Peers {
         self.links.retain(|address| used.iter().any(|used| used == address));
         self.too_old.retain_addresses(|address| used.iter().any(|used| used == address));
         self.processes.lock().retain(|id, (address, _)| members.contains_key(id) && used.contains(address));
-        self.failures.lock().retain(|id, _| members.contains_key(id));
-        self.latency.retain_members(|id| members.contains_key(&id));
-        self.connectivity.retain_members(|id| members.contains_key(&id));
-        self.priorities.retain_members(self.local.node_id, |id| members.contains_key(&id));
+        self.table.retain_members(|id| members.contains_key(&id));
     }
 
     /// The current address of a member, even if `member` is an outdated record.
@@ -241,7 +228,9 @@ impl Peers {
     pub(crate) fn last_failure(&self, id: u32) -> Option<String> {
         let link = self.address_of_id(id).and_then(|address| self.links.get(&address, ConnectionClass::Control).ok());
         let lookup = link.as_ref().and_then(Link::dns_error);
-        lookup.or_else(|| self.too_old_problem(Some(id))).or_else(|| self.failures.lock().get(&id).cloned())
+        lookup
+            .or_else(|| self.too_old_problem(Some(id)))
+            .or_else(|| self.table.get(id, |peer| peer.last_failure.clone()))
     }
 
     /// Describes member `id` if its release is too old; without an ID, any such node.
@@ -250,14 +239,9 @@ impl Peers {
         id.map_or(Some(any), |id| self.too_old.problem(Some(&self.address_of_id(id)?)))
     }
 
-    /// Clears the reason for the last failure, now that the member has responded.
-    pub(super) fn clear_failure(&self, id: u32) {
-        self.failures.lock().remove(&id);
-    }
-
     /// Converts `status` to openraft's `Unreachable` error, and keeps the reason for [`Self::last_failure`].
     pub(super) fn unreachable_error(&self, id: u32, status: Status) -> RPCError<TypeConfig> {
-        self.failures.lock().insert(id, root_cause_text(&status));
+        self.table.update(id, |peer| peer.last_failure = Some(root_cause_text(&status)));
         unreachable_error(status)
     }
 
@@ -373,7 +357,7 @@ impl Peers {
         let request = v1::ReadIndexRequest { route, vote: Some(vote_to_wire(vote)) };
         let link = self.links.get(&self.address_of(to, member), ConnectionClass::Control)?;
         // The leader may have to ask members that are further away.
-        let timeout = link.timeout + self.latency.quorum_round_trip();
+        let timeout = link.timeout + self.table.quorum_round_trip();
         // The request ends as soon as a later term has a leader.
         let (mut client, mut leader_changes) = (link.client(), self.leadership.subscribe());
         let is_replaced =
@@ -465,7 +449,7 @@ impl RaftNetworkFactory<TypeConfig> for Peers {
     }
 
     async fn new_heartbeat_client(&mut self, target: u32, node: &Member) -> RaftClient {
-        self.latency.clear_pending_heartbeats(target);
+        self.table.update(target, |peer| peer.latency.clear_pending_heartbeats());
         RaftClient::new(self, target, node, ConnectionClass::Control)
     }
 }
@@ -513,7 +497,8 @@ impl RaftClient {
 
     /// The timeout for appends. It may exceed [`Self::timeout`], because an append also waits for the peer's disk.
     fn append_timeout(&self) -> Duration {
-        self.peers.latency.append_timeout(self.target, self.timeout())
+        let link_timeout = self.timeout();
+        self.peers.table.get(self.target, |peer| peer.latency.append_timeout(Moment::now(), link_timeout))
     }
 
     /// Fails while this leader has lost its quorum and stays silent, so that the others can elect a new leader.
@@ -632,13 +617,13 @@ impl NetStreamAppend<TypeConfig> for RaftClient {
             let Some(first) = input.next().await else { return Ok(stream::empty().boxed()) };
             // Only new streams are checked. A stream that is already open gets no new entries while there is no quorum.
             self.check_may_send()?;
-            let (peer, replication) = (self.target, Arc::clone(&self.peers.replication));
-            let (response_timeout, began) = (self.append_timeout(), Moment::now());
-            let latency = Arc::clone(&self.peers.latency);
+            let (peer, response_timeout, began) = (self.target, self.append_timeout(), Moment::now());
+            let table = Arc::clone(&self.peers.table);
             let note_failure = move |_: &RPCError<TypeConfig>| {
-                replication.note_failure(peer);
-                // If the stream may have timed out although the peer responds, later appends get a longer timeout.
-                latency.note_append_failure(peer, began, response_timeout);
+                table.update(peer, |record| {
+                    record.replication_failed_at = Some(Moment::now());
+                    record.latency.note_append_failure(Moment::now(), began, response_timeout);
+                });
             };
             if let Some(response) = self.probe_before_sending(&first).await.inspect_err(&note_failure)? {
                 return Ok(stream::iter([Ok(response)]).boxed());
@@ -656,7 +641,7 @@ impl NetStreamAppend<TypeConfig> for RaftClient {
             // The stream is opened on the first poll for a response, so that the first request is sent along: a new
             // leader opens one stream after another until it has found where its log and the peer's diverge.
             let opened = async move { client.append(outgoing).await.map(Response::into_inner) };
-            let Peers { announced_commit, promise_durations, acknowledged, force_snapshot_below, failures, .. } =
+            let Peers { announced_commit, promise_durations, acknowledged, force_snapshot_below, table, .. } =
                 self.peers.clone();
             let follower = self.follower(first.vote);
             let responses = opened
@@ -666,7 +651,7 @@ impl NetStreamAppend<TypeConfig> for RaftClient {
                     promise_durations.note_response(peer, response);
                     acknowledged.note_response(follower, response);
                 })
-                .inspect_err(move |status| drop(failures.lock().insert(peer, root_cause_text(status))))
+                .inspect_err(move |status| table.update(peer, |it| it.last_failure = Some(root_cause_text(status))))
                 .boxed();
             let peer_count = self.peers.links.peer_count();
             let peer_stream =
@@ -726,7 +711,11 @@ impl NetTransferLeader<TypeConfig> for RaftClient {
             from_leader: Some(vote_to_wire(req.from_leader())),
             to: *req.to_node_id(),
             last_log: req.last_log_id().map(log_id_to_wire),
-            is_manual: self.peers.priorities.is_manual_transfer(req.from_leader().leader_id().term, *req.to_node_id()),
+            is_manual: self
+                .peers
+                .leadership
+                .manual_transfer
+                .is_requested(req.from_leader().leader_id().term, *req.to_node_id()),
         };
         let mut client = self.control_client()?;
         with_timeout(self.timeout(), client.transfer_leader(request)).await.map_err(unreachable_error)?;
@@ -749,7 +738,9 @@ impl NetSnapshot<TypeConfig> for RaftClient {
         // Looked up for every attempt, because openraft retries with the member's record from the first attempt.
         let address = self.peers.address_of(self.target, &self.member);
         self.peers.too_old.check_address(&address).map_err(|status| Unreachable::from_string(status.message()))?;
-        let transfer = self.peers.replication.begin_snapshot_transfer(self.target);
+        // Recorded at the start, because the member may install the snapshot even if its response is lost.
+        self.peers.replication.snapshot_recipients.lock().insert(self.target);
+        let transfer = SnapshotTransfer { table: &self.peers.table, id: self.target };
         let sent = tokio::select! {
             closed = cancel => Err(closed),
             sent = send_snapshot(&self.peers, self.route(), &address, vote, snapshot.snapshot) => Ok(sent),
@@ -762,7 +753,7 @@ impl NetSnapshot<TypeConfig> for RaftClient {
                 Ok(SnapshotResponse::new(vote))
             }
             Err(status) => {
-                self.peers.replication.note_failure(self.target);
+                self.peers.table.update(self.target, |peer| peer.replication_failed_at = Some(Moment::now()));
                 let reason = root_cause_text(&status);
                 // Logged once per reason: openraft retries several times a second, and behind a proxy the reasons
                 // alternate.
@@ -780,5 +771,17 @@ impl NetSnapshot<TypeConfig> for RaftClient {
                 Err(StreamingError::Unreachable(Unreachable::from_string(status.message())))
             }
         }
+    }
+}
+
+/// A snapshot transfer in progress. It is a guard because openraft cancels a transfer by dropping its future.
+struct SnapshotTransfer<'a> {
+    table: &'a PeerTable,
+    id: u32,
+}
+
+impl Drop for SnapshotTransfer<'_> {
+    fn drop(&mut self) {
+        self.table.update(self.id, |peer| (peer.is_storing_snapshot, peer.replication_failed_at) = (false, None));
     }
 }

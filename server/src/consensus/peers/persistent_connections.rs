@@ -20,6 +20,7 @@ use super::links::{ConnectionClass, Link};
 use super::network::Peers;
 use super::too_old::{TOO_OLD, is_too_old};
 use crate::clock::Moment;
+use crate::consensus::cluster::{Peer, Report};
 use crate::consensus::types::{Member, Membership};
 
 /// The pause between two rounds of hellos, in multiples of the base timeout for requests between members.
@@ -118,8 +119,8 @@ async fn run_rounds(peers: &Peers, mut membership: watch::Receiver<Membership>, 
 async fn check_all_connections(peers: &Peers, id: u32, address: &str, incarnation: u64) {
     let hellos =
         join_all(PERSISTENT_CLASSES.map(|class| check_connection(peers, id, address, incarnation, class))).await;
-    // For the readiness check, the member counts as connected only if it has responded on all connections.
-    peers.connectivity.note_probe_result(id, hellos.into_iter().reduce(Option::and).flatten());
+    let process = hellos.into_iter().reduce(Option::and).flatten().map(|hello| hello.process);
+    peers.table.update(id, |peer| peer.record_connections(process));
 }
 
 /// Opens a connection if it is closed, and replaces it if it is unusable. Returns the member's response to a hello
@@ -140,12 +141,10 @@ async fn check_connection(
     if class == ConnectionClass::Control {
         let hello = response.as_ref().ok().filter(|hello| (hello.node_id, hello.incarnation) == (id, incarnation));
         if let Some(hello) = hello {
-            peers.latency.note_round_trip(id, began);
-            // `candidacy` has the member's leader priority and health.
-            peers.priorities.note_hello_response(id, hello.candidacy.as_ref());
+            peers.table.note_round_trip(id, began);
+            peers.table.update(id, |peer| peer.record_hello(Report::parse(hello, Moment::now())));
         } else {
-            peers.latency.note_failure(id);
-            peers.priorities.note_no_response(id);
+            peers.table.update(id, Peer::record_failed_hello);
         }
     }
     if let Some(new_hello) = find_at_new_address(peers, id, address, &link).await {
@@ -164,10 +163,9 @@ async fn check_connection(
     }
     match response {
         Ok(hello) if (hello.node_id, hello.incarnation) == (id, incarnation) => {
-            peers.clear_failure(id);
+            peers.table.update(id, |peer| peer.last_failure = None);
             peers.drop_cached_process_unless(id, Some(hello.process));
             peers.feature_levels.note_hello_response(&hello);
-            peers.last_hellos.lock().insert(id, (hello.clone(), Moment::now()));
             // Only one connection's IP address is saved, or a name with several addresses would change the address
             // book's file in every round.
             if let Some(endpoints) = link.endpoints().filter(|_| class == ConnectionClass::Data) {

@@ -58,10 +58,6 @@ const PROBE_BYTES: usize = 12 << 10;
 /// monitor's diagnosis.
 #[derive(Debug, Default)]
 pub(crate) struct ReplicationHealth {
-    /// When entries or a snapshot last failed to reach each member.
-    failed: Mutex<BTreeMap<u32, Moment>>,
-    /// The members that are storing or installing a snapshot, which has timeouts of its own.
-    receiving_snapshot: Mutex<BTreeSet<u32>>,
     /// The members to which this node has sent a snapshot, and which would therefore share any corruption of its state.
     /// A member is removed once a comparison of the members' state hashes has confirmed its state.
     pub(crate) snapshot_recipients: Mutex<BTreeSet<u32>>,
@@ -70,22 +66,6 @@ pub(crate) struct ReplicationHealth {
 }
 
 impl ReplicationHealth {
-    pub(super) fn note_failure(&self, id: u32) {
-        self.failed.lock().insert(id, Moment::now());
-    }
-
-    /// Records that a member is storing a snapshot. It is not diagnosed as stalled until that transfer ends.
-    pub(super) fn note_snapshot_progress(&self, id: u32) {
-        self.receiving_snapshot.lock().insert(id);
-    }
-
-    /// Records a snapshot transfer to a member, which ends when the returned guard is dropped.
-    pub(super) fn begin_snapshot_transfer(&self, id: u32) -> SnapshotTransfer<'_> {
-        // Recorded at the start, because the member may install the snapshot even if its response is lost.
-        self.snapshot_recipients.lock().insert(id);
-        SnapshotTransfer { health: self, id }
-    }
-
     /// Why this node cannot commit entries as the leader, or receives none as a follower.
     pub(crate) fn problem(&self) -> Option<String> {
         self.problem.lock().as_ref().map(|(problem, _)| problem.clone())
@@ -94,25 +74,6 @@ impl ReplicationHealth {
     /// Whether this leader's entries reach no quorum, and the other voters could elect a leader.
     pub(super) fn transfer_would_help(&self) -> bool {
         matches!(*self.problem.lock(), Some((_, true)))
-    }
-
-    /// Whether replication to a member has failed at or after `since`. Always false while it stores a snapshot.
-    fn has_failed_since(&self, id: u32, since: Moment) -> bool {
-        !self.receiving_snapshot.lock().contains(&id) && self.failed.lock().get(&id).is_some_and(|at| *at >= since)
-    }
-}
-
-/// A snapshot transfer in progress. Dropping it clears the member's snapshot progress and last failure. It is a guard
-/// because openraft cancels a transfer by dropping its future.
-pub(super) struct SnapshotTransfer<'a> {
-    health: &'a ReplicationHealth,
-    id: u32,
-}
-
-impl Drop for SnapshotTransfer<'_> {
-    fn drop(&mut self) {
-        self.health.receiving_snapshot.lock().remove(&self.id);
-        self.health.failed.lock().remove(&self.id);
     }
 }
 
@@ -217,7 +178,6 @@ impl ReplicationMonitor {
                 }
                 None => {
                     lags.clear();
-                    self.peers.replication.failed.lock().clear();
                     let is_starved = self.is_starved(&mut stuck_at);
                     let transfer_would_help = false;
                     *self.peers.replication.problem.lock() =
@@ -238,7 +198,7 @@ impl ReplicationMonitor {
         };
         let durable = self.durable.borrow().map_or(0, |position| position.index.get());
         let leadership = &self.peers.leadership;
-        let hears_leader = leadership.leader_silent_for() < self.peers.latency.timings.liveness_timeout();
+        let hears_leader = leadership.leader_silent_for() < self.peers.table.timings.liveness_timeout();
         let lacks_committed_entries = committed > last;
         let is_disk_busy = durable < last;
         // A node that has not caught up since it started is expected to be behind.
@@ -258,7 +218,7 @@ impl ReplicationMonitor {
         let metrics = metrics.borrow_watched();
         let membership = metrics.membership_config.membership();
         Some(LeaderView {
-            responsive: responsive_members(&metrics, &self.peers.latency)?,
+            responsive: responsive_members(&metrics, &self.peers.table)?,
             me: metrics.id,
             last_index: metrics.last_log_index.unwrap_or(0),
             members: membership.nodes().map(|(id, member)| (*id, member.clone())).collect(),
@@ -293,7 +253,10 @@ impl ReplicationMonitor {
         let (now, base_timeout) = (Moment::now(), self.peers.links.base_timeout);
         let due = lags.iter_mut().filter(|(id, lag)| {
             now.since(lag.since) >= STALLED_AFTER_TIMEOUTS * base_timeout
-                && self.peers.replication.has_failed_since(**id, lag.since)
+                && self
+                    .peers
+                    .table
+                    .get(**id, |peer| !peer.is_storing_snapshot && peer.replication_failed_at >= Some(lag.since))
                 && lag
                     .cause
                     .as_ref()

@@ -108,8 +108,7 @@ pub(super) async fn send_snapshot(
                 if let Some((file, offset)) = in_flight.pop_front() {
                     progress.record_received_up_to(file, offset);
                 }
-                // Until this transfer ends, the replication monitor does not probe the member for the cause of a stall.
-                peers.replication.note_snapshot_progress(route.to);
+                peers.table.update(route.to, |peer| peer.is_storing_snapshot = true);
             }
             Some(ResponseKind::Done(vote)) => {
                 progress.record_installed();

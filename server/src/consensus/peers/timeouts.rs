@@ -6,7 +6,7 @@ use std::time::Duration;
 use d_engine_common::{guard, reached};
 
 use crate::clock::Moment;
-use crate::consensus::election::TIMEOUT_GROWTH_MAX;
+use crate::consensus::cluster::TIMEOUT_GROWTH_MAX;
 
 /// The pause between two measurements of a link.
 const MEASUREMENT_PAUSE: Duration = Duration::from_secs(2);

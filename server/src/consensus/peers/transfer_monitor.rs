@@ -34,6 +34,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 
 use super::health::NodeHealth;
 use crate::clock::Moment;
+use crate::consensus::cluster::{Peer, Report};
 use crate::consensus::election::{
     HealthProblem, Ineligible, LAG_SAMPLE_INTERVAL, LeadershipTransfer, MANUAL_TRANSFER_HOLD, PrioritySelector,
     SuccessorCandidate, SuccessorRequirements, TransferBackoff, TransferError, TransferReason, responsive_members,
@@ -146,7 +147,7 @@ impl TransferMonitor {
             let (membership, last_index) = (&metrics.membership_config, metrics.last_log_index.unwrap_or(0));
             LeaderView {
                 // `responsive_members` returns `None` unless this node leads.
-                responsive: responsive_members(&metrics, &self.transfer.latency)?,
+                responsive: responsive_members(&metrics, &self.transfer.table)?,
                 me: metrics.id,
                 term: metrics.current_term,
                 membership: Arc::clone(membership),
@@ -180,10 +181,10 @@ impl TransferMonitor {
         }
         // These voters have already reported fast links to a quorum without this leader, and asking again would take
         // another slow round trip.
-        let faster = self.transfer.latency.voters_with_faster_quorum();
+        let faster = self.transfer.table.with_quorums(|quorums| quorums.faster_voters());
         let faster =
             view.responsive_voters().filter(|id| faster.contains(id) && due.contains(&HealthProblem::SlowLinks));
-        if let Some(successor) = faster.max_by_key(|id| self.transfer.priorities.priority_if_healthy(*id)) {
+        if let Some(successor) = faster.max_by_key(|id| self.transfer.table.get(*id, Peer::priority_if_healthy)) {
             self.transfer_for_problem(view, HealthProblem::SlowLinks, successor).await;
             return true;
         }
@@ -230,7 +231,8 @@ impl TransferMonitor {
             // Due at once if this leader's round trips to a quorum outlast its lease, and a voter reports fast links to
             // a quorum without this leader.
             HealthProblem::SlowLinks => (
-                lasted >= NETWORK_PROBLEM_MIN || !peers.latency.voters_with_faster_quorum().is_empty(),
+                lasted >= NETWORK_PROBLEM_MIN
+                    || !peers.table.with_quorums(|quorums| quorums.faster_voters()).is_empty(),
                 self.transfer.leadership.has_lost_quorum(),
             ),
             HealthProblem::Unreachable => (lasted >= NETWORK_PROBLEM_MIN && guard!("unreachable-leader"), false),
@@ -269,7 +271,9 @@ impl TransferMonitor {
                     && (lag.is_hung() || !voter.has_stalled_disk())
             }
             // The voter reports fast links to a quorum, and this leader's links to a quorum are still slow.
-            HealthProblem::SlowLinks => hello.has_fast_quorum && self.transfer.latency.quorum_is_slow(),
+            HealthProblem::SlowLinks => {
+                hello.has_fast_quorum && self.transfer.table.with_quorums(|quorums| quorums.are_slow())
+            }
             // The voter must have connections to a quorum. This node can connect to the voter, so the voter, once it
             // leads, will not find itself `Unreachable` and transfer leadership again.
             HealthProblem::Unreachable => {
@@ -294,10 +298,9 @@ impl TransferMonitor {
         if self.health.peers.connectivity.take_has_received_hello() || view.responsive_voters().next().is_none() {
             return false;
         }
-        let hellos = self.health.peers.last_hellos.lock();
         !view
             .responsive_voters()
-            .any(|id| hellos.get(&id).is_some_and(|(hello, _)| reports_connection_to(hello, view.me)))
+            .any(|id| self.transfer.table.get(id, |peer| peer.report().is_some_and(|it| it.is_connected_to(view.me))))
     }
 
     async fn transfer_for_problem(&mut self, view: &LeaderView, problem: HealthProblem, successor: u32) {
@@ -335,12 +338,12 @@ impl TransferMonitor {
 
     /// Transfers leadership to a voter of higher priority, if one is ready to lead.
     async fn check_priorities(&mut self, view: &LeaderView) {
-        let (priorities, now) = (Arc::clone(&self.transfer.priorities), Moment::now());
+        let (priorities, now) = (Arc::clone(&self.transfer.table), Moment::now());
         let is_preferred = |id: &u32| priorities.priority_of(*id) > priorities.priority_of(view.me);
         if !view.voters().any(|id| is_preferred(&id)) {
             return self.state.selector.reset();
         }
-        if priorities.is_chosen_by_operator(view.term, now) {
+        if self.transfer.leadership.manual_transfer.holds(view.term, now) {
             if !std::mem::replace(&mut self.state.has_logged_priorities_ignored, true) {
                 tracing::info!(
                     "leader priorities are ignored for {MANUAL_TRANSFER_HOLD:?} after a manual leadership transfer"
@@ -374,7 +377,7 @@ impl TransferMonitor {
         // Without a lease, this leader has no quorum or is transferring leadership already.
         let may_transfer = self.transfer.leadership.lease_is_valid()
             && self.view().is_some_and(|latest| latest.term == view.term && !latest.is_membership_changing)
-            && !priorities.is_chosen_by_operator(view.term, Moment::now());
+            && !self.transfer.leadership.manual_transfer.holds(view.term, Moment::now());
         let Some(successor) = decision.successor.filter(|_| may_transfer) else { return };
         let (priority, own_priority) = (priorities.priority_of(successor), priorities.priority_of(view.me));
         reached!("transfer/priority");
@@ -412,7 +415,7 @@ impl TransferMonitor {
             let behind = *view.responsive.get(&id)?;
             let hello = self.health.peers.probe_member(id).await?;
             // `candidacy` is the voter's leader priority and health.
-            self.transfer.priorities.note_hello_response(id, hello.candidacy.as_ref());
+            self.transfer.table.update(id, |peer| peer.record_hello(Report::parse(&hello, Moment::now())));
             let (report, matched) =
                 (hello.candidacy.clone().unwrap_or_default(), view.last_index.saturating_sub(behind));
             Some((

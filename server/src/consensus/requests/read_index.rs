@@ -304,7 +304,7 @@ impl Confirmer {
         // Sends heartbeats, and waits until the voters that have acknowledged them satisfy the closure.
         let quorum = heartbeats.confirm(|voters| state.is_quorum_with(voters));
         // Three round trips: one to open the stream, one for the heartbeat, and one for jitter.
-        let timeout = timeout + 3 * self.peers.latency.quorum_round_trip();
+        let timeout = timeout + 3 * self.peers.table.quorum_round_trip();
         tokio::time::timeout(timeout, quorum).await == Ok(true)
     }
 

@@ -1,0 +1,11 @@
+//! This node's knowledge of the other members, apart from Raft's state. This module sends no requests. Safety never
+//! depends on it: whatever a vote or the leader lease relies on is kept by `election` and `peers`.
+
+mod latency;
+mod peer;
+mod quorums;
+mod table;
+
+pub(crate) use latency::{TIMEOUT_GROWTH_MAX, fast_round_trip_max};
+pub(crate) use peer::{Peer, Report};
+pub(crate) use table::PeerTable;
