@@ -4,8 +4,12 @@
 mod latency;
 mod peer;
 mod quorums;
+mod report;
 mod table;
+mod view;
 
 pub(crate) use latency::{TIMEOUT_GROWTH_MAX, fast_round_trip_max};
-pub(crate) use peer::{Peer, Report};
+pub(crate) use peer::Peer;
+pub(crate) use report::{HealthProblem, Report};
 pub(crate) use table::PeerTable;
+pub(crate) use view::{ClusterView, describe_lag};

@@ -7,42 +7,11 @@
 //! | [`Peer::responded_to_last_request`] | The last heartbeat or hello | Timeouts, lease extensions and transfers |
 //! | [`Peer::responded_to_last_hello`] | The last hello, which followers exchange too | Eligibility to lead |
 //! | [`Peer::connected_process`] | The last hello on every connection | Readiness after a restart |
-//! | `ClusterView::is_live` | A heartbeat of this term, within the liveness timeout | The leader's decisions |
-
-use d_engine_proto::v1;
+//! | [`ClusterView::is_live`](super::ClusterView::is_live) | A heartbeat of this term, within the liveness timeout | The leader's decisions |
 
 use super::latency::LatencyEstimate;
+use super::report::Report;
 use crate::clock::Moment;
-
-/// A peer's report on itself, from its response to a hello.
-#[derive(Clone, Debug, Default, PartialEq)]
-pub(crate) struct Report {
-    pub(crate) received: Moment,
-    /// The peer's wall clock.
-    pub(crate) unix_time_ms: u64,
-    /// Its leader priority. This is only a preference, and is neither stored nor replicated, so a restart can change it.
-    pub(crate) priority: u32,
-    pub(crate) is_healthy: bool,
-    /// The processes to which it has all its connections open, and itself.
-    pub(crate) connected: Vec<v1::MemberProcess>,
-}
-
-impl Report {
-    pub(crate) fn parse(hello: &v1::HelloResponse, received: Moment) -> Self {
-        let candidacy = hello.candidacy.as_ref();
-        Self {
-            received,
-            unix_time_ms: hello.unix_time_ms,
-            priority: candidacy.map_or(0, |it| it.priority),
-            is_healthy: candidacy.is_some_and(|it| it.obstacle.is_empty()),
-            connected: hello.connected.clone(),
-        }
-    }
-
-    pub(crate) fn is_connected_to(&self, id: u32) -> bool {
-        self.connected.iter().any(|member| member.id == id)
-    }
-}
 
 /// Everything that this node has observed of one peer.
 #[derive(Clone, Debug, Default)]
@@ -98,12 +67,16 @@ impl Peer {
 
     /// The leader priority, if the peer responded to the last hello and reported no health problem.
     pub(crate) fn priority_if_healthy(&self) -> Option<u32> {
-        self.report().filter(|report| self.responded_to_last_hello && report.is_healthy).map(|report| report.priority)
+        self.report()
+            .filter(|report| self.responded_to_last_hello && report.problem.is_none())
+            .map(|report| report.priority)
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use d_engine_proto::v1;
+
     use super::*;
 
     #[test]

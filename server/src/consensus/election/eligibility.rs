@@ -9,53 +9,21 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use d_engine_proto::v1;
-
 use super::transfer_backoff::{TransferBackoff, TransferReason};
 use crate::clock::Moment;
+use crate::consensus::cluster::{HealthProblem, Report};
 use crate::limits::LEARNER_LAG_ENTRIES_MAX;
 
 /// How long a voter has to be eligible before it gets leadership because of its priority.
 const ELIGIBLE_FOR: Duration = Duration::from_secs(10);
-
-/// A health problem that makes a node a poor leader. A node sends the text of its problem to the leader, which logs
-/// it. The protocol's field for that text is `v1::Candidacy::obstacle`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
-pub(crate) enum HealthProblem {
-    #[error("its state machine is hung")]
-    HungStateMachine,
-    /// As the leader, it kept applying entries much later than another voter did, and it has not recovered since.
-    #[error("it was too slow to lead, and its last write was slow too")]
-    ApplyLag,
-    #[error("its links to the other voters are slow")]
-    SlowLinks,
-    #[error("no other voter can connect to it")]
-    Unreachable,
-    #[error("it has just restarted, or its disk was rolled back")]
-    Restarted,
-    #[error("it is stopping after a fatal error")]
-    Failed,
-    #[error("it receives no log entries")]
-    ReplicationStalled,
-    #[error("its snapshot is corrupt")]
-    CorruptSnapshot,
-    #[error("it is shutting down")]
-    Stopping,
-    #[error("its disk is full")]
-    FullDisk,
-    /// A leader recognizes this problem in a voter's report by its text, so the text must not change.
-    #[error("its disk is stalled")]
-    StalledDisk,
-}
 
 /// Why a voter is not eligible.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Ineligible {
     #[error("it does not respond")]
     Unresponsive,
-    /// The text of the [`HealthProblem`] that the voter reports.
     #[error("{0}")]
-    Reported(String),
+    Reported(HealthProblem),
     #[error("it has not caught up with the log")]
     Behind,
     #[error("it cannot reach voter {0}")]
@@ -85,11 +53,8 @@ pub(crate) struct SuccessorRequirements {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct SuccessorCandidate {
     pub(crate) id: u32,
-    /// The voter's process ID, which changes when it restarts.
-    pub(crate) process: u64,
-    /// The voter's own report: its configured leader priority, the text of its health problem (`obstacle`, empty if
-    /// it is healthy), its applied index, and the members that it can reach.
-    pub(crate) report: v1::Candidacy,
+    /// Empty if the voter does not respond.
+    pub(crate) report: Report,
     /// The voter's match index, and how many entries it lacks now. `None` if the voter does not respond.
     pub(crate) match_index_and_lag: Option<(u64, u64)>,
 }
@@ -103,16 +68,15 @@ impl SuccessorCandidate {
     }
 
     pub(crate) fn has_stalled_disk(&self) -> bool {
-        self.report.obstacle == HealthProblem::StalledDisk.to_string()
+        self.report.problem == Some(HealthProblem::StalledDisk)
     }
 
     /// Succeeds if this voter is eligible.
     fn check(&self, required: &SuccessorRequirements) -> Result<(), Ineligible> {
         let (matched, behind) = self.match_index_and_lag.ok_or(Ineligible::Unresponsive)?;
         let is_tolerated = required.allows_slow_disk && self.has_stalled_disk();
-        let reports_problem = !self.report.obstacle.is_empty();
-        if reports_problem && !is_tolerated {
-            return Err(Ineligible::Reported(self.report.obstacle.clone()));
+        if let Some(problem) = self.report.problem.filter(|_| !is_tolerated) {
+            return Err(Ineligible::Reported(problem));
         }
         let has_applied = self.report.applied_index >= required.committed_index;
         if matched < required.last_index || behind > LEARNER_LAG_ENTRIES_MAX || !has_applied {
@@ -152,7 +116,7 @@ impl PrioritySelector {
         let previous = std::mem::take(&mut self.eligible);
         let (mut ineligible, mut ranked) = (BTreeMap::new(), Vec::new());
         for candidate in candidates {
-            let SuccessorCandidate { id, process, .. } = *candidate;
+            let (id, process) = (candidate.id, candidate.report.process);
             if let Err(reason) = candidate.check(required) {
                 ineligible.insert(id, reason);
                 continue;
@@ -193,8 +157,8 @@ mod tests {
     /// A voter that meets `required()`: its match index is 500, and it lacks only 3 newer entries.
     fn healthy(id: u32, priority: u32) -> SuccessorCandidate {
         let reachable = [1, 2, 3].into_iter().filter(|other| *other != id).collect();
-        let report = v1::Candidacy { priority, obstacle: String::new(), applied_index: 490, reachable };
-        SuccessorCandidate { id, process: 7, report, match_index_and_lag: Some((500, 3)) }
+        let report = Report { priority, applied_index: 490, reachable, ..Report::default() };
+        SuccessorCandidate { id, report, match_index_and_lag: Some((500, 3)) }
     }
 
     fn unresponsive(id: u32, priority: u32) -> SuccessorCandidate {
@@ -221,7 +185,10 @@ mod tests {
         let cases: [(Change, Result<(), Ineligible>); 8] = [
             (|_| {}, Ok(())),
             (|voter| voter.match_index_and_lag = None, Err(Ineligible::Unresponsive)),
-            (|voter| voter.report.obstacle = "full".into(), Err(Ineligible::Reported("full".into()))),
+            (
+                |voter| voter.report.problem = Some(HealthProblem::FullDisk),
+                Err(Ineligible::Reported(HealthProblem::FullDisk)),
+            ),
             (|voter| voter.match_index_and_lag = Some((499, 1)), Err(Ineligible::Behind)),
             (|voter| voter.match_index_and_lag = Some((500, LEARNER_LAG_ENTRIES_MAX + 1)), Err(Ineligible::Behind)),
             (|voter| voter.report.applied_index = 489, Err(Ineligible::Behind)),
@@ -253,7 +220,16 @@ mod tests {
             ("highest", |_| vec![healthy(2, 1), healthy(3, 2)], Some((10, 3))),
             ("tie", |_| vec![healthy(2, 1), healthy(3, 1)], Some((10, 2))),
             ("highest is down", |_| vec![healthy(2, 1), unresponsive(3, 2)], Some((10, 2))),
-            ("crash loop", |second| vec![SuccessorCandidate { process: second / 8, ..healthy(2, 1) }], None),
+            (
+                "crash loop",
+                |second| {
+                    vec![SuccessorCandidate {
+                        report: Report { process: second / 8, ..healthy(2, 1).report },
+                        ..healthy(2, 1)
+                    }]
+                },
+                None,
+            ),
         ];
         for (name, timeline, first) in cases {
             assert_eq!(transfers(100, timeline).first().copied(), first, "{name}");
@@ -267,7 +243,7 @@ mod tests {
     #[test]
     fn eligible_voter_ranks_before_a_higher_priority() {
         let mut full = healthy(3, 9);
-        full.report.obstacle = HealthProblem::FullDisk.to_string();
+        full.report.problem = Some(HealthProblem::FullDisk);
         let voters = [unresponsive(4, 9), full, healthy(2, 0), healthy(2, 1)];
         assert!(voters.is_sorted_by(|worse, better| worse.rank(&required()) < better.rank(&required())));
     }

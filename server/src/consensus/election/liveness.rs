@@ -1,67 +1,19 @@
-//! The leader's view of which members respond, and how far behind their logs are. A member *responds* if the leader has
-//! heard from it within the liveness timeout, which is twice the maximum election timeout.
+//! Finds the members that have stopped or resumed responding to this leader, for the log.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use openraft::RaftMetrics;
-
 use crate::clock::Moment;
-use crate::consensus::cluster::PeerTable;
-use crate::consensus::types::TypeConfig;
-
-/// The members that respond, this node included, with how many log entries each lacks. `None` unless this node leads.
-pub(crate) fn responsive_members(metrics: &RaftMetrics<TypeConfig>, latency: &PeerTable) -> Option<BTreeMap<u32, u64>> {
-    let replication = metrics.replication.as_ref()?;
-    let (now, last_index) = (Moment::now(), metrics.last_log_index.unwrap_or(0));
-    let members = last_heard(metrics, latency)?.filter_map(|(id, heard_at)| {
-        // The index of the last entry that the member is known to have.
-        let matched = replication.get(&id).and_then(|matched| matched.as_ref().map(|matched| matched.index()));
-        (now.since(heard_at?) < latency.timings.liveness_timeout())
-            .then(|| (id, last_index.saturating_sub(matched.unwrap_or(0))))
-    });
-    Some(members.chain([(metrics.id, 0)]).collect())
-}
-
-/// When this leader last heard from each other member in this term. openraft records only when an acknowledged request
-/// was sent. On a slow link, that is long ago even if the member has just responded. So a recent response counts from
-/// its arrival, which `latency` has recorded. `None` unless this node leads.
-fn last_heard(
-    metrics: &RaftMetrics<TypeConfig>,
-    latency: &PeerTable,
-) -> Option<impl Iterator<Item = (u32, Option<Moment>)>> {
-    let others = metrics.heartbeat.as_ref()?.iter().filter(|(id, _)| **id != metrics.id);
-    let is_recent = |arrived: &Moment| Moment::now().since(*arrived) < latency.timings.liveness_timeout();
-    // `sent` is `None` if the member has acknowledged nothing in this term. `into_inner().0` unwraps it to a `Moment`.
-    Some(others.map(move |(id, sent)| {
-        let heard_at = sent.and_then(|sent| {
-            let arrived_at = latency.get(*id, |peer| peer.latency.last_acknowledged_at()).filter(is_recent);
-            arrived_at.max(Some(sent.into_inner().0))
-        });
-        (*id, heard_at)
-    }))
-}
 
 /// The members that do not respond to this leader, by ID. Each has the time at which it was first found unresponsive,
-/// and whether `changes` has already reported it to the caller, which logs it.
+/// and whether that was reported.
 #[derive(Default)]
 pub(crate) struct UnresponsiveMembers(BTreeMap<u32, (Moment, bool)>);
 
 impl UnresponsiveMembers {
-    /// The members that have stopped or resumed responding, each with whether it responds now. Each change is returned
-    /// once. Empty unless this node leads.
-    pub(crate) fn changes(&mut self, metrics: &RaftMetrics<TypeConfig>, latency: &PeerTable) -> Vec<(u32, bool)> {
-        let Some(others) = last_heard(metrics, latency) else {
-            self.0.clear();
-            return Vec::new();
-        };
-        let quorum_at = metrics.last_quorum_acked.map(|acknowledged| acknowledged.into_inner().0);
-        self.update(Moment::now(), latency.timings.liveness_timeout(), quorum_at, others)
-    }
-
-    /// Updates the set, and returns the changes. `members` has the time of each member's last response, and `quorum_at`
-    /// is when this leader sent the last request that a quorum has acknowledged. `timeout` is the liveness timeout.
-    fn update(
+    /// Returns each change once, as the member's ID and whether it responds now. `members` has the time of each
+    /// member's last response, and `quorum_at` is when this leader sent the last request that a quorum has acknowledged.
+    pub(crate) fn update(
         &mut self,
         now: Moment,
         timeout: Duration,
@@ -87,11 +39,6 @@ impl UnresponsiveMembers {
         }
         changes
     }
-}
-
-/// Describes, for an error message, a member that lacks `behind` log entries. `None` means that it does not respond.
-pub(crate) fn describe_lag(behind: Option<u64>) -> String {
-    behind.map_or_else(|| "does not respond".to_owned(), |behind| format!("is {behind} log entries behind"))
 }
 
 #[cfg(test)]

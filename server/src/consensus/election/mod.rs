@@ -16,12 +16,12 @@ mod transfer;
 mod transfer_backoff;
 
 pub(crate) use backoff::VOTE_TIMEOUT;
-pub(crate) use eligibility::{HealthProblem, Ineligible, PrioritySelector, SuccessorCandidate, SuccessorRequirements};
+pub(crate) use eligibility::{Ineligible, PrioritySelector, SuccessorCandidate, SuccessorRequirements};
 pub(crate) use failover::Failover;
 pub(crate) use leader_lag::{LAG_SAMPLE_INTERVAL, LeaderLag};
 pub use leadership::{LeaderInfo, Role};
 pub(crate) use leadership::{Leadership, LeadershipMonitor, TermTime, VotePromiseDurations, publish_if_changed};
-pub(crate) use liveness::{UnresponsiveMembers, describe_lag, responsive_members};
+pub(crate) use liveness::UnresponsiveMembers;
 pub(crate) use manual_transfer::MANUAL_TRANSFER_HOLD;
 pub(crate) use promise::VotePromise;
 pub(crate) use restored::{

@@ -7,21 +7,18 @@
 //! triggers that retry.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use d_engine_common::{guard, reached};
 use d_engine_proto::NodeId;
-use openraft::async_runtime::watch::WatchReceiver;
 use openraft::raft::VoteRequest;
 use parking_lot::Mutex;
 
 use super::leadership::{LeaderInfo, Leadership};
-use super::liveness::{describe_lag, responsive_members};
 use crate::clock::Moment;
 use crate::config::consensus::Timings;
-use crate::consensus::cluster::{Peer, PeerTable};
+use crate::consensus::cluster::{ClusterView, Peer, PeerTable, describe_lag};
 use crate::consensus::log::{LogWriteTimes, Raft};
 use crate::consensus::types::{NO_NODE_ID, RaftVote};
 use crate::limits::LEARNER_LAG_ENTRIES_MAX;
@@ -73,38 +70,30 @@ pub enum TransferError {
     Stopped,
 }
 
-/// A leader's view of the voters, for choosing a successor.
-struct Voters {
-    term: u64,
-    /// The voters; during joint consensus, those of the new configuration.
-    ids: BTreeSet<u32>,
-    /// The other voters that respond, each as (number of log entries that it lacks, ID).
-    responding: Vec<(u64, u32)>,
-    /// The leader priorities of the other healthy voters; empty if priority and health are to be ignored.
-    priorities: BTreeMap<u32, u32>,
+/// Checks that `to` can take over from this leader. Without `to`, chooses the best successor. With `is_retry`, priority
+/// and health are ignored: after a failed transfer, writes are paused until any voter takes over.
+fn choose_successor(view: &ClusterView, to: Option<u32>, is_retry: bool) -> Result<u32, TransferError> {
+    // openraft accepts no writes until the successor has the whole log, so the successor must not lack much.
+    let has_caught_up = |id: &u32| lag_if_responding(view, *id).is_some_and(|behind| behind <= LEARNER_LAG_ENTRIES_MAX);
+    let Some(to) = to else {
+        let priority = |id: &u32| view.peers.get(id).and_then(Peer::priority_if_healthy).filter(|_| !is_retry);
+        let rank = |id: &u32| (Reverse(priority(id)), view.lags.get(id).copied(), *id);
+        return view.other_voters().filter(has_caught_up).min_by_key(rank).ok_or(TransferError::Nobody);
+    };
+    if !view.voters().contains(&to) {
+        return Err(TransferError::NoVoter { id: NodeId(to) });
+    }
+    if to == view.me || has_caught_up(&to) {
+        return Ok(to);
+    }
+    Err(TransferError::NotReady { id: NodeId(to), behind: lag_if_responding(view, to) })
 }
 
-impl Voters {
-    /// Checks that `to` can take over from this node, `me`. Without `to`, chooses the best successor.
-    fn choose(&self, me: u32, to: Option<u32>) -> Result<u32, TransferError> {
-        // openraft accepts no writes until the successor has the whole log, so the successor must not lack much. The
-        // limit is the same as for promoting a learner.
-        let has_caught_up = |behind: u64| behind <= LEARNER_LAG_ENTRIES_MAX;
-        let Some(to) = to else {
-            let caught_up = self.responding.iter().filter(|(behind, _)| has_caught_up(*behind));
-            // A voter without an entry in `priorities` ranks below every voter that has one.
-            let best = caught_up.min_by_key(|(behind, id)| (Reverse(self.priorities.get(id)), *behind, *id));
-            return best.map(|(_, id)| *id).ok_or(TransferError::Nobody);
-        };
-        if !self.ids.contains(&to) {
-            return Err(TransferError::NoVoter { id: NodeId(to) });
-        }
-        let behind = self.responding.iter().find(|(_, id)| *id == to).map(|(behind, _)| *behind);
-        if to == me || behind.is_some_and(has_caught_up) {
-            return Ok(to);
-        }
-        Err(TransferError::NotReady { id: NodeId(to), behind })
-    }
+/// How many entries a voter lacks. One that has just stopped is still live, and a transfer to it would pause writes. So
+/// it must also have responded to the last request.
+fn lag_if_responding(view: &ClusterView, id: u32) -> Option<u64> {
+    let responds = view.voters().contains(&id) && view.peers.get(&id).is_some_and(Peer::responded_to_last_request);
+    view.lags.get(&id).copied().filter(|_| responds)
 }
 
 /// Performs leadership transfers.
@@ -191,11 +180,11 @@ impl LeadershipTransfer {
         // may be silent before it counts as down. If this node is the only voter, a retry cannot help.
         let deadline = Moment::now() + self.timings.liveness_timeout();
         let (term, successor) = loop {
-            let voters = self.voters().ok_or(TransferError::NotLeader)?;
-            match voters.choose(me, to) {
-                Ok(successor) => break (voters.term, successor),
+            let view = self.leader_view()?;
+            match choose_successor(&view, to, self.leadership.transfer_has_failed(view.term)) {
+                Ok(successor) => break (view.term, successor),
                 Err(TransferError::NoVoter { id }) => return Err(TransferError::NoVoter { id }),
-                Err(error) if Moment::now() >= deadline || voters.ids.iter().all(|id| *id == me) => return Err(error),
+                Err(error) if Moment::now() >= deadline || view.other_voters().next().is_none() => return Err(error),
                 Err(_) => tokio::time::sleep(self.timings.heartbeat).await,
             }
         };
@@ -249,9 +238,8 @@ impl LeadershipTransfer {
         let deadline = Moment::now() + time;
         loop {
             // The transfer must not continue in a later term, because it has given up only the lease of `term`.
-            let voters = self.voters().filter(|voters| voters.term == term).ok_or(TransferError::NotLeader)?;
-            // A lag of 0 entries: the successor has the whole log.
-            if voters.responding.contains(&(0, successor)) {
+            let view = self.leader_view().ok().filter(|view| view.term == term).ok_or(TransferError::NotLeader)?;
+            if lag_if_responding(&view, successor) == Some(0) {
                 reached!("transfer/successor-caught-up");
                 return Ok(());
             }
@@ -262,6 +250,10 @@ impl LeadershipTransfer {
         }
     }
 
+    fn leader_view(&self) -> Result<ClusterView, TransferError> {
+        Some(ClusterView::read(&self.raft, &self.table)).filter(|view| view.leads).ok_or(TransferError::NotLeader)
+    }
+
     /// How long a successor may take to win the election and apply the first entry of its term.
     fn timeout(&self) -> Duration {
         let last_write = self.log_write_times.lock().last_write_duration;
@@ -269,62 +261,45 @@ impl LeadershipTransfer {
         // votes and that entry, which makes six fsyncs, and a seventh may already be in progress.
         4 * self.timings.election_max + 7 * (last_write + self.table.quorum_round_trip()).min(SYNC_AND_ROUND_TRIP_MAX)
     }
-
-    /// The current view of the voters. `None` unless this node leads.
-    fn voters(&self) -> Option<Voters> {
-        let metrics = self.raft.metrics();
-        let metrics = metrics.borrow_watched();
-        let live = responsive_members(&metrics, &self.table)?;
-        let ids = metrics.membership_config.membership().get_joint_config().last().cloned().unwrap_or_default();
-        // `live` has the members that were heard from within the liveness timeout, so it includes one that has just
-        // stopped. A transfer to that member would pause writes, so `is_responding` also requires a response to the
-        // last heartbeat or hello.
-        let others = live.iter().filter(|(id, _)| {
-            **id != metrics.id && ids.contains(id) && self.table.get(**id, Peer::responded_to_last_request)
-        });
-        let responding: Vec<(u64, u32)> = others.map(|(id, behind)| (*behind, *id)).collect();
-        let term = metrics.current_term;
-        drop(metrics);
-        // After a failed transfer, writes are paused until any voter takes over, so priority and health are ignored.
-        let priorities = match self.leadership.transfer_has_failed(term) {
-            true => BTreeMap::new(),
-            false => responding
-                .iter()
-                .filter_map(|(_, id)| Some((*id, self.table.get(*id, Peer::priority_if_healthy)?)))
-                .collect(),
-        };
-        Some(Voters { term, ids, responding, priorities })
-    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::consensus::cluster::Report;
 
     /// Voters 1 to 3, led by 1. `responding` has (entries behind, ID), and `priorities` has (ID, priority) if healthy.
-    fn voters(responding: [(u64, u32); 2], priorities: &[(u32, u32)]) -> Voters {
-        Voters {
-            term: 1,
-            ids: [1, 2, 3].into(),
-            responding: responding.into(),
-            priorities: priorities.iter().copied().collect(),
+    fn voters(responding: [(u64, u32); 2], priorities: &[(u32, u32)]) -> ClusterView {
+        let mut view = ClusterView::of_leader(3);
+        for (behind, id) in responding {
+            view.lags.insert(id, behind);
+            view.peers.entry(id).or_default().latency.note_round_trip(
+                Moment::default(),
+                Moment::default(),
+                Duration::MAX,
+            );
         }
+        for &(id, priority) in priorities {
+            view.peers.entry(id).or_default().record_hello(Report { priority, ..Report::default() });
+        }
+        view
     }
 
     #[test]
     fn successor_is_the_healthy_caught_up_voter_with_the_highest_priority() {
-        let choose = |ready, priorities: &[(u32, u32)]| voters(ready, priorities).choose(1, None);
+        let choose = |ready, priorities: &[(u32, u32)]| choose_successor(&voters(ready, priorities), None, false);
         assert_eq!(choose([(0, 2), (5, 3)], &[]), Ok(2));
         assert_eq!(choose([(0, 2), (5, 3)], &[(2, 0), (3, 1)]), Ok(3));
         assert_eq!(choose([(0, 2), (LEARNER_LAG_ENTRIES_MAX + 1, 3)], &[(2, 0), (3, 1)]), Ok(2));
         assert_eq!(choose([(5, 2), (0, 3)], &[(2, 0)]), Ok(2), "3 is not healthy");
-        assert_eq!(voters([(0, 2), (0, 3)], &[(2, 0), (3, 1)]).choose(1, Some(2)), Ok(2));
+        assert_eq!(choose_successor(&voters([(0, 2), (0, 3)], &[(2, 0), (3, 1)]), Some(2), false), Ok(2));
+        assert_eq!(choose_successor(&voters([(0, 2), (5, 3)], &[(2, 0), (3, 1)]), None, true), Ok(2), "a retry");
     }
 
     #[test]
     fn lagging_voter_is_never_chosen_as_successor() {
         const TOO_FAR: u64 = LEARNER_LAG_ENTRIES_MAX + 1;
-        let choose = |ready: [(u64, u32); 2], to| voters(ready, &[]).choose(1, to);
+        let choose = |ready: [(u64, u32); 2], to| choose_successor(&voters(ready, &[]), to, false);
         assert_eq!(choose([(TOO_FAR, 2), (TOO_FAR, 3)], None), Err(TransferError::Nobody));
         assert_eq!(choose([(TOO_FAR, 2), (5, 3)], None), Ok(3));
         let rejected = TransferError::NotReady { id: NodeId(2), behind: Some(TOO_FAR) };

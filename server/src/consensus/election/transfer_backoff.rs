@@ -9,8 +9,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::eligibility::HealthProblem;
 use crate::clock::Moment;
+use crate::consensus::cluster::HealthProblem;
 
 /// The longest pause, as a multiple of the first pause for the same reason.
 const PAUSE_GROWTH_MAX: u32 = 20;

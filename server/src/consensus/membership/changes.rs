@@ -14,9 +14,10 @@ use openraft::{ChangeMembers, Precondition};
 
 use super::announcement::member_with_addresses;
 use super::manager::MembershipTask;
+use super::preconditions::{check_caught_up, check_no_change_in_progress, check_quorum};
 use super::request::{ChangeError, ChangeRequest, MemberChange};
-use super::view::LeaderView;
 use crate::clock::Moment;
+use crate::consensus::cluster::ClusterView;
 use crate::consensus::peers::{TOO_OLD, is_too_old};
 use crate::consensus::types::{LogId, Member, TypeConfig, change_membership};
 use crate::state_machine::are_state_machines_compatible;
@@ -43,13 +44,13 @@ impl MembershipTask {
         let view = self.leader_view().await.ok_or(ChangeError::NotLeader)?;
         // The leader lease is suspended during a leadership transfer. openraft would then reject the change in a way
         // that leaves its outcome unknown.
-        if self.leadership.is_lease_suspended(view.vote.leader_id().term) {
+        if self.leadership.is_lease_suspended(view.term) {
             return Err(ChangeError::NotLeader);
         }
         // Every result below depends on the latest membership, including "nothing to do" and "no such member", which a
         // caller that retries a change treats as success.
         if guard!("change-complete") {
-            view.check_no_change_in_progress()?;
+            check_no_change_in_progress(&view, self.unrecorded_own_move(&view).is_some())?;
         }
         // Without a valid leader lease, another node may have been elected and have changed the membership.
         if !guard!("change-lease", self.leadership.lease_is_valid()) {
@@ -156,10 +157,10 @@ impl MembershipTask {
 
     /// Records the new address of a voter, and demotes the voter to a learner until it has caught up. The process at
     /// the new address may run on a copy of the voter's data directory, so it must not vote at once.
-    pub(super) async fn move_voter(&self, view: &LeaderView, id: u32, member: Member) -> Result<(), ChangeError> {
-        let other_voters = view.voters.iter().copied().filter(|voter| *voter != id).collect();
+    pub(super) async fn move_voter(&self, view: &ClusterView, id: u32, member: Member) -> Result<(), ChangeError> {
+        let other_voters = view.voters().iter().copied().filter(|voter| *voter != id).collect();
         let force = false;
-        view.check_quorum(&other_voters, force)?;
+        check_quorum(view, &other_voters, force)?;
         reached!("membership/voter-moved");
         tracing::info!(
             node = id,
@@ -178,20 +179,20 @@ impl MembershipTask {
         self.commit_change(ChangeMembers::AddNodes(BTreeMap::from([(id, member)]))).await
     }
 
-    pub(super) async fn promote(&self, view: &LeaderView, id: u32, force: bool) -> Result<(), ChangeError> {
+    pub(super) async fn promote(&self, view: &ClusterView, id: u32, force: bool) -> Result<(), ChangeError> {
         if !view.members.contains_key(&id) {
             return Err(ChangeError::NoMember { id: NodeId(id) });
         }
-        if view.voters.contains(&id) {
+        if view.voters().contains(&id) {
             return Ok(());
         }
-        view.check_caught_up(id)?;
+        check_caught_up(view, id)?;
         // The match index may stem from an earlier process with this ID, so a hello to the learner has to confirm it.
         if !self.runs_at_recorded_address(view, id).await {
             return Err(ChangeError::NotCaughtUp { id: NodeId(id), behind: None });
         }
-        let voters = view.voters.iter().copied().chain([id]).collect();
-        view.check_quorum(&voters, force)?;
+        let voters = view.voters().iter().copied().chain([id]).collect();
+        check_quorum(view, &voters, force)?;
         // An *accepted move* is another member's new address that this node uses although the log does not record it.
         // Unless this node's configuration lists that address, it may do so only while the two are the only voters.
         // With a third voter, it would forget the address and lose the quorum, so the promotion is rejected until the
@@ -205,20 +206,20 @@ impl MembershipTask {
 
     /// Makes a voter a learner that is not promotable. If that voter is this node, transfers leadership instead and
     /// returns `NotLeader`.
-    async fn demote(&self, view: &LeaderView, id: u32, force: bool) -> Result<(), ChangeError> {
+    async fn demote(&self, view: &ClusterView, id: u32, force: bool) -> Result<(), ChangeError> {
         let member = view.members.get(&id).ok_or(ChangeError::NoMember { id: NodeId(id) })?;
         let learner = Member { promotable: false, ..member.clone() };
-        if !view.voters.contains(&id) {
+        if !view.voters().contains(&id) {
             return match member.promotable {
                 true => self.commit_change(ChangeMembers::SetNodes(BTreeMap::from([(id, learner)]))).await,
                 false => Ok(()),
             };
         }
-        let voters: BTreeSet<u32> = view.voters.iter().copied().filter(|voter| *voter != id).collect();
+        let voters: BTreeSet<u32> = view.voters().iter().copied().filter(|voter| *voter != id).collect();
         if voters.is_empty() {
             return Err(ChangeError::LastVoter { id: NodeId(id) });
         }
-        view.check_quorum(&voters, force)?;
+        check_quorum(view, &voters, force)?;
         if id == self.bootstrap.local.node_id {
             reached!("membership/leader-demoted");
             let any_successor = None;

@@ -16,14 +16,14 @@ use futures_util::future::join_all;
 
 use super::announcement::member_with_addresses;
 use super::manager::MembershipTask;
-use super::view::LeaderView;
 use crate::config::EtcdMemberInfo;
+use crate::consensus::cluster::ClusterView;
 use crate::consensus::types::Member;
 
 impl MembershipTask {
     /// The other members with their new addresses, which this leader has to commit together with its own. Empty unless
     /// this node is confined. Skips members that were added but have never started.
-    pub(super) async fn records_for_cluster_move(&self, view: &LeaderView) -> BTreeMap<u32, Member> {
+    pub(super) async fn records_for_cluster_move(&self, view: &ClusterView) -> BTreeMap<u32, Member> {
         if !self.peers.addresses.current().is_confined_as_possible_clone() {
             return BTreeMap::new();
         }

@@ -34,9 +34,10 @@ use tokio::time::Instant;
 
 use super::announcement::{Announcement, is_unstarted_member_at, member_with_addresses};
 use super::bootstrap::{Bootstrap, membership_records_addresses};
+use super::preconditions::{check_caught_up, may_change_voters};
 use super::replacement::ReplacementQueue;
 use super::request::{ChangeError, ChangeRequest};
-use super::view::LeaderView;
+use crate::consensus::cluster::ClusterView;
 use crate::consensus::election::{DiskRollbackTracker, Leadership, LeadershipTransfer, UnresponsiveMembers};
 use crate::consensus::failure::FatalError;
 use crate::consensus::log::Raft;
@@ -281,10 +282,11 @@ impl MembershipTask {
 
     /// Logs which members stop responding to this leader, and which respond again.
     fn log_unresponsive(&self, unresponsive: &mut UnresponsiveMembers) {
-        let changes = unresponsive.changes(&self.raft.metrics().borrow_watched(), &self.transfer.table);
-        for (id, responds) in changes {
-            let member = self.raft.metrics().borrow_watched().membership_config.membership().get_node(&id).cloned();
-            let address = member.map(|member| self.peers.address_of(id, &member));
+        let view = ClusterView::read(&self.raft, &self.peers.table);
+        let (timeout, heard) = (view.timings.liveness_timeout(), view.last_heard.clone().into_iter());
+        for (id, responds) in unresponsive.update(crate::clock::Moment::now(), timeout, view.quorum_acknowledged, heard)
+        {
+            let address = view.members.get(&id).map(|member| self.peers.address_of(id, member));
             let address = address.as_deref().filter(|address| !address.is_empty()).unwrap_or("an unknown address");
             if responds {
                 tracing::info!("member {id} at {address} responds again");
@@ -296,27 +298,37 @@ impl MembershipTask {
         }
     }
 
+    /// `None` unless this node leads.
+    pub(super) async fn leader_view(&self) -> Option<ClusterView> {
+        ClusterView::read_exact(&self.raft, &self.peers.table).await.filter(|view| view.leads)
+    }
+
+    /// This node's record with its actual addresses, if the membership records others.
+    pub(super) fn unrecorded_own_move(&self, view: &ClusterView) -> Option<Member> {
+        let (member, addresses) = view.members.get(&view.me).zip(self.bootstrap.addresses())?;
+        (!membership_records_addresses(member, &addresses)).then(|| member_with_addresses(member, addresses))
+    }
+
     /// The most urgent action.
-    fn next_action(&self, view: &LeaderView, verified: &mut VecDeque<Announcement>) -> Option<Action> {
+    fn next_action(&self, view: &ClusterView, verified: &mut VecDeque<Announcement>) -> Option<Action> {
         let me = self.bootstrap.local.node_id;
-        if self.leadership.transfer_has_failed(view.vote.leader_id().term) {
+        if self.leadership.transfer_has_failed(view.term) {
             reached!("transfer/retried");
             return Some(Action::RetryTransfer);
         }
-        if !view.is_committed {
+        if !view.is_membership_committed {
             return None;
         }
-        if !view.voters.contains(&me) {
+        if !view.voters().contains(&me) {
             reached!("membership/leader-without-vote");
             return Some(Action::StepDown);
         }
-        // The voters must not change while this leader's own new address is unrecorded.
-        if view.is_joint && view.may_change_voters() {
+        let own_move = self.unrecorded_own_move(view);
+        if view.is_joint() && may_change_voters(own_move.is_some()) {
             reached!("membership/inherited-joint");
             return Some(Action::LeaveJoint);
         }
-        // The leader itself has new addresses that the membership does not record yet.
-        if let Some(member) = view.unrecorded_own_move.clone() {
+        if let Some(member) = own_move {
             return Some(Action::UpdateAddresses(me, member));
         }
         while let Some(Announcement { id, incarnation, addresses, joins_as_voter }) = verified.pop_front() {
@@ -329,9 +341,9 @@ impl MembershipTask {
                     // The member keeps its role if its peer address is unchanged, if it is only a learner, or if this
                     // node can trust the new address on its own, as when its configuration lists that address.
                     let keeps_role = is_at_recorded_address
-                        || !view.voters.contains(&id)
+                        || !view.voters().contains(&id)
                         || self.peers.addresses.current().may_accept_move_alone(
-                            from_ref(&view.voters),
+                            from_ref(view.voters()),
                             id,
                             &addresses.peer,
                         );
@@ -355,14 +367,14 @@ impl MembershipTask {
                 _ => {}
             }
         }
-        let learners = view.members.iter().filter(|(id, member)| member.promotable && !view.voters.contains(id));
-        let ready = learners.filter(|(id, _)| view.check_caught_up(**id).is_ok());
+        let learners = view.members.iter().filter(|(id, member)| member.promotable && !view.voters().contains(id));
+        let ready = learners.filter(|(id, _)| check_caught_up(view, **id).is_ok());
         // Learners whose address an operator has changed, and that still report the old one, come last.
         ready.min_by_key(|(_, member)| member.moved_from().is_some()).map(|(id, _)| Action::Promote(*id))
     }
 
     /// Performs an action, and returns whether it succeeded.
-    async fn perform(&self, action: Action, view: LeaderView) -> bool {
+    async fn perform(&self, action: Action, view: ClusterView) -> bool {
         let (metric_label, result) = match action {
             Action::RetryTransfer => return self.transfer.retry_or_step_down(view.vote).await,
             Action::ConsiderReplacement(node, led_for) => return self.consider_replacement(&view, node, led_for).await,
@@ -372,7 +384,7 @@ impl MembershipTask {
                 let transferred = self.transfer.run(any_voter).await.is_ok();
                 // If the transfer failed, `refresh_server_state` makes this node step down anyway. That is skipped in a
                 // joint configuration, where this node still has a vote, and the others may need it.
-                if !transferred && !view.is_joint {
+                if !transferred && !view.is_joint() {
                     let _ = self.raft.trigger().refresh_server_state(Some(view.vote), view.membership_log_id).await;
                 }
                 return transferred;

@@ -13,7 +13,7 @@
 //! cluster_move  records all new addresses in one log entry, after the whole cluster has moved
 //! replacement   lets a node that has lost its data replace the member with its node ID (`SelfReplacement`)
 //! forced        after `--force-new-cluster`, lets the old cluster's members recognize the recovered node, and stop
-//! view          a leader's view of the membership and of replication progress
+//! preconditions the conditions under which a leader may make a change
 //! publication   publishes the committed membership to the rest of the server
 //! ```
 //!
@@ -27,10 +27,10 @@ mod forced;
 mod handshake;
 mod manager;
 mod placement;
+mod preconditions;
 mod publication;
 mod replacement;
 mod request;
-mod view;
 
 pub(crate) use announcement::{Announcement, MOVE_WITHOUT_QUORUM};
 pub(crate) use bootstrap::Bootstrap;

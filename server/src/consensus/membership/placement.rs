@@ -16,9 +16,10 @@ use d_engine_proto::{NodeId, v1};
 use openraft::ChangeMembers;
 
 use super::manager::MembershipTask;
+use super::preconditions::check_quorum;
 use super::request::ChangeError;
-use super::view::LeaderView;
 use crate::config::EtcdMemberInfo;
+use crate::consensus::cluster::ClusterView;
 use crate::consensus::types::Member;
 use crate::limits::UNSTARTED_MEMBERS_MAX;
 
@@ -26,7 +27,7 @@ impl MembershipTask {
     /// Adds or moves a member. Idempotent.
     pub(super) async fn add_or_move_member(
         &self,
-        view: &LeaderView,
+        view: &ClusterView,
         placement: v1::MemberPlacement,
     ) -> Result<(), ChangeError> {
         let v1::MemberPlacement { id, peer_address, is_new, promotable } = placement;
@@ -57,7 +58,7 @@ impl MembershipTask {
     /// index proves neither. After a move, the match index belongs to the process at the old address for a while. After
     /// an empty node has replaced a member that lost its data, the match index belongs to the lost data directory until
     /// the new node has rejected an append.
-    pub(super) async fn runs_at_recorded_address(&self, view: &LeaderView, id: u32) -> bool {
+    pub(super) async fn runs_at_recorded_address(&self, view: &ClusterView, id: u32) -> bool {
         let Some(member) = view.members.get(&id) else { return true };
         let Ok(hello) = self.peers.probe_address(id, &member.peer_address).await else { return false };
         // A node sets `in_place_at` if it runs at the address that its own log records. A node that is missing from
@@ -73,7 +74,7 @@ impl MembershipTask {
     /// announced. The leader verifies its own address by connecting to it. Not every node can reach itself, so the
     /// leader skips that check if it reaches another member at a configured address that the log does not record yet:
     /// that is evidence that its configuration is newer than the log.
-    pub(super) async fn may_record_address(&self, view: &LeaderView, id: u32, address: &str) -> bool {
+    pub(super) async fn may_record_address(&self, view: &ClusterView, id: u32, address: &str) -> bool {
         let local = &self.bootstrap.local;
         let is_new_address = view.members.get(&id).is_some_and(|member| member.peer_address != address);
         if id != local.node_id
@@ -97,17 +98,17 @@ impl MembershipTask {
     /// instead and returns `NotLeader`.
     async fn update_peer_address(
         &self,
-        view: &LeaderView,
+        view: &ClusterView,
         id: u32,
         member: &Member,
         address: &str,
     ) -> Result<(), ChangeError> {
         let set_member = |member: &Member| ChangeMembers::SetNodes(BTreeMap::from([(id, member.clone())]));
         let mut member = member.clone();
-        let others: BTreeSet<u32> = view.voters.iter().copied().filter(|voter| *voter != id).collect();
-        if view.voters.contains(&id) && !others.is_empty() {
+        let others: BTreeSet<u32> = view.voters().iter().copied().filter(|voter| *voter != id).collect();
+        if view.voters().contains(&id) && !others.is_empty() {
             let force = false;
-            view.check_quorum(&others, force)?;
+            check_quorum(view, &others, force)?;
             if id == self.bootstrap.local.node_id {
                 let any_successor = None;
                 self.transfer.run(any_successor).await.map_err(ChangeError::HandOver)?;

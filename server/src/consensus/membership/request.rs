@@ -2,7 +2,8 @@
 
 use d_engine_proto::{NodeId, v1};
 
-use crate::consensus::election::{TransferError, describe_lag};
+use crate::consensus::cluster::describe_lag;
+use crate::consensus::election::TransferError;
 use crate::limits::MEMBER_CHANGES_WAITING_MAX;
 
 /// A membership change.

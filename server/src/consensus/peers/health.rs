@@ -9,11 +9,11 @@ use d_engine_common::guard;
 use d_engine_proto::v1;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use openraft::async_runtime::watch::WatchReceiver;
 use parking_lot::Mutex;
 
 use super::network::Peers;
-use crate::consensus::election::{HealthProblem, LAG_SAMPLE_INTERVAL, LeaderLag, responsive_members};
+use crate::consensus::cluster::{ClusterView, HealthProblem};
+use crate::consensus::election::{LAG_SAMPLE_INTERVAL, LeaderLag};
 use crate::consensus::failure::FatalError;
 use crate::consensus::log::{LogWriteTimes, Raft, StallMonitor};
 use crate::consensus::snapshots::SnapshotStore;
@@ -117,13 +117,10 @@ impl NodeHealth {
     /// The last index, the commit index, and the other voters that respond to this node as their leader. `None` once
     /// openraft has stopped.
     fn sample_raft(&self, raft: &Raft) -> Option<(u64, u64, Vec<u32>)> {
-        let metrics = raft.metrics();
-        let metrics = metrics.borrow_watched();
-        metrics.running_state.as_ref().ok()?;
-        let responsive = responsive_members(&metrics, &self.peers.table).unwrap_or_default();
-        let voters = metrics.membership_config.voter_ids();
-        let voters = voters.filter(|id| *id != metrics.id && responsive.contains_key(id)).collect();
-        Some((metrics.last_log_index.unwrap_or(0), metrics.local_committed.as_ref().map_or(0, |id| id.index()), voters))
+        let view = ClusterView::read(raft, &self.peers.table);
+        let is_voter = |id: &u32| *id != view.me && view.voter_sets.iter().any(|voters| voters.contains(id));
+        let voters = view.lags.keys().copied().filter(is_voter).collect();
+        view.is_running.then_some((view.last_index, view.committed_index, voters))
     }
 
     /// Returns a voter's ID, its applied index (0 if it does not respond), and the round trip to it (zero unless its

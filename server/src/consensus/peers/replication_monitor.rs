@@ -19,7 +19,6 @@ use std::fmt;
 use std::mem::discriminant;
 use std::time::Duration;
 
-use d_engine_common::quorum::Quorum;
 use d_engine_common::reached;
 use d_engine_proto::v1;
 use futures_util::future::join_all;
@@ -30,9 +29,8 @@ use tokio::sync::watch;
 use super::links::ConnectionClass;
 use super::network::Peers;
 use crate::clock::Moment;
-use crate::consensus::election::responsive_members;
+use crate::consensus::cluster::ClusterView;
 use crate::consensus::log::Raft;
-use crate::consensus::types::Member;
 use crate::storage::LogPosition;
 
 /// How long a member may accept no entries before it counts as stalled, in multiples of `Links::base_timeout`, the
@@ -115,17 +113,6 @@ struct LaggingMember {
     cause: Option<(StallCause, Moment)>,
 }
 
-/// The cluster as its leader sees it.
-struct LeaderView {
-    me: u32,
-    last_index: u64,
-    /// This leader and the members that respond to its heartbeats, with how many entries each lacks.
-    responsive: BTreeMap<u32, u64>,
-    members: BTreeMap<u32, Member>,
-    /// The voters: two sets during joint consensus.
-    configurations: Vec<BTreeSet<u32>>,
-}
-
 /// The effect of the stalled members on this leader.
 #[derive(Debug, PartialEq, Eq)]
 enum Verdict {
@@ -138,22 +125,14 @@ enum Verdict {
     Transfer,
 }
 
-impl LeaderView {
-    /// Whether the responsive voters for which `is_included` holds are a quorum.
-    fn is_quorum(&self, is_included: impl Fn(u32) -> bool) -> bool {
-        Quorum::is_reached_in(&self.configurations, |id| self.responsive.contains_key(&id) && is_included(id))
+fn verdict(view: &ClusterView, stalled: &BTreeMap<u32, &StallCause>) -> Verdict {
+    let is_quorum = |counts: &dyn Fn(u32) -> bool| view.is_quorum(|id| view.is_live(id) && counts(id));
+    if !is_quorum(&|_| true) || is_quorum(&|id| !stalled.contains_key(&id)) {
+        return Verdict::Fine;
     }
-
-    fn verdict(&self, stalled: &BTreeMap<u32, &StallCause>) -> Verdict {
-        let quorum_responds = self.is_quorum(|_| true);
-        let quorum_accepts_entries = || self.is_quorum(|id| !stalled.contains_key(&id));
-        if !quorum_responds || quorum_accepts_entries() {
-            return Verdict::Fine;
-        }
-        // A voter must store its vote, so a voter that stores nothing cannot help to elect a leader.
-        let could_elect = self.is_quorum(|id| id != self.me && stalled.get(&id) != Some(&&StallCause::NotStored));
-        if could_elect { Verdict::Transfer } else { Verdict::NotReady }
-    }
+    // A voter must store its vote, so a voter that stores nothing cannot help to elect a leader.
+    let could_elect = is_quorum(&|id| id != view.me && stalled.get(&id) != Some(&&StallCause::NotStored));
+    if could_elect { Verdict::Transfer } else { Verdict::NotReady }
 }
 
 /// The task that looks for stalled members while this node leads, and otherwise checks whether this node is starved.
@@ -212,26 +191,16 @@ impl ReplicationMonitor {
         now.since(since) >= STARVED_AFTER_TIMEOUTS * self.peers.links.base_timeout
     }
 
-    /// The current view of the cluster. `None` unless this node leads.
-    fn view(&self) -> Option<LeaderView> {
-        let metrics = self.raft.metrics();
-        let metrics = metrics.borrow_watched();
-        let membership = metrics.membership_config.membership();
-        Some(LeaderView {
-            responsive: responsive_members(&metrics, &self.peers.table)?,
-            me: metrics.id,
-            last_index: metrics.last_log_index.unwrap_or(0),
-            members: membership.nodes().map(|(id, member)| (*id, member.clone())).collect(),
-            configurations: membership.get_joint_config().clone(),
-        })
+    fn view(&self) -> Option<ClusterView> {
+        Some(ClusterView::read(&self.raft, &self.peers.table)).filter(|view| view.leads)
     }
 
     /// Stores this leader's replication problem, if it has one, in [`ReplicationHealth`], from which the readiness
     /// check and the automatic leadership transfer read it. Logs each new problem.
-    fn publish(&self, view: &LeaderView, lags: &BTreeMap<u32, LaggingMember>) {
+    fn publish(&self, view: &ClusterView, lags: &BTreeMap<u32, LaggingMember>) {
         let stalled: BTreeMap<u32, &StallCause> =
             lags.iter().filter_map(|(id, lag)| Some((*id, &lag.cause.as_ref()?.0))).collect();
-        let verdict = view.verdict(&stalled);
+        let verdict = verdict(view, &stalled);
         let problem = (verdict != Verdict::Fine).then(|| {
             let causes: Vec<String> = stalled.iter().map(|(id, cause)| format!("member {id}: {cause}")).collect();
             let problem = format!("this leader cannot replicate log entries to a quorum ({})", causes.join(". "));
@@ -249,7 +218,7 @@ impl ReplicationMonitor {
 
     /// Finds out why members are stalled, and logs each new cause. A member is probed if its match index has not moved
     /// for [`STALLED_AFTER_TIMEOUTS`], replication to it has failed in that time, and it has no valid diagnosis.
-    async fn diagnose_stalled(&self, view: &LeaderView, lags: &mut BTreeMap<u32, LaggingMember>) {
+    async fn diagnose_stalled(&self, view: &ClusterView, lags: &mut BTreeMap<u32, LaggingMember>) {
         let (now, base_timeout) = (Moment::now(), self.peers.links.base_timeout);
         let due = lags.iter_mut().filter(|(id, lag)| {
             now.since(lag.since) >= STALLED_AFTER_TIMEOUTS * base_timeout
@@ -267,7 +236,7 @@ impl ReplicationMonitor {
     }
 
     /// Probes one member, and sets `lag.cause` if the result is conclusive.
-    async fn diagnose(&self, view: &LeaderView, id: u32, lag: &mut LaggingMember) {
+    async fn diagnose(&self, view: &ClusterView, id: u32, lag: &mut LaggingMember) {
         let Some(member) = view.members.get(&id) else { return };
         let address = self.peers.address_of(id, member);
         let Some(first) = self.probe(id, &address).await else { return };
@@ -314,15 +283,15 @@ impl ReplicationMonitor {
 }
 
 /// A member's match index, if it responds to heartbeats and lacks entries.
-fn lagging_match_index(view: &LeaderView, id: u32) -> Option<u64> {
-    view.responsive.get(&id).filter(|behind| **behind > 0).map(|behind| view.last_index.saturating_sub(*behind))
+fn lagging_match_index(view: &ClusterView, id: u32) -> Option<u64> {
+    view.lags.get(&id).filter(|behind| **behind > 0).map(|behind| view.last_index.saturating_sub(*behind))
 }
 
 /// Drops the members whose match index has moved or that no longer respond. Then adds each responsive member that lacks
 /// entries and is not in `lags`, so the timer of a member that has made progress starts again.
-fn update_lags(lags: &mut BTreeMap<u32, LaggingMember>, view: &LeaderView) {
+fn update_lags(lags: &mut BTreeMap<u32, LaggingMember>, view: &ClusterView) {
     lags.retain(|id, lag| lagging_match_index(view, *id) == Some(lag.matched));
-    for (id, matched) in view.responsive.keys().filter_map(|id| Some((*id, lagging_match_index(view, *id)?))) {
+    for (id, matched) in view.lags.keys().filter_map(|id| Some((*id, lagging_match_index(view, *id)?))) {
         lags.entry(id).or_insert_with(|| LaggingMember { matched, since: Moment::now(), cause: None });
     }
 }
@@ -334,14 +303,9 @@ mod tests {
 
     /// The verdict of leader 1 in a cluster with voters `1..=voters`. Each `responsive` member is one entry behind.
     fn verdict(voters: u32, responsive: &[u32], stalled: &[(u32, StallCause)]) -> Verdict {
-        let view = LeaderView {
-            me: 1,
-            last_index: 9,
-            responsive: responsive.iter().map(|id| (*id, 1)).collect(),
-            members: BTreeMap::new(),
-            configurations: vec![(1..=voters).collect()],
-        };
-        view.verdict(&stalled.iter().map(|(id, cause)| (*id, cause)).collect())
+        let view =
+            ClusterView { lags: responsive.iter().map(|id| (*id, 1)).collect(), ..ClusterView::of_leader(voters) };
+        super::verdict(&view, &stalled.iter().map(|(id, cause)| (*id, cause)).collect())
     }
 
     #[test]

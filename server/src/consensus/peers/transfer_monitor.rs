@@ -26,20 +26,18 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use d_engine_common::quorum::Quorum;
 use d_engine_common::{guard, reached};
-use d_engine_proto::v1;
 use futures_util::future::join_all;
 use openraft::async_runtime::watch::WatchReceiver;
 
 use super::health::NodeHealth;
 use crate::clock::Moment;
-use crate::consensus::cluster::{Peer, Report};
+use crate::consensus::cluster::{ClusterView, HealthProblem, Peer, Report};
 use crate::consensus::election::{
-    HealthProblem, Ineligible, LAG_SAMPLE_INTERVAL, LeadershipTransfer, MANUAL_TRANSFER_HOLD, PrioritySelector,
-    SuccessorCandidate, SuccessorRequirements, TransferBackoff, TransferError, TransferReason, responsive_members,
+    Ineligible, LAG_SAMPLE_INTERVAL, LeadershipTransfer, MANUAL_TRANSFER_HOLD, PrioritySelector, SuccessorCandidate,
+    SuccessorRequirements, TransferBackoff, TransferError, TransferReason,
 };
-use crate::consensus::types::{LogId, StoredMembership};
+use crate::consensus::types::LogId;
 use crate::limits::LEARNER_LAG_ENTRIES_MAX;
 
 /// How long the links must be slow, or incoming connections must fail, before a transfer. By then, the other voters
@@ -48,41 +46,6 @@ const NETWORK_PROBLEM_MIN: Duration = Duration::from_secs(10);
 
 /// The pause between two searches for a successor, while no voter would be a better leader.
 const SEARCH_PAUSE: Duration = Duration::from_secs(1);
-
-/// The cluster as its leader sees it.
-struct LeaderView {
-    me: u32,
-    term: u64,
-    membership: Arc<StoredMembership>,
-    is_membership_changing: bool,
-    last_index: u64,
-    committed_index: u64,
-    /// How many entries the log holds; `u64::MAX` if it was never purged. A member that lacks more needs a snapshot.
-    retained_entries: u64,
-    /// The members that respond to heartbeats, with how many entries each lacks.
-    responsive: BTreeMap<u32, u64>,
-}
-
-impl LeaderView {
-    /// The other voters; during joint consensus, those of the new configuration.
-    fn voters(&self) -> impl Iterator<Item = u32> {
-        self.membership.get_joint_config().last().into_iter().flatten().copied().filter(|id| *id != self.me)
-    }
-
-    fn responsive_voters(&self) -> impl Iterator<Item = u32> {
-        self.voters().filter(|id| self.responsive.contains_key(id))
-    }
-
-    /// Whether a successor that lacks this many entries can get them from the log, and lags by no more than a
-    /// learner may when it is promoted.
-    fn can_catch_up(&self, behind: u64) -> bool {
-        behind <= self.retained_entries.min(LEARNER_LAG_ENTRIES_MAX)
-    }
-
-    fn member_needing_snapshot(&self) -> Option<u32> {
-        self.responsive.iter().find(|(_, behind)| **behind > self.retained_entries).map(|(id, _)| *id)
-    }
-}
 
 /// The monitor's state, which is reset when the term or the membership changes.
 #[derive(Default)]
@@ -125,7 +88,7 @@ impl TransferMonitor {
     pub(crate) async fn run(mut self) {
         while self.transfer.raft.metrics().borrow_watched().running_state.is_ok() {
             if let Some(view) = self.view() {
-                let scope = (view.term, *view.membership.log_id());
+                let scope = (view.term, view.membership_log_id);
                 if self.state.scope != scope {
                     self.state = MonitorState { scope, ..MonitorState::default() };
                 }
@@ -138,34 +101,13 @@ impl TransferMonitor {
         }
     }
 
-    /// The current view of the cluster. `None` unless this node leads. Also `None` once a transfer has suspended the
-    /// leader lease in this term, because `MembershipManager`, not this task, retries a failed transfer.
-    fn view(&self) -> Option<LeaderView> {
-        let view = {
-            let metrics = self.transfer.raft.metrics();
-            let metrics = metrics.borrow_watched();
-            let (membership, last_index) = (&metrics.membership_config, metrics.last_log_index.unwrap_or(0));
-            LeaderView {
-                // `responsive_members` returns `None` unless this node leads.
-                responsive: responsive_members(&metrics, &self.transfer.table)?,
-                me: metrics.id,
-                term: metrics.current_term,
-                membership: Arc::clone(membership),
-                is_membership_changing: membership.get_joint_config().len() > 1
-                    || membership.log_id() != metrics.committed_membership_config.log_id(),
-                last_index,
-                committed_index: metrics.local_committed.as_ref().map_or(0, LogId::index),
-                retained_entries: metrics
-                    .purged
-                    .as_ref()
-                    .map_or(u64::MAX, |purged| last_index.saturating_sub(purged.index())),
-            }
-        };
-        (!self.transfer.leadership.is_lease_suspended(view.term)).then_some(view)
+    fn view(&self) -> Option<ClusterView> {
+        let view = ClusterView::read(&self.transfer.raft, &self.transfer.table);
+        (view.leads && !self.transfer.leadership.is_lease_suspended(view.term)).then_some(view)
     }
 
     /// Transfers leadership if a health problem calls for it. Returns whether a transfer was attempted.
-    async fn check_health(&mut self, view: &LeaderView) -> bool {
+    async fn check_health(&mut self, view: &ClusterView) -> bool {
         let problems = self.health.problems().chain(self.is_unreachable(view).then_some(HealthProblem::Unreachable));
         let previous_durations = std::mem::take(&mut self.state.problems);
         self.state.problems = problems
@@ -183,25 +125,25 @@ impl TransferMonitor {
         // another slow round trip.
         let faster = self.transfer.table.with_quorums(|quorums| quorums.faster_voters());
         let faster =
-            view.responsive_voters().filter(|id| faster.contains(id) && due.contains(&HealthProblem::SlowLinks));
+            view.other_live_voters().filter(|id| faster.contains(id) && due.contains(&HealthProblem::SlowLinks));
         if let Some(successor) = faster.max_by_key(|id| self.transfer.table.get(*id, Peer::priority_if_healthy)) {
             self.transfer_for_problem(view, HealthProblem::SlowLinks, successor).await;
             return true;
         }
-        let candidates = self.fetch_reports(view, view.responsive_voters()).await;
+        let candidates = self.fetch_reports(view, view.other_live_voters()).await;
         self.state.next_search = Moment::now() + SEARCH_PAUSE;
         // The problem may have gone meanwhile.
         let Some(view) = self.view().filter(|latest| latest.term == view.term) else { return false };
         // `is_unreachable` relies on the voters' responses to the periodic hellos, which are rare if the leader lease
         // is long. So check its result against the responses that have just arrived.
-        let is_reachable = candidates.iter().any(|(_, hello)| reports_connection_to(hello, view.me));
+        let is_reachable = candidates.iter().any(|voter| voter.report.is_connected_to(view.me));
         due.retain(|problem| *problem != HealthProblem::Unreachable || !is_reachable);
         // The requirements only rank the candidates here, and demand no minimum index.
         let (last_index, committed_index) = (0, 0);
         let required = self.requirements(&view, last_index, committed_index);
         for problem in due {
-            let better = candidates.iter().filter(|(voter, hello)| self.is_better_leader(&view, problem, voter, hello));
-            if let Some((successor, _)) = better.max_by_key(|(voter, _)| voter.rank(&required)) {
+            let better = candidates.iter().filter(|voter| self.is_better_leader(&view, problem, voter));
+            if let Some(successor) = better.max_by_key(|voter| voter.rank(&required)) {
                 self.transfer_for_problem(&view, problem, successor.id).await;
                 return true;
             } else if let Some(member) =
@@ -219,7 +161,7 @@ impl TransferMonitor {
 
     /// Whether a health problem that has persisted for `lasted` calls for a transfer now. A transfer is urgent, and
     /// ignores the backoff, if this leader serves no requests at all.
-    fn is_transfer_due(&self, view: &LeaderView, problem: HealthProblem, lasted: Duration) -> bool {
+    fn is_transfer_due(&self, view: &ClusterView, problem: HealthProblem, lasted: Duration) -> bool {
         let peers = &self.health.peers;
         let (is_due, is_urgent) = match problem {
             // Due if another voter has applied an entry and this node is overdue with it: that entry is too old, or
@@ -253,13 +195,7 @@ impl TransferMonitor {
     }
 
     /// Whether a voter would lead without this problem.
-    fn is_better_leader(
-        &self,
-        view: &LeaderView,
-        problem: HealthProblem,
-        voter: &SuccessorCandidate,
-        hello: &v1::HelloResponse,
-    ) -> bool {
+    fn is_better_leader(&self, view: &ClusterView, problem: HealthProblem, voter: &SuccessorCandidate) -> bool {
         match problem {
             // The overdue entry is the entry that this leader has been too slow to apply. The voter must have applied
             // it. If this node's disk lacks that entry, it was committed without this node, which also proves that the
@@ -267,48 +203,44 @@ impl TransferMonitor {
             HealthProblem::ApplyLag => {
                 let lag = self.health.lag.lock();
                 // A voter with a stalled disk is acceptable only if this node is hung, and not merely slow.
-                lag.overdue_entry().is_some_and(|index| hello.applied_index() >= index)
+                lag.overdue_entry().is_some_and(|index| voter.report.raft_applied_index >= index)
                     && (lag.is_hung() || !voter.has_stalled_disk())
             }
             // The voter reports fast links to a quorum, and this leader's links to a quorum are still slow.
-            HealthProblem::SlowLinks => {
-                hello.has_fast_quorum && self.transfer.table.with_quorums(|quorums| quorums.are_slow())
-            }
+            HealthProblem::SlowLinks => voter.report.has_fast_quorum && view.quorums().are_slow(),
             // The voter must have connections to a quorum. This node can connect to the voter, so the voter, once it
             // leads, will not find itself `Unreachable` and transfer leadership again.
-            HealthProblem::Unreachable => {
-                Quorum::is_reached_in(view.membership.get_joint_config(), |id| reports_connection_to(hello, id))
-            }
+            HealthProblem::Unreachable => view.is_quorum(|id| voter.report.is_connected_to(id)),
             // The voter lacks entries, so it cannot take over at once. But openraft sends no more heartbeats after a
             // transfer has begun, and so the other voters elect a leader among themselves.
             HealthProblem::ReplicationStalled => self.health.peers.replication.transfer_would_help(),
             // `match_index_and_lag` is the voter's match index, and the number of entries that the voter lacks.
-            HealthProblem::CorruptSnapshot => {
-                voter.match_index_and_lag.is_some_and(|(_, behind)| view.can_catch_up(behind))
-            }
+            HealthProblem::CorruptSnapshot => voter
+                .match_index_and_lag
+                .is_some_and(|(_, behind)| behind <= view.retained_entries().min(LEARNER_LAG_ENTRIES_MAX)),
             _ => false,
         }
     }
 
     /// Whether no voter can connect to this node, as behind a firewall.
-    fn is_unreachable(&self, view: &LeaderView) -> bool {
+    fn is_unreachable(&self, view: &ClusterView) -> bool {
         // Each voter's hello response lists the members to which it is connected. A voter also omits this node if just
         // one of its connections to this node is congested. So any hello request that has reached this node since the
         // last call overrules those lists.
-        if self.health.peers.connectivity.take_has_received_hello() || view.responsive_voters().next().is_none() {
+        if self.health.peers.connectivity.take_has_received_hello() || view.other_live_voters().next().is_none() {
             return false;
         }
         !view
-            .responsive_voters()
+            .other_live_voters()
             .any(|id| self.transfer.table.get(id, |peer| peer.report().is_some_and(|it| it.is_connected_to(view.me))))
     }
 
-    async fn transfer_for_problem(&mut self, view: &LeaderView, problem: HealthProblem, successor: u32) {
+    async fn transfer_for_problem(&mut self, view: &ClusterView, problem: HealthProblem, successor: u32) {
         self.warn(self.transfer_log_message(view, problem, successor));
         self.transfer_to(successor, TransferReason::HealthProblem(problem)).await;
     }
 
-    fn transfer_log_message(&self, view: &LeaderView, problem: HealthProblem, successor: u32) -> String {
+    fn transfer_log_message(&self, view: &ClusterView, problem: HealthProblem, successor: u32) -> String {
         let part = match problem {
             // The entry that this leader is late to apply is not even on its disk yet.
             HealthProblem::ApplyLag
@@ -337,10 +269,10 @@ impl TransferMonitor {
     }
 
     /// Transfers leadership to a voter of higher priority, if one is ready to lead.
-    async fn check_priorities(&mut self, view: &LeaderView) {
+    async fn check_priorities(&mut self, view: &ClusterView) {
         let (priorities, now) = (Arc::clone(&self.transfer.table), Moment::now());
         let is_preferred = |id: &u32| priorities.priority_of(*id) > priorities.priority_of(view.me);
-        if !view.voters().any(|id| is_preferred(&id)) {
+        if !view.other_voters().any(|id| view.priority_of(id) > view.own_priority) {
             return self.state.selector.reset();
         }
         if self.transfer.leadership.manual_transfer.holds(view.term, now) {
@@ -361,10 +293,9 @@ impl TransferMonitor {
             return;
         }
         self.state.last_priority_check = Some(this_check);
-        let reports = self.fetch_reports(view, view.voters().filter(is_preferred)).await;
+        let reports = self.fetch_reports(view, view.other_voters().filter(is_preferred)).await;
         // `fetch_reports` records the priority that each voter reports, which may have changed. So filter again.
-        let candidates: Vec<SuccessorCandidate> =
-            reports.into_iter().map(|(voter, _)| voter).filter(|voter| is_preferred(&voter.id)).collect();
+        let candidates: Vec<SuccessorCandidate> = reports.into_iter().filter(|voter| is_preferred(&voter.id)).collect();
         let required = self.requirements(view, last_index, committed_index);
         let decision = self.state.selector.decide(Moment::now(), &required, &candidates, &self.backoff);
         for (id, reason) in decision.ineligible.iter().filter(|(id, it)| self.state.ineligible.get(id) != Some(it)) {
@@ -376,7 +307,7 @@ impl TransferMonitor {
         self.state.ineligible = decision.ineligible;
         // Without a lease, this leader has no quorum or is transferring leadership already.
         let may_transfer = self.transfer.leadership.lease_is_valid()
-            && self.view().is_some_and(|latest| latest.term == view.term && !latest.is_membership_changing)
+            && self.view().is_some_and(|latest| latest.term == view.term && !latest.is_membership_changing())
             && !self.transfer.leadership.manual_transfer.holds(view.term, Moment::now());
         let Some(successor) = decision.successor.filter(|_| may_transfer) else { return };
         let (priority, own_priority) = (priorities.priority_of(successor), priorities.priority_of(view.me));
@@ -393,8 +324,8 @@ impl TransferMonitor {
     }
 
     /// The conditions for a successor, which must have stored `last_index` and applied `committed_index`.
-    fn requirements(&self, view: &LeaderView, last_index: u64, committed_index: u64) -> SuccessorRequirements {
-        let voters = view.responsive_voters().chain([view.me]).collect();
+    fn requirements(&self, view: &ClusterView, last_index: u64, committed_index: u64) -> SuccessorRequirements {
+        let voters = view.other_live_voters().chain([view.me]).collect();
         SuccessorRequirements {
             last_index,
             committed_index,
@@ -404,32 +335,20 @@ impl TransferMonitor {
         }
     }
 
-    /// Fetches the health reports of these voters. A voter that does not respond gets an empty report, and is not even
-    /// asked if it does not respond to heartbeats.
-    async fn fetch_reports(
-        &self,
-        view: &LeaderView,
-        ids: impl Iterator<Item = u32>,
-    ) -> Vec<(SuccessorCandidate, v1::HelloResponse)> {
+    async fn fetch_reports(&self, view: &ClusterView, ids: impl Iterator<Item = u32>) -> Vec<SuccessorCandidate> {
         let fetch_report = async |id: u32| {
-            let behind = *view.responsive.get(&id)?;
-            let hello = self.health.peers.probe_member(id).await?;
-            // `candidacy` is the voter's leader priority and health.
-            self.transfer.table.update(id, |peer| peer.record_hello(Report::parse(&hello, Moment::now())));
-            let (report, matched) =
-                (hello.candidacy.clone().unwrap_or_default(), view.last_index.saturating_sub(behind));
-            Some((
-                SuccessorCandidate { id, process: hello.process, report, match_index_and_lag: Some((matched, behind)) },
-                hello,
-            ))
+            let behind = *view.lags.get(&id)?;
+            let report = Report::parse(&self.health.peers.probe_member(id).await?, Moment::now());
+            self.transfer.table.update(id, |peer| peer.record_hello(report.clone()));
+            Some(SuccessorCandidate {
+                id,
+                report,
+                match_index_and_lag: Some((view.last_index.saturating_sub(behind), behind)),
+            })
         };
         let ids: Vec<u32> = ids.collect();
         let reports = ids.iter().zip(join_all(ids.iter().copied().map(fetch_report)).await);
-        reports
-            .map(|(id, it)| {
-                it.unwrap_or_else(|| (SuccessorCandidate { id: *id, ..Default::default() }, Default::default()))
-            })
-            .collect()
+        reports.map(|(id, it)| it.unwrap_or_else(|| SuccessorCandidate { id: *id, ..Default::default() })).collect()
     }
 
     /// Returns whether `successor` has taken over; `None` if the transfer has not begun, so that no write was paused.
@@ -464,9 +383,4 @@ impl TransferMonitor {
             self.state.last_warning = warning;
         }
     }
-}
-
-/// Whether the sender of `hello` has its connections to member `id` open.
-fn reports_connection_to(hello: &v1::HelloResponse, id: u32) -> bool {
-    hello.connected.iter().any(|member| member.id == id)
 }

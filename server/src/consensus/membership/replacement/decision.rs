@@ -5,7 +5,8 @@ use d_engine_common::quorum::Quorum;
 use d_engine_common::{guard, reached};
 use d_engine_proto::v1;
 
-use crate::consensus::membership::view::LeaderView;
+use crate::consensus::cluster::ClusterView;
+use crate::consensus::membership::preconditions::check_no_change_in_progress;
 use crate::limits::{SELF_REPLACEMENT_WINDOW, SELF_REPLACEMENTS_MAX};
 
 /// The facts that the leader has just gathered.
@@ -15,7 +16,9 @@ pub(super) struct ReplacementEvidence<'a> {
     pub(super) leader_id: u32,
     pub(super) cluster_id: u64,
     /// The leader's view of the cluster, taken after the responses below had arrived.
-    pub(super) view: &'a LeaderView,
+    pub(super) view: &'a ClusterView,
+    /// Whether the leader runs at other addresses than the membership records.
+    pub(super) has_unrecorded_move: bool,
     /// Whether the leader has led for long enough to have heard from every member that runs.
     pub(super) has_waited_for_responses: bool,
     /// The hello response from the successor's address.
@@ -98,13 +101,13 @@ pub(super) fn decide(evidence: &ReplacementEvidence<'_>) -> Result<(), Rejection
         reached!("replacement/still-responds");
         return Err(Rejection::StillResponds);
     }
-    // The keys of `responsive_member_lags` are the members that respond to heartbeats.
-    if view.responsive_member_lags.contains_key(&id) && guard!("replace-silent") {
+    if view.is_live(id) && guard!("replace-silent") {
         return Err(Rejection::RecentlyHeard);
     }
     check_quorum(evidence)?;
     if guard!("replace-one") {
-        check_no_other_change(id, view)?;
+        check_no_change_in_progress(view, evidence.has_unrecorded_move).map_err(|_| Rejection::ChangeInProgress)?;
+        check_no_other_learner(id, view)?;
     }
     // Each voter counts recent replacements in memory, and lists the members that have reached the limit.
     let voter_reports = evidence.voters.iter().map(|hello| &hello.replaced_too_often[..]);
@@ -123,13 +126,13 @@ fn check_quorum(evidence: &ReplacementEvidence<'_>) -> Result<(), Rejection> {
     let follows = |voter: u32| {
         let incarnation = view.members.get(&voter).map(|member| member.incarnation);
         let mut responses = evidence.voters.iter();
-        view.responsive_member_lags.contains_key(&voter)
+        view.is_live(voter)
             && responses.any(|hello| {
                 (hello.node_id, Some(hello.incarnation), hello.leader_id) == (voter, incarnation, leader_id)
             })
     };
-    let responding = view.voters.iter().filter(|voter| **voter != id && (**voter == leader_id || follows(**voter)));
-    let (responding, voters) = (responding.count(), view.voters.len());
+    let responding = view.voters().iter().filter(|voter| **voter != id && (**voter == leader_id || follows(**voter)));
+    let (responding, voters) = (responding.count(), view.voters().len());
     if !Quorum::of(voters).is_reached_by(responding) && guard!("replace-quorum") {
         reached!("replacement/no-quorum");
         return Err(Rejection::NoQuorum { responding, voters });
@@ -137,14 +140,12 @@ fn check_quorum(evidence: &ReplacementEvidence<'_>) -> Result<(), Rejection> {
     Ok(())
 }
 
-/// Checks that no other change is in progress. A promotable learner, which is to become a voter once it has caught up,
-/// is an unfinished replacement, move or addition. If that learner does not respond, it delays only the replacement of
-/// voters: two learners that have both lost their data would otherwise wait for each other.
-fn check_no_other_change(id: u32, view: &LeaderView) -> Result<(), Rejection> {
-    view.check_no_change_in_progress().map_err(|_| Rejection::ChangeInProgress)?;
-    let learners = view.members.iter().filter(|(other, member)| member.promotable && !view.voters.contains(other));
+/// A promotable learner is an unfinished replacement, move or addition. If that learner does not respond, it delays
+/// only the replacement of voters: two learners that have both lost their data would otherwise wait for each other.
+fn check_no_other_learner(id: u32, view: &ClusterView) -> Result<(), Rejection> {
+    let learners = view.members.iter().filter(|(other, member)| member.promotable && !view.voters().contains(other));
     let mut others = learners.map(|(other, _)| *other).filter(|other| *other != id);
-    let other = others.find(|other| view.voters.contains(&id) || view.responsive_member_lags.contains_key(other));
+    let other = others.find(|other| view.voters().contains(&id) || view.is_live(*other));
     other.map_or(Ok(()), |other| Err(Rejection::OtherLearner(other)))
 }
 

@@ -27,10 +27,10 @@ use openraft::{ChangeMembers, Precondition, ServerState};
 
 use super::decision::{Rejection, ReplacementEvidence, decide};
 use crate::clock::Moment;
+use crate::consensus::cluster::ClusterView;
 use crate::consensus::membership::announcement::{Announcement, member_with_addresses};
 use crate::consensus::membership::manager::MembershipTask;
 use crate::consensus::membership::request::ChangeError;
-use crate::consensus::membership::view::LeaderView;
 use crate::consensus::types::{Member, RaftVote};
 use crate::limits::MEMBER_CHANGES_WAITING_MAX;
 use crate::metrics::self_replacement::ReplacementStep;
@@ -81,7 +81,7 @@ impl MembershipTask {
     /// change.
     pub(in crate::consensus::membership) async fn consider_replacement(
         &self,
-        before: &LeaderView,
+        before: &ClusterView,
         node: Announcement,
         led_for: Duration,
     ) -> bool {
@@ -114,20 +114,17 @@ impl MembershipTask {
     /// decision rests.
     async fn evaluate_request(
         &self,
-        before: &LeaderView,
+        before: &ClusterView,
         node: &Announcement,
         led_for: Duration,
-    ) -> Result<(LeaderView, v1::HelloResponse), Rejection> {
+    ) -> Result<(ClusterView, v1::HelloResponse), Rejection> {
         // `address` is the peer address that the node has announced. It may differ from the member's known address.
         let (id, address, leader_id) = (node.id, &node.addresses.peer, self.bootstrap.local.node_id);
         let known_address = |id: u32| before.members.get(&id).map(|member| self.peers.address_of(id, member));
         let hello = async |id: u32, address: Option<String>| self.peers.probe_address(id, &address?).await.ok();
         // Only voters that respond to heartbeats are asked. A silent voter would delay the decision until its hello
         // times out.
-        let voters = before
-            .voters
-            .iter()
-            .filter(|voter| ![id, leader_id].contains(voter) && before.responsive_member_lags.contains_key(voter));
+        let voters = before.voters().iter().filter(|voter| ![id, leader_id].contains(voter) && before.is_live(**voter));
         let voter_hellos: Vec<_> = voters.map(|voter| hello(*voter, known_address(*voter))).collect();
         let (successor, hello_at_known_address, voter_responses) =
             tokio::join!(hello(id, Some(address.clone())), hello(id, known_address(id)), join_all(voter_hellos));
@@ -140,6 +137,7 @@ impl MembershipTask {
             // 0 stands for no cluster ID, as in hello responses.
             cluster_id: self.bootstrap.local.cluster_id().unwrap_or(0),
             view: &view,
+            has_unrecorded_move: self.unrecorded_own_move(&view).is_some(),
             // After leading for this long, this node has heard from every member that is running.
             has_waited_for_responses: led_for >= self.transfer.timings.liveness_timeout(),
             successor: &successor,
@@ -160,7 +158,7 @@ impl MembershipTask {
     /// membership that the previous step left, so no other change can come in between.
     async fn replace(
         &self,
-        view: &LeaderView,
+        view: &ClusterView,
         address: String,
         successor: v1::HelloResponse,
     ) -> Result<(), ChangeError> {
@@ -170,7 +168,7 @@ impl MembershipTask {
         let if_still_at = |last_membership_log_id| Some(Precondition::LastMembershipLogId { last_membership_log_id });
         // The log ID of the latest membership entry.
         let mut last_change = view.membership_log_id;
-        if view.voters.contains(&id) && guard!("replace-learner") {
+        if view.voters().contains(&id) && guard!("replace-learner") {
             // The leader promotes a promotable learner automatically once it has caught up.
             member.promotable = true;
             let demotion =

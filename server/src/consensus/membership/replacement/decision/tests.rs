@@ -1,10 +1,10 @@
 //! Each row changes one situation: node 1 leads three voters, and an empty node asks to replace member 3.
 
 use super::*;
-use crate::consensus::types::{Member, RaftVote};
+use crate::consensus::types::Member;
 
 struct Situation {
-    view: LeaderView,
+    view: ClusterView,
     has_waited_for_responses: bool,
     successor: v1::HelloResponse,
     is_at_member_address: bool,
@@ -27,18 +27,8 @@ fn hello(id: u32) -> v1::HelloResponse {
 
 impl Situation {
     fn new() -> Self {
-        let view = LeaderView {
-            vote: RaftVote::new(1, 1),
-            membership_log_id: None,
-            members: [].into(),
-            voters: [].into(),
-            is_joint: false,
-            is_committed: true,
-            unrecorded_own_move: None,
-            responsive_member_lags: [].into(),
-        };
         let mut situation = Self {
-            view,
+            view: ClusterView::of_leader(0),
             has_waited_for_responses: true,
             successor: v1::HelloResponse { node_id: 3, incarnation: 99, replaces: 33, ..Default::default() },
             is_at_member_address: true,
@@ -52,20 +42,20 @@ impl Situation {
 
     fn add(&mut self, id: u32) -> &mut Self {
         self.view.members.insert(id, Member { incarnation: hello(id).incarnation, ..Member::default() });
-        self.view.voters.insert(id);
-        self.view.responsive_member_lags.insert(id, 0);
+        self.view.voter_sets[0].insert(id);
+        self.view.lags.insert(id, 0);
         self.voters.push(hello(id));
         self
     }
 
     fn silence(&mut self, id: u32) -> &mut Self {
-        self.view.responsive_member_lags.remove(&id);
+        self.view.lags.remove(&id);
         self.voters.retain(|hello| hello.node_id != id);
         self
     }
 
     fn demote(&mut self, id: u32, promotable: bool) -> &mut Self {
-        self.view.voters.remove(&id);
+        self.view.voter_sets[0].remove(&id);
         self.view.members.get_mut(&id).unwrap().promotable = promotable;
         self
     }
@@ -80,6 +70,7 @@ fn check(rows: &[Row]) {
             leader_id: 1,
             cluster_id: 7,
             view: &situation.view,
+            has_unrecorded_move: false,
             has_waited_for_responses: situation.has_waited_for_responses,
             successor: &situation.successor,
             is_at_member_address: situation.is_at_member_address,
@@ -110,11 +101,7 @@ fn only_the_successor_at_the_members_address_can_request_a_replacement() {
 #[test]
 fn a_member_that_may_still_run_is_not_replaced() {
     check(&[
-        (
-            "it responds to heartbeats",
-            |s| _ = s.view.responsive_member_lags.insert(3, 0),
-            Err(Rejection::RecentlyHeard),
-        ),
+        ("it responds to heartbeats", |s| _ = s.view.lags.insert(3, 0), Err(Rejection::RecentlyHeard)),
         ("it responds to a hello", |s| s.hello_at_known_address = Some(hello(3)), Err(Rejection::StillResponds)),
         ("it had no time to respond", |s| s.has_waited_for_responses = false, Err(Rejection::NewLeader)),
     ]);
@@ -125,7 +112,7 @@ fn the_other_voters_must_be_a_quorum_now() {
     let no_quorum = |responding, voters| Err(Rejection::NoQuorum { responding, voters });
     check(&[
         ("node 2 has just died", |s| s.voters.clear(), no_quorum(1, 3)),
-        ("node 2 misses heartbeats", |s| _ = s.view.responsive_member_lags.remove(&2), no_quorum(1, 3)),
+        ("node 2 misses heartbeats", |s| _ = s.view.lags.remove(&2), no_quorum(1, 3)),
         ("node 2 is empty too", |s| s.voters[0].incarnation = 98, no_quorum(1, 3)),
         ("node 2 follows another leader", |s| s.voters[0].leader_id = 2, no_quorum(1, 3)),
         ("one of two voters", |s| _ = s.demote(2, false), no_quorum(1, 2)),
@@ -138,8 +125,8 @@ fn the_other_voters_must_be_a_quorum_now() {
 #[test]
 fn one_change_is_under_way_at_a_time() {
     check(&[
-        ("joint consensus", |s| s.view.is_joint = true, Err(Rejection::ChangeInProgress)),
-        ("an uncommitted change", |s| s.view.is_committed = false, Err(Rejection::ChangeInProgress)),
+        ("joint consensus", |s| s.view.voter_sets.insert(0, [1, 2].into()), Err(Rejection::ChangeInProgress)),
+        ("an uncommitted change", |s| s.view.is_membership_committed = false, Err(Rejection::ChangeInProgress)),
         ("another is demoted", |s| _ = s.add(4).demote(4, true).silence(4), Err(Rejection::OtherLearner(4))),
         ("another catches up", |s| _ = s.add(4).demote(4, true).demote(3, true), Err(Rejection::OtherLearner(4))),
         ("a permanent learner", |s| _ = s.add(4).demote(4, false), Ok(())),
