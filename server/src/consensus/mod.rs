@@ -23,6 +23,7 @@
 //! cluster                what this node knows about the other members
 //! election               elections, the leader lease and leadership transfer
 //! peers                  connections and outgoing requests to the other members
+//! supervisor             watches the health of this node and its peers, and moves leadership
 //! requests               proposals, ReadIndex and forwarding to the leader
 //! membership             bootstrap and membership changes
 //! handle                 `Consensus`, the interface to the rest of the server
@@ -71,6 +72,7 @@ mod roles;
 mod snapshots;
 mod start;
 mod state_check;
+mod supervisor;
 #[cfg(test)]
 mod tests;
 mod types;

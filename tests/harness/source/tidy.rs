@@ -116,6 +116,7 @@ const LAYERINGS: [Layering; 3] = [
             "cluster",
             "election",
             "peers",
+            "supervisor",
             "requests",
             "membership",
             "handle",

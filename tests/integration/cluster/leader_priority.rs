@@ -1,5 +1,5 @@
 //! Leadership moves to the voter with the highest `cluster.leader_priority`. The rules of timing and eligibility are
-//! tested in the server's `consensus/election`.
+//! tested in the server's `consensus/supervisor`.
 
 use std::cell::Cell;
 use std::time::Duration;

@@ -82,8 +82,12 @@ impl PeerTable {
         self.own_priority.store(priority, Ordering::Relaxed);
     }
 
+    pub(crate) fn own_priority(&self) -> u32 {
+        self.own_priority.load(Ordering::Relaxed)
+    }
+
     /// The leader priority of a member, which may be this node.
     pub(crate) fn priority_of(&self, id: u32) -> u32 {
-        if id == self.me { self.own_priority.load(Ordering::Relaxed) } else { self.get(id, Peer::priority) }
+        if id == self.me { self.own_priority() } else { self.get(id, Peer::priority) }
     }
 }

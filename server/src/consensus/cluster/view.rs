@@ -87,7 +87,7 @@ impl ClusterView {
             lags,
             last_heard,
             quorum_acknowledged: metrics.last_quorum_acked.map(|at| at.into_inner().0),
-            own_priority: table.priority_of(me),
+            own_priority: table.own_priority(),
             peers,
         }
     }

@@ -8,7 +8,6 @@
 //!   and `RaftSnapshot` are aliases of openraft's types.
 //! - `compaction`: the task that builds snapshots and purges the log; `Compactor` is its handle.
 //! - `conflict`: stops the node if a leader's log contradicts entries that are committed here.
-//! - `stalls`: reports a hung disk or state machine to the operator.
 //! - `write_times`: measures the disk's write latency, so that timeouts can allow for a slow disk. `VoteWriteTiming` is
 //!   that measurement for a vote.
 
@@ -16,7 +15,6 @@ mod applier;
 mod compaction;
 pub(crate) mod conflict;
 mod flusher;
-mod stalls;
 mod store;
 mod window;
 mod write_times;
@@ -24,6 +22,5 @@ mod write_times;
 pub(crate) use applier::{Applier, ApplyProgress, Raft, RaftSnapshot, to_raft_snapshot};
 pub use compaction::SnapshotError;
 pub(crate) use compaction::{CompactionTask, Compactor, SnapshotPolicy};
-pub(crate) use stalls::StallMonitor;
 pub(crate) use store::Log;
 pub(crate) use write_times::{LogWriteTimes, VoteWriteTiming};

@@ -38,7 +38,7 @@ use super::preconditions::{check_caught_up, may_change_voters};
 use super::replacement::ReplacementQueue;
 use super::request::{ChangeError, ChangeRequest};
 use crate::consensus::cluster::ClusterView;
-use crate::consensus::election::{DiskRollbackTracker, Leadership, LeadershipTransfer, UnresponsiveMembers};
+use crate::consensus::election::{DiskRollbackTracker, Leadership, LeadershipTransfer};
 use crate::consensus::failure::FatalError;
 use crate::consensus::log::Raft;
 use crate::consensus::peers::{Peers, RateLimitedWarning};
@@ -202,7 +202,6 @@ impl MembershipTask {
         // The queued announcements were checked against at least this version of the state machine.
         let mut checked_version = 0;
         let mut successors = ReplacementQueue::default();
-        let mut unresponsive = UnresponsiveMembers::default();
         let announcement_warning = RateLimitedWarning::default();
         // The task of the current change. It returns false if the next automatic change should back off.
         let mut in_progress: Option<tokio::task::JoinHandle<bool>> = None;
@@ -245,7 +244,7 @@ impl MembershipTask {
                         verified.push_back(accepted);
                     }
                 }
-                _ = check_timer.tick() => self.log_unresponsive(&mut unresponsive),
+                _ = check_timer.tick() => {}
                 changed = WatchReceiver::changed(&mut raft_state) => if changed.is_err() {
                     return;
                 },
@@ -276,24 +275,6 @@ impl MembershipTask {
                     };
                     in_progress = Some(tokio::spawn(fatal_error.guard(CHANGE_TASK_NAME, performing)));
                 }
-            }
-        }
-    }
-
-    /// Logs which members stop responding to this leader, and which respond again.
-    fn log_unresponsive(&self, unresponsive: &mut UnresponsiveMembers) {
-        let view = ClusterView::read(&self.raft, &self.peers.table);
-        let (timeout, heard) = (view.timings.liveness_timeout(), view.last_heard.clone().into_iter());
-        for (id, responds) in unresponsive.update(crate::clock::Moment::now(), timeout, view.quorum_acknowledged, heard)
-        {
-            let address = view.members.get(&id).map(|member| self.peers.address_of(id, member));
-            let address = address.as_deref().filter(|address| !address.is_empty()).unwrap_or("an unknown address");
-            if responds {
-                tracing::info!("member {id} at {address} responds again");
-            } else {
-                let reason = self.peers.last_failure(id);
-                let reason = reason.as_deref().unwrap_or("it is down, or this node cannot reach it");
-                tracing::warn!("member {id} at {address} does not respond: {reason}");
             }
         }
     }

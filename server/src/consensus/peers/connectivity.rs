@@ -13,7 +13,7 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use d_engine_common::quorum::Quorum;
@@ -36,8 +36,8 @@ pub(crate) struct Connectivity {
     /// Whether the check has passed. Once set, the flag stays set: a link that breaks later must not take both of its
     /// ends out of service.
     has_passed: AtomicBool,
-    /// Set by each hello from another node. A leader reads and clears it to check that it can still be reached.
-    has_received_hello: AtomicBool,
+    /// Counts the hellos from other nodes, which show that this node can be reached.
+    hellos_received: AtomicU64,
     /// Notified when a hello arrives from a process that this node is not connected to. The task that probes the
     /// members then starts its next round early.
     pub(super) hello_from_unconnected_peer: Notify,
@@ -45,13 +45,13 @@ pub(crate) struct Connectivity {
 
 impl Connectivity {
     pub(super) fn new(id: u32, process: u64, table: Arc<PeerTable>) -> Self {
-        let (has_passed, has_received_hello, hello_from_unconnected_peer) = Default::default();
+        let (has_passed, hellos_received, hello_from_unconnected_peer) = Default::default();
         Self {
             own_process: v1::MemberProcess { id, process },
             started: Moment::now(),
             table,
             has_passed,
-            has_received_hello,
+            hellos_received,
             hello_from_unconnected_peer,
         }
     }
@@ -59,7 +59,7 @@ impl Connectivity {
     /// Records a hello from `caller`. Returns, for the response, the processes to which this process is connected,
     /// including itself.
     pub(crate) fn note_hello_and_list_connections(&self, caller: &v1::Route) -> Vec<v1::MemberProcess> {
-        self.has_received_hello.fetch_or(caller.from != self.own_process.id, Ordering::Relaxed);
+        self.hellos_received.fetch_add(u64::from(caller.from != self.own_process.id), Ordering::Relaxed);
         let report: Vec<_> = self.table.with_peers(|peers| {
             let others = peers
                 .iter()
@@ -74,9 +74,8 @@ impl Connectivity {
         report
     }
 
-    /// Whether a hello from another node has arrived since this method was last called.
-    pub(super) fn take_has_received_hello(&self) -> bool {
-        self.has_received_hello.swap(false, Ordering::Relaxed)
+    pub(crate) fn hellos_received(&self) -> u64 {
+        self.hellos_received.load(Ordering::Relaxed)
     }
 
     /// Why a rolling restart must not stop the next member yet. `None` if the check has passed, or if this node is not

@@ -36,9 +36,7 @@
 //! - `too_old`: rejects the nodes whose release is too old to run beside this one.
 //!
 //! Monitoring:
-//! - `health`: the problems that make this node a poor leader.
-//! - `transfer_monitor`: decides when a leader transfers leadership automatically, and to which voter.
-//! - `replication_monitor`: detects members that respond to heartbeats but accept no entries.
+//! - `diagnosis`: finds out why a member responds to heartbeats but accepts no entries.
 //! - `connectivity`: keeps a restarted node unready until it and the other voters can reach each other.
 //! - `exited`: detects when so many voters' processes have exited that the rest cannot elect a leader.
 //! - `state_hash`: exchanges hashes of the state machines, to detect a member that has diverged.
@@ -49,11 +47,11 @@ mod addresses;
 mod appends;
 mod confinement;
 mod connectivity;
+mod diagnosis;
 mod discovery;
 mod exited;
 mod extension;
 mod forwarder;
-mod health;
 mod heartbeats;
 mod identity;
 mod lease_heartbeats;
@@ -64,29 +62,26 @@ mod persistent_connections;
 pub(crate) mod predecessor;
 mod probes;
 mod repeated_warning;
-mod replication_monitor;
 mod silent_leader;
 mod snapshot_sender;
 mod snapshot_turns;
 mod state_hash;
 mod timeouts;
 mod too_old;
-mod transfer_monitor;
 pub(crate) mod wire;
 
 pub(crate) use address_book::AddressBook;
 pub(crate) use addresses::Addresses;
+pub(crate) use connectivity::Connectivity;
+pub(crate) use diagnosis::{StallCause, diagnose_stall};
 pub(crate) use discovery::DiscoveryClient;
 pub(crate) use exited::until_quorum_has_exited;
 pub(crate) use forwarder::{ForwardError, Forwarder, coalesce_packets};
-pub(crate) use health::NodeHealth;
 pub(crate) use heartbeats::ReadIndexHeartbeats;
 pub(crate) use identity::{CandidateProcessIds, LocalIdentity};
 pub(crate) use links::Links;
 pub(crate) use network::{ConfirmedReadIndex, Peers};
 pub(crate) use persistent_connections::maintain_peer_connections;
 pub(crate) use repeated_warning::RateLimitedWarning;
-pub(crate) use replication_monitor::ReplicationMonitor;
 pub(crate) use state_hash::{StateHash, StateHashes};
 pub(crate) use too_old::{TOO_OLD, is_too_old};
-pub(crate) use transfer_monitor::TransferMonitor;

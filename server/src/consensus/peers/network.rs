@@ -7,7 +7,7 @@
 //! A *clone* is a second process on a copy of a member's data directory. It differs from the member only in its random
 //! process ID, and the member is whichever process responds at the member's address.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::future::ready;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -43,7 +43,6 @@ use super::identity::LocalIdentity;
 use super::lease_heartbeats::{LeaseExtensions, LeaseHeartbeats};
 use super::levels::PeerFeatureLevels;
 use super::links::{ConnectionClass, Link, Links, root_cause_text, with_timeout};
-use super::replication_monitor::ReplicationHealth;
 use super::silent_leader::SilentLeaderCheck;
 use super::snapshot_sender::send_snapshot;
 use super::state_hash::StateHash;
@@ -113,8 +112,9 @@ pub(crate) struct Peers {
     /// Up to this index, the log is purged even if a peer still needs it. A peer with a lower match index gets a
     /// snapshot instead.
     pub(crate) force_snapshot_below: Arc<AtomicU64>,
-    /// Records failures to replicate, for the diagnosis of members that accept no entries.
-    pub(crate) replication: Arc<ReplicationHealth>,
+    /// The members to which this node has sent a snapshot, and which would therefore share any corruption of its state.
+    /// A member is removed once a comparison of the members' state hashes has confirmed its state.
+    pub(crate) snapshot_recipients: Arc<Mutex<BTreeSet<u32>>>,
     pub(super) metrics: Arc<Metrics>,
     /// The permission to use the data directory, which ends when the node stops.
     pub(super) file_io_gate: FileIoGate,
@@ -150,7 +150,7 @@ impl Peers {
             promise_durations: Arc::default(),
             acknowledged: Arc::default(),
             force_snapshot_below: Arc::default(),
-            replication: Arc::default(),
+            snapshot_recipients: Arc::default(),
             metrics,
             file_io_gate,
         }
@@ -219,7 +219,7 @@ impl Peers {
         self.processes.lock().retain(|member, (_, found)| *member != id || Some(*found) == process);
     }
 
-    pub(super) fn address_of_id(&self, id: u32) -> Option<String> {
+    pub(crate) fn address_of_id(&self, id: u32) -> Option<String> {
         let addresses = self.addresses.current();
         addresses.member_record(id).map(|member| addresses.address_of(id, member).to_owned())
     }
@@ -739,7 +739,7 @@ impl NetSnapshot<TypeConfig> for RaftClient {
         let address = self.peers.address_of(self.target, &self.member);
         self.peers.too_old.check_address(&address).map_err(|status| Unreachable::from_string(status.message()))?;
         // Recorded at the start, because the member may install the snapshot even if its response is lost.
-        self.peers.replication.snapshot_recipients.lock().insert(self.target);
+        self.peers.snapshot_recipients.lock().insert(self.target);
         let transfer = SnapshotTransfer { table: &self.peers.table, id: self.target };
         let sent = tokio::select! {
             closed = cancel => Err(closed),

@@ -29,7 +29,7 @@ impl Peers {
     }
 
     /// Sends a hello request to a member. `None` unless that member responds.
-    pub(super) async fn probe_member(&self, id: u32) -> Option<v1::HelloResponse> {
+    pub(crate) async fn probe_member(&self, id: u32) -> Option<v1::HelloResponse> {
         let member = self.addresses.current().member_record(id)?.clone();
         let hello = self.probe_address(id, &self.address_of(id, &member)).await.ok()?;
         ((hello.node_id, hello.incarnation) == (id, member.incarnation)).then_some(hello)

@@ -9,7 +9,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::transfer_backoff::{TransferBackoff, TransferReason};
+use super::backoff::{TransferBackoff, TransferReason};
 use crate::clock::Moment;
 use crate::consensus::cluster::{HealthProblem, Report};
 use crate::limits::LEARNER_LAG_ENTRIES_MAX;
@@ -19,7 +19,7 @@ const ELIGIBLE_FOR: Duration = Duration::from_secs(10);
 
 /// Why a voter is not eligible.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Ineligible {
+pub(super) enum Ineligible {
     #[error("it does not respond")]
     Unresponsive,
     #[error("{0}")]
@@ -34,40 +34,40 @@ pub(crate) enum Ineligible {
 
 /// The conditions that a leader's successor must meet.
 #[derive(Clone, Debug)]
-pub(crate) struct SuccessorRequirements {
+pub(super) struct SuccessorRequirements {
     /// The successor must have stored the log up to this index: the leader's last index at its previous check for a
     /// successor, about an election timeout ago. A transfer would give the successor just as long to catch up. A caller
     /// that only ranks the candidates passes 0 here and in `committed_index`, which every voter has reached.
-    pub(crate) last_index: u64,
+    pub(super) last_index: u64,
     /// The successor must have applied this index: the leader's commit index at that same check.
-    pub(crate) committed_index: u64,
+    pub(super) committed_index: u64,
     /// The voters that respond to the leader, including the leader. The successor must reach all of them, so that a
     /// transfer leaves none of them without a leader.
-    pub(crate) voters: BTreeSet<u32>,
+    pub(super) voters: BTreeSet<u32>,
     /// Set if the leader's own disk is slow. A voter that reports a stalled disk is then still eligible, provided that
     /// it has reached the two indexes above.
-    pub(crate) allows_slow_disk: bool,
+    pub(super) allows_slow_disk: bool,
 }
 
 /// A voter, as its leader sees it in one of its periodic checks for a successor.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct SuccessorCandidate {
-    pub(crate) id: u32,
+pub(super) struct SuccessorCandidate {
+    pub(super) id: u32,
     /// Empty if the voter does not respond.
-    pub(crate) report: Report,
+    pub(super) report: Report,
     /// The voter's match index, and how many entries it lacks now. `None` if the voter does not respond.
-    pub(crate) match_index_and_lag: Option<(u64, u64)>,
+    pub(super) match_index_and_lag: Option<(u64, u64)>,
 }
 
 impl SuccessorCandidate {
     /// A sort key. The candidate with the greatest key is the best successor. Having caught up counts most: lacking at
     /// most `LEARNER_LAG_ENTRIES_MAX` entries, the same limit as for promoting a learner.
-    pub(crate) fn rank(&self, required: &SuccessorRequirements) -> impl Ord + use<> {
+    pub(super) fn rank(&self, required: &SuccessorRequirements) -> impl Ord + use<> {
         let has_caught_up = self.match_index_and_lag.is_some_and(|(_, behind)| behind <= LEARNER_LAG_ENTRIES_MAX);
         (has_caught_up, self.check(required).is_ok(), self.report.priority, self.report.applied_index)
     }
 
-    pub(crate) fn has_stalled_disk(&self) -> bool {
+    pub(super) fn has_stalled_disk(&self) -> bool {
         self.report.problem == Some(HealthProblem::StalledDisk)
     }
 
@@ -89,14 +89,14 @@ impl SuccessorCandidate {
 
 /// The result of one check for a successor: the voter that is to take over now, if any, and why other voters may not.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct SuccessorDecision {
-    pub(crate) successor: Option<u32>,
-    pub(crate) ineligible: BTreeMap<u32, Ineligible>,
+pub(super) struct SuccessorDecision {
+    pub(super) successor: Option<u32>,
+    pub(super) ineligible: BTreeMap<u32, Ineligible>,
 }
 
 /// Selects a successor among the voters of higher priority, and tracks for how long each has been eligible.
 #[derive(Debug, Default)]
-pub(crate) struct PrioritySelector {
+pub(super) struct PrioritySelector {
     /// By node ID: the process ID of each eligible voter, and since when it has been eligible. A restart begins the
     /// wait again.
     eligible: BTreeMap<u32, (u64, Moment)>,
@@ -106,7 +106,7 @@ impl PrioritySelector {
     /// Chooses the eligible candidate with the highest priority, once it has been eligible for long enough. During that
     /// wait, no other candidate is chosen, because leadership would then have to be transferred twice.
     /// Among equal priorities, the candidate that has been eligible for longest wins, and then the lowest ID.
-    pub(crate) fn decide(
+    pub(super) fn decide(
         &mut self,
         now: Moment,
         required: &SuccessorRequirements,
@@ -135,7 +135,7 @@ impl PrioritySelector {
     }
 
     /// Restarts the [`ELIGIBLE_FOR`] delay for every voter.
-    pub(crate) fn reset(&mut self) {
+    pub(super) fn reset(&mut self) {
         self.eligible.clear();
     }
 }

@@ -8,12 +8,12 @@ use crate::clock::Moment;
 /// The members that do not respond to this leader, by ID. Each has the time at which it was first found unresponsive,
 /// and whether that was reported.
 #[derive(Default)]
-pub(crate) struct UnresponsiveMembers(BTreeMap<u32, (Moment, bool)>);
+pub(super) struct UnresponsiveMembers(BTreeMap<u32, (Moment, bool)>);
 
 impl UnresponsiveMembers {
     /// Returns each change once, as the member's ID and whether it responds now. `members` has the time of each
     /// member's last response, and `quorum_at` is when this leader sent the last request that a quorum has acknowledged.
-    pub(crate) fn update(
+    pub(super) fn update(
         &mut self,
         now: Moment,
         timeout: Duration,

@@ -19,7 +19,7 @@ const RESET_AFTER_PAUSES: u32 = 4;
 
 /// Why a leader transfers leadership automatically. Each health problem and each voter ID has its own backoff.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum TransferReason {
+pub(super) enum TransferReason {
     /// The leader has this health problem, such as a stalled disk.
     HealthProblem(HealthProblem),
     /// The voter with this ID has a higher leader priority than the leader.
@@ -38,16 +38,16 @@ impl TransferReason {
 
 /// When this node last transferred leadership for each reason, and the pause after that transfer. Kept across terms.
 #[derive(Debug, Default)]
-pub(crate) struct TransferBackoff(BTreeMap<TransferReason, (Moment, Duration)>);
+pub(super) struct TransferBackoff(BTreeMap<TransferReason, (Moment, Duration)>);
 
 impl TransferBackoff {
     /// The length of the current pause; `None` if it has ended.
-    pub(crate) fn current_pause(&self, now: Moment, reason: TransferReason) -> Option<Duration> {
+    pub(super) fn current_pause(&self, now: Moment, reason: TransferReason) -> Option<Duration> {
         self.0.get(&reason).filter(|(at, pause)| now.since(*at) < *pause).map(|(_, pause)| *pause)
     }
 
     /// Records a transfer. Call it after each transfer that interrupted writes, whatever its outcome.
-    pub(crate) fn note_transfer(&mut self, now: Moment, reason: TransferReason) {
+    pub(super) fn note_transfer(&mut self, now: Moment, reason: TransferReason) {
         // Removing a reason resets its backoff.
         self.0.retain(|_, (at, pause)| now.since(*at) < RESET_AFTER_PAUSES * *pause);
         let first = reason.first_pause();

@@ -1,5 +1,4 @@
-//! Detects a slow leader: a leader that keeps applying entries later than its followers do. `peers::transfer_monitor`
-//! then transfers leadership.
+//! Detects a leader that keeps applying entries later than its followers do.
 //!
 //! The leader lags while it takes several times as long as another voter to get an entry from append to apply. Equally
 //! slow members differ by a factor of two at most: an entry that has just missed an fsync waits for that fsync and for
@@ -7,16 +6,13 @@
 //! the time after which a disk counts as hung. Each entry without lag reduces the accumulated lag, so the brief stalls
 //! of a busy host have no lasting effect.
 //!
-//! Time is counted in sampling rounds of 100 ms, so that a pause of the whole process does not count. Each round
-//! samples only the newest log entry. Followers take samples too, to tell whether they are fit to lead.
+//! Each tick samples only the newest log entry. Followers take samples too, to tell whether they are fit to lead.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use super::TICK;
 use crate::limits::LOG_STALL_MAX;
-
-/// The length of a sampling round.
-pub(crate) const LAG_SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
 
 /// An entry lags once it has taken longer than this, and [`LAG_FACTOR`] times as long as on another voter.
 const SLOW_ENTRY: Duration = Duration::from_millis(400);
@@ -30,14 +26,14 @@ const SAMPLES_MAX: usize = 1024;
 
 /// The lag of one node.
 #[derive(Debug, Default)]
-pub(crate) struct LeaderLag {
+pub(super) struct LeaderLag {
     /// A transfer is due once a single lagging entry is older than this.
     entry_age_max: Duration,
-    /// The time, counted as one [`LAG_SAMPLE_INTERVAL`] for each round.
+    /// The time, counted in ticks.
     now: Duration,
-    /// For each round in which the log grew, its last entry, oldest first. Removed when this node has applied it.
+    /// For each tick at which the log grew, its last entry, oldest first. Removed when this node has applied it.
     samples: VecDeque<Sample>,
-    /// The end of the log in the previous round.
+    /// The end of the log at the previous tick.
     last_index: u64,
     /// The time during which any entry lagged, reduced again by entries without lag.
     total_lag: Duration,
@@ -76,12 +72,12 @@ impl Sample {
 impl LeaderLag {
     /// A single entry may lag for about `leader_timeout`, the time for which a follower waits for a silent leader, so
     /// that clients wait no longer for a leader's hung disk than they would for a leader whose whole process hangs.
-    pub(crate) fn new(leader_timeout: Duration) -> Self {
+    pub(super) fn new(leader_timeout: Duration) -> Self {
         Self { entry_age_max: leader_timeout.clamp(ENTRY_AGE_FLOOR, LOG_STALL_MAX), ..Self::default() }
     }
 
-    /// Takes a sample of this node's last log index and applied index. Call it once in each round.
-    pub(crate) fn observe(&mut self, last_index: u64, applied: u64) {
+    /// Takes a sample of this node's last log index and applied index. Call it at each tick.
+    pub(super) fn observe(&mut self, last_index: u64, applied: u64) {
         // A follower's log may have been truncated.
         self.samples.retain(|sample| sample.index <= last_index);
         if last_index > self.last_index {
@@ -97,7 +93,7 @@ impl LeaderLag {
         if any_applied && !any_lagged {
             self.total_lag = self.total_lag.saturating_sub(SLOW_ENTRY);
         }
-        self.now += LAG_SAMPLE_INTERVAL;
+        self.now += TICK;
         let lags_since = self.oldest_lagging().map(|sample| sample.appended.max(self.counted_until));
         if let Some(since) = lags_since {
             self.total_lag += self.now.saturating_sub(since);
@@ -108,17 +104,17 @@ impl LeaderLag {
 
     /// Whether it is worth asking the other voters for their applied indexes: this node may be lagging, and does not
     /// know yet how long a committed entry took on another voter. It may be lagging if its last applied sample took at
-    /// least [`SLOW_ENTRY`], or if an unapplied sample has waited for more than one round.
-    pub(crate) fn needs_applied_indexes(&self, committed: u64) -> bool {
-        let may_lag = self.last_entry_was_slow
-            || self.samples.front().is_some_and(|oldest| oldest.age(self.now) > LAG_SAMPLE_INTERVAL);
+    /// least [`SLOW_ENTRY`], or if an unapplied sample has waited for more than one tick.
+    pub(super) fn needs_applied_indexes(&self, committed: u64) -> bool {
+        let may_lag =
+            self.last_entry_was_slow || self.samples.front().is_some_and(|oldest| oldest.age(self.now) > TICK);
         may_lag && self.samples.iter().any(|sample| sample.index <= committed && sample.apply_time_elsewhere.is_none())
     }
 
     /// Records that another voter has applied the log up to `applied`. Two round trips to that voter are subtracted:
     /// the commit index has to reach the voter and its report has to return, and as the leader it would wait for
     /// neither. Only the first report of an entry counts, from whichever voter, so the voter's ID is not needed.
-    pub(crate) fn note_voter_applied(&mut self, applied: u64, round_trip: Duration) {
+    pub(super) fn note_voter_applied(&mut self, applied: u64, round_trip: Duration) {
         for sample in self.samples.iter_mut().take_while(|sample| sample.index <= applied) {
             sample.apply_time_elsewhere =
                 sample.apply_time_elsewhere.or(Some(sample.age(self.now).saturating_sub(2 * round_trip)));
@@ -126,18 +122,18 @@ impl LeaderLag {
     }
 
     /// If the lag calls for a transfer, the entry that the next leader must have applied.
-    pub(crate) fn overdue_entry(&self) -> Option<u64> {
+    pub(super) fn overdue_entry(&self) -> Option<u64> {
         let oldest = self.oldest_lagging()?;
         (oldest.age(self.now) > self.entry_age_max || self.total_lag >= LOG_STALL_MAX).then_some(oldest.index)
     }
 
     /// Clears the accumulated lag. Call it while this node does not lead.
-    pub(crate) fn reset(&mut self) {
+    pub(super) fn reset(&mut self) {
         (self.total_lag, self.counted_until) = (Duration::ZERO, self.now);
     }
 
     /// Whether this node is too slow to lead, or was too slow once and its last applied sample was slow too.
-    pub(crate) fn is_slow(&self) -> bool {
+    pub(super) fn is_slow(&self) -> bool {
         self.overdue_entry().is_some() || (self.was_ever_overdue && self.last_entry_was_slow)
     }
 
@@ -148,7 +144,7 @@ impl LeaderLag {
     }
 
     /// Whether an entry that another voter has applied has waited here for at least `LOG_STALL_MAX`.
-    pub(crate) fn is_hung(&self) -> bool {
+    pub(super) fn is_hung(&self) -> bool {
         self.oldest_lagging().is_some_and(|oldest| oldest.age(self.now) >= LOG_STALL_MAX)
     }
 }
