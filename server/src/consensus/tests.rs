@@ -234,9 +234,9 @@ impl Node {
     }
 }
 
-pub(super) async fn with_peers_of_leader<T>(work: impl AsyncFnOnce(&super::peers::Peers) -> T) -> T {
+pub(super) async fn with_network_of_leader<T>(work: impl AsyncFnOnce(&super::peers::RaftNetwork) -> T) -> T {
     let cluster = Cluster::start_stable(1).await;
-    work(&cluster.leader().await.consensus.inner.peers).await
+    work(&cluster.leader().await.consensus.inner.network).await
 }
 
 struct Cluster {

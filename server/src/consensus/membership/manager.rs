@@ -38,7 +38,7 @@ use super::preconditions::{check_caught_up, may_change_voters};
 use super::replacement::ReplacementQueue;
 use super::request::{ChangeError, ChangeRequest};
 use crate::consensus::cluster::ClusterView;
-use crate::consensus::election::{DiskRollbackTracker, Leadership, LeadershipTransfer};
+use crate::consensus::election::{DiskRollbackTracker, Failover, Leadership, LeadershipTransfer};
 use crate::consensus::failure::FatalError;
 use crate::consensus::log::Raft;
 use crate::consensus::peers::{Peers, RateLimitedWarning};
@@ -94,6 +94,7 @@ pub(crate) struct MembershipTask {
     /// Whether this node would form a cluster alone after losing its data. See `check_may_grow`.
     pub(crate) bootstraps_alone: bool,
     pub(crate) leadership: Arc<Leadership>,
+    pub(crate) failover: Arc<Failover>,
     /// Tracks whether this node's disk was rolled back, and so lacks entries that the node has acknowledged.
     pub(crate) rollback: Arc<DiskRollbackTracker>,
     /// Transfers leadership. It also holds the Raft timeouts (`timings`) and the members' response times (`latency`).
@@ -174,7 +175,7 @@ impl MembershipTask {
             // `rollback.has_caught_up` is false while a rolled-back disk lacks entries that this node has acknowledged.
             let may_campaign =
                 is_member && promise_time_left.is_zero() && guard!("rollback-campaign", self.rollback.has_caught_up());
-            self.peers.failover.set_may_campaign(&self.raft, may_campaign);
+            self.failover.set_may_campaign(&self.raft, may_campaign);
             tokio::select! {
                 changed = WatchReceiver::changed(&mut raft_state) => if changed.is_err() {
                     return;

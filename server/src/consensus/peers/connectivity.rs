@@ -44,7 +44,7 @@ pub(crate) struct Connectivity {
 }
 
 impl Connectivity {
-    pub(super) fn new(id: u32, process: u64, table: Arc<PeerTable>) -> Self {
+    pub(crate) fn new(id: u32, process: u64, table: Arc<PeerTable>) -> Self {
         let (has_passed, hellos_received, hello_from_unconnected_peer) = Default::default();
         Self {
             own_process: v1::MemberProcess { id, process },

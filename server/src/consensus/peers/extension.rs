@@ -15,7 +15,7 @@ use std::time::Duration;
 use d_engine_common::{guard, reached};
 use futures_util::future::join_all;
 
-use super::network::Peers;
+use super::raft_network::RaftNetwork;
 use crate::clock::Moment;
 use crate::config::consensus::Timings;
 use crate::consensus::cluster::fast_round_trip_max;
@@ -29,7 +29,7 @@ pub(crate) struct ExtensionGrant {
     pub(crate) has_fast_quorum: bool,
 }
 
-impl Peers {
+impl RaftNetwork {
     /// Extends this node's promise by up to `requested`. Call it for every heartbeat, before openraft sees it.
     /// `since_last_heartbeat` is the time since the previous heartbeat arrived.
     pub(crate) async fn extend_vote_promise(
@@ -39,7 +39,7 @@ impl Peers {
         since_last_heartbeat: Duration,
     ) -> ExtensionGrant {
         // openraft's leader ID consists of the leader's `term` and its node ID (`voted_for`).
-        let (Timings { election_max, heartbeat, .. }, leader) = (self.table.timings, leader_vote.leader_id());
+        let (Timings { election_max, heartbeat, .. }, leader) = (self.peers.table.timings, leader_vote.leader_id());
         // Extends the promise by `requested`, capped at `limit`, and returns the extension to confirm to the leader.
         let extend_up_to =
             |limit| self.leadership.vote_promise.extend(Moment::now(), leader.term, requested, limit, election_max);
@@ -50,14 +50,15 @@ impl Peers {
             return limited;
         }
         // If a fast quorum may exist, measure the links again to find out, unless the heartbeats suggest a pause.
-        if self.table.with_quorums(|quorums| quorums.may_be_fast_without(leader.voted_for)) && guard!("extension-limit")
+        if self.peers.table.with_quorums(|quorums| quorums.may_be_fast_without(leader.voted_for))
+            && guard!("extension-limit")
         {
             let arrived_on_schedule = (heartbeat / 2..2 * heartbeat).contains(&since_last_heartbeat);
             // Boxed, so that the future of an ordinary heartbeat stays small.
             if !arrived_on_schedule || !Box::pin(self.try_measure_fast_links(leader.voted_for)).await {
                 return limited;
             }
-            if self.table.with_quorums(|quorums| quorums.are_fast_without(leader.voted_for)) {
+            if self.peers.table.with_quorums(|quorums| quorums.are_fast_without(leader.voted_for)) {
                 reached!("lease/extension-limited");
                 return ExtensionGrant { has_fast_quorum: true, ..limited };
             }
@@ -71,16 +72,16 @@ impl Peers {
     async fn try_measure_fast_links(&self, leader: u32) -> bool {
         // A probe that times out is recorded as a round trip, which must count as slow. The timer and `Moment` use
         // different clocks, so the timeout has a margin above the longest fast round trip.
-        let (sent, timeout) = (Moment::now(), fast_round_trip_max(self.table.timings) * 9 / 8);
+        let (sent, timeout) = (Moment::now(), fast_round_trip_max(self.peers.table.timings) * 9 / 8);
         // The measurement takes much longer than its timeout only if this process is paused.
         let was_not_paused = || Moment::now().since(sent) < 2 * timeout;
         // `Ok(None)`: the hello failed. `Ok(Some(_))`: the member responded. `Err(_)`: the timeout expired.
-        let measure = async |id: u32| match tokio::time::timeout(timeout, self.probe_member(id)).await {
-            Ok(None) => self.table.update(id, |peer| peer.latency.note_failure()),
-            Ok(Some(_)) | Err(_) if was_not_paused() => self.table.note_round_trip(id, sent),
+        let measure = async |id: u32| match tokio::time::timeout(timeout, self.peers.probe_member(id)).await {
+            Ok(None) => self.peers.table.update(id, |peer| peer.latency.note_failure()),
+            Ok(Some(_)) | Err(_) if was_not_paused() => self.peers.table.note_round_trip(id, sent),
             Ok(Some(_)) | Err(_) => {}
         };
-        let ids = self.table.with_quorums(|quorums| quorums.possibly_fast_peers());
+        let ids = self.peers.table.with_quorums(|quorums| quorums.possibly_fast_peers());
         join_all(ids.into_iter().filter(|id| *id != leader).map(measure)).await;
         was_not_paused()
     }

@@ -9,6 +9,7 @@
 
 use std::collections::VecDeque;
 use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use d_engine_common::{guard, reached};
@@ -18,7 +19,7 @@ use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout};
 
-use super::network::Peers;
+use super::raft_network::RaftNetwork;
 use super::wire::append_result_from_wire;
 use crate::consensus::failure::FatalError;
 use crate::consensus::types::{Member, RaftVote};
@@ -46,14 +47,14 @@ pub(crate) struct ReadIndexHeartbeats {
 impl ReadIndexHeartbeats {
     /// Starts a task for each of the other `voters`. `vote` is this leader's term and ID, sent in every heartbeat.
     pub(crate) fn start(
-        peers: &Peers,
+        network: &Arc<RaftNetwork>,
         vote: RaftVote,
         voters: impl Iterator<Item = (u32, Member)>,
         fatal_error: &FatalError,
     ) -> Self {
         let start = |(id, member)| {
             let (queue, queued) = mpsc::channel(READ_ROUNDS_MAX);
-            let voter = VoterHeartbeatTask { peers: peers.clone(), id, member, vote };
+            let voter = VoterHeartbeatTask { network: Arc::clone(network), id, member, vote };
             tokio::spawn(fatal_error.guard("read confirmation", voter.serve(queued)));
             (id, queue)
         };
@@ -108,7 +109,7 @@ impl ReadIndexHeartbeats {
 
 /// The task that sends the heartbeats to one voter.
 struct VoterHeartbeatTask {
-    peers: Peers,
+    network: Arc<RaftNetwork>,
     id: u32,
     member: Member,
     /// The leader's vote.
@@ -130,14 +131,14 @@ impl VoterHeartbeatTask {
         // Each `()` in this channel makes the stream send one heartbeat.
         let (heartbeats, outgoing) = mpsc::channel(READ_ROUNDS_MAX);
         let mut responses =
-            pin!(self.peers.open_heartbeat_stream(self.id, &self.member, self.vote, outgoing).try_flatten_stream());
+            pin!(self.network.open_heartbeat_stream(self.id, &self.member, self.vote, outgoing).try_flatten_stream());
         heartbeats.try_send(()).ok()?;
         let mut unanswered = VecDeque::from([first]);
         loop {
             tokio::select! {
                 biased;
                 response = responses.next() => {
-                    let result = append_result_from_wire(response?.ok()?, self.peers.local.node_id).ok()?;
+                    let result = append_result_from_wire(response?.ok()?, self.network.peers.local.node_id).ok()?;
                     let round = unanswered.pop_front()?;
                     // Even a log conflict confirms the leadership. Only a higher vote does not.
                     if !matches!(result, Err(AppendError::HigherVote(_))) {

@@ -34,7 +34,7 @@ use tonic::{Response, Status};
 
 use super::acknowledged::FollowerSession;
 use super::links::ConnectionClass;
-use super::network::Peers;
+use super::raft_network::RaftNetwork;
 use super::wire::{append_result_from_wire, append_to_wire, unreachable_error};
 use crate::clock::{Moment, milliseconds};
 use crate::config::consensus::Timings;
@@ -92,7 +92,7 @@ impl LeaseHeartbeats {
     /// Sends openraft's heartbeat. A failure or a cancellation drops the stream, and the next call opens a new one.
     pub(super) async fn send(
         &mut self,
-        peers: &Peers,
+        network: &RaftNetwork,
         id: u32,
         member: &Member,
         request: AppendEntriesRequest<TypeConfig>,
@@ -101,21 +101,21 @@ impl LeaseHeartbeats {
         let sending = async {
             let mut stream = match self.0.get_mut().take().and_then(HeartbeatStream::if_open) {
                 Some(open) => open,
-                None => HeartbeatStream::open(peers, id, member)?,
+                None => HeartbeatStream::open(network, id, member)?,
             };
-            let result = stream.exchange(peers, follower, &request, peers.timeout(id, member)).await?;
+            let result = stream.exchange(network, follower, &request, network.peers.timeout(id, member)).await?;
             *self.0.get_mut() = Some(stream);
             Ok(result)
         };
         sending.await.unwrap_or_else(|status| {
             // Counts as an unanswered heartbeat, even if the failure came before any was sent. A leader that has lost
             // its quorum decides when to go silent (see `exchange`) by how long its heartbeats have been unanswered.
-            peers.table.update(id, |peer| {
+            network.peers.table.update(id, |peer| {
                 peer.latency.note_heartbeat_sent(Moment::now());
                 peer.latency.note_failure();
             });
-            peers.lease_extensions.discard(id);
-            Err(peers.unreachable_error(id, status))
+            network.lease_extensions.discard(id);
+            Err(network.peers.unreachable_error(id, status))
         })
     }
 }
@@ -145,10 +145,10 @@ struct PendingHeartbeat {
 }
 
 impl HeartbeatStream {
-    fn open(peers: &Peers, id: u32, member: &Member) -> Result<Self, Status> {
+    fn open(network: &RaftNetwork, id: u32, member: &Member) -> Result<Self, Status> {
         let (requests, outgoing) = mpsc::channel(HEARTBEATS_IN_FLIGHT_MAX);
         let (mut client, outgoing) =
-            peers.prepare_append_stream(id, member, ConnectionClass::Control, ReceiverStream::new(outgoing))?;
+            network.prepare_append_stream(id, member, ConnectionClass::Control, ReceiverStream::new(outgoing))?;
         let opened = async move { client.heartbeat(outgoing).await.map(Response::into_inner) };
         let (responses, now) = (opened.try_flatten_stream().boxed(), Moment::now());
         Ok(Self {
@@ -171,7 +171,7 @@ impl HeartbeatStream {
     /// error means that the stream has broken or timed out, and must not be reused.
     async fn exchange(
         &mut self,
-        peers: &Peers,
+        network: &RaftNetwork,
         follower: FollowerSession,
         request: &AppendEntriesRequest<TypeConfig>,
         timeout: Duration,
@@ -183,10 +183,10 @@ impl HeartbeatStream {
             metrics.membership_config.get_joint_config().iter().any(|voters| voters.iter().eq([&follower.id]))
         };
         let is_covered = || {
-            peers.lease_extensions.covers(follower, Moment::now())
-                && peers.table.with_raft_metrics(is_sole_voter) != Some(true)
+            network.lease_extensions.covers(follower, Moment::now())
+                && network.peers.table.with_raft_metrics(is_sole_voter) != Some(true)
         };
-        let timings @ Timings { heartbeat: interval, .. } = peers.table.timings;
+        let timings @ Timings { heartbeat: interval, .. } = network.peers.table.timings;
         // The responses to the heartbeats of earlier calls arrive first, and do not answer `request`.
         let mut older_unanswered = self.unanswered.len();
         loop {
@@ -197,9 +197,9 @@ impl HeartbeatStream {
             //   periods. Its heartbeats would otherwise keep the members that it still reaches from voting.
             let is_repeat = self.unanswered.len() > older_unanswered;
             let is_transferring =
-                is_repeat && peers.leadership.is_lease_suspended(follower.leader_vote.leader_id().term);
-            if !peers.failover.must_stop_sending() && !is_transferring {
-                self.send(peers, follower, request.clone());
+                is_repeat && network.leadership.is_lease_suspended(follower.leader_vote.leader_id().term);
+            if !network.failover.must_stop_sending() && !is_transferring {
+                self.send(network, follower, request.clone());
             } else if self.unanswered.is_empty() {
                 return Ok(Err(unreachable_error(Status::unavailable("this leader has no quorum"))));
             }
@@ -208,10 +208,10 @@ impl HeartbeatStream {
             // extra heartbeats. `heartbeat_interval` is the configured interval, shortened in the same proportion.
             let was_covered = is_covered();
             let wait_time =
-                if was_covered { peers.promise_durations.heartbeat_interval(timings) * 3 / 4 } else { interval };
+                if was_covered { network.promise_durations.heartbeat_interval(timings) * 3 / 4 } else { interval };
             let mut wait_deadline = Instant::now() + wait_time;
             self.waited += wait_time;
-            while let Some(result) = self.receive(peers, follower, wait_deadline).await? {
+            while let Some(result) = self.receive(network, follower, wait_deadline).await? {
                 let answers_request = older_unanswered == 0;
                 if answers_request || matches!(result, Ok(Err(AppendError::HigherVote(_)))) {
                     return Ok(result);
@@ -229,7 +229,7 @@ impl HeartbeatStream {
             if is_covered() {
                 reached!("lease/extended");
                 // The clock is read under the lock, so that the value never decreases.
-                peers.lease_extensions.last_acknowledged_for_member.lock().replace(Moment::now());
+                network.lease_extensions.last_acknowledged_for_member.lock().replace(Moment::now());
                 // Acknowledges the heartbeat on the member's behalf. `None`: this confirms no log entry.
                 return Ok(Ok(Ok(None)));
             }
@@ -237,40 +237,45 @@ impl HeartbeatStream {
     }
 
     /// Sends one heartbeat, with a request for an extension if one is needed. Does nothing if too many are unanswered.
-    fn send(&mut self, peers: &Peers, follower: FollowerSession, mut request: AppendEntriesRequest<TypeConfig>) {
+    fn send(
+        &mut self,
+        network: &RaftNetwork,
+        follower: FollowerSession,
+        mut request: AppendEntriesRequest<TypeConfig>,
+    ) {
         if self.unanswered.len() >= HEARTBEATS_IN_FLIGHT_MAX {
             return;
         }
         // The member may apply entries up to this commit index and show them to readers. Record the index before
         // sending, so that lease reads on this leader wait for those entries too.
-        peers.announced_commit.announce(request.leader_commit.as_ref());
+        network.announced_commit.announce(request.leader_commit.as_ref());
         let openraft_prev_log_id = request.prev_log_id;
-        request.prev_log_id = peers.acknowledged.last_log_id(follower).max(openraft_prev_log_id);
+        request.prev_log_id = network.acknowledged.last_log_id(follower).max(openraft_prev_log_id);
         let has_later_prev_log_id = request.prev_log_id > openraft_prev_log_id;
         let extension =
-            peers.table.with_quorums(|quorums| quorums.lease_extension_to_request(follower.id, Moment::now()));
+            network.peers.table.with_quorums(|quorums| quorums.lease_extension_to_request(follower.id, Moment::now()));
         let (extension_ms, sent) = (milliseconds(extension), Moment::now());
-        let route = Some(peers.route(follower.id, follower.incarnation));
+        let route = Some(network.peers.route(follower.id, follower.incarnation));
         // The channel has capacity, and the response stream reports a closed stream.
         let _ = self.requests.try_send(v1::AppendRequest { extension_ms, ..append_to_wire(route, request) });
         if self.unanswered.is_empty() {
             (self.last_polled, self.waited) = (sent, Duration::ZERO);
         }
         self.unanswered.push_back(PendingHeartbeat { sent, extension_ms, has_later_prev_log_id });
-        peers.table.update(follower.id, |peer| peer.latency.note_heartbeat_sent(sent));
+        network.peers.table.update(follower.id, |peer| peer.latency.note_heartbeat_sent(sent));
     }
 
     /// The next response, if it arrives in time.
     async fn receive(
         &mut self,
-        peers: &Peers,
+        network: &RaftNetwork,
         follower: FollowerSession,
         until: Instant,
     ) -> Result<Option<AppendRpcResult>, Status> {
         let (id, response) = (follower.id, timeout_at(until, self.responses.next()).await);
         let now = Moment::now();
         let since_last_poll = now.since(std::mem::replace(&mut self.last_polled, now));
-        if since_last_poll > 2 * peers.table.timings.heartbeat {
+        if since_last_poll > 2 * network.peers.table.timings.heartbeat {
             self.last_resumed = now;
         }
         let Ok(response) = response else { return Ok(None) };
@@ -279,8 +284,8 @@ impl HeartbeatStream {
         let PendingHeartbeat { sent, extension_ms, has_later_prev_log_id } =
             self.unanswered.pop_front().ok_or_else(ended)?;
         self.waited = Duration::ZERO;
-        let (awaits_more, timings) = (!self.unanswered.is_empty(), peers.table.timings);
-        peers.table.update(id, |peer| {
+        let (awaits_more, timings) = (!self.unanswered.is_empty(), network.peers.table.timings);
+        network.peers.table.update(id, |peer| {
             peer.latency.note_heartbeat_response(sent, now, awaits_more, timings.lease);
             // A round trip that spans a pause of this process says nothing about the link.
             if sent >= self.last_resumed {
@@ -293,17 +298,17 @@ impl HeartbeatStream {
         // A promise lasts for the member's own election timeout, which differs from the leader's during a rolling
         // restart with new timeouts. The shortest promise limits the leader lease, so record this one before openraft
         // sees the response.
-        peers.promise_durations.note_response(id, &response);
-        let result = match append_result_from_wire(response, peers.local.node_id) {
+        network.promise_durations.note_response(id, &response);
+        let result = match append_result_from_wire(response, network.peers.local.node_id) {
             // The conflict is about this module's `prev_log_id`, not openraft's, so report an acknowledgement that
             // confirms no entry. openraft already knows of the conflict, or finds it with its next append.
             Ok(Err(AppendError::Conflict { .. })) if has_later_prev_log_id => Ok(Ok(None)),
             result => result,
         };
         match result {
-            Ok(Ok(_)) => peers.lease_extensions.note(follower, sent, response.extension_ms.min(extension_ms)),
+            Ok(Ok(_)) => network.lease_extensions.note(follower, sent, response.extension_ms.min(extension_ms)),
             // The extension ends, so that openraft gets the member's real response to a later heartbeat.
-            _ => peers.lease_extensions.discard(id),
+            _ => network.lease_extensions.discard(id),
         }
         Ok(Some(result))
     }
@@ -313,7 +318,7 @@ impl HeartbeatStream {
 mod tests {
     use super::*;
     use crate::consensus::peers::wire::append_result_to_wire;
-    use crate::consensus::tests::with_peers_of_leader;
+    use crate::consensus::tests::with_network_of_leader;
     use crate::consensus::types::RaftVote;
 
     #[test]
@@ -349,8 +354,8 @@ mod tests {
         let follower = FollowerSession { id: 2, incarnation: 7, leader_vote: vote };
         let request = AppendEntriesRequest { vote, prev_log_id: None, entries: Vec::new(), leader_commit: None };
 
-        let exchange = async |peers: &Peers| stream.exchange(peers, follower, &request, EXTENSION).await;
-        assert!(matches!(with_peers_of_leader(exchange).await, Ok(Ok(Ok(None)))));
+        let exchange = async |network: &RaftNetwork| stream.exchange(network, follower, &request, EXTENSION).await;
+        assert!(matches!(with_network_of_leader(exchange).await, Ok(Ok(Ok(None)))));
         assert_eq!(stream.unanswered.len(), 1, "only the new heartbeat has no response");
     }
 }

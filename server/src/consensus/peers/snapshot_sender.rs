@@ -11,8 +11,8 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
 use super::links::{ConnectionClass, max_transfer_time, with_timeout};
-use super::network::Peers;
 use super::predecessor::snapshot_response_vote;
+use super::raft_network::RaftNetwork;
 use super::wire::{vote_from_wire, vote_to_wire};
 use crate::consensus::snapshots::{OutgoingSnapshot, Snapshot};
 use crate::consensus::types::RaftVote;
@@ -27,20 +27,20 @@ const OPEN_TIMEOUT_FACTOR: u32 = 10;
 /// Sends the chunks that the receiver does not have yet, with a bounded number in flight. Returns the receiver's vote
 /// once it has installed or rejected the snapshot. `vote` is this leader's vote: in openraft, its term and node ID.
 pub(super) async fn send_snapshot(
-    peers: &Peers,
+    network: &RaftNetwork,
     route: v1::Route,
     address: &str,
     vote: RaftVote,
     snapshot: Arc<Snapshot>,
 ) -> Result<RaftVote, Status> {
-    let base_timeout = peers.links.base_timeout;
+    let base_timeout = network.peers.links.base_timeout;
     let manifest = snapshot.manifest().encode();
     let begin = v1::SnapshotBegin {
         route: Some(route),
         vote: Some(vote_to_wire(&vote)),
         manifest_crc32c: crc32c::crc32c(&manifest),
         manifest: manifest.into(),
-        state_machine: peers.local.state_machine_name.to_owned(),
+        state_machine: network.peers.local.state_machine_name.to_owned(),
     };
     let (requests, request_queue) = mpsc::channel(1 + SNAPSHOT_CHUNKS_IN_FLIGHT_MAX);
     // The receiver returns this leader's vote on success, and otherwise its own higher vote. A higher vote for this
@@ -51,14 +51,14 @@ pub(super) async fn send_snapshot(
     let peer_ended = || Status::unavailable("the peer ended the snapshot transfer");
     requests.send(v1::SnapshotRequest { part: Some(Part::Begin(begin)) }).await.map_err(|_| peer_ended())?;
     // A separate connection, which closes with the transfer: an idle connection would be pinged forever.
-    let mut client = peers.links.open_dedicated(address, ConnectionClass::Snapshot)?.client();
+    let mut client = network.peers.links.open_dedicated(address, ConnectionClass::Snapshot)?.client();
     let mut responses =
         with_timeout(OPEN_TIMEOUT_FACTOR * base_timeout, client.snapshot(ReceiverStream::new(request_queue)))
             .await?
             .into_inner();
     // While the member makes progress, this leader retains the log entries after the snapshot, which the member needs
     // next. `progress` reports that progress.
-    let mut progress = peers.catch_ups.begin_transfer(route.to, snapshot.position().index.get());
+    let mut progress = network.catch_ups.begin_transfer(route.to, snapshot.position().index.get());
     // No timeout: the receiver may have to checksum the files that it already has.
     let resume = match responses.message().await?.and_then(|response| response.result) {
         Some(ResponseKind::Resume(resume)) => resume,
@@ -82,14 +82,14 @@ pub(super) async fn send_snapshot(
         {
             // `unless_closed` skips the read once the node has stopped and released its data directory.
             let read_task = crate::work::spawn_blocking(
-                peers.file_io_gate.unless_closed(move || (outgoing.next_chunk(), outgoing)),
+                network.file_io_gate.unless_closed(move || (outgoing.next_chunk(), outgoing)),
             );
             let read_result = read_task.await.map_err(|error| Status::internal(error.to_string()))?;
             let (chunk, outgoing) = read_result.map_err(|stopped| Status::unavailable(stopped.to_string()))?;
             let unreadable =
                 |error| Status::data_loss(format!("the sender, member {}, has a problem: {error}", route.from));
             let Some(chunk) = chunk.map_err(unreadable)? else { break };
-            peers.metrics.snapshot_sent(chunk.data.len());
+            network.metrics.snapshot_sent(chunk.data.len());
             in_flight.push_back((chunk.file, chunk.offset + chunk.data.len() as u64));
             // If the receiver has ended the transfer, its responses say why.
             if requests.send(v1::SnapshotRequest { part: Some(Part::Chunk(chunk)) }).await.is_ok() {
@@ -97,7 +97,7 @@ pub(super) async fn send_snapshot(
             }
         }
         let response = if !in_flight.is_empty() {
-            let transfer_time = max_transfer_time(SNAPSHOT_CHUNK_BYTES, peers.links.peer_count());
+            let transfer_time = max_transfer_time(SNAPSHOT_CHUNK_BYTES, network.peers.links.peer_count());
             with_timeout(WRITE_TIMEOUT_FACTOR * base_timeout + transfer_time, responses.message()).await?
         } else {
             // The receiver is installing the snapshot. If the receiver is gone, the connection's pings detect that.
@@ -108,7 +108,7 @@ pub(super) async fn send_snapshot(
                 if let Some((file, offset)) = in_flight.pop_front() {
                     progress.record_received_up_to(file, offset);
                 }
-                peers.table.update(route.to, |peer| peer.is_storing_snapshot = true);
+                network.peers.table.update(route.to, |peer| peer.is_storing_snapshot = true);
             }
             Some(ResponseKind::Done(vote)) => {
                 progress.record_installed();

@@ -15,19 +15,17 @@ use crate::consensus::types::Membership;
 /// How long a member may take to report whether it is building a snapshot, or waiting to build one.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 
-impl Peers {
-    /// Whether no other member is building a snapshot, and no member with a lower ID is waiting to build one.
-    pub(crate) async fn may_build_snapshot(self, membership: Membership) -> bool {
-        let (peers, own_id) = (&self, self.local.node_id);
-        let others = membership.members.iter().filter(|(id, _)| id.get() != own_id);
-        let peer_goes_first = others.map(|(id, (member, _))| async move {
-            match peers.probe_member_within(id.get(), member, REPORT_TIMEOUT).await.map(|peer| peer.snapshot_phase()) {
-                Ok(SnapshotPhase::Building) => true,
-                // The peer is waiting to build a snapshot too.
-                Ok(SnapshotPhase::Due) => id.get() < own_id,
-                Ok(SnapshotPhase::Unspecified) | Err(_) => false,
-            }
-        });
-        !join_all(peer_goes_first).await.contains(&true)
-    }
+/// Whether no other member is building a snapshot, and no member with a lower ID is waiting to build one.
+pub(crate) async fn may_build_snapshot(peers: Peers, membership: Membership) -> bool {
+    let (peers, own_id) = (&peers, peers.local.node_id);
+    let others = membership.members.iter().filter(|(id, _)| id.get() != own_id);
+    let peer_goes_first = others.map(|(id, (member, _))| async move {
+        match peers.probe_member_within(id.get(), member, REPORT_TIMEOUT).await.map(|peer| peer.snapshot_phase()) {
+            Ok(SnapshotPhase::Building) => true,
+            // The peer is waiting to build a snapshot too.
+            Ok(SnapshotPhase::Due) => id.get() < own_id,
+            Ok(SnapshotPhase::Unspecified) | Err(_) => false,
+        }
+    });
+    !join_all(peer_goes_first).await.contains(&true)
 }

@@ -48,7 +48,7 @@ use crate::config::consensus::Timings;
 use crate::consensus::election::Leadership;
 use crate::consensus::failure::FatalError;
 use crate::consensus::log::Raft;
-use crate::consensus::peers::{ConfirmedReadIndex, Peers, ReadIndexHeartbeats};
+use crate::consensus::peers::{ConfirmedReadIndex, RaftNetwork, ReadIndexHeartbeats};
 use crate::consensus::types::{LogId, Member, RaftVote, StoredMembership};
 use crate::limits::READS_WAITING_MAX;
 
@@ -104,18 +104,12 @@ pub(crate) struct ReadIndex {
 
 impl ReadIndex {
     /// Spawns the tasks that confirm reads.
-    pub(crate) fn start(
-        raft: Raft,
-        peers: Peers,
-        leadership: Arc<Leadership>,
-        timings: Timings,
-        fatal_error: &FatalError,
-    ) -> Self {
+    pub(crate) fn start(raft: Raft, network: Arc<RaftNetwork>, fatal_error: &FatalError) -> Self {
         let confirmer = Arc::new(Confirmer {
             raft,
-            peers,
-            leadership,
-            timings,
+            leadership: Arc::clone(&network.leadership),
+            timings: network.peers.table.timings,
+            network,
             fatal_error: fatal_error.clone(),
             heartbeats: Mutex::default(),
             #[cfg(simulation)]
@@ -184,7 +178,7 @@ type OpenedFor = (RaftVote, Option<LogId>);
 /// Runs the confirmation of one round of reads.
 struct Confirmer {
     raft: Raft,
-    peers: Peers,
+    network: Arc<RaftNetwork>,
     leadership: Arc<Leadership>,
     timings: Timings,
     fatal_error: FatalError,
@@ -248,7 +242,8 @@ impl Confirmer {
         // A vote is committed once a quorum has granted it, so only then does it name an elected leader.
         let leader =
             state.membership.get_node(&leader_id).filter(|_| state.vote.is_committed() && leader_id != state.id);
-        let response = self.peers.read_index(leader_id, leader.ok_or(ReadIndexError::NoLeader)?, &state.vote).await;
+        let leader = leader.ok_or(ReadIndexError::NoLeader)?;
+        let response = self.network.peers.read_index(leader_id, leader, &state.vote, self.leadership.subscribe()).await;
         response.map_err(|status| ReadIndexError::Unconfirmed {
             reason: format!("leader {leader_id}: {}", status.message()),
         })
@@ -282,9 +277,9 @@ impl Confirmer {
         let disabled_guards = [!guard!("reader-quorum"), !guard!("reader-vote"), !guard!("own-term-commit")];
         let has_lease = disabled_guards.contains(&true) || self.leadership.lease_is_valid();
         // A clone of the member has the same ID and incarnation, but is not the process at the member's address.
-        let address = self.peers.address_of(requester.id, member);
+        let address = self.network.peers.address_of(requester.id, member);
         let is_trusted = has_lease
-            && self.peers.is_process_at(&address, requester.id, member.incarnation, requester.process).await
+            && self.network.peers.is_process_at(&address, requester.id, member.incarnation, requester.process).await
                 == Ok(true);
         Ok(is_trusted.then_some(index))
     }
@@ -304,7 +299,7 @@ impl Confirmer {
         // Sends heartbeats, and waits until the voters that have acknowledged them satisfy the closure.
         let quorum = heartbeats.confirm(|voters| state.is_quorum_with(voters));
         // Three round trips: one to open the stream, one for the heartbeat, and one for jitter.
-        let timeout = timeout + 3 * self.peers.table.quorum_round_trip();
+        let timeout = timeout + 3 * self.network.peers.table.quorum_round_trip();
         tokio::time::timeout(timeout, quorum).await == Ok(true)
     }
 
@@ -316,7 +311,7 @@ impl Confirmer {
         let (_, heartbeats) = open.get_or_insert_with(|| {
             let others = state.membership.voter_ids().filter(|id| *id != state.id);
             let others = others.filter_map(|id| Some((id, state.membership.get_node(&id)?.clone())));
-            (needed, Arc::new(ReadIndexHeartbeats::start(&self.peers, state.vote, others, &self.fatal_error)))
+            (needed, Arc::new(ReadIndexHeartbeats::start(&self.network, state.vote, others, &self.fatal_error)))
         });
         Arc::clone(heartbeats)
     }
@@ -328,7 +323,7 @@ impl Confirmer {
         let index = self.openraft_read_index().await?;
         // Over a slow link, a member promises not to vote for an extended time, during which the leader acknowledges
         // openraft's heartbeats on that member's behalf. Such an acknowledgement relies on clocks.
-        let may_rely_on_clocks = self.peers.lease_extensions.has_acknowledged_for_member_since(began);
+        let may_rely_on_clocks = self.network.lease_extensions.has_acknowledged_for_member_since(began);
         if !may_rely_on_clocks {
             return Ok(index);
         }

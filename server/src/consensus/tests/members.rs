@@ -301,7 +301,7 @@ async fn an_open_stream_is_not_used_after_the_member_has_moved() {
     let (id, vote) = (3 - leader.local.node_id, leader.raft.metrics().borrow_watched().vote);
     let follower = leader.membership.borrow().get(NodeId(id)).cloned().unwrap();
     let heartbeats =
-        ReadIndexHeartbeats::start(&leader.peers, vote, [(id, follower.clone())].into_iter(), &leader.fatal_error);
+        ReadIndexHeartbeats::start(&leader.network, vote, [(id, follower.clone())].into_iter(), &leader.fatal_error);
     assert!(within(heartbeats.confirm(|voters| voters == [id])).await);
 
     // The leader rejects requests that are meant for the follower.

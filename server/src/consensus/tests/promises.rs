@@ -230,7 +230,7 @@ async fn a_leader_shortens_its_lease_as_soon_as_a_voter_reports_shorter_timeouts
     cluster.nodes.remove(1).stop().await;
     let answer = v1::AppendResponse { promise_ms: 750, ..Default::default() };
     until("the lease is over", || {
-        leader.inner.peers.promise_durations.note_response(2, &answer);
+        leader.inner.network.promise_durations.note_response(2, &answer);
         !leader.is_leader()
     })
     .await;
