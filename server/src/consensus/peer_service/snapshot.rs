@@ -72,18 +72,18 @@ impl PeerService {
             reached!("snapshot/already-applied");
             return Ok(snapshot_response_vote(vote, self.record_leader_heartbeat(vote).await?));
         }
-        let snapshots = self.snapshots.clone();
+        let snapshots = self.node.snapshots.clone();
         // `resume` is the file and offset at which the leader continues.
         let (transfer_id, resume) = run_blocking(move || snapshots.begin_transfer(manifest)).await?;
         let applied_index = self.node.applied.borrow().position.map_or(0, |position| position.index.get());
         tracing::info!(applied = applied_index, file = resume.file, offset = resume.offset, "receiving a snapshot");
         responses.send(to_response(ResponseKind::Resume(resume))).await.map_err(disconnected)?;
         self.store_chunks(transfer_id, requests, responses).await?;
-        let snapshots = self.snapshots.clone();
+        let snapshots = self.node.snapshots.clone();
         let snapshot = run_blocking(move || snapshots.complete_transfer(transfer_id)).await?;
         let raft_snapshot = to_raft_snapshot(snapshot.clone()).map_err(|error| Status::data_loss(error.to_string()))?;
         let response = self.node.raft.install_full_snapshot(vote, raft_snapshot).await.map_err(unavailable_status)?;
-        let snapshots = self.snapshots.clone();
+        let snapshots = self.node.snapshots.clone();
         // Removes the received snapshot if openraft did not install it, in which case it is not the current one.
         run_blocking(move || {
             if snapshots.current().is_none_or(|current| !Arc::ptr_eq(&current, &snapshot)) {
@@ -118,7 +118,7 @@ impl PeerService {
             std::future::pending().await
         };
         let writing = async {
-            while !self.snapshots.is_transfer_complete(transfer_id) {
+            while !self.node.snapshots.is_transfer_complete(transfer_id) {
                 let mut chunks = Vec::new();
                 // Takes at most half of the in-flight limit, so that the leader can send more during the next write.
                 let count = chunk_receiver.recv_many(&mut chunks, SNAPSHOT_CHUNKS_IN_FLIGHT_MAX / 2).await;
@@ -126,7 +126,8 @@ impl PeerService {
                     reached!("snapshot/interrupted");
                     return Err(Status::aborted("the snapshot transfer ended early"));
                 }
-                let (snapshots, bytes) = (self.snapshots.clone(), chunks.iter().map(|chunk| chunk.data.len()).sum());
+                let (snapshots, bytes) =
+                    (self.node.snapshots.clone(), chunks.iter().map(|chunk| chunk.data.len()).sum());
                 run_blocking(move || chunks.iter().try_for_each(|chunk| snapshots.write_chunk(transfer_id, chunk)))
                     .await?;
                 self.metrics.snapshot_received(bytes);

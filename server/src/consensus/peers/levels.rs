@@ -37,21 +37,22 @@ type Entries = BTreeMap<u32, (u64, u32, bool)>;
 pub(crate) struct PeerFeatureLevels {
     entries: Mutex<Entries>,
     has_unsaved_changes: AtomicBool,
-    /// The file's path; `None` until `load` is called. Locked while the file is written, so that writes do not overlap.
-    path: Mutex<Option<PathBuf>>,
+    /// Locked while the file is written, so that writes do not overlap.
+    path: Mutex<PathBuf>,
 }
 
 impl PeerFeatureLevels {
     /// Reads the file in a data directory, if there is one.
-    pub(crate) async fn load(&self, data_directory: &Path) {
+    pub(crate) async fn load(data_directory: &Path) -> Self {
         let path = data_directory.join(PEER_FEATURE_LEVELS_FILE);
-        *self.path.lock() = Some(path.clone());
+        let levels = Self { path: Mutex::new(path.clone()), ..Self::default() };
         if let Ok(Ok(entries)) = crate::work::spawn_blocking(move || read(&path)).await
             && guard!("saved-levels")
         {
             reached!("level/loaded");
-            *self.entries.lock() = entries;
+            *levels.entries.lock() = entries;
         }
+        levels
     }
 
     /// Records a member's response. Its level is lower than before if the member was downgraded.
@@ -84,13 +85,11 @@ impl PeerFeatureLevels {
         let saving = file_io_gate.unless_closed(move || {
             let path = levels.path.lock();
             let entries = levels.entries.lock().clone();
-            if let Some(path) = &*path
-                && let Err(error) = write(path, &entries)
-            {
+            if let Err(error) = write(&path, &entries) {
                 // Remove the old file: it may overstate the level of a member that was downgraded since.
-                let _ = fs::remove_file(path);
+                let _ = fs::remove_file(&*path);
                 tracing::warn!(
-                    file = %text::path(path),
+                    file = %text::path(&path),
                     %error,
                     "cannot save the members' feature levels; after a restart, the first use of a feature will need \
                      all members"
@@ -128,9 +127,7 @@ mod tests {
     use super::*;
 
     async fn load(directory: &Path) -> Arc<PeerFeatureLevels> {
-        let levels = Arc::<PeerFeatureLevels>::default();
-        levels.load(directory).await;
-        levels
+        Arc::new(PeerFeatureLevels::load(directory).await)
     }
 
     #[tokio::test]
