@@ -1,5 +1,5 @@
 /* The lifetime of a lease or a session across failovers (engine/lease/keeper.rs, state_machine/kv/apply.rs, and store time
- * in consensus/election/leadership.rs).
+ * in consensus/election/store_clock.rs).
  *
  * Invariant: a lease lasts for its TTL, in real time, after the client sent a renewal that was confirmed.
  *

@@ -27,51 +27,25 @@
 //! requests               proposals, ReadIndex and forwarding to the leader
 //! membership             bootstrap and membership changes
 //! handle                 `Consensus`, the interface to the rest of the server
-//! disk_space             more of `Consensus`: reclaiming disk space
-//! state_check            more of `Consensus`: the consistency check of an application's state machine
-//! joining                more of `Consensus`: whether a new member has the cluster's data
-//! roles                  more of `Consensus`: which members are reported as voters
-//! cluster_time           more of `Consensus`: the median of the voters' wall clocks
-//! inspection             more of `Consensus`, only in the simulation: the state that its invariants check
 //! peer_service  start    the gRPC service for the peers, and startup
 //! offline                work on the data directory of a stopped node
 //! ```
 
-// The re-exports whose names do not explain them:
-//
-// StopRecord, StopReason    the record in a data directory that says why its member must not run again
-// FeatureLevel              a set of commands that every member must support
-// ProposalFlow              a sequence of proposals that keeps its order, and gets a fair share of the log
-// ProposalLoad              the resources that pending commands use
-// publish_if_changed        updates a watch channel only if the value differs
-// RESTORED_POSITION         the log position given to a restored state that has none, such as etcd's data
-// restore_term_from_clock   a restored member's first term: Unix time, to exceed the terms of an earlier restore
-// FormerCluster             a cluster from which a data directory was recovered
-// begin_alone               the initial state of a new cluster with this node as its only voter
-// replay                    applies the rest of a stopped node's log, committed or not
-
 mod cluster;
-mod cluster_time;
-mod disk_space;
 mod election;
 mod failure;
 mod handle;
-#[cfg(simulation)]
-mod inspection;
 // The entry points of a benchmark that counts CPU instructions.
 #[doc(hidden)]
 pub mod instruction_guard;
-mod joining;
 mod log;
 mod membership;
 mod offline;
 mod peer_service;
 mod peers;
 mod requests;
-mod roles;
 mod snapshots;
 mod start;
-mod state_check;
 mod supervisor;
 #[cfg(test)]
 mod tests;
@@ -84,12 +58,11 @@ pub(crate) use election::{RESTORED_POSITION, TermTime, publish_if_changed, resto
 pub use failure::FatalError;
 pub use failure::{MembershipRefused, StartError};
 pub(crate) use failure::{StopReason, StopRecord};
-pub(crate) use handle::FeatureLevelError;
 pub use handle::{Consensus, RaftProgress};
 pub use log::SnapshotError;
 pub(crate) use log::SnapshotPolicy;
 pub use membership::{ChangeError, MemberChange};
-pub(crate) use membership::{FormerCluster, record_recovery_source};
+pub(crate) use membership::{FormerCluster, ReportedMember, ReportedMembers, record_recovery_source};
 #[doc(hidden)]
 pub use offline::{InitialState, ReplayError, begin_alone};
 pub(crate) use offline::{
@@ -97,14 +70,13 @@ pub(crate) use offline::{
     replay_onto_snapshot,
 };
 pub(crate) use peer_service::Server as PeerServer;
-pub(crate) use peers::{AddressBook, DiscoveryClient, ForwardError, StateHash};
+pub(crate) use peers::{AddressBook, DiscoveryClient, FeatureLevelError, ForwardError, StateHash};
 #[doc(hidden)]
 pub use requests::ReadIndexError;
 pub(crate) use requests::{
     Answer, CompletionQueue, EntryRequirements, ForwardHandler, OperationTag, PendingProposal, ProposalFlow,
     ProposalLoad, ProposeError,
 };
-pub(crate) use roles::{ReportedMember, ReportedMembers};
 pub(crate) use snapshots::{has_interrupted_snapshot_installation, newest_intact_snapshot};
 pub(crate) use start::ConsensusConfig;
 pub use types::{Member, Membership};

@@ -7,9 +7,11 @@ mod quorums;
 mod report;
 mod table;
 mod view;
+mod wall_clock;
 
 pub(crate) use latency::{TIMEOUT_GROWTH_MAX, fast_round_trip_max};
 pub(crate) use peer::Peer;
 pub(crate) use report::{HealthProblem, Report};
 pub(crate) use table::PeerTable;
 pub(crate) use view::{ClusterView, describe_lag};
+pub(crate) use wall_clock::median_wall_clock_ms;

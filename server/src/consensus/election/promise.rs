@@ -27,6 +27,7 @@
 //! The extension has to survive a restart. So the follower records its length in a file in the data directory, and
 //! confirms to the leader no more than the file records.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
@@ -34,12 +35,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use d_engine_common::{guard, reached};
+use d_engine_proto::v1;
 use openraft::raft::VoteRequest;
 use parking_lot::Mutex;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 
 use crate::clock::{Moment, milliseconds};
+use crate::config::consensus::Timings;
 use crate::consensus::types::{StoredMembership, TypeConfig};
+use crate::limits::lease_ms_below;
 use crate::storage::{FileIoGate, Identity, StorageState, durable_file};
 use crate::work::spawn_blocking;
 
@@ -217,6 +221,37 @@ impl State {
     }
 }
 
+/// For how many milliseconds each peer promises to vote for no other node after it has acknowledged this leader, by the
+/// peer's latest response. These are not the promises of Paxos.
+#[derive(Debug, Default)]
+pub(crate) struct VotePromiseDurations(pub(super) watch::Sender<BTreeMap<u32, u64>>);
+
+impl VotePromiseDurations {
+    /// Call it before openraft sees the response: no acknowledgement may count for longer than its promise.
+    pub(crate) fn note_response(&self, peer: u32, response: &v1::AppendResponse) {
+        // 0: the peer follows another leader, or its release is too old to report the duration.
+        let promise_ms = response.promise_ms;
+        if promise_ms > 0 && guard!("shorter-promise") {
+            self.0.send_if_modified(|durations| durations.insert(peer, promise_ms) != Some(promise_ms));
+        }
+    }
+
+    /// Returns `lease`, shortened to fit the shortest promise among `members`. A member that has not responded is
+    /// assumed to have this node's timeouts. `lease_ms_below` subtracts the margin for clock drift from a promise.
+    pub(super) fn limit_lease(&self, lease: Duration, members: impl Iterator<Item = u32>) -> Duration {
+        let promise_durations = self.0.borrow();
+        let shortest = members.filter_map(|member| promise_durations.get(&member).copied()).min();
+        shortest.map_or(lease, |promise_ms| lease.min(Duration::from_millis(lease_ms_below(promise_ms))))
+    }
+
+    /// The heartbeat interval, shortened in the same proportion as the shortest promise shortens the lease.
+    pub(crate) fn heartbeat_interval(&self, timings: Timings) -> Duration {
+        let shortest = self.0.borrow().values().copied().min().map(lease_ms_below).map(Duration::from_millis);
+        let lease = shortest.filter(|lease| *lease < timings.lease && guard!("shorter-interval"));
+        lease.map_or(timings.heartbeat, |lease| timings.heartbeat.mul_f64(lease.div_duration_f64(timings.lease)))
+    }
+}
+
 /// Reads the recorded extension, which is zero without a file. An unreadable file counts as the longest extension.
 fn read(path: &Path) -> Duration {
     match fs::read_to_string(path) {
@@ -296,6 +331,20 @@ mod tests {
             Duration::ZERO,
             "the file is being removed"
         );
+    }
+
+    #[test]
+    fn lease_is_bounded_by_shortest_vote_promise() {
+        let promise_durations = VotePromiseDurations::default();
+        let own = Duration::from_secs(5);
+        // Peer 4 reports 0, which means "no duration" and does not bound the lease.
+        for (peer, promise_ms) in [(2, 7500), (3, 375), (4, 0)] {
+            promise_durations.note_response(peer, &v1::AppendResponse { promise_ms, ..Default::default() });
+        }
+        assert_eq!(promise_durations.limit_lease(own, [1, 2, 4].into_iter()), own);
+        let bounded = promise_durations.limit_lease(own, [1, 2, 3].into_iter());
+        let with_clock_drift = bounded * 105 / 100;
+        assert!(with_clock_drift < Duration::from_millis(375), "{bounded:?}");
     }
 
     #[tokio::test]

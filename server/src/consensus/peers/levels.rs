@@ -12,16 +12,19 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 use std::{fs, io};
 
 use d_engine_common::{guard, reached, text};
-use d_engine_proto::v1;
+use d_engine_proto::{NodeId, v1};
+use futures_util::future::join_all;
 use parking_lot::Mutex;
 
+use super::network::Peers;
+use crate::consensus::types::Membership;
 use crate::feature_level::FeatureLevel;
-use crate::storage::FileIoGate;
-use crate::storage::durable_file;
 use crate::storage::layout::PEER_FEATURE_LEVELS_FILE;
+use crate::storage::{FileIoGate, durable_file};
 
 /// The maximum bytes to read from the file: enough for thousands of members.
 const FILE_BYTES_MAX: u64 = 256 << 10;
@@ -31,6 +34,18 @@ const DATES_TOKENS: &str = "dates-tokens";
 
 /// Each member's incarnation, its level and whether it dates its tokens, by its ID.
 type Entries = BTreeMap<u32, (u64, u32, bool)>;
+
+/// Why a feature level (a set of commands that every member's version must support) cannot be used yet. Of several
+/// errors, the smallest is reported, so the variant that a retry cannot resolve comes first.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
+pub(crate) enum FeatureLevelError {
+    #[error("{0} runs an older version: upgrade it")]
+    OlderMember(String),
+    #[error("node {0} does not respond, so its version is unknown: {1}")]
+    NoResponse(NodeId, String),
+    #[error("this node does not know the members yet")]
+    UnknownMembers,
+}
 
 /// The levels of the other members.
 #[derive(Default)]
@@ -64,9 +79,39 @@ impl PeerFeatureLevels {
     }
 
     /// Whether a member supports a level, by its last response; `None` if this incarnation has never responded.
-    pub(crate) fn supports(&self, id: u32, incarnation: u64, level: FeatureLevel) -> Option<bool> {
+    fn supports(&self, id: u32, incarnation: u64, level: FeatureLevel) -> Option<bool> {
         let (known_incarnation, reported_level, _) = *self.entries.lock().get(&id)?;
         (known_incarnation == incarnation).then_some(level.number() <= reported_level)
+    }
+
+    /// Asks every other member whether it supports a level. If a member does not respond within `timeout`, the level in
+    /// its last response is used. A member that has not started yet is checked when it starts.
+    pub(crate) async fn check_members(
+        &self,
+        peers: &Peers,
+        membership: &Membership,
+        level: FeatureLevel,
+        timeout: Duration,
+    ) -> Result<(), FeatureLevelError> {
+        if membership.members.is_empty() {
+            return Err(FeatureLevelError::UnknownMembers);
+        }
+        let others = membership
+            .members
+            .iter()
+            .filter(|(id, (member, _))| id.get() != peers.local.node_id && member.has_started());
+        let responses = others.map(async |(id, (member, _))| {
+            let hello = peers.probe_member_within(id.get(), member, timeout).await;
+            let is_supported = hello
+                .inspect(|hello| self.note_hello_response(hello))
+                .map(|hello| level.number() <= hello.feature_level);
+            match is_supported.or_else(|reason| self.supports(id.get(), member.incarnation, level).ok_or(reason)) {
+                Ok(true) => None,
+                Ok(false) => Some(FeatureLevelError::OlderMember(format!("node {id}"))),
+                Err(reason) => Some(FeatureLevelError::NoResponse(*id, reason)),
+            }
+        });
+        join_all(responses).await.into_iter().flatten().min().map_or(Ok(()), Err)
     }
 
     /// Whether a member is known to put an issue time into every login token.

@@ -46,7 +46,7 @@ pub(crate) use exited::until_quorum_has_exited;
 pub(crate) use forwarder::{ForwardError, Forwarder, coalesce_packets};
 pub(crate) use heartbeats::ReadIndexHeartbeats;
 pub(crate) use identity::{CandidateProcessIds, LocalIdentity};
-pub(crate) use levels::PeerFeatureLevels;
+pub(crate) use levels::{FeatureLevelError, PeerFeatureLevels};
 pub(crate) use links::Links;
 pub(crate) use network::{ConfirmedReadIndex, Peers};
 pub(crate) use persistent_connections::ConnectionKeeper;

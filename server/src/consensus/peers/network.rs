@@ -212,24 +212,25 @@ impl Peers {
     }
 
     /// Sends a hello request to a member. Fails if a different node responds.
+    pub(crate) async fn probe_record(&self, id: u32, member: &Member) -> Result<v1::HelloResponse, String> {
+        let hello = self.probe_address(id, &self.address_of(id, member)).await?;
+        let is_member = (hello.node_id, hello.incarnation) == (id, member.incarnation);
+        if is_member { Ok(hello) } else { Err("another node responds at its address".to_owned()) }
+    }
+
     pub(crate) async fn probe_member_within(
         &self,
         id: u32,
         member: &Member,
         timeout: Duration,
     ) -> Result<v1::HelloResponse, String> {
-        let address = self.address_of(id, member);
-        let hello = tokio::time::timeout(timeout, self.probe_address(id, &address)).await;
-        let hello = hello.map_err(|_| "the request timed out")??;
-        let is_member = (hello.node_id, hello.incarnation) == (id, member.incarnation);
-        if is_member { Ok(hello) } else { Err("another node responds at its address".to_owned()) }
+        tokio::time::timeout(timeout, self.probe_record(id, member)).await.map_err(|_| "the request timed out")?
     }
 
-    /// Sends a hello request to a member. `None` unless that member responds.
+    /// As [`probe_record`](Self::probe_record), by the latest membership.
     pub(crate) async fn probe_member(&self, id: u32) -> Option<v1::HelloResponse> {
         let member = self.addresses.current().member_record(id)?.clone();
-        let hello = self.probe_address(id, &self.address_of(id, &member)).await.ok()?;
-        ((hello.node_id, hello.incarnation) == (id, member.incarnation)).then_some(hello)
+        self.probe_record(id, &member).await.ok()
     }
 
     /// Whether the response to a hello for node `to` comes from a different node, or from a node of another cluster.

@@ -39,6 +39,18 @@ pub(crate) struct StateHashes {
 }
 
 impl StateHashes {
+    /// Publishes each of `digests` as this node's hash, so that the leader can fetch it. Never returns.
+    pub(crate) async fn publish_digests(&self) {
+        let mut digests = self.digests.subscribe();
+        // A digest that was computed before this subscription is published too.
+        digests.mark_changed();
+        while digests.changed().await.is_ok() {
+            if let Some((index, StateDigest { version, hash })) = *digests.borrow_and_update() {
+                self.local_hash.send_replace(Some(StateHash { index, kind: version, hash }));
+            }
+        }
+    }
+
     /// Waits for this node's hash after the entry at `index`. `None` if there is none within `timeout`, or if this node
     /// already has the hash for a later entry: only the latest hash is kept.
     pub(crate) async fn wait_for_hash_at(&self, index: LogIndex, timeout: Duration) -> Option<StateHash> {

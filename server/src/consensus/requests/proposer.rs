@@ -272,7 +272,7 @@ impl Batcher {
     /// Submits `proposals` to openraft as one log entry. Their callers get the responses later, from a callback.
     async fn submit(&self, mut proposals: Vec<Proposal>, in_flight: InFlight) {
         // The store time with its term. `None` unless this node leads and has applied the first entry of its term.
-        let term_time = self.leadership.term_time();
+        let term_time = self.leadership.store_clock.term_time();
         // Lets the simulation change the term after the store time was read. A real thread can be preempted anywhere,
         // but a simulated one only where it yields.
         #[cfg(simulation)]

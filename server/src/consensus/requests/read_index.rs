@@ -353,7 +353,7 @@ impl Confirmer {
     async fn with_store_time(&self, index: LogIndex) -> ConfirmResult {
         // A newly elected leader knows the store time only once it has applied its first entry. `None`: the leader was
         // deposed, and its successor now counts the store time.
-        let store_time = self.leadership.store_time_within(self.timings.election_max).await;
+        let store_time = self.leadership.store_clock.store_time_within(self.timings.election_max).await;
         Ok(ConfirmedReadIndex { index, store_time: store_time.ok_or(ReadIndexError::NoLeader)? })
     }
 }

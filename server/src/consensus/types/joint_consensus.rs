@@ -2,7 +2,7 @@
 //!
 //! openraft skips the joint configuration where the old and the new quorums intersect, as when one voter is added or
 //! removed. The change would then commit without a quorum of the previous voters: the leader of two voters could demote
-//! the other one by itself. The modules `membership` and `roles` assume that a quorum of the previous voters has
+//! the other one by itself. The module `membership` assumes that a quorum of the previous voters has
 //! accepted every change.
 
 use std::collections::BTreeSet;

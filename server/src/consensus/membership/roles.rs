@@ -9,11 +9,8 @@ use std::collections::BTreeMap;
 
 use d_engine_common::guard;
 use d_engine_proto::NodeId;
-use futures_util::future::join_all;
-use openraft::async_runtime::watch::WatchReceiver;
 
-use super::handle::Consensus;
-use super::types::{Member, StoredMembership};
+use crate::consensus::types::{Member, StoredMembership};
 
 /// A member, as clients see it.
 #[derive(Clone, Debug)]
@@ -29,63 +26,7 @@ pub(crate) struct ReportedMember {
 /// The members, as clients see them.
 pub(crate) type ReportedMembers = BTreeMap<NodeId, ReportedMember>;
 
-impl Consensus {
-    /// Whether this node may run on a clone of a member's data directory, because it started at another address than
-    /// its log records. Such a node reports no members: its clients would otherwise write to the original cluster.
-    pub(crate) fn may_be_clone(&self) -> bool {
-        self.inner.peers.addresses.current().is_confined_as_possible_clone()
-    }
-
-    /// The members, as of the last membership change that this node knows to be complete.
-    pub(crate) fn reported_members(&self) -> ReportedMembers {
-        if self.may_be_clone() {
-            return ReportedMembers::new();
-        }
-        let metrics = self.inner.raft.metrics();
-        let metrics = metrics.borrow_watched();
-        reported(&metrics.membership_config, &metrics.committed_membership_config)
-    }
-
-    /// As [`reported_members`](Self::reported_members), with every change that this node has applied: openraft may
-    /// apply an entry before it updates its metrics.
-    pub(crate) async fn reported_members_as_applied(&self) -> ReportedMembers {
-        let members = self
-            .inner
-            .raft
-            .with_raft_state(|state| reported(state.membership_state.effective(), state.membership_state.committed()));
-        members.await.unwrap_or_else(|_| self.reported_members())
-    }
-
-    /// How many of these voters respond to this node now, including itself.
-    pub(crate) async fn count_responding_voters(&self, members: &ReportedMembers) -> usize {
-        let mut responses = Vec::new();
-        for (id, entry) in members {
-            if entry.is_voter {
-                responses.push(self.responds(*id, &entry.member));
-            }
-        }
-        join_all(responses).await.into_iter().filter(|responds| *responds).count()
-    }
-
-    async fn responds(&self, id: NodeId, member: &Member) -> bool {
-        if id == self.node_id() {
-            return true;
-        }
-        let peers = &self.inner.peers;
-        let hello = peers.probe_address(id.get(), &peers.address_of(id.get(), member)).await;
-        hello.is_ok_and(|hello| (hello.node_id, hello.incarnation) == (id.get(), member.incarnation))
-    }
-
-    /// Whether this node is about to become a voter, even if its addition is not committed yet.
-    pub(crate) fn awaits_promotion(&self) -> bool {
-        match self.reported_members().get(&self.node_id()) {
-            Some(own) => own.awaits_promotion,
-            None => self.membership().get(self.node_id()).is_some_and(|own| own.promotable),
-        }
-    }
-}
-
-fn reported(latest: &StoredMembership, committed: &StoredMembership) -> ReportedMembers {
+pub(crate) fn reported(latest: &StoredMembership, committed: &StoredMembership) -> ReportedMembers {
     // A new cluster has committed no members yet.
     let is_new = committed.nodes().next().is_none();
     let committed = if guard!("committed-members", is_new) { latest } else { committed };

@@ -6,8 +6,8 @@ use d_engine_proto::{LogIndex, NodeId};
 use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver;
 
-use super::handle::Consensus;
-use super::types::{Membership, StoredMembership, to_log_position};
+use super::Consensus;
+use crate::consensus::types::{Membership, StoredMembership, to_log_position};
 use crate::state_machine::StoreTime;
 use crate::storage::LogPosition;
 

@@ -2,30 +2,20 @@
 
 use d_engine_common::quorum::Quorum;
 
-use super::handle::Consensus;
+use super::peer::Peer;
+use super::table::PeerTable;
 use crate::clock::{Moment, milliseconds, unix_time};
 
-impl Consensus {
-    /// The median of the voters' wall clocks, as Unix time in milliseconds; `None` until this node knows the clocks of
-    /// a quorum.
-    ///
-    /// Another voter's clock is taken from its last response to the periodic hello request, and advanced by the
-    /// monotonic clock. So this method sends no request, and a voter that is down still counts.
-    pub(crate) fn cluster_time_ms(&self) -> Option<u64> {
-        // The members as of the last completed membership change.
-        let members = self.reported_members();
-        let voters = members.iter().filter(|(_, reported)| reported.is_voter);
-        let clocks = voters.map(|(id, _)| {
-            if *id == self.node_id() {
-                return Some(milliseconds(unix_time()));
-            }
-            self.inner.peers.table.get(id.get(), |peer| {
-                let report = peer.report()?;
-                Some(report.unix_time_ms.saturating_add(milliseconds(Moment::now().since(report.received))))
-            })
-        });
-        median_of_quorum(&clocks.collect::<Vec<_>>())
-    }
+/// The median as Unix time in milliseconds; `None` until this node, `me`, knows the clocks of a quorum.
+///
+/// Another voter's clock is taken from its last report, and advanced by the monotonic clock. So this sends no request,
+/// and a voter that is down still counts.
+pub(crate) fn median_wall_clock_ms(table: &PeerTable, me: u32, voters: impl Iterator<Item = u32>) -> Option<u64> {
+    let clock = |peer: &Peer| {
+        peer.report().map(|it| it.unix_time_ms.saturating_add(milliseconds(Moment::now().since(it.received))))
+    };
+    let clocks = voters.map(|id| if id == me { Some(milliseconds(unix_time())) } else { table.get(id, clock) });
+    median_of_quorum(&clocks.collect::<Vec<_>>())
 }
 
 /// `clocks` has one element for each voter: `None` if its clock is unknown.
