@@ -23,7 +23,6 @@ pub fn append(index: LogIndex, commands: &[Bytes]) -> v1::AppendRequest {
         entries: [entry].into_iter().collect(),
         leader_commit: None,
     };
-    // `None`: the request has no route header.
     append_to_wire(None, request)
 }
 

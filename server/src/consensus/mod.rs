@@ -30,6 +30,15 @@
 //! peer_service  start    the gRPC service for the peers, and startup
 //! offline                work on the data directory of a stopped node
 //! ```
+//!
+//! These terms are used throughout, and defined once:
+//!
+//! ```text
+//! vote                            types::raft        incarnation, process, clone     peers::identity
+//! promise, extension              election::promise  confined                        peers::confinement
+//! leader timeout, silent leader   election::failover move, empty node                membership
+//! slow link                       cluster::latency   successor                       membership::replacement
+//! ```
 
 mod cluster;
 mod election;

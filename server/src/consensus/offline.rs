@@ -48,9 +48,7 @@ pub(crate) fn initial_state_of_new_cluster(
     position: Option<LogPosition>,
 ) -> InitialState {
     let position = position.unwrap_or(RESTORED_POSITION);
-    // Voters that are restored separately must agree on the cluster ID, so they derive it from the restore's input. An
-    // earlier restore from the same input then has the same cluster ID. To keep the new voters from following a leader
-    // of that earlier cluster, the first term is the Unix time in seconds, which exceeds that cluster's terms.
+    // See `election::restored` for why voters that are restored separately begin in a term from the clock.
     let needs_new_term = voters.len() > 1 && guard!("restore-term");
     let term = if needs_new_term { position.term.max(restore_term_from_clock()) } else { position.term };
     let incarnation = voters.get(&node_id).map_or(0, |member| member.incarnation);
@@ -83,7 +81,6 @@ pub(crate) fn begin_single_node_cluster_with_snapshot(
 ) -> Result<InitialState, StorageError> {
     let position = LogPosition { index: LogIndex(last.index.get().saturating_add(1)), ..last };
     let machine_name = state_machine.state_machine_name().to_owned();
-    // Marks the snapshot directory as belonging to this node and this state machine.
     let owner = SnapshotOwner { node_id, incarnation: member.incarnation, state_machine: machine_name };
     let initial_state = begin_alone(node_id, member, Some(position));
     state_machine
@@ -113,7 +110,6 @@ pub(crate) fn latest_membership(
             }
         }
     }
-    // `None` omits the log ID of the membership's entry.
     Ok(latest.map(|latest| Membership::from_stored(&StoredMembership::new(None, latest))).unwrap_or_default())
 }
 
@@ -134,9 +130,6 @@ pub enum ReplayError {
 }
 
 /// Applies every entry that the log holds beyond what the state machine has applied, committed or not.
-///
-/// # Errors
-/// [`ReplayError`], also when the log's first entry comes after the next entry to apply.
 pub(crate) fn replay(engine: &dyn StorageEngine, state_machine: &dyn StateMachine) -> Result<(), ReplayError> {
     let StorageState { last, purged, .. } = engine.state()?;
     let mut applied = state_machine.applied();
@@ -169,9 +162,6 @@ pub(crate) fn replay(engine: &dyn StorageEngine, state_machine: &dyn StateMachin
 
 /// As [`replay`], onto a snapshot that was just installed. A log that lacks the snapshot's last entry does not continue
 /// the snapshot, and is not replayed: its entries are older, or belong to a history that was overwritten.
-///
-/// # Errors
-/// As [`replay`].
 pub(crate) fn replay_onto_snapshot(
     engine: &dyn StorageEngine,
     state_machine: &dyn StateMachine,

@@ -17,9 +17,7 @@ use crate::config::consensus::Timings;
 /// The maximum factor by which a timeout grows.
 pub(crate) const TIMEOUT_GROWTH_MAX: u32 = 16;
 
-/// A link counts as slow after this many slow round trips in a row.
 pub(super) const SLOW_IN_A_ROW: usize = 3;
-/// How many round trips are kept. A link counts as fast again once all of them were fast.
 const SAMPLES_MAX: usize = 8;
 /// A round trip up to this long never counts as slow, however short the lease is: a busy host causes such delays.
 const SLOW_ROUND_TRIP_MIN: Duration = Duration::from_millis(50);
@@ -32,7 +30,6 @@ pub(crate) fn fast_round_trip_max(timings: Timings) -> Duration {
     (timings.lease.saturating_sub(timings.heartbeat) / 2).max(SLOW_ROUND_TRIP_MIN)
 }
 
-/// The latency estimate for one peer.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct LatencyEstimate {
     /// Whether the last heartbeat or hello got a response.
@@ -40,7 +37,6 @@ pub(crate) struct LatencyEstimate {
     /// The latest non-overlapping round trips, newest first.
     samples: VecDeque<Duration>,
     last_sample_end: Moment,
-    /// How many of the newest `samples` were slow.
     pub(super) slow_in_a_row: usize,
     /// Set after `SLOW_IN_A_ROW` slow round trips in a row, and cleared once all `samples` are fast.
     pub(super) is_slow: bool,
@@ -56,7 +52,6 @@ pub(crate) struct LatencyEstimate {
 }
 
 impl LatencyEstimate {
-    /// Adds a sample, unless the request overlapped the previous sample. A round trip longer than `fast_max` is slow.
     pub(crate) fn note_round_trip(&mut self, sent: Moment, now: Moment, fast_max: Duration) {
         self.responds = true;
         if sent < self.last_sample_end {
@@ -115,7 +110,6 @@ impl LatencyEstimate {
         samples.into_iter().nth_back(SLOW_IN_A_ROW - 1)
     }
 
-    /// Whether the peer responds, and its latest round trip was not slow. `is_slow` may still be set.
     pub(super) fn is_fast_now(&self) -> bool {
         self.responds && self.slow_in_a_row == 0
     }

@@ -26,15 +26,12 @@ const PAUSE_MAX: Duration = Duration::from_secs(16);
 /// How long a candidate waits for a vote. A late vote still counts, unless the next election has begun.
 pub(crate) const VOTE_TIMEOUT: Duration = PAUSE_MAX.saturating_mul(2);
 
-/// After this many consecutive elections, the backoff is logged as a warning.
 const WARNING_ELECTIONS: u32 = 3;
 
-/// The backoff state for the elections since this node last knew a leader.
 #[derive(Debug, Default)]
 pub(super) struct ElectionBackoff {
     /// The write of the vote for which the pause was chosen, and the end of that pause.
     pause: Option<(VoteWriteTiming, Moment)>,
-    /// The number of consecutive elections that have produced no leader that this node knows.
     elections: u32,
     /// The last term in which this node has let another candidate go first, and the time until which this node waits
     /// for that candidate.
@@ -42,10 +39,8 @@ pub(super) struct ElectionBackoff {
 }
 
 impl ElectionBackoff {
-    /// The earliest time at which this node may campaign for `term`. `vote` describes the last vote that this process
-    /// stored: its term, when it reached the disk (`at`), and how long the write took. `last_leader_term` is the last
-    /// term in which this node knew a leader. `round_trip` is the time within which a quorum responds, or zero if the
-    /// links to a quorum are fast. A result in the past, such as `Moment::default()`, means no wait.
+    /// The earliest time at which this node may campaign for `term`. `vote` is the last vote that this process stored,
+    /// and `last_leader_term` the last term in which it knew a leader. `round_trip` is zero unless the quorum is slow.
     pub(super) fn earliest_campaign(
         &mut self,
         term: u64,
@@ -56,7 +51,6 @@ impl ElectionBackoff {
     ) -> Moment {
         let (deferred_term, deferral_ends) = self.deferred;
         let deferred_until = if deferred_term == term { deferral_ends } else { Moment::default() };
-        // Only a vote in a term that has produced no known leader causes a pause.
         let Some(vote) = vote.filter(|vote| vote.term > last_leader_term) else { return deferred_until };
         // The pause is chosen once for each stored vote. A vote in a new term counts as one more election, unless a
         // leader was known in between.
@@ -91,8 +85,6 @@ impl ElectionBackoff {
     }
 }
 
-/// The pause after the vote in the last of `elections` consecutive elections. `sync` is the time that the fsync of that
-/// vote took. `election_min` and `election_max` in `timings` are the bounds of the random election timeout.
 fn pause(elections: u32, sync: Duration, round_trip: Duration, timings: Timings) -> Duration {
     let doubling_timeout = timings.election_max.saturating_mul(2_u32.saturating_pow(elections.saturating_sub(1)));
     // Only a failed election suggests a delay that this node cannot measure.
@@ -109,7 +101,6 @@ fn pause(elections: u32, sync: Duration, round_trip: Duration, timings: Timings)
     estimate.min(doubling_timeout.saturating_mul(12)).max(unmeasured_delay_pause).min(PAUSE_MAX)
 }
 
-/// The likely reason why the election is slow, for the log message.
 fn cause(sync: Duration, round_trip: Duration, timings: Timings) -> String {
     let disk = format!("this node's disk took {sync:.1?} to sync a vote");
     let network = format!("a round trip to another member takes {round_trip:.1?}");

@@ -1,12 +1,9 @@
 //! Leader failure detection: when followers campaign, and when a leader without a quorum stops sending.
 //!
-//! A follower that hears nothing from its leader waits for the *leader timeout* (`raft.election.leader_timeout`). That
-//! timeout is longer than the election timeout, so that a briefly paused leader causes no election. Until then, the
-//! follower neither requests nor grants a pre-vote. But the operating system closes the connections of a process that
-//! has exited, while a paused or partitioned process keeps them. So if all of the leader's streams have closed, a
-//! follower waits only for the end of its [promise](super::promise): with each acknowledgement, a voter promises not to
-//! vote for `election_max` (the maximum election timeout), and the leader lease relies on that. In this timeline, time
-//! runs to the right, and the numbers are node IDs:
+//! A follower that hears nothing from its leader waits for the *leader timeout* (`raft.election.leader_timeout`), so
+//! that a briefly paused leader causes no election. Until then, it neither requests nor grants a pre-vote. But the
+//! operating system closes the connections of a process that has exited. So if all of the leader's streams have closed,
+//! a follower waits only for the end of its [promise](super::promise):
 //! ```text
 //! leader 1 is killed ─── promise ──┬─ 2 campaigns ─ a heartbeat later ─ 3 campaigns ─ ...
 //! leader 1 hangs ───────────────── leader timeout ──────────────────┬─ 2 campaigns ─ ...
@@ -48,7 +45,6 @@ use crate::consensus::types::{TypeConfig, watch_server_state};
 /// other voters time out at slightly different moments.
 const CHECKS_PER_HEARTBEAT: u32 = 4;
 
-/// A timer that fires at most this late does not indicate a pause.
 const TIMER_JITTER: Duration = Duration::from_millis(20);
 
 /// How long a leader keeps sending while a quorum responds, but too late to renew the lease. That happens on slow links
@@ -62,35 +58,27 @@ pub(crate) struct Failover {
     log_write_times: Arc<Mutex<LogWriteTimes>>,
     pub(crate) leader_timeout: Duration,
     may_campaign: AtomicBool,
-    /// Delays the next campaign while an earlier election may still finish.
     backoff: Mutex<ElectionBackoff>,
     /// A watch channel, so that [`Self::run`] wakes up when the leader's last stream closes.
     streams: watch::Sender<LeaderStreams>,
     pauses: Mutex<ProcessPauses>,
 }
 
-/// The streams on which the latest leader sends entries and heartbeats to this node.
 #[derive(Clone, Copy, Default)]
 struct LeaderStreams {
     term: u64,
     open: usize,
-    /// Whether that leader has announced a leadership transfer.
     is_transferring: bool,
 }
 
-/// Measures the pauses of this process by how late [`Failover::run`] wakes up.
 #[derive(Default)]
 struct ProcessPauses {
-    /// When `Failover::run` is due to wake up.
     wakes_at: Moment,
-    /// When this node last heard from the leader.
     heard: Moment,
-    /// For how long this process has been paused since it last heard from the leader.
     total: Duration,
 }
 
 impl ProcessPauses {
-    /// Returns for how long this process has been paused since the leader's last message, which arrived at `heard`.
     fn since(&mut self, heard: Moment, now: Moment) -> Duration {
         if std::mem::replace(&mut self.heard, heard) != heard {
             self.total = Duration::ZERO;
@@ -103,12 +91,9 @@ impl ProcessPauses {
     }
 }
 
-/// A follower's timeout for its current leader.
 struct LeaderTimer {
     term: u64,
-    /// When this node last heard from the leader.
     heard: Moment,
-    /// When the leader times out, so that this node may grant pre-votes.
     ends: Moment,
     /// When this node campaigns; `None` unless it is a voter.
     turn: Option<Moment>,
@@ -133,7 +118,6 @@ impl Failover {
         // serve no requests in the new term either, because it has no lease in any term while its transfer is in
         // progress. So a leader never campaigns.
         let leads = watch_server_state(raft).borrow_watched().state == ServerState::Leader;
-        // This enables or disables openraft's own election timer. It starts no election.
         raft.runtime_config().elect(may_campaign && !leads);
     }
 
@@ -141,7 +125,6 @@ impl Failover {
         self.may_campaign.load(Ordering::Acquire)
     }
 
-    /// Counts a stream from the leader of `term` as open, until the returned guard is dropped.
     pub(crate) fn track_leader_stream(self: &Arc<Self>, term: u64) -> LeaderStreamGuard {
         self.update_streams(term, |streams| streams.open += 1);
         LeaderStreamGuard { failover: Arc::clone(self), term }
@@ -154,7 +137,6 @@ impl Failover {
         self.update_streams(term, |streams| streams.is_transferring = true);
     }
 
-    /// Applies `change` unless `term` is outdated, and wakes `run` if no stream is open afterwards.
     fn update_streams(&self, term: u64, change: impl FnOnce(&mut LeaderStreams)) {
         self.streams.send_if_modified(|streams| {
             if term > streams.term {
@@ -195,7 +177,6 @@ impl Failover {
             self.pauses.lock().wakes_at = Moment::now() + sleep_for;
             tokio::select! {
                 () = tokio::time::sleep(sleep_for) => {}
-                // The sender lives as long as this task.
                 _ = streams.changed() => {}
                 changed = WatchReceiver::changed(&mut raft_state) => if changed.is_err() {
                     return;
@@ -207,13 +188,11 @@ impl Failover {
     /// The timeout for the current leader. `None` unless this node follows a leader that has announced no transfer.
     fn leader_timer(&self) -> Option<LeaderTimer> {
         let (me, leader, heard, membership) = self.table.with_raft_metrics(|metrics| {
-            // `into_inner().0` unwraps openraft's instant into a `Moment`.
             let heard = metrics.last_leader_contact?.into_inner().0;
             Some((metrics.id, *metrics.vote.leader_id(), heard, Arc::clone(&metrics.membership_config)))
         })??;
         let Timings { election_max, heartbeat, .. } = self.table.timings;
         let timeout = match *self.streams.borrow() {
-            // The leader has given up its lease, so there is nothing to wait for.
             LeaderStreams { term, is_transferring: true, .. } if term == leader.term => return None,
             // All streams have closed, so the leader has exited: wait only for the promise.
             LeaderStreams { term, open: 0, .. } if term == leader.term => election_max,
@@ -224,7 +203,6 @@ impl Failover {
         let paused = self.pauses.lock().since(heard, Moment::now()).min(self.leader_timeout);
         // The promise may end later: a leader on a slow link can have it lengthened, and a restart renews it.
         let ends = (heard + timeout + paused).max(self.leadership.vote_promise.ends_at());
-        // `leader` comes from this node's vote, so `voted_for` is the leader's node ID.
         let turns_before = voters_before(leader.voted_for, me, membership.voter_ids(), |id| self.table.priority_of(id));
         Some(LeaderTimer { term: leader.term, heard, ends, turn: turns_before.map(|turns| ends + heartbeat * turns) })
     }
@@ -238,7 +216,6 @@ impl Failover {
         {
             return true;
         }
-        // The backoff after an election that produced no leader depends on how slow the disk and the links are.
         let (last_vote_write, round_trip) =
             (self.log_write_times.lock().last_vote_write, self.table.quorum_round_trip());
         let backoff_ends = self.backoff.lock().earliest_campaign(
@@ -256,9 +233,7 @@ impl Failover {
         let (now, own_term) = (Moment::now(), self.leadership.term().get());
         let trusted_term = match self.leader_timer() {
             Some(timer) => (now < timer.ends).then_some(timer.term),
-            // A leader suspends its lease while it transfers leadership, and then grants pre-votes.
             None if self.leadership.role() != Role::Leader || self.leadership.is_lease_suspended(own_term) => None,
-            // Any other leader denies pre-votes until it first goes silent.
             None => self.silence_begins().is_none_or(|begins| now < begins).then_some(own_term),
         };
         // A pre-vote request names the term after the candidate's own. A candidate that is already in a later term than
@@ -278,7 +253,6 @@ impl Failover {
         }
     }
 
-    /// Whether this leader must send nothing now, so that the others can elect its successor.
     pub(crate) fn must_stop_sending(&self) -> bool {
         let now = Moment::now();
         let Some(began) = self.silence_begins().filter(|begins| *begins <= now) else { return false };
@@ -295,8 +269,6 @@ impl Failover {
     /// `election_max` after the last append that a quorum acknowledged, or after the election if there was none.
     fn silence_begins(&self) -> Option<Moment> {
         let lost = self.leadership.quorum_lost_at()?;
-        // The silence begins once the heartbeats to a quorum have had no response for `timeout`, and at the latest
-        // `LEASELESS_MAX` after the quorum was lost. `quorum_round_trip` is zero unless the quorum needs a slow link.
         let timeout = self.table.timings.election_max + 2 * self.table.quorum_round_trip();
         let deadline =
             self.table.with_quorums(|quorums| quorums.overdue_since()).map(|since| lost.max(since + timeout));
@@ -322,7 +294,6 @@ fn voters_before(
     is_voter.then_some(before)
 }
 
-/// Lives as long as a stream on which a leader sends entries or heartbeats.
 pub(crate) struct LeaderStreamGuard {
     failover: Arc<Failover>,
     term: u64,

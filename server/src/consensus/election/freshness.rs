@@ -24,18 +24,14 @@ const REPORT_INTERVAL_MIN: Duration = Duration::from_millis(50);
 /// The leader's commit index, and when this member received it.
 #[derive(Clone, Copy)]
 pub(super) struct CommitReport {
-    /// When the report arrived.
     pub(super) heard: Moment,
     pub(super) term: u64,
     pub(super) committed: u64,
 }
 
-/// The age of one member's data.
 #[derive(Default)]
 pub(super) struct Freshness {
-    /// The latest report, even if it was ignored.
     last: Option<CommitReport>,
-    /// Reports that arrive before this time are ignored; see [`BACKLOG_TIME`].
     trusted_from: Moment,
     /// The reports whose commit index this member has not applied yet, oldest first. A report is dropped once it is so
     /// old that applying its index would not make the data fresh.
@@ -45,12 +41,10 @@ pub(super) struct Freshness {
 }
 
 impl Freshness {
-    /// Whether the data has been fresh at any time since this process started. It may be stale again by now.
     pub(super) fn has_caught_up(&self) -> bool {
         self.fresh_until.is_some()
     }
 
-    /// Whether the data is recent enough for the member to be ready. False until it has caught up for the first time.
     pub(super) fn is_fresh(&self, now: Moment) -> bool {
         Some(now) < self.fresh_until
     }
@@ -65,14 +59,10 @@ impl Freshness {
         self.fresh_until = Some(now + stale_age(election_timeout));
     }
 
-    /// Records a report. For each stored report that is recent enough and whose commit index this follower has applied,
-    /// the data stays fresh until [`stale_age`] after the arrival of that report.
     pub(super) fn note_leader_report(&mut self, report: CommitReport, applied: u64, election_timeout: Duration) {
-        // The age of an earlier report is measured at the arrival of this report.
         let age = |earlier: &CommitReport| report.heard.since(earlier.heard);
         let report_gap_max = CAUGHT_UP_AGE.max(election_timeout);
         let previous = self.last.replace(report);
-        // A long gap between two reports of the same leader means that contact was lost and has just resumed.
         let contact_resumed = previous.is_some_and(|last| last.term == report.term && age(&last) > report_gap_max);
         if contact_resumed {
             self.trusted_from = report.heard + BACKLOG_TIME;
@@ -97,7 +87,6 @@ impl Freshness {
     }
 }
 
-/// The age at which fresh data becomes stale.
 fn stale_age(election_timeout: Duration) -> Duration {
     STALE_AGE.max(2 * election_timeout)
 }

@@ -77,16 +77,12 @@ impl Role {
 }
 
 /// The leader lease, known leader and store clock of this node, kept up to date by [`LeadershipMonitor`].
-/// A [`Moment`] is a reading of this node's monotonic clock. The atomics hold it as nanoseconds since the clock's zero.
 pub(crate) struct Leadership {
-    /// The leader that the rest of the server sees.
     published_leader: watch::Sender<Option<LeaderInfo>>,
-    /// A `Role` as `u8`.
     role: AtomicU8,
     term: AtomicU64,
     /// End of the leader lease as nanoseconds of [`Moment`]; 0: no lease. Read without a lock on every lease read.
     lease_end: AtomicU64,
-    /// Notified when the lease is given up or shortened.
     lease_shortened: Notify,
     pub(crate) store_clock: StoreClock,
     leader_term: Mutex<LeaderTerm>,
@@ -94,31 +90,25 @@ pub(crate) struct Leadership {
     last_contact: AtomicU64,
     /// When this leader lost its quorum, as nanoseconds of [`Moment`]; 0: it has not.
     quorum_lost_at: AtomicU64,
-    /// This node's own promise not to vote. It covers the time after a restart, and any extra time that a leader on a
-    /// slow link has requested.
     pub(crate) vote_promise: Arc<VotePromise>,
     pub(crate) manual_transfer: ManualTransfer,
     /// The last term in which a leader was published; 0: none yet.
     last_leader_term: AtomicU64,
-    /// The age of this node's data: the time since the leader reported the latest commit index that is applied here.
     freshness: Mutex<Freshness>,
 }
 
-/// The state of this node's own term of leadership.
 #[derive(Default)]
 struct LeaderTerm {
     /// The term whose lease is suspended for a transfer, until that term ends.
     suspended_term: Option<u64>,
     /// The number of transfers in progress. No term has a lease meanwhile: openraft transfers whichever is current.
     transfers: u32,
-    /// Set while the lease has no expiry.
     sole_voter: Option<SoleVoter>,
     /// The log index of the membership that was current when this node last proposed a membership change. Only a later
     /// membership can make the lease unlimited again.
     changed_membership_index: Option<u64>,
 }
 
-/// A leader that is the only voter.
 #[derive(Clone, Copy)]
 struct SoleVoter {
     /// The log index of the membership in which it is the only voter.
@@ -154,7 +144,6 @@ impl Leadership {
         *self.published_leader.borrow()
     }
 
-    /// Whether this node leads and may serve lease reads. Reads the clock on every call.
     pub(crate) fn lease_is_valid(&self) -> bool {
         nanoseconds(Moment::now()) < self.lease_end.load(Ordering::Acquire)
     }
@@ -201,8 +190,6 @@ impl Leadership {
         LeaseSuspension(self.clone())
     }
 
-    /// Sets the end of the lease of this node, `me`, and returns the leader to publish: `leader`, unless that is
-    /// this node and a transfer has suspended its lease. `sole_voter` is set if this node leads as the only voter.
     fn update_lease(
         &self,
         me: u32,
@@ -243,8 +230,7 @@ impl Leadership {
         self.leader_term.lock().suspended_term == Some(term)
     }
 
-    /// The time since this node last heard from a leader, or since the host's boot if it never has. If a leader on a
-    /// slow link has had this node lengthen its promise not to vote, that extra time is subtracted.
+    /// The time since this node last heard from a leader, or since the host's boot, less any extension of its promise.
     pub(crate) fn leader_silent_for(&self) -> Duration {
         let now = Moment::now();
         let silence = Duration::from_nanos(nanoseconds(now).saturating_sub(self.last_contact.load(Ordering::Relaxed)));
@@ -263,7 +249,6 @@ impl Leadership {
         (at > 0).then(|| Moment::default() + Duration::from_nanos(at))
     }
 
-    /// Records that an append was accepted from a leader that has not lost its quorum.
     pub(crate) fn note_leader_contact(&self) {
         self.last_contact.fetch_max(nanoseconds(Moment::now()), Ordering::Relaxed);
     }
@@ -273,13 +258,11 @@ impl Leadership {
         self.freshness.lock().has_caught_up()
     }
 
-    /// Whether this node's data is recent enough for readiness and watches: the node holds the leader lease, or it has
-    /// applied a commit index that the leader reported [recently](super::freshness). Reads the clock.
+    /// Whether this node's data is [recent enough](super::freshness) for readiness and watches.
     pub(crate) fn has_fresh_data(&self) -> bool {
         self.lease_is_valid() || self.freshness.lock().is_fresh(Moment::now())
     }
 
-    /// How long to wait before [`has_fresh_data`](Self::has_fresh_data) may have become false.
     pub(crate) fn time_until_stale(&self) -> Duration {
         self.freshness.lock().time_until_stale(Moment::now())
     }

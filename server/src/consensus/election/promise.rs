@@ -50,14 +50,11 @@ use crate::work::spawn_blocking;
 /// The longest extension, and so the most that an extension adds to a failover.
 const EXTENSION_MAX: Duration = Duration::from_secs(10);
 
-/// The interval between two checks whether the file that records the extension is still needed.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The part of this node's promise not to vote that openraft does not know about.
 #[derive(Debug, Default)]
 pub(crate) struct VotePromise {
     state: Mutex<State>,
-    /// Wakes `keep_extension_persisted` when the file has to record a longer extension.
     needs_longer_record: Notify,
 }
 
@@ -65,11 +62,8 @@ pub(crate) struct VotePromise {
 struct State {
     /// The highest term of any leader whose heartbeat has arrived. "This leader" below is the leader of that term.
     term: u64,
-    /// The extension that this leader last requested, capped at `EXTENSION_MAX`.
     requested: Duration,
-    /// The part of `requested` that this node has granted.
     extension: Duration,
-    /// The end of the extended promise to this leader.
     until: Moment,
     /// The end of any promise that this node may have given before it restarted.
     inherited_until: Moment,
@@ -80,13 +74,11 @@ struct State {
 }
 
 impl VotePromise {
-    /// Whether this node can have given a promise before it restarted, according to its stored state.
     pub(crate) fn may_exist_from_before_restart(
         identity: &Identity,
         state: &StorageState,
         membership: &StoredMembership,
     ) -> bool {
-        // `last` is the log's last entry, and `purged` is the last entry that was removed from the start of the log.
         let log_is_unused = state.vote.is_none() && state.last.is_none() && state.purged.is_none();
         // The recorded voter may have this node's ID but another incarnation. Then its directory was lost, and it is a
         // different node.
@@ -95,7 +87,7 @@ impl VotePromise {
         // A sole voter has promised nothing, unless its last vote was for a leader that has removed itself since.
         let has_voted_for_itself = state.vote.is_none_or(|vote| vote.node_id == identity.node_id);
         let has_promised_nothing = log_is_unused || (is_sole_voter && has_voted_for_itself);
-        !(has_promised_nothing || !guard!("vote-withholding"))
+        !has_promised_nothing && guard!("vote-withholding")
     }
 
     /// Resumes the promise from before the restart. Call it before this node can vote. The promise lasts from now for
@@ -110,7 +102,6 @@ impl VotePromise {
         (state.inherited_until, state.has_file) = (Moment::now() + extension + election_max, !recorded.is_zero());
     }
 
-    /// The remaining time of the promise from before the restart.
     pub(crate) fn remaining_from_before_restart(&self) -> Duration {
         self.state.lock().inherited_until.since(Moment::now())
     }
@@ -159,7 +150,6 @@ impl VotePromise {
         if now < state.until { state.extension } else { Duration::ZERO }
     }
 
-    /// When the promise ends, so that this node may vote again.
     pub(super) fn ends_at(&self) -> Moment {
         self.state.lock().ends_at()
     }
@@ -174,16 +164,12 @@ impl VotePromise {
         forbids
     }
 
-    /// Keeps the file that records the extension up to date, until this task holds the last `Arc` or the node stops.
-    /// `io_gate` rejects file operations once the node has stopped.
     pub(crate) async fn keep_extension_persisted(self: Arc<Self>, path: PathBuf, io_gate: FileIoGate) {
         let mut has_logged_failure = false;
         while Arc::strong_count(&self) > 1 {
             let update = self.state.lock().next_file_update(Moment::now());
             if let Some(extension) = update {
                 let file = path.clone();
-                // The three results, from the outside in: the blocking task ran, the node had not stopped, and the
-                // write succeeded.
                 match spawn_blocking(io_gate.unless_closed(move || write(&file, extension))).await {
                     Ok(Ok(Ok(()))) => self.state.lock().recorded = extension,
                     Ok(Ok(Err(error))) if !has_logged_failure => {
@@ -221,8 +207,7 @@ impl State {
     }
 }
 
-/// For how many milliseconds each peer promises to vote for no other node after it has acknowledged this leader, by the
-/// peer's latest response. These are not the promises of Paxos.
+/// The duration in milliseconds of each peer's promise, by its latest response.
 #[derive(Debug, Default)]
 pub(crate) struct VotePromiseDurations(pub(super) watch::Sender<BTreeMap<u32, u64>>);
 
@@ -236,8 +221,8 @@ impl VotePromiseDurations {
         }
     }
 
-    /// Returns `lease`, shortened to fit the shortest promise among `members`. A member that has not responded is
-    /// assumed to have this node's timeouts. `lease_ms_below` subtracts the margin for clock drift from a promise.
+    /// Returns `lease`, shortened to fit the shortest promise among `members` with a margin for clock drift. A member
+    /// that has not responded is assumed to have this node's timeouts.
     pub(super) fn limit_lease(&self, lease: Duration, members: impl Iterator<Item = u32>) -> Duration {
         let promise_durations = self.0.borrow();
         let shortest = members.filter_map(|member| promise_durations.get(&member).copied()).min();

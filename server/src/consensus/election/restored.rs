@@ -51,8 +51,6 @@ pub(crate) fn read_restore_time(data_directory: &Path) -> Option<Term> {
     std::fs::read_to_string(data_directory.join(RESTORED_AT_FILE)).ok()?.strip_suffix('\n')?.parse().ok().map(Term)
 }
 
-/// Whether a node with this `log` and `own_vote` must deny `request`, because the candidate may be from an earlier
-/// restore. `restored_at` is this node's saved restore time, from [`read_restore_time`].
 pub(crate) fn candidate_may_predate_restore(
     request: &VoteRequest<TypeConfig>,
     log: &LogState<TypeConfig>,
@@ -60,7 +58,6 @@ pub(crate) fn candidate_may_predate_restore(
     restored_at: Option<Term>,
 ) -> bool {
     let restored = Some(to_log_id(RESTORED_POSITION));
-    // This node has received no entry since its restore.
     let has_no_new_entry = log.last_purged_log_id == restored && log.last_log_id == restored;
     // Without a saved restore time, this node's current term stands in for it.
     let restore_term = own_vote.leader_id().term.min(restored_at.map_or(u64::MAX, Term::get));

@@ -36,16 +36,13 @@ use crate::storage::position_file::PositionFile;
 use crate::storage::{FileIoGate, LogPosition, StorageError};
 use crate::work::spawn_blocking;
 
-/// Tracks whether this node's log lacks entries that the node has acknowledged.
 #[derive(Debug)]
 pub(crate) struct DiskRollbackTracker {
-    /// A loss is recorded only with `DiskFirst`, which acknowledges entries after the fsync.
     persistence: Persistence,
     /// The last lost entry, as far as the leader has reported. `None`: no entry is known to be missing.
     lost: watch::Sender<Option<LogId>>,
     /// The file that keeps `lost`, one log position, across restarts. It exists only while entries are missing.
     file: Mutex<PositionFile<1>>,
-    /// Rejects file operations once the node has stopped.
     io_gate: FileIoGate,
 }
 
@@ -62,11 +59,9 @@ impl DiskRollbackTracker {
         let path = data_directory.join(ROLLED_BACK_FILE);
         let opened = spawn_blocking(io_gate.unless_closed(move || {
             let mut file = PositionFile::open(path, incarnation)?;
-            // If the log has caught up, `lost` is `None`, and saving that removes the file.
             let lost = file.positions().filter(|[lost]| Some(*lost) > log_end && guard!("rollback-record"));
             file.save(lost).map(|()| file)
         }));
-        // Three steps can fail: running the blocking task, passing `io_gate`, and the file operations.
         let file = opened.await.map_err(|error| StartError::Raft(error.to_string()))?.flatten().map_err(Arc::new)?;
         let lost = file.positions().map(|[lost]| to_log_id(lost)).inspect(warn_of_loss);
         Ok(Arc::new(Self {
@@ -101,8 +96,6 @@ impl DiskRollbackTracker {
         saved.await.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
     }
 
-    /// Records that the leader's entries up to `durable` are on this node's disk. If they include the last lost
-    /// entry, the vote restriction ends.
     pub(crate) fn record_durable(self: &Arc<Self>, durable: Option<LogId>) {
         let has_caught_up = self.lost.borrow().is_some_and(|lost| durable >= Some(lost));
         if has_caught_up {
@@ -115,17 +108,14 @@ impl DiskRollbackTracker {
         }
     }
 
-    /// Whether a candidate whose log ends at `last_log` has every entry that this node has lost.
     pub(crate) fn may_vote_for(&self, last_log: Option<LogId>) -> bool {
         last_log >= *self.lost.borrow()
     }
 
-    /// Whether no acknowledged entry is known to be missing. Also true if the disk was never rolled back.
     pub(crate) fn has_caught_up(&self) -> bool {
         self.lost.borrow().is_none()
     }
 
-    /// Watches the last lost entry, which is `None` once the log has caught up.
     pub(crate) fn subscribe(&self) -> watch::Receiver<Option<LogId>> {
         self.lost.subscribe()
     }

@@ -21,15 +21,12 @@ use super::leadership::{duration_nanoseconds, nanoseconds};
 use crate::clock::Moment;
 use crate::state_machine::StoreTime;
 
-/// The value of `store_time_max` while this node has no store time.
 const NOT_LEADING: u64 = u64::MAX;
 
 /// A store time, and the term in which it was counted. It is valid only in that term.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct TermTime {
-    /// Store time.
     pub(crate) store_time: StoreTime,
-    /// The term.
     pub(crate) term: u64,
 }
 
@@ -40,7 +37,6 @@ pub(crate) struct StoreClock {
     /// there is no store time. Like the end of the lease, this limit holds even if the whole process is paused. Written
     /// after `clock_offset` and read before it: a new limit with the old offset would count the time spent stopped.
     store_time_max: AtomicU64,
-    /// Whether this node leads and has applied the first entry of its term, and so has a store time.
     is_leading: watch::Sender<bool>,
     /// The term in which the clock runs.
     term: Mutex<Option<u64>>,
@@ -62,7 +58,6 @@ impl StoreClock {
             .then(|| StoreTime(Duration::from_nanos(nanoseconds(Moment::now()).saturating_add_signed(offset).min(max))))
     }
 
-    /// As [`store_time`](Self::store_time), but waits up to `timeout` for a new leader to apply its first entry.
     pub(crate) async fn store_time_within(&self, timeout: Duration) -> Option<StoreTime> {
         if let Some(now) = self.store_time() {
             return Some(now);
@@ -73,7 +68,6 @@ impl StoreClock {
         self.store_time()
     }
 
-    /// Watches whether there is a [`store_time`](Self::store_time).
     pub(crate) fn leading_changes(&self) -> watch::Receiver<bool> {
         self.is_leading.subscribe()
     }
@@ -95,7 +89,6 @@ impl StoreClock {
             // under the lock that `term_time` takes, so that no two store times are further apart than the moments at
             // which they were taken.
             let (now, until) = (nanoseconds(Moment::now()), nanoseconds(until));
-            // `max` is the limit of the store time so far (0: a new term).
             let (store_now, max) = if is_same_term {
                 let max = self.store_time_max.load(Ordering::Acquire);
                 (now.saturating_add_signed(self.clock_offset.load(Ordering::Acquire)).min(max), max)

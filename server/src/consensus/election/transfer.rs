@@ -3,8 +3,7 @@
 //! The leader gives up its leader lease before it asks the successor, and gets no lease for the rest of the term, even
 //! if the transfer fails: the leader cannot tell whether the successor is still campaigning. openraft accepts no writes
 //! for the rest of that term either, so a leader whose transfer failed has to
-//! [retry](LeadershipTransfer::retry_or_step_down), or step down. The background task that makes membership changes
-//! triggers that retry.
+//! [retry](LeadershipTransfer::retry_or_step_down), or step down. The membership task triggers that retry.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -96,7 +95,6 @@ fn lag_if_responding(view: &ClusterView, id: u32) -> Option<u64> {
     view.lags.get(&id).copied().filter(|_| responds)
 }
 
-/// Performs leadership transfers.
 #[derive(Clone)]
 pub(crate) struct LeadershipTransfer {
     pub(crate) raft: Raft,
@@ -107,12 +105,9 @@ pub(crate) struct LeadershipTransfer {
     pub(crate) metrics: Arc<Metrics>,
 }
 
-/// The initiator of a transfer.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Initiator {
-    /// This node, because no voter can connect to it.
     UnreachableNode,
-    /// This node, for any other reason.
     Node,
     Operator,
 }
@@ -158,7 +153,6 @@ impl LeadershipTransfer {
         self.raft.vote(request).await.is_ok_and(|response| response.vote_granted)
     }
 
-    /// Runs a transfer, and counts its outcome in the metrics. If another voter than `to` wins, it counts as failed.
     async fn run_for(&self, initiator: Initiator, to: Option<u32>) -> Result<LeaderInfo, TransferError> {
         let result = self.transfer(initiator, to).await;
         match &result {
@@ -176,8 +170,6 @@ impl LeadershipTransfer {
 
     async fn transfer(&self, initiator: Initiator, to: Option<u32>) -> Result<LeaderInfo, TransferError> {
         let me = *self.raft.node_id();
-        // A newly elected leader has not heard from any member yet, so the choice is retried for as long as a member
-        // may be silent before it counts as down. If this node is the only voter, a retry cannot help.
         let deadline = Moment::now() + self.timings.liveness_timeout();
         let (term, successor) = loop {
             let view = self.leader_view()?;
@@ -195,7 +187,6 @@ impl LeadershipTransfer {
             return Ok(LeaderInfo { leader_id: me, term });
         }
         if initiator == Initiator::Operator {
-            // The request to the successor then says that an operator chose it, so it ignores priorities for a while.
             self.leadership.manual_transfer.note_requested(term, successor);
         }
         tracing::info!(successor, "transferring leadership");
@@ -254,7 +245,6 @@ impl LeadershipTransfer {
         Some(ClusterView::read(&self.raft, &self.table)).filter(|view| view.leads).ok_or(TransferError::NotLeader)
     }
 
-    /// How long a successor may take to win the election and apply the first entry of its term.
     fn timeout(&self) -> Duration {
         let last_write = self.log_write_times.lock().last_write_duration;
         // Four election timeouts, plus seven fsyncs with a round trip each: the successor and a voter each store two

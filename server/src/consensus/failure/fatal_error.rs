@@ -58,7 +58,6 @@ impl FatalError {
         self.shared.failure.subscribe()
     }
 
-    /// Whether the node has had a fatal error. Takes no lock.
     #[must_use]
     pub(crate) fn has_failed(&self) -> bool {
         self.shared.failed.load(Ordering::Acquire)
@@ -67,7 +66,6 @@ impl FatalError {
     /// Runs `future`. A panic becomes the node's failure, which names `task`.
     pub(crate) fn guard<F: Future>(&self, task: &'static str, future: F) -> impl Future<Output = F::Output> + use<F> {
         let fatal_error = self.clone();
-        // Lets the simulation delay the task whenever it is woken.
         #[cfg(simulation)]
         let future = crate::work::with_simulated_delays(task, future);
         async move {
@@ -105,7 +103,6 @@ impl FatalError {
     }
 }
 
-/// Turns the panic of a thread into the node's failure.
 pub(crate) struct ThreadPanicGuard {
     fatal_error: FatalError,
     task: &'static str,

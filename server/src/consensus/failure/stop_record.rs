@@ -27,13 +27,11 @@ pub(crate) enum StopReason {
     ClusterReplaced,
 }
 
-/// The stop record of one data directory, whether or not it exists.
 #[derive(Clone)]
 pub(crate) struct StopRecord {
     pub(crate) directory: PathBuf,
     pub(crate) node_id: u32,
     pub(crate) incarnation: u64,
-    /// The gate through which the record is written. It rejects file operations once the node has stopped.
     pub(crate) file_io_gate: FileIoGate,
 }
 
@@ -41,7 +39,6 @@ impl StopRecord {
     /// Fails if an earlier run has recorded a reason to stay stopped. Does blocking I/O.
     pub(crate) fn check(&self, cluster_id: Option<u64>) -> Result<(), StartError> {
         Self::check_not_diverged(&self.directory)?;
-        // This file holds the two positions of `StopReason::LogConflict`, and `LostByOthers` is that reason's error.
         let conflict = self.file(LOG_CONFLICT_FILE).map_err(Arc::new)?.positions();
         if let Some([committed, leaders]) = conflict.filter(|_| guard!("conflict-record")) {
             return Err(Arc::new(StorageError::LostByOthers { committed, leaders }).into());
@@ -78,7 +75,6 @@ impl StopRecord {
              and delete {}",
             text::path(&self.directory.join(CLUSTER_REPLACED_FILE))
         );
-        // A cluster ID of 0 means that the ID is unknown.
         MembershipRefused::Removed { node_id: self.node_id, cluster_id: cluster_id.unwrap_or(0) }
     }
 

@@ -40,8 +40,7 @@ impl Consensus {
         Quorum::is_reached_in(membership.get_joint_config(), |voter| members.contains(&NodeId(voter)))
     }
 
-    /// Whether this node may run on a clone of a member's data directory, because it started at another address than
-    /// its log records. Such a node reports no members: its clients would otherwise write to the original cluster.
+    /// A possible clone reports no members: its clients would otherwise write to the original cluster.
     pub(crate) fn may_be_clone(&self) -> bool {
         self.inner.peers.addresses.current().is_confined_as_possible_clone()
     }
@@ -130,7 +129,6 @@ impl Consensus {
         })
     }
 
-    /// Sends a hello request to another member. Fails if a different node responds.
     pub(crate) async fn probe_member_with_hello(
         &self,
         id: NodeId,

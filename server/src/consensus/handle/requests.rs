@@ -26,18 +26,11 @@ use crate::work::{cooperative_yield, return_after_yield};
 #[doc(hidden)]
 impl Consensus {
     /// Proposes a command and waits for the state machine's answer. Dropping the future does not withdraw it.
-    ///
-    /// # Errors
-    /// See [`ProposeError`]. Each variant says whether the command can still take effect.
     pub(crate) async fn propose(&self, command: Bytes) -> Result<Bytes, ProposeError> {
         return_after_yield(self.propose_in_flow(ProposalFlow::Local, command, EntryRequirements::NONE).await).await
     }
 
-    /// As [`propose`](Self::propose), in a log entry that meets `requirements`. A `flow` is a sequence of proposals,
-    /// such as one connection's, that keeps its order and gets the same share of the log as any other flow.
-    ///
-    /// # Errors
-    /// As [`propose`](Self::propose).
+    /// As [`propose`](Self::propose), in a log entry that meets `requirements`.
     pub(crate) async fn propose_in_flow(
         &self,
         flow: ProposalFlow,
@@ -47,20 +40,14 @@ impl Consensus {
         self.inner.proposer.propose(flow, command, requirements).await.unwrap_or(Err(ProposeError::Stopped))
     }
 
-    /// Proposes a lease renewal or expiry ahead of all other commands. The result also reports when it is committed.
     pub(crate) fn propose_lease_command(&self, command: Bytes) -> PendingProposal {
         self.inner.proposer.propose_lease_command(command)
     }
 
-    /// Calls `visit` with every command that this node has appended to the log and has not applied yet. While the
-    /// leader lease is valid, the log has no other unapplied commands.
     pub(crate) fn for_each_unapplied_command(&self, visit: impl FnMut(&[u8])) {
         self.inner.proposer.for_each_unapplied_command(visit);
     }
 
-    /// As [`propose`](Self::propose), for many commands in the order of `OperationTag::serial`. Every command
-    /// that is not withdrawn gets one answer in `completion_queue`, even if it is rejected.
-    /// All commands of one completion queue must have the same `flow`.
     pub(crate) fn propose_all(
         &self,
         flow: ProposalFlow,
@@ -71,7 +58,6 @@ impl Consensus {
         self.inner.proposer.propose_all(flow, commands, requirements, completion_queue);
     }
 
-    /// Bytes of proposals that wait for their answer.
     #[must_use]
     pub(crate) fn pending_bytes(&self) -> usize {
         self.inner.proposer.pending_bytes()
@@ -81,9 +67,6 @@ impl Consensus {
     /// later read of the state machine is linearizable, and relies on no clock. Works on any member.
     ///
     /// Returns the leader's store time after the confirmation. The read must show nothing that had expired by then.
-    ///
-    /// # Errors
-    /// When no leader can be confirmed.
     pub(crate) async fn confirm_read(&self) -> Result<StoreTime, ReadIndexError> {
         cooperative_yield().await;
         let confirmed = self.inner.read_index.confirm_via_leader().await?;
@@ -102,8 +85,8 @@ impl Consensus {
     /// When the node is stopping.
     pub async fn confirm_read_by_lease(&self) -> Result<Option<StoreTime>, ReadIndexError> {
         cooperative_yield().await;
-        // `announced` is the highest commit index that this node has sent to a follower. Check the lease before reading
-        // it: only a valid lease guarantees that no other node has sent the followers a commit index.
+        // Check the lease first: only a valid lease guarantees that no other node has sent the followers a commit
+        // index.
         if !self.is_leader() {
             return Ok(None);
         }
@@ -149,19 +132,16 @@ impl Consensus {
         self.inner.leadership.store_clock.store_time()
     }
 
-    /// Whether this node has given up its lease to transfer leadership. It then accepts no writes, and expires nothing.
     pub(crate) fn is_transferring_leadership(&self) -> bool {
         let leadership = &self.inner.leadership;
         leadership.is_lease_suspended(leadership.term().get())
     }
 
-    /// As [`store_time`](Self::store_time), with the term in which it is counted.
     #[must_use]
     pub(crate) fn term_time(&self) -> Option<TermTime> {
         self.inner.leadership.store_clock.term_time()
     }
 
-    /// Watches whether this node leads and has applied the first entry of its term, and so has a store time.
     #[must_use]
     pub(crate) fn leading_changes(&self) -> watch::Receiver<bool> {
         self.inner.leadership.store_clock.leading_changes()
@@ -176,7 +156,6 @@ impl Consensus {
         }
     }
 
-    /// Sets the handler for forwarded requests, and the getter of the cluster's feature level. Later calls do nothing.
     pub(crate) fn set_forward_handler(
         &self,
         handler: ForwardHandler,
@@ -186,9 +165,6 @@ impl Consensus {
     }
 
     /// Forwards a request to the leader, without retries.
-    ///
-    /// # Errors
-    /// See [`ForwardError`].
     pub(crate) async fn forward(&self, call: Bytes, timeout: Duration) -> Result<Bytes, ForwardError> {
         return_after_yield(self.forward_in_flow(ProposalFlow::Local, call, timeout).await).await
     }
@@ -207,7 +183,6 @@ impl Consensus {
             let member = membership.get(NodeId(leader.leader_id)).ok_or_else(no_leader)?;
             self.inner.peers.open_forwarder(leader.leader_id, member, self.leader_changes())
         };
-        // Flows with many outstanding bytes use a separate stream to the leader. Tracking the request picks its stream.
         let tracked_request = self.inner.forwarding.track_request(flow, &call);
         tracked_request.get_or_open_stream(leader, open_stream)?.forward(call, timeout).await
     }

@@ -26,21 +26,14 @@ impl Consensus {
         return_after_yield(self.inner.compactor.build_snapshot().await).await
     }
 
-    /// Whether this node cannot build a snapshot because its state is corrupt.
     pub(crate) fn is_state_corrupt(&self) -> bool {
         self.inner.snapshots.is_state_corrupt()
     }
 
-    /// Why this node's last snapshot could not be built, unless it has got a snapshot since.
     pub(crate) fn snapshot_failure(&self) -> Option<String> {
         self.inner.snapshots.build_failure()
     }
 
-    /// Builds a snapshot and purges the log, as [`trigger_snapshot`](Self::trigger_snapshot) does, but to free disk
-    /// space, so it retains no entries for lagging members.
-    ///
-    /// Does nothing if that cannot free at least `bytes_min` bytes. While a member catches up from a snapshot, it acts
-    /// only if the disk is full or the log has grown to several times the size at which a snapshot is due.
     pub(crate) async fn compact_log_to_free_space(
         &self,
         bytes_min: u64,
@@ -49,13 +42,10 @@ impl Consensus {
         self.inner.compactor.reclaim_disk_space(bytes_min, is_disk_full).await
     }
 
-    /// Records whether the disk is full. While it is, this node reports a health problem, so a healthy leader does not
-    /// transfer leadership to it even if it has a higher leader priority.
     pub(crate) fn set_disk_full(&self, is_full: bool) {
         self.inner.health.is_disk_full.store(is_full, Ordering::Relaxed);
     }
 
-    /// Bytes of the commands that this process has applied.
     pub(crate) fn applied_bytes(&self) -> u64 {
         self.inner.compactor.applied_bytes()
     }
@@ -80,11 +70,9 @@ impl Consensus {
         }
         let (index_sender, applied_index) = oneshot::channel();
         let completed = Box::new(move |result: WriteResult| {
-            // The caller may be gone.
             let _ = index_sender.send(result.ok().map(|response| LogIndex(response.log_id.index())));
         });
         let write = self.inner.raft.write(CommandBatch::encode(StoreTime::default(), std::iter::empty()));
-        // `committed` lists the channels to notify at the commit. It is empty, as the check waits only for the apply.
         write.responder(ProposalCallback { committed: Vec::new(), completed }).await.ok()?;
         applied_index.await.ok()?
     }
@@ -93,17 +81,14 @@ impl Consensus {
         self.inner.state_hashes.publish_digests().await;
     }
 
-    /// The version of an application's state machine that this node supports, and the one that the cluster agreed on.
     pub(crate) fn machine_versions(&self) -> MachineVersions {
         self.inner.state_machine.machine_versions()
     }
 
-    /// Publishes the hash of this node's state after an entry, for members that ask.
     pub(crate) fn publish_state_hash(&self, hash: StateHash) {
         self.inner.state_hashes.local_hash.send_replace(Some(hash));
     }
 
-    /// The hash last published.
     #[must_use]
     pub(crate) fn state_hash(&self) -> Option<StateHash> {
         *self.inner.state_hashes.local_hash.borrow()
@@ -127,12 +112,10 @@ impl Consensus {
         join_all(responses).await.into_iter().collect()
     }
 
-    /// The members that may have their state from a snapshot of this node, and so share any corruption of it.
     pub(crate) fn snapshot_recipients(&self) -> Vec<NodeId> {
         self.inner.network.snapshot_recipients.lock().iter().copied().map(NodeId).collect()
     }
 
-    /// Removes these members, whose state was found correct, from [`snapshot_recipients`](Self::snapshot_recipients).
     pub(crate) fn clear_verified_snapshot_recipients(&self, members: &[NodeId]) {
         self.inner.network.snapshot_recipients.lock().retain(|id| !members.contains(&NodeId(*id)));
     }
@@ -149,7 +132,6 @@ impl Consensus {
         }
     }
 
-    /// Watches the hash that this node's state should have had; `None` until a mismatch is reported.
     #[must_use]
     pub(crate) fn state_mismatch(&self) -> watch::Receiver<Option<StateHash>> {
         self.inner.state_hashes.mismatch.subscribe()

@@ -1,9 +1,8 @@
 //! Applies committed entries to the state machine, and returns its answers to the callers.
 //!
 //! An entry is applied only once it is durable in the local log. A quorum may commit it sooner, but a state machine
-//! that is ahead of its own log after a crash could not be replayed. Under the persistence strategy `MemFirst`, which
-//! acknowledges entries before the fsync, durable means written to the operating system, which survives a killed
-//! process. After a power failure the state machine may still be ahead, and `consensus::start` handles that case.
+//! that is ahead of its own log after a crash could not be replayed. Under `MemFirst`, a power failure can still cause
+//! that, and `consensus::start` handles the case.
 
 use std::io;
 use std::sync::Arc;
@@ -28,38 +27,31 @@ use crate::metrics::Metrics;
 use crate::state_machine::{CommittedEntry, EntryContent, StateDigest, StateMachine, StoreTime};
 use crate::storage::{LogPosition, StorageError, crash_points};
 
-/// The openraft instance that runs on this node's log and state machine.
 pub(crate) type Raft = openraft::Raft<TypeConfig, Applier>;
 pub(crate) type RaftSnapshot = openraft::alias::SnapshotOf<TypeConfig, Arc<Snapshot>>;
 
-/// The progress of the state machine, as the applier publishes it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ApplyProgress {
     pub(crate) position: Option<LogPosition>,
     pub(crate) store_time: StoreTime,
 }
 
-/// openraft's view of a [`StateMachine`].
 pub(crate) struct Applier {
     state_machine: Arc<dyn StateMachine>,
     log: Log,
-    /// The last entry that is durable in the local log.
     durable: watch::Receiver<Option<LogPosition>>,
     applied: watch::Sender<ApplyProgress>,
     snapshots: Arc<SnapshotStore>,
     metrics: Arc<Metrics>,
-    /// Holds the fatal error that stops the node.
     fatal_error: FatalError,
     /// The end of the log at startup. A *consistency check* is an entry after which every member computes a digest of
     /// its state, for the leader to compare. Checks up to this position are only being replayed, and no leader waits
     /// for their result, so no digest is computed for them.
     replay_end: Option<LogPosition>,
-    /// The digest after the last consistency check of an application's state machine.
     pub(crate) digests: watch::Sender<Option<(LogIndex, StateDigest)>>,
 }
 
 impl Applier {
-    /// `applied` receives the position of every applied entry and every installed snapshot.
     pub(crate) fn new(
         state_machine: Arc<dyn StateMachine>,
         log: Log,
@@ -80,8 +72,6 @@ impl Applier {
         io::Error::other(error)
     }
 
-    /// Runs a step of the installation of a snapshot on a blocking thread. The step fails if the node has stopped and
-    /// closed `file_io_gate`, the gate that admits file I/O.
     async fn install_step(&self, step: impl FnOnce() -> Result<(), StorageError> + Send + 'static) -> io::Result<()> {
         let gate = self.snapshots.file_io_gate.clone();
         let done = crate::work::spawn_blocking(move || gate.try_acquire().and_then(|_permit| step())).await;
@@ -125,7 +115,6 @@ impl Applier {
                 "StateMachine::apply must return one answer per command"
             );
         }
-        // A batch without commands is a consistency check: every member hashes its state after that entry.
         if commands == 0 && matches!(payload, Payload::Normal(_)) && Some(position) > self.replay_end {
             let state_machine = self.state_machine.clone();
             let digest = crate::work::spawn_blocking(move || state_machine.state_digest()).await;
@@ -151,7 +140,6 @@ impl RaftStateMachine<TypeConfig> for Applier {
         Strm: Stream<Item = Result<EntryResponder<TypeConfig>, io::Error>> + Unpin + OptionalSend,
     {
         while let Some((entry, responder)) = entries.try_next().await? {
-            // To save memory, the log hands out large entries without their payload. This reads the payload again.
             let entry = self.log.restore_payload(entry).await?;
             let position = to_log_position(&entry.log_id);
             let is_durable = |durable: &Option<_>| guard!("own-disk", *durable >= Some(position));
@@ -184,9 +172,7 @@ impl RaftStateMachine<TypeConfig> for Applier {
         crate::work::simulate_install_latency().await;
         let started = Instant::now();
         let position = snapshot.position();
-        // The state is restored before the log is purged, so that the next start can finish the installation after a
-        // crash. A marker file shows that the installation is unfinished, until `end_installation` removes it. The
-        // crash points let tests stop the node between the steps.
+        // For the order of the steps, see `snapshots::recovery`.
         let (state_machine, to_restore, to_finish) = (self.state_machine.clone(), snapshot.clone(), snapshot.clone());
         self.install_step(move || to_restore.restore_into(&*state_machine)).await?;
         crash_points::reach("install/restored").map_err(io::Error::other)?;
@@ -220,7 +206,6 @@ impl RaftSnapshotBuilder<TypeConfig> for CurrentSnapshotProvider {
     }
 }
 
-/// The snapshot as openraft sees it.
 pub(crate) fn to_raft_snapshot(snapshot: Arc<Snapshot>) -> io::Result<RaftSnapshot> {
     let manifest = snapshot.manifest();
     let last_membership = stored_membership(manifest.membership())?;

@@ -105,34 +105,27 @@ pub enum SnapshotError {
     Stopped,
 }
 
-/// A request for a snapshot.
 struct SnapshotRequest {
     /// If set, the purpose is to free disk space, and the whole log is purged.
     reclaim: Option<Reclaim>,
-    /// Receives the index of the snapshot.
     done: oneshot::Sender<Result<LogIndex, SnapshotError>>,
 }
 
-/// The conditions for a snapshot whose purpose is to free disk space.
 #[derive(Clone, Copy)]
 struct Reclaim {
-    /// The snapshot is built only if it may free this many bytes.
     bytes_min: u64,
     /// If set, the snapshot is built even while a member catches up from the last snapshot.
     is_disk_full: bool,
 }
 
-/// The handle of the [`CompactionTask`].
 pub(crate) struct Compactor {
     requests: mpsc::Sender<SnapshotRequest>,
     snapshots: Arc<SnapshotStore>,
     phase: watch::Receiver<SnapshotPhase>,
-    /// `None` once the task has been joined.
     task: Mutex<Option<JoinHandle<()>>>,
 }
 
 impl Compactor {
-    /// Requests a snapshot now, and waits for it.
     pub(crate) async fn build_snapshot(&self) -> Result<LogIndex, SnapshotError> {
         self.send(None).await
     }
@@ -150,7 +143,6 @@ impl Compactor {
         *self.phase.borrow()
     }
 
-    /// Payload bytes applied since startup.
     pub(crate) fn applied_bytes(&self) -> u64 {
         self.snapshots.applied_bytes()
     }
@@ -173,20 +165,16 @@ impl Compactor {
     }
 }
 
-/// The background task that builds snapshots and purges the log. It ends with the node.
 pub(crate) struct CompactionTask {
     pub(crate) raft: Raft,
     pub(crate) snapshots: Arc<SnapshotStore>,
     pub(crate) state_machine: Arc<dyn StateMachine>,
     pub(crate) applied: watch::Receiver<ApplyProgress>,
     pub(crate) policy: SnapshotPolicy,
-    /// The members that are receiving a snapshot from this node, or the log that follows it.
     pub(crate) catch_up_tracker: Arc<SnapshotCatchUpTracker>,
-    /// A peer whose match index is below this index gets a snapshot instead of the log.
     pub(crate) force_snapshot_below: Arc<AtomicU64>,
     pub(crate) metrics: Arc<Metrics>,
-    /// Asks the other members whether it is this member's turn to build a snapshot: none of them is building one, and
-    /// none with a lower ID is waiting to. `None`: the members do not take turns.
+    /// Asks the other members whether it is this member's turn to build a snapshot. `None`: they do not take turns.
     pub(crate) may_build_now: Option<Box<dyn Fn() -> BoxFuture<'static, bool> + Send + Sync>>,
 }
 
@@ -198,19 +186,16 @@ struct SnapshotPoint {
     at: Moment,
 }
 
-/// Tracks whether purging keeps up with the snapshots.
 #[derive(Default)]
 struct PurgeProgress {
-    /// The index up to which purging was last requested.
     requested_upto: u64,
     /// The last snapshot at whose build time all earlier purge requests had been carried out.
     last_complete: SnapshotPoint,
 }
 
 impl PurgeProgress {
-    /// Records how far the log is purged when another snapshot is built. If purging has been blocked for
-    /// `HELD_LOG_FACTOR` times the snapshot threshold and for at least `HELD_LOG_TIME_MIN`, returns the index up to
-    /// which the log must be purged even if a member still needs it.
+    /// Records how far the log is purged when another snapshot is built. If purging has been blocked for too long,
+    /// returns the index up to which the log must be purged even if a member still needs it.
     fn forced_purge_index(&mut self, purged: u64, built: SnapshotPoint, policy: &SnapshotPolicy) -> Option<u64> {
         if purged >= self.requested_upto {
             self.last_complete = built;
@@ -225,14 +210,11 @@ impl CompactionTask {
         let (requests, incoming) = mpsc::channel(1);
         let snapshots = Arc::clone(&self.snapshots);
         let (phase_tx, phase) = watch::channel(SnapshotPhase::Unspecified);
-        // The guard turns a panic of the task into a fatal error of the node.
         let task =
             tokio::spawn(fatal_error.guard("log compaction", self.run(incoming, phase_tx, fatal_error.failure())));
         Compactor { requests, snapshots, phase, task: Mutex::new(Some(task)) }
     }
 
-    /// Builds a snapshot whenever one is requested or due. `phase` publishes whether one is due or being built.
-    /// `failure` reports the node's fatal error, or its normal shutdown.
     async fn run(
         self,
         mut requests: mpsc::Receiver<SnapshotRequest>,
@@ -287,7 +269,6 @@ impl CompactionTask {
                     }
                     let purged = self.raft.metrics().borrow_watched().purged.as_ref().map_or(0, LogId::index);
                     if let Some(upto) = purging.forced_purge_index(purged, now, &self.policy) {
-                        // Slow members have blocked purging for too long, so they get a snapshot instead.
                         self.force_snapshot_below.store(upto, Ordering::Relaxed);
                     }
                     let kept = if reclaim.is_some() { 0 } else { self.policy.retained(last, now) };
@@ -300,7 +281,6 @@ impl CompactionTask {
                 }
             }
             if let Some(request) = request {
-                // The caller may be gone.
                 let _ = request.done.send(built.map(|snapshot| snapshot.position().index));
             }
         }
@@ -357,7 +337,6 @@ impl CompactionTask {
         matches!(free, Ok(Ok(free)) if log_bytes < free) && guard!("catch-up-log")
     }
 
-    /// Whether a snapshot after `last` may free enough space. Purging has been requested up to `purge_target`.
     async fn may_free(&self, reclaim: Reclaim, last: SnapshotPoint, purge_target: u64, member_needs_log: bool) -> bool {
         let Reclaim { bytes_min, is_disk_full } = reclaim;
         if member_needs_log && !is_disk_full && !self.is_overdue(last) {
@@ -371,8 +350,6 @@ impl CompactionTask {
             || (!member_needs_log && self.holds_stale_bytes(bytes_min).await)
     }
 
-    /// Whether the last snapshot has so many stale bytes that a new one is due. Checked only periodically:
-    /// `checked_at` is the time of the last check.
     async fn is_due_by_stale_bytes(&self, checked_at: &mut Moment) -> bool {
         if !self.policy.enabled || Moment::now().since(*checked_at) < SNAPSHOT_REVIEW_PERIOD {
             return false;
@@ -387,13 +364,11 @@ impl CompactionTask {
         stale.is_ok_and(|bytes| bytes >= bytes_min)
     }
 
-    /// Removes replaced snapshots that are no longer being sent.
     async fn remove_unused(&self) {
         if !self.snapshots.has_unused() {
             return;
         }
         let snapshots = self.snapshots.clone();
-        // Does nothing once the node has stopped and closed access to its files.
         let remove_unused = self.snapshots.file_io_gate.unless_closed(move || snapshots.remove_unused());
         if let Ok(Ok(Err(error))) = crate::work::spawn_blocking(remove_unused).await {
             tracing::warn!(%error, "cannot remove an obsolete snapshot; the next start tries again");
@@ -425,7 +400,6 @@ impl CompactionTask {
         }
     }
 
-    /// Makes openraft pick up the current snapshot. `None`: openraft has stopped.
     async fn register_with_openraft(&self, snapshot: &Snapshot) -> Option<()> {
         let mut metrics = self.raft.metrics();
         let mut known = pin!(async {

@@ -2,8 +2,7 @@
 //!
 //! Committed entries never change, so openraft assumes that it already has every entry that a leader sends up to the
 //! commit index. But a leader can lack committed entries, if it was elected by nodes that lost them to a disk rollback,
-//! or to a power failure under the persistence strategy `MemFirst`, which acknowledges entries before the fsync. Below,
-//! each entry is (term,index):
+//! or to a power failure under `MemFirst`. Below, each entry is (term,index):
 //!
 //! ```text
 //! committed here      (3,12) (3,13) (3,14)
@@ -29,13 +28,10 @@ pub(crate) fn conflicts(committed: LogPosition, entry: LogPosition) -> bool {
     }
 }
 
-/// Returns an error if one of these entries of the leader's log conflicts with `committed`, this node's last committed
-/// entry.
 pub(crate) fn find_conflicting_entry(
     committed: LogPosition,
     mut leader_entries: impl Iterator<Item = LogPosition>,
 ) -> Option<StorageError> {
-    // `LostByOthers` says that other members have lost committed entries. `leaders` is the leader's conflicting entry.
     let leaders = leader_entries.find(|entry| conflicts(committed, *entry))?;
     Some(StorageError::LostByOthers { committed, leaders })
 }

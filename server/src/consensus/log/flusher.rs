@@ -1,10 +1,6 @@
-//! Fsyncs the log under the persistence strategy `MemFirst`, which acknowledges entries before the fsync. An fsync is
-//! due after a number of entries or after an interval, whichever comes first. The flusher has its own thread, so that
-//! the log's writer thread does not wait.
-//!
-//! The flusher does not decide what is acknowledged. It only bounds the time in which a power failure could lose
-//! acknowledged entries. Votes, membership entries, truncations and the node's identity (its node ID, incarnation and
-//! cluster ID) do not wait for it: the writer fsyncs them itself.
+//! Fsyncs the log under `MemFirst`, after a number of entries or after an interval, whichever comes first. The flusher
+//! has its own thread, so that the log's writer does not wait. It does not decide what is acknowledged, and only bounds
+//! the time in which a power failure could lose acknowledged entries.
 
 use std::io;
 use std::sync::Arc;
@@ -18,7 +14,6 @@ use crate::consensus::failure::ThreadPanicGuard;
 use crate::storage::{StorageEngine, StorageError};
 use crate::work::DedicatedThread;
 
-/// Publishes the first disk error.
 pub(super) type DiskErrorSender = Arc<watch::Sender<Option<Arc<StorageError>>>>;
 
 /// The handle of the thread. Dropping it does not end the thread; [`stop`](Self::stop) does.
@@ -30,24 +25,18 @@ pub(super) struct Flusher {
 struct Shared {
     unsynced: Mutex<Unsynced>,
     changed: Notify,
-    /// An fsync is due once this many entries are unsynced.
     entries_max: u64,
-    /// An fsync is due once the oldest unsynced write is this old.
     interval: Duration,
 }
 
-/// The writes that no fsync has started to cover yet.
 #[derive(Default)]
 struct Unsynced {
     entries: u64,
-    /// When the oldest of these writes was made.
     since: Option<Instant>,
     stopping: bool,
 }
 
 impl Flusher {
-    /// Starts the thread. The first failed fsync is sent to `disk_error`, after which nothing is acknowledged. `guard`
-    /// turns a panic of the thread into a fatal error of the node.
     pub(super) fn start(
         storage: Arc<dyn StorageEngine>,
         disk_error: DiskErrorSender,
@@ -59,7 +48,6 @@ impl Flusher {
         let thread_shared = shared.clone();
         let run = async move {
             while thread_shared.wait_until_due().await {
-                // A test can inject a panic here.
                 guard.fault_point();
                 if let Err(error) = storage.sync() {
                     tracing::error!(%error, "cannot sync the log to disk; the node no longer acknowledges writes");
@@ -75,7 +63,6 @@ impl Flusher {
         Ok(Self { shared, thread })
     }
 
-    /// Records that this many more entries were written without an fsync.
     pub(super) fn record_unsynced(&self, entries: u64) {
         let mut unsynced = self.shared.unsynced.lock();
         unsynced.entries = unsynced.entries.saturating_add(entries);
@@ -86,7 +73,6 @@ impl Flusher {
         }
     }
 
-    /// Fsyncs the pending writes and ends the thread.
     pub(super) async fn stop(self) {
         self.shared.unsynced.lock().stopping = true;
         self.shared.changed.notify_one();

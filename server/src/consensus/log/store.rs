@@ -48,7 +48,6 @@ use crate::work::DedicatedThread;
 
 /// The memory that an entry uses in addition to its payload.
 const ENTRY_OVERHEAD_BYTES: usize = 128;
-/// Payload bytes of one group commit.
 const GROUP_BYTES_MAX: usize = 8 << 20;
 /// The largest payload that openraft may hold in memory until its entry is applied. A larger one is read again later.
 const PREFETCHED_BYTES_MAX: usize = 8 << 10;
@@ -59,7 +58,6 @@ const JOBS_MAX: usize = 1024;
 #[derive(Clone)]
 pub(crate) struct Log {
     shared: Arc<Shared>,
-    /// How long the writes take, for timeouts and for the detection of a hung disk.
     pub(crate) write_times: Arc<Mutex<LogWriteTimes>>,
 }
 
@@ -73,7 +71,6 @@ struct Shared {
     jobs: mpsc::Sender<WriteJob>,
     durable: watch::Receiver<Option<LogPosition>>,
     disk_error: DiskErrorSender,
-    /// `None` once the thread has been joined.
     writer: Mutex<Option<DedicatedThread>>,
 }
 
@@ -100,7 +97,6 @@ impl Log {
         let flusher = match persistence {
             Persistence::DiskFirst => None,
             Persistence::MemFirst { entries, interval } => {
-                // While the thread holds this guard, a panic in the thread becomes a fatal error of the node.
                 let guard = fatal_error.guard_thread("the log sync thread");
                 Some(Flusher::start(engine.clone(), disk_error.clone(), entries, interval, guard)?)
             }
@@ -155,7 +151,6 @@ impl Log {
         self.shared.durable.clone()
     }
 
-    /// The last purged entry, and the last entry of the log.
     pub(crate) fn bounds(&self) -> LogState<TypeConfig> {
         let recent = self.shared.recent.read();
         let purged = recent.purged.map(to_log_id);
@@ -173,7 +168,6 @@ impl Log {
         self.save(StorageOperation::PurgeTo(upto)).await
     }
 
-    /// Durably records which node the data directory belongs to: its node ID, incarnation and cluster ID.
     pub(crate) async fn save_identity(&self, identity: Identity) -> io::Result<()> {
         self.save(StorageOperation::SaveIdentity(identity)).await
     }
@@ -412,7 +406,6 @@ impl Writer {
                 }
             };
             let Some(first) = first else { break };
-            // A test can inject a panic here.
             guard.fault_point();
             let mut group = Group::default();
             let mut next = Some(first);
@@ -485,7 +478,6 @@ impl Writer {
                     callback.io_completed(Ok(()));
                 }
                 for done in group.waiters {
-                    // The caller may have stopped waiting.
                     let _ = done.send(Ok(()));
                 }
             }
@@ -503,18 +495,15 @@ impl Writer {
     }
 }
 
-/// The operations of one group commit.
 #[derive(Default)]
 struct Group {
     /// Whether the group must be fsynced under every policy. A node that loses its vote elects two leaders in one term.
     /// A node that loses the membership considers itself the sole voter. A node that loses a truncation has a state
     /// that does not match its log.
     needs_fsync: bool,
-    /// Number of appended entries.
     entries: u64,
     operations: Vec<StorageOperation>,
     callbacks: Vec<IOFlushed<TypeConfig>>,
-    /// The callers that wait for a `Truncate` or a `Save`.
     waiters: Vec<oneshot::Sender<Result<(), Arc<StorageError>>>>,
     payload_bytes: usize,
     /// The log's last entry after the group, if the group changes it.
@@ -522,7 +511,6 @@ struct Group {
 }
 
 impl Group {
-    /// Adds a job. Returns whether the job is `Stop`.
     fn add(&mut self, job: WriteJob) -> bool {
         match job {
             WriteJob::Append { records, has_membership, callback } => {

@@ -15,21 +15,17 @@ const CACHE_BYTES_MAX: usize = 4 << 20;
 /// be proposed but not yet applied, so all of them may still be needed.
 const IN_FLIGHT_CACHE_BYTES_MAX: usize = 16 << 20;
 
-/// The most recent entries, and the bounds of the log.
 #[derive(Default)]
 pub(super) struct RecentEntries {
     /// Consecutive entries, each with its size. Together with the entries on disk, they are the whole log.
     entries: VecDeque<(Entry, usize)>,
-    /// The memory that `entries` use.
     bytes: usize,
     /// The last entry of the log; `None` if the log holds none.
     pub(super) last: Option<LogPosition>,
-    /// The last purged entry.
     pub(super) purged: Option<LogPosition>,
 }
 
 impl RecentEntries {
-    /// An empty cache for a log that is on the disk.
     pub(super) fn new(last: Option<LogPosition>, purged: Option<LogPosition>) -> Self {
         Self { last, purged, ..Self::default() }
     }
@@ -56,14 +52,12 @@ impl RecentEntries {
         entries
     }
 
-    /// Appends an entry that uses `bytes` of memory.
     pub(super) fn push(&mut self, entry: Entry, bytes: usize) {
         self.last = Some(to_log_position(&entry.log_id));
         self.bytes += bytes;
         self.entries.push_back((entry, bytes));
     }
 
-    /// Evicts the oldest durable entries, until the cache is within its limits.
     pub(super) fn trim(&mut self, durable: Option<LogPosition>) {
         while self.bytes > IN_FLIGHT_CACHE_BYTES_MAX
             || (self.bytes > CACHE_BYTES_MAX && self.entries.len() > ENTRIES_IN_FLIGHT_MAX)
@@ -75,7 +69,6 @@ impl RecentEntries {
         }
     }
 
-    /// Drops every entry after `last`.
     pub(super) fn truncate_after(&mut self, last: Option<LogPosition>) {
         let first_dropped = last.map_or(0, |last| last.index.get() + 1);
         while self.entries.back().is_some_and(|(entry, _)| entry.log_id.index() >= first_dropped) {
@@ -86,7 +79,6 @@ impl RecentEntries {
         self.last = last;
     }
 
-    /// Drops every entry up to and including this one.
     pub(super) fn purge(&mut self, upto: LogPosition) {
         while self.first_index().is_some_and(|first| first <= upto.index.get()) {
             self.pop_front();

@@ -4,12 +4,10 @@ use std::time::Duration;
 
 use crate::clock::Moment;
 
-/// The timing of one log's writes.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct LogWriteTimes {
     /// When the write in progress began.
     pub(super) began: Option<Moment>,
-    /// How long the last write took.
     pub(crate) last_write_duration: Duration,
     /// The timing of the last write of this node's Raft vote; `None` if this process has stored no vote.
     pub(crate) last_vote_write: Option<VoteWriteTiming>,
@@ -21,7 +19,6 @@ impl LogWriteTimes {
         self.began.map_or(Duration::ZERO, |began| Moment::now().since(began))
     }
 
-    /// Ends the write in progress, and returns how long it took.
     pub(super) fn end_write(&mut self) -> Duration {
         (self.last_write_duration, self.began) = (self.pending_write_duration(), None);
         self.last_write_duration

@@ -1,8 +1,5 @@
-//! Verifies what a node announces in a hello request: that it has *moved* (restarted at a new address), or that it asks
-//! to join. A seeming move may come from a *clone*, a second process on a copy of the member's data directory.
-//!
-//! A hello may also announce the *first start* of a member that an operator has added before its node existed. The
-//! leader then has to record that node's incarnation.
+//! Verifies what a node announces in a hello request: that it has moved, that it asks to join, or that it is the *first
+//! start* of a member that an operator has added. A seeming move may come from a clone.
 
 use d_engine_common::reached;
 use d_engine_proto::v1;
@@ -20,7 +17,6 @@ pub(crate) const MOVE_WITHOUT_QUORUM: &str = "start the other members; or, only 
     stopped for good, restart the running members with the new address in cluster.initial_cluster (--initial-cluster): \
     if that process runs again, there can be two leaders";
 
-/// The identity and addresses that a node announces in a hello request.
 #[derive(Debug)]
 pub(crate) struct Announcement {
     pub(super) id: u32,
@@ -31,7 +27,6 @@ pub(crate) struct Announcement {
 }
 
 impl Announcement {
-    /// `None` if the hello announces nothing.
     pub(crate) fn from_hello(request: v1::HelloRequest) -> Option<Self> {
         let (route, addresses) = (request.route?, request.addresses?);
         let sender = request.initial_cluster.into_iter().find(|member| member.id == route.from)?;
@@ -46,8 +41,7 @@ impl MembershipTask {
     /// Verifies an announcement, and returns it if this node leads and has to record it in the membership.
     ///
     /// Electing a leader or reaching a quorum may need a moved member's new address. So this node uses that address at
-    /// once, without the leader, if its own `initial_cluster` lists the address, or if the two nodes are the only
-    /// voters.
+    /// once, if it may accept the move without the leader.
     pub(super) async fn verify_announcement(
         &self,
         announced: Announcement,
@@ -58,7 +52,6 @@ impl MembershipTask {
         let same_incarnation = recorded.as_ref().filter(|member| member.incarnation == announced.incarnation);
         let leads = self.raft.metrics().borrow_watched().state == ServerState::Leader;
         // The member may be back at its recorded address, after a move that this node accepted and no leader recorded.
-        // `address_of` is the address at which this node contacts the member, so it reflects such a move.
         let has_moved_back = |member: &Member| {
             member.peer_address == announced.addresses.peer
                 && self.peers.address_of(announced.id, member) != member.peer_address
@@ -112,14 +105,12 @@ impl MembershipTask {
                 let is_member = |other: &v1::HelloResponse| {
                     (other.node_id, other.incarnation) == (announced.id, announced.incarnation)
                 };
-                // `process` is a random ID drawn at startup. If the member still runs at its old address as another
-                // process, the announcement comes from a clone.
+                // If the member still runs at its old address as another process, the announcement comes from a clone.
                 if hello_at_old_address.is_ok_and(|other| is_member(&other) && other.process != hello.process) {
                     reached!("clone/introduces-itself");
                     tracing::warn!(member = announced.id, at = old_address, copy = address, "{CLONE_FOUND}");
                     return None;
                 }
-                // Switches this node to the new address now, if it may do so without the leader (see above).
                 let is_accepted = !is_left_behind && self.peers.accept_new_address(announced.id, member, address);
                 let is_leaderless =
                     !leads && self.leadership.leader_silent_for() > self.transfer.timings.liveness_timeout();
@@ -138,7 +129,6 @@ impl MembershipTask {
             // request must not add it again.
             return None;
         } else if let Err(unfit) = self.check_compatibility(address, &hello) {
-            // The node has another cluster's data, or an incompatible peer protocol, state machine or version.
             tracing::warn!(node = announced.id, %unfit, "rejected a node's request to join");
             return None;
         } else if asks_to_join && let Err(unfit) = self.check_may_grow(address) {
@@ -152,15 +142,12 @@ impl MembershipTask {
     }
 }
 
-/// Whether an operator added the member at this peer address, and no node has started as that member yet.
 pub(super) fn is_unstarted_member_at(member: &Member, addresses: &v1::Addresses) -> bool {
     !member.has_started() && member.peer_address == addresses.peer
 }
 
-/// The member's record, updated with the addresses that the member announces.
 pub(super) fn member_with_addresses(member: &Member, addresses: v1::Addresses) -> Member {
-    // In etcd mode, `application_address` holds an `EtcdMemberInfo`. Its `moved_from` is the peer address that an
-    // operator has replaced. A member that still announces that address keeps the operator's new address.
+    // A member that still announces an address that an operator has replaced keeps the operator's new address.
     if let (Some(recorded), Some(announced)) =
         (EtcdMemberInfo::parse(&member.application_address), EtcdMemberInfo::parse(&addresses.application))
         && recorded.moved_from == Some(addresses.peer.as_str())

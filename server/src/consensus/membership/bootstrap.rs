@@ -9,10 +9,9 @@
 //! may have joined long ago, and have the data that the founder has lost. But it may also be started only once the
 //! cluster runs, so the founder waits for it only briefly.
 //!
-//! A restarted node sends hellos too, to learn whether the cluster still knows its data directory, and whether a
-//! *clone* runs: another process on a copy of that directory. Hellos are also sent by a node that waits to be added,
-//! and by an *isolated* member, which hears from no leader or leads without a quorum. That member may have been removed
-//! or replaced, or members may have *moved* to new addresses.
+//! A restarted node sends hellos too, to learn whether the cluster still knows its data directory, and whether a clone
+//! runs. So does a node that waits to be added, and an *isolated* member, which hears from no leader or leads without a
+//! quorum. That member may have been removed or replaced, or the others may have moved.
 
 mod founding;
 mod response;
@@ -42,17 +41,14 @@ use crate::consensus::peers::{LocalIdentity, Peers, RateLimitedWarning};
 use crate::consensus::types::{Member, StoredMembership};
 use crate::storage::FileIoGate;
 
-/// Pause between two rounds of hellos of a node that waits to be a member.
 const HELLO_PERIOD: Duration = Duration::from_millis(100);
 /// The longest pause between two rounds of a member, which only checks that it is still in the membership.
 const HELLO_PERIOD_MAX: Duration = Duration::from_secs(5);
-/// Rounds between two log lines about missing nodes.
 const ROUNDS_PER_REPORT: u32 = 50;
 /// Rounds in which a founder waits for joining members that do not respond: three seconds if they refuse connections,
 /// and much longer if the hellos time out.
 const JOINING_ROUNDS: u32 = 30;
-/// The number of rounds, about a second, after which a node that is still *confined* logs a warning. A confined node
-/// may be a clone, so it contacts only the addresses in its configuration, and not the cluster that its log records.
+/// The number of rounds, about a second, after which a node that is still confined logs a warning.
 const CONFINED_ROUNDS: u32 = 3;
 
 const CONFINED: &str = "this node may be a copy, and stays out of the cluster in its data: its configuration has the \
@@ -64,7 +60,6 @@ const ISOLATED: &str = "this node hears no leader that has a quorum: start or re
     member's address is outdated or unknown, make sure that no copy of it can run elsewhere, and restart this node \
     with that member's current address in cluster.initial_cluster (--initial-cluster)";
 
-/// This node's identity, addresses and initial cluster, and the state of its handshakes with the other nodes.
 pub(crate) struct Bootstrap {
     pub(crate) local: Arc<LocalIdentity>,
     /// Sorted by id, this node included.
@@ -80,18 +75,12 @@ pub(crate) struct Bootstrap {
     pub(crate) clone_check_passed: watch::Sender<bool>,
     /// The header of the first message for another incarnation at this address. It shows that a cluster exists already.
     pub(crate) route_to_old_incarnation: OnceLock<v1::Route>,
-    /// The incarnations of the data directories from which this one was recovered, as by `--force-new-cluster`. The
-    /// members of those old clusters stop when they find their peer's incarnation in this list.
     pub(crate) former_incarnations: Vec<u64>,
-    /// Records on disk why this node must stay stopped, even if its supervisor restarts it.
     pub(crate) stop_record: StopRecord,
     /// This node's peer address in the membership, while this process responds there and not at its configured address.
     pub(crate) retained_peer_address: Mutex<Option<String>>,
-    /// Limits the warning that another node responds at a member's address.
     pub(crate) address_warning: RateLimitedWarning,
-    /// The state of self-replacement, in which an empty node (the *successor*) replaces the member that has its ID.
     pub(crate) self_replacement: Arc<SelfReplacement>,
-    /// Why this node was not a member after the last round of hellos in which it had to wait.
     pub(crate) waiting_reason: Mutex<Option<String>>,
 }
 
@@ -103,7 +92,6 @@ fn describe_missing(missing: &MissingNodes) -> String {
     clauses.collect::<Vec<_>>().concat()
 }
 
-/// Logged with the member's ID, its address, and the clone's address.
 pub(super) const CLONE_FOUND: &str = "two processes use this member's data directory or a copy of it: the process at \
                                      the member's known address remains the member; stop the copy";
 
@@ -118,11 +106,9 @@ impl Bootstrap {
         })
     }
 
-    /// Sends a hello request to the node at `address`, which is expected to have the ID `to`; 0: any node.
     pub(super) async fn hello(&self, peers: &Peers, to: u32, address: &str) -> Result<v1::HelloResponse, String> {
         let hello = peers.hello(to, address, self.initial_cluster.clone(), self.addresses()).await?;
         if Some(hello.cluster_id) == self.local.cluster_id() {
-            // The response may show that this node is no clone, and so end its confinement (see `CONFINED_ROUNDS`).
             peers.addresses.current().note_response(address, &hello);
         }
         Ok(hello)
@@ -141,10 +127,7 @@ impl Bootstrap {
         let mut hellos = HelloResponses::new();
         let mut rounds = 0;
         let mut period = HELLO_PERIOD;
-        // While `Starting`, an incompatible node at a configured address is a configuration error. Once all members
-        // have responded (`Confirmed`), the address may merely have been reassigned.
         let mut stage = HandshakeStage::Starting;
-        // Whether any response or request has shown that a cluster exists already.
         let mut has_met_cluster = false;
         let missing_warning = RateLimitedWarning::default();
         loop {
@@ -156,7 +139,6 @@ impl Bootstrap {
             }
             let cluster_id = self.local.cluster_id();
             let round_asks_all = hellos.is_empty();
-            // An error means that this node must stop: for example, it was removed or has lost its data directory.
             let result = self.send_hellos(&peers, &local_membership, &mut hellos, stage).await;
             if result.is_err()
                 && !guard!("outdated-hellos", local_membership.is_member)
@@ -274,7 +256,6 @@ impl Bootstrap {
         }
     }
 
-    /// Whether this node's addresses differ from its record in the membership.
     fn has_unrecorded_addresses(&self, recorded: Option<&Member>) -> bool {
         recorded
             .zip(self.addresses())
@@ -294,11 +275,9 @@ impl Bootstrap {
                 membership.get_node(&self.local.node_id).filter(|own| own.incarnation == self.local.incarnation)?;
             Some(self.addresses().is_some_and(|here| here.peer == own.moved_from().unwrap_or(&own.peer_address)))
         };
-        // `None`: that membership does not have this node with its current incarnation.
         is_here(latest) == Some(true) && is_here(committed) != Some(false)
     }
 
-    /// Whether this node hears from no leader, or leads without a quorum.
     fn is_isolated(&self, leadership: &Leadership) -> bool {
         match leadership.role() {
             Role::Leader => leadership.has_lost_quorum() && guard!("predecessor-stops"),
@@ -332,8 +311,7 @@ impl Bootstrap {
     }
 }
 
-/// Whether the membership records these addresses of the member, or did until an operator replaced the peer address. In
-/// etcd mode, `application_address` holds an `EtcdMemberInfo`, whose `moved_from` is the replaced address.
+/// Whether the membership records these addresses of the member, or did until an operator replaced the peer address.
 pub(super) fn membership_records_addresses(member: &Member, addresses: &v1::Addresses) -> bool {
     let is_recorded = member.peer_address == addresses.peer && member.application_address == addresses.application;
     let was_replaced = || {

@@ -1,7 +1,6 @@
-//! The leader's steps for one membership change. The leader adds, promotes, demotes, moves or removes a member.
+//! The leader's steps for one membership change.
 //!
-//! Removing a voter takes three log entries: one into joint consensus, one out of it, after which the member is a
-//! learner that is not *promotable* (promoted automatically once it has caught up), and one that removes the learner.
+//! Removing a voter takes three log entries: two for its demotion by joint consensus, and one that removes the learner.
 //! If the leader fails in between, the learner remains, and a retry of the request removes it.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -38,8 +37,6 @@ impl MembershipTask {
         }
     }
 
-    /// Makes a requested change. With `force`, the change is made even if too few voters respond for a quorum
-    /// afterwards.
     async fn change_now(&self, request: ChangeRequest, force: bool) -> Result<(), ChangeError> {
         let view = self.leader_view().await.ok_or(ChangeError::NotLeader)?;
         // The leader lease is suspended during a leadership transfer. openraft would then reject the change in a way
@@ -59,7 +56,6 @@ impl MembershipTask {
         }
         let change = match request {
             ChangeRequest::Change(change) => change,
-            // Adds a member, or changes its address, before any node runs at that address.
             ChangeRequest::AddOrMove(placement) => return self.add_or_move_member(&view, placement).await,
         };
         match change {
@@ -70,7 +66,6 @@ impl MembershipTask {
                     .hello(&self.peers, any_node_id, &peer_address)
                     .await
                     .map_err(|reason| ChangeError::Unreachable { address: peer_address.clone(), reason })?;
-                // The operator gives only the peer address. The node reports its ID and its other addresses.
                 let id = hello.node_id;
                 let addresses = v1::Addresses {
                     peer: peer_address,
@@ -119,7 +114,6 @@ impl MembershipTask {
     /// least the cluster's feature level and state machine version. It must have no data, or this cluster's data: a
     /// leader that was adding the node may have failed before the addition was committed.
     pub(super) fn check_compatibility(&self, address: &str, hello: &v1::HelloResponse) -> Result<(), ChangeError> {
-        // The version of the application's state machine that all members have agreed to use.
         let agreed = self.state_machine.machine_versions().agreed;
         let reason = match self.bootstrap.local.cluster_id() {
             _ if hello.protocol_version != d_engine_proto::PEER_PROTOCOL_VERSION => {
@@ -136,7 +130,6 @@ impl MembershipTask {
                     hello.state_machine, self.bootstrap.local.state_machine_name
                 )
             }
-            // A feature level numbers the set of commands that a release can apply.
             _ if hello.feature_level < self.forwarding.cluster_feature_level().number() => {
                 "it runs an older version that cannot apply this cluster's log: upgrade it first".to_owned()
             }
@@ -144,7 +137,6 @@ impl MembershipTask {
                 "the cluster has agreed on version {agreed} of the machine, but it runs version {}: upgrade it first",
                 hello.machine_version
             ),
-            // A node with the cluster ID 0 belongs to no cluster yet.
             Some(ours) if hello.cluster_id == 0 || hello.cluster_id == ours => return Ok(()),
             _ => format!(
                 "its data belongs to cluster {:016x}: move its data directory aside, and list a member of this cluster \
@@ -167,11 +159,7 @@ impl MembershipTask {
             peer = member.peer_address,
             "a voter has a new address, and will vote again once it has caught up"
         );
-        self.commit_change(ChangeMembers::Batch(vec![
-            ChangeMembers::SetNodes(BTreeMap::from([(id, Member { promotable: true, ..member })])),
-            ChangeMembers::RemoveVoters(BTreeSet::from([id])),
-        ]))
-        .await
+        self.commit_change(demotion(id, Member { promotable: true, ..member })).await
     }
 
     pub(super) async fn add_learner(&self, id: u32, member: Member) -> Result<(), ChangeError> {
@@ -193,10 +181,8 @@ impl MembershipTask {
         }
         let voters = view.voters().iter().copied().chain([id]).collect();
         check_quorum(view, &voters, force)?;
-        // An *accepted move* is another member's new address that this node uses although the log does not record it.
-        // Unless this node's configuration lists that address, it may do so only while the two are the only voters.
-        // With a third voter, it would forget the address and lose the quorum, so the promotion is rejected until the
-        // log records the move.
+        // This node may use a move that it has accepted alone only while there are two voters. With a third, it would
+        // forget the address and lose the quorum, so the promotion is rejected until the log records the move.
         if !self.peers.addresses.current().accepted_moves_stay_valid_under(std::slice::from_ref(&voters)) {
             return Err(ChangeError::InProgress);
         }
@@ -211,7 +197,7 @@ impl MembershipTask {
         let learner = Member { promotable: false, ..member.clone() };
         if !view.voters().contains(&id) {
             return match member.promotable {
-                true => self.commit_change(ChangeMembers::SetNodes(BTreeMap::from([(id, learner)]))).await,
+                true => self.commit_change(set_member(id, learner)).await,
                 false => Ok(()),
             };
         }
@@ -227,11 +213,7 @@ impl MembershipTask {
             return Err(ChangeError::NotLeader);
         }
         tracing::info!(node = id, "demoting a voter to a learner");
-        self.commit_change(ChangeMembers::Batch(vec![
-            ChangeMembers::SetNodes(BTreeMap::from([(id, learner)])),
-            ChangeMembers::RemoveVoters(BTreeSet::from([id])),
-        ]))
-        .await
+        self.commit_change(demotion(id, learner)).await
     }
 
     /// Returns once the change is committed and visible in this node's membership.
@@ -275,4 +257,13 @@ impl MembershipTask {
             }
         }
     }
+}
+
+pub(super) fn set_member(id: u32, member: Member) -> ChangeMembers<u32, Member> {
+    ChangeMembers::SetNodes(BTreeMap::from([(id, member)]))
+}
+
+/// Makes a voter a learner with this record.
+pub(super) fn demotion(id: u32, member: Member) -> ChangeMembers<u32, Member> {
+    ChangeMembers::Batch(vec![set_member(id, member), ChangeMembers::RemoveVoters(BTreeSet::from([id]))])
 }

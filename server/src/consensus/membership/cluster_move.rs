@@ -1,8 +1,6 @@
 //! Records the new addresses of all members in one log entry, after the whole cluster has moved.
 //!
-//! If none of the member addresses in a node's log is in its configuration, either the whole cluster has moved, or the
-//! node is a *clone*: it runs on a copy of a member's data directory. It cannot tell which, so it is *confined*: it
-//! contacts only the addresses in its configuration, and stays out of the original cluster.
+//! A confined node cannot tell whether the whole cluster has moved, or whether it is a clone.
 //!
 //! A leader that confined nodes elect records their new addresses, and erases the old addresses of members that do not
 //! respond. Otherwise a cluster of clones would replicate to a member of the original cluster, once that member returns
@@ -35,7 +33,6 @@ impl MembershipTask {
 
     /// The member's record with its new addresses. If the member does not respond, its old addresses are erased.
     async fn record_after_move(&self, id: u32, member: &Member) -> (u32, Member) {
-        // An address that the log lacks: one that this node has accepted for the member, or else its configured one.
         let new_address = self.peers.addresses.current().unrecorded_new_address(id).map(str::to_owned);
         let peer = new_address.as_ref().unwrap_or(&member.peer_address).clone();
         let addresses = match self.peers.probe_address(id, &peer).await {
@@ -48,8 +45,6 @@ impl MembershipTask {
                      addresses in cluster.initial_cluster (--initial-cluster), or remove it",
                     member.peer_address
                 );
-                // In etcd mode, `application_address` holds the member's etcd name and client URLs. Only the name is
-                // kept.
                 let etcd_info =
                     EtcdMemberInfo::parse(&member.application_address).map(|EtcdMemberInfo { name, .. }| {
                         EtcdMemberInfo { name, client_urls: Vec::new(), moved_from: None }.to_string()

@@ -20,7 +20,6 @@ use crate::storage::Identity;
 use crate::storage::durable_file;
 use crate::storage::layout::FORMER_INCARNATIONS_FILE;
 
-/// How many successive recoveries a node remembers.
 const FORMER_INCARNATIONS_MAX: usize = 16;
 
 /// A cluster from which a data directory was recovered. [`FORMER_INCARNATIONS_FILE`] has one line for each former
@@ -67,7 +66,6 @@ pub(crate) fn record_recovery_source(
     durable_file::overwrite(&recovered.join(FORMER_INCARNATIONS_FILE), content)
 }
 
-/// The incarnations from which this directory was recovered, latest first.
 pub(crate) fn former_incarnations(directory: &Path) -> Vec<u64> {
     read_file(directory)
         .lines()

@@ -1,14 +1,5 @@
-//! The membership handshake. Interprets a round of hello responses: which responses are accepted, whether this node
-//! must stop, and what it does next. This module is pure: `bootstrap` sends the hello requests and acts on the
-//! decisions.
-//!
-//! A *clone* is a second process on a copy of a member's data directory. It has the member's node ID and incarnation,
-//! and differs only in `process`, a random ID drawn at startup. In a response, 0 means "none" for every ID. A node is
-//! *empty* if it belongs to no cluster yet.
-//!
-//! A response says what the responder knows about this node. `membership` is the log position of the responder's last
-//! committed membership, `is_member` says whether that membership has this node, and `committed_address` is this node's
-//! address in it. `known_incarnation` and `known_address` are the responder's record of this node.
+//! Interprets a round of hello responses: which are accepted, whether this node must stop, and what it does next. This
+//! module is pure. In a response, 0 means "none" for every ID.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +11,6 @@ use crate::consensus::peers::wire::log_id_from_wire;
 use crate::consensus::types::{LogId, Member};
 use crate::state_machine::are_state_machines_compatible;
 
-/// The accepted hello responses, by node ID.
 pub(super) type HelloResponses = BTreeMap<u32, v1::HelloResponse>;
 
 /// The last membership in this node's log, committed or not.
@@ -32,9 +22,9 @@ pub(super) struct LocalMembership {
     pub(super) is_member: bool,
     /// Whether the membership records this node's configured peer address.
     pub(super) is_at_recorded_address: bool,
-    /// Whether this node may request a self-replacement, in which an empty node (the *successor*) replaces the member
-    /// that has its ID. The feature must be enabled, and the node's log must have it neither as a voter nor as a
-    /// committed member. It may be an uncommitted learner, if the leader that began its replacement was deposed.
+    /// Whether this node may request a self-replacement: the feature is enabled, and the node's log has it neither as a
+    /// voter nor as a committed member. It may be an uncommitted learner, if the leader that began its replacement was
+    /// deposed.
     pub(super) may_self_replace: bool,
 }
 
@@ -47,7 +37,6 @@ impl LocalMembership {
     }
 }
 
-/// The progress of this process's handshake with the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum HandshakeStage {
     /// Some member has not responded yet. An unexpected node at a configured address is a configuration error.
@@ -57,21 +46,17 @@ pub(super) enum HandshakeStage {
     Confirmed,
 }
 
-/// The result of one hello.
 pub(super) struct HelloResult {
     /// The node that was expected.
     pub(super) id: u32,
     pub(super) address: String,
-    /// The response, or why there is none.
     pub(super) response: Result<v1::HelloResponse, String>,
 }
 
-/// The inputs for evaluating the responses of one round.
 pub(super) struct HelloRound<'a> {
     pub(super) node_id: u32,
     pub(super) incarnation: u64,
     pub(super) cluster_id: Option<u64>,
-    /// The peer address that this node announces.
     pub(super) own_address: Option<String>,
     pub(super) state_machine: &'a str,
     pub(super) initial_cluster: &'a [v1::InitialMember],
@@ -79,55 +64,41 @@ pub(super) struct HelloRound<'a> {
     /// The address at which this node contacts each member: the recorded one, or a new one that this node has accepted.
     pub(super) known_addresses: BTreeMap<u32, String>,
     pub(super) stage: HandshakeStage,
-    /// The result of each hello of this round.
     pub(super) probes: &'a [HelloResult],
 }
 
-/// The meaning of a response that does not stop this node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum HelloOutcome {
-    /// The expected node responds.
     Expected,
     /// The expected member responds at this address and not at its *known address*, at which this node has contacted it
     /// so far. `Peers::accept_new_address` decides which address to use.
     Moved,
-    /// The node has the member's ID, but another data directory.
     OtherIncarnation,
-    /// The node runs on a clone of the data directory of a member that responds at its known address.
-    ClonedMember { original: String },
-    /// Another node responds at this address.
+    ClonedMember {
+        original: String,
+    },
     UnexpectedNode(MembershipRefused),
 }
 
-/// A node's next step after a round.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum NextStep {
     /// The handshake is complete: all members have responded, and the membership records this node's addresses.
     Confirm,
     /// Announce this node's addresses to all members again: only a member that leads at that moment records them.
     Announce,
-    /// Ask the members that have not responded again.
     Retry,
-    /// All initial members are empty, and this node is their *founder*: the initial voter with the lowest ID.
     FormCluster,
-    /// Wait for the initial members, for the founder, or for a leader.
     Wait,
 }
 
-/// This node's status in its own membership, on which the next step depends.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum MemberStatus {
-    /// A member at the addresses that its membership records.
     Recorded,
-    /// A member whose configured addresses its membership does not record yet.
     Unrecorded,
-    /// Not a member, and the initial voter with the lowest ID, which forms a new cluster.
     Founder,
-    /// Any other node that is not a member.
     NonMember,
 }
 
-/// Decides the next step from the accepted responses. `missing` is the number of nodes that gave no such response.
 pub(super) fn next_step(status: MemberStatus, hellos: &HelloResponses, missing: usize) -> NextStep {
     match (status, missing) {
         (MemberStatus::Recorded, 0) => NextStep::Confirm,
@@ -142,12 +113,10 @@ pub(super) fn next_step(status: MemberStatus, hellos: &HelloResponses, missing: 
     }
 }
 
-/// Whether none of these nodes belongs to a cluster.
 pub(super) fn are_all_empty(hellos: &HelloResponses) -> bool {
     hellos.values().all(|hello| hello.cluster_id == 0)
 }
 
-/// Checks that this node has not lost the data directory by which a cluster knows it.
 pub(super) fn check_incarnation_is_known(
     node_id: u32,
     ours: u64,
@@ -207,7 +176,6 @@ impl HelloRound<'_> {
         })
     }
 
-    /// Checks that the response is from node `id`, and that the node belongs to this cluster or to none.
     fn check_peer(&self, id: u32, address: &str, hello: &v1::HelloResponse) -> Result<(), MembershipRefused> {
         let address = address.to_owned();
         if hello.protocol_version != PEER_PROTOCOL_VERSION {
@@ -222,7 +190,6 @@ impl HelloRound<'_> {
         }
     }
 
-    /// Decides whether this node keeps running although an unexpected node responds at `address`.
     fn handle_unexpected_node(
         &self,
         id: u32,
@@ -261,7 +228,6 @@ impl HelloRound<'_> {
         Err(MembershipRefused::OtherStateMachine { peer: id, address: address.to_owned(), ours, theirs })
     }
 
-    /// Fails if the peer's membership shows that this node was removed, or has lost its data directory.
     fn check_own_membership(&self, hello: &v1::HelloResponse) -> Result<(), MembershipRefused> {
         let (node_id, cluster_id) = (self.node_id, hello.cluster_id);
         let position = hello.membership.map(log_id_from_wire);
@@ -288,8 +254,6 @@ impl HelloRound<'_> {
 
     /// Fails if this process is a stale copy: a newer committed membership has this member at another address.
     fn check_own_address(&self, hello: &v1::HelloResponse) -> Result<(), MembershipRefused> {
-        // `committed_address` is empty if the responder does not know this node, or while this node's move is in
-        // progress.
         let (local, there) = (self.local_membership, &hello.committed_address);
         if let Some(own) = &self.own_address
             && local.is_at_recorded_address
@@ -333,13 +297,11 @@ impl HelloRound<'_> {
         self.probes.iter().filter_map(|probe| probe.response.as_ref().ok())
     }
 
-    /// The position of the newest membership that this node has, or that any node reported in this round.
     fn newest_membership(&self) -> Option<LogId> {
         let reported = self.responses().filter_map(|hello| hello.membership).map(log_id_from_wire);
         reported.max().max(self.local_membership.position)
     }
 
-    /// The process that responds as member `id` at that member's known address, with the address.
     fn process_at_known_address(&self, id: u32) -> Option<(u64, &str)> {
         let (member, address) = (self.local_membership.members.get(&id)?, self.known_addresses.get(&id)?);
         let probe = self.probes.iter().find(|probe| probe.id == id && probe.address == *address)?;
@@ -347,14 +309,12 @@ impl HelloRound<'_> {
         ((hello.node_id, hello.incarnation) == (id, member.incarnation)).then_some((hello.process, address.as_str()))
     }
 
-    /// Whether this node is configured with another peer address than its log records.
     fn has_moved(&self) -> bool {
         let recorded = self.local_membership.members.get(&self.node_id);
         recorded.zip(self.own_address.as_ref()).is_some_and(|(recorded, own)| recorded.peer_address != *own)
     }
 }
 
-/// Whether node `id` is configured to join an existing cluster instead of forming one.
 fn joins(list: &[v1::InitialMember], id: u32) -> bool {
     list.iter().any(|member| member.id == id && member.joining)
 }

@@ -4,15 +4,9 @@
 //! continues even if its caller stops waiting. Without a request, the task
 //!
 //! - finishes a change that an earlier leader left in joint consensus, and steps down if this node is not a voter,
-//! - records the new addresses of members that have moved; a voter that has moved is a learner until it has caught up,
-//!   because the new process may be a *clone*, which runs on a copy of the member's data directory
-//!   (`docs/internals/clones-and-moves.md`),
-//! - adds empty nodes that ask to join,
-//! - promotes learners that have caught up, if they are marked as `promotable`,
-//! - replaces a member that has lost its data, when an empty node with its ID (the *successor*) requests it.
-//!
-//! A node that has moved, or that wants to join or to replace a member, says so in its hello requests. The node ID,
-//! incarnation and addresses in such a request are its *announcement*.
+//! - records the new addresses of members that have moved (`docs/internals/clones-and-moves.md`),
+//! - adds empty nodes that ask to join, and promotes promotable learners that have caught up,
+//! - replaces a member that has lost its data, when its successor requests it.
 //!
 //! A node ID may be reused with another data directory, since a node campaigns only while the membership in its log has
 //! its own incarnation. Without that rule:
@@ -51,13 +45,10 @@ use crate::state_machine::StateMachine;
 /// How often a leader checks for automatic changes. After a failure, it waits five times as long.
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
-/// The name of the task that makes one change.
 const CHANGE_TASK_NAME: &str = "a membership change";
 
-/// A change, the `force` argument of `MembershipManager::change`, and the channel for its result.
 type QueuedChange = (ChangeRequest, bool, oneshot::Sender<Result<(), ChangeError>>);
 
-/// The handle of a node's [`MembershipTask`].
 pub(crate) struct MembershipManager {
     changes: mpsc::Sender<QueuedChange>,
     announcements: mpsc::Sender<Announcement>,
@@ -67,8 +58,6 @@ pub(crate) struct MembershipManager {
 }
 
 impl MembershipManager {
-    /// Makes a change, which continues even if this future is dropped. With `force`, the change is made even if too few
-    /// voters respond for a quorum afterwards.
     pub(crate) async fn change(&self, change: ChangeRequest, force: bool) -> Result<(), ChangeError> {
         let (result_tx, result_rx) = oneshot::channel();
         self.changes.try_send((change, force, result_tx)).map_err(|error| match error {
@@ -84,20 +73,15 @@ impl MembershipManager {
     }
 }
 
-/// The task that changes the membership.
 #[derive(Clone)]
 pub(crate) struct MembershipTask {
     pub(crate) raft: Raft,
     pub(crate) peers: Peers,
-    /// This node's identity (`local`), configured addresses and `initial_cluster`, and its self-replacement state.
     pub(crate) bootstrap: Arc<Bootstrap>,
-    /// Whether this node would form a cluster alone after losing its data. See `check_may_grow`.
     pub(crate) bootstraps_alone: bool,
     pub(crate) leadership: Arc<Leadership>,
     pub(crate) failover: Arc<Failover>,
-    /// Tracks whether this node's disk was rolled back, and so lacks entries that the node has acknowledged.
     pub(crate) rollback: Arc<DiskRollbackTracker>,
-    /// Transfers leadership. It also holds the Raft timeouts (`timings`) and the members' response times (`latency`).
     pub(crate) transfer: LeadershipTransfer,
     /// Provides the cluster's feature level, which a new member must support.
     pub(crate) forwarding: Arc<Forwarding>,
@@ -105,20 +89,15 @@ pub(crate) struct MembershipTask {
     pub(crate) metrics: Arc<Metrics>,
 }
 
-/// A change that a leader makes automatically.
 enum Action {
-    /// This leader is no longer a voter.
     StepDown,
-    /// A leadership transfer has failed, and this node still leads.
     RetryTransfer,
-    /// An earlier leader left the cluster in joint consensus.
     LeaveJoint,
     /// Record a member's new addresses, or the incarnation of a member that has started for the first time.
     UpdateAddresses(u32, Member),
     /// As `UpdateAddresses`, but also demotes the voter to a learner, because the process at the new address may be a
     /// clone.
     MoveVoter(u32, Member),
-    /// Add a node that asks to join, as a learner.
     Add(Member, u32),
     Promote(u32),
     /// Decide whether the announced node replaces a member. The duration is how long the leader has led.
@@ -126,7 +105,6 @@ enum Action {
 }
 
 impl MembershipTask {
-    /// Spawns the tasks.
     pub(crate) fn start(self, fatal_error: &FatalError) -> MembershipManager {
         let (changes, requests) = mpsc::channel(MEMBER_CHANGES_WAITING_MAX);
         let (announcements, incoming_announcements) = mpsc::channel(MEMBER_CHANGES_WAITING_MAX);
@@ -167,12 +145,9 @@ impl MembershipTask {
                 self.peers.retain_members(&members);
                 known_members = members;
             }
-            // A voter that acknowledges a leader promises not to vote for another candidate for a while, and the leader
-            // lease relies on that. A promise from before this node's restart may still hold.
             let promise_time_left = self.leadership.vote_promise.remaining_from_before_restart();
             // The permission to campaign is revoked if the entry that made this node a member is truncated. That is
             // early enough: this node has just heard from the leader that truncates the entry, so no campaign is due.
-            // `rollback.has_caught_up` is false while a rolled-back disk lacks entries that this node has acknowledged.
             let may_campaign =
                 is_member && promise_time_left.is_zero() && guard!("rollback-campaign", self.rollback.has_caught_up());
             self.failover.set_may_campaign(&self.raft, may_campaign);
@@ -180,7 +155,6 @@ impl MembershipTask {
                 changed = WatchReceiver::changed(&mut raft_state) => if changed.is_err() {
                     return;
                 },
-                // Their senders live as long as this task.
                 _ = clone_check_passed.changed() => {}
                 _ = rollback.changed() => {}
                 () = tokio::time::sleep(promise_time_left), if !promise_time_left.is_zero() => {}
@@ -198,7 +172,6 @@ impl MembershipTask {
         let mut raft_state = watch_server_state(&self.raft);
         let mut check_timer = tokio::time::interval(CHECK_INTERVAL);
         check_timer.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        // The announcements that have passed `verify_announcement`, and that this leader has yet to record.
         let mut verified: VecDeque<Announcement> = VecDeque::new();
         // The queued announcements were checked against at least this version of the state machine.
         let mut checked_version = 0;
@@ -211,7 +184,6 @@ impl MembershipTask {
             let idle = in_progress.is_none();
             let finished = async {
                 match &mut in_progress {
-                    // If the task has panicked, its guard has made that the node's failure.
                     Some(task) => task.await.unwrap_or(false),
                     None => std::future::pending().await,
                 }
@@ -229,7 +201,6 @@ impl MembershipTask {
                         let _change_lock = change_lock.lock().await;
                         let changed = membership_task.change_with_retry(&change, force).await;
                         membership_task.record_change_metric(change.metric_label(), &changed);
-                        // The caller may have stopped waiting.
                         let _ = result_tx.send(changed);
                         true
                     })));
@@ -314,7 +285,6 @@ impl MembershipTask {
             return Some(Action::UpdateAddresses(me, member));
         }
         while let Some(Announcement { id, incarnation, addresses, joins_as_voter }) = verified.pop_front() {
-            // `joins_as_voter` is `None` unless the node asks to be added.
             match (view.members.get(&id), joins_as_voter) {
                 (Some(member), _)
                     if member.incarnation == incarnation && !membership_records_addresses(member, &addresses) =>
@@ -336,7 +306,6 @@ impl MembershipTask {
                         Action::MoveVoter(id, member)
                     });
                 }
-                // The first start of a member that an operator has added before its node existed.
                 (Some(member), _) if is_unstarted_member_at(member, &addresses) => {
                     let member = Member { incarnation, ..member_with_addresses(member, addresses) };
                     return Some(Action::UpdateAddresses(id, member));
@@ -355,7 +324,6 @@ impl MembershipTask {
         ready.min_by_key(|(_, member)| member.moved_from().is_some()).map(|(id, _)| Action::Promote(*id))
     }
 
-    /// Performs an action, and returns whether it succeeded.
     async fn perform(&self, action: Action, view: ClusterView) -> bool {
         let (metric_label, result) = match action {
             Action::RetryTransfer => return self.transfer.retry_or_step_down(view.vote).await,
@@ -376,7 +344,6 @@ impl MembershipTask {
                 // An empty change only makes openraft leave joint consensus.
                 ("finish", self.commit_change(ChangeMembers::AddVoterIds(BTreeSet::new())).await)
             }
-            // A leader does not record a new address of its own that it cannot verify.
             Action::UpdateAddresses(id, member) if !self.may_record_address(&view, id, &member.peer_address).await => {
                 return false;
             }
@@ -387,7 +354,6 @@ impl MembershipTask {
                     client = member.client_address,
                     "a member has new addresses"
                 );
-                // Empty unless the whole cluster has moved. Then all addresses are recorded in one entry.
                 let mut moved = self.records_for_cluster_move(&view).await;
                 moved.insert(id, member);
                 ("move", self.commit_change(ChangeMembers::SetNodes(moved)).await)

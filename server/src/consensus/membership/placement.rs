@@ -10,11 +10,11 @@
 //! old and the new address could each count towards a different quorum (`docs/internals/clones-and-moves.md`). The
 //! voter is demoted first, and promoted again once it has caught up and responds at the new address.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use d_engine_proto::{NodeId, v1};
-use openraft::ChangeMembers;
 
+use super::changes::{demotion, set_member};
 use super::manager::MembershipTask;
 use super::preconditions::check_quorum;
 use super::request::ChangeError;
@@ -31,7 +31,6 @@ impl MembershipTask {
         placement: v1::MemberPlacement,
     ) -> Result<(), ChangeError> {
         let v1::MemberPlacement { id, peer_address, is_new, promotable } = placement;
-        // `is_new` is true for `MemberAdd`, and false for `MemberUpdate`.
         let unfit = |reason: String| ChangeError::Unfit { address: peer_address.clone(), reason };
         match view.members.iter().find(|(_, member)| member.peer_address == peer_address) {
             Some((owner, _)) if *owner == id => return Ok(()),
@@ -61,10 +60,8 @@ impl MembershipTask {
     pub(super) async fn runs_at_recorded_address(&self, view: &ClusterView, id: u32) -> bool {
         let Some(member) = view.members.get(&id) else { return true };
         let Ok(hello) = self.peers.probe_address(id, &member.peer_address).await else { return false };
-        // A node sets `in_place_at` if it runs at the address that its own log records. A node that is missing from
-        // its own `initial_cluster` never sets it.
+        // A node that is missing from its own `initial_cluster` never sets `in_place_at`.
         let can_report_address = hello.initial_cluster.iter().any(|listed| listed.id == id);
-        // `was_added` means that the node's own log has it as a member.
         (hello.node_id, hello.incarnation) == (id, member.incarnation)
             && hello.was_added
             && (hello.in_place_at.is_some() || !can_report_address)
@@ -103,7 +100,6 @@ impl MembershipTask {
         member: &Member,
         address: &str,
     ) -> Result<(), ChangeError> {
-        let set_member = |member: &Member| ChangeMembers::SetNodes(BTreeMap::from([(id, member.clone())]));
         let mut member = member.clone();
         let others: BTreeSet<u32> = view.voters().iter().copied().filter(|voter| *voter != id).collect();
         if view.voters().contains(&id) && !others.is_empty() {
@@ -117,15 +113,9 @@ impl MembershipTask {
             // The demotion keeps the old address: with only two voters, it commits only if the member acknowledges it
             // there. A `promotable` learner becomes a voter again once it has caught up.
             member.promotable = true;
-            self.commit_change(ChangeMembers::Batch(vec![
-                set_member(&member),
-                ChangeMembers::RemoveVoters(BTreeSet::from([id])),
-            ]))
-            .await?;
+            self.commit_change(demotion(id, member.clone())).await?;
         }
-        // Until it restarts, the member announces its old address. That address is saved as `moved_from` in the
-        // member's etcd metadata, which `application_address` holds, so that the leader does not treat the announcement
-        // as a move back.
+        // Until it restarts, the member announces its old address, which the leader must not treat as a move back.
         if let Some(etcd_info) = EtcdMemberInfo::parse(&member.application_address) {
             let announced = etcd_info.moved_from.unwrap_or(&member.peer_address);
             let moved_from = Some(announced).filter(|announced| *announced != address);
@@ -133,6 +123,6 @@ impl MembershipTask {
         }
         tracing::info!(node = id, from = member.peer_address, to = address, "updating a member's peer address");
         address.clone_into(&mut member.peer_address);
-        self.commit_change(set_member(&member)).await
+        self.commit_change(set_member(id, member)).await
     }
 }

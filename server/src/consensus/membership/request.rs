@@ -25,17 +25,13 @@ pub enum MemberChange {
     Remove(NodeId),
 }
 
-/// Any membership request: a `MemberChange`, or one that only etcd's API offers.
 #[derive(Clone, Debug)]
 pub(crate) enum ChangeRequest {
     Change(MemberChange),
-    /// Adds a member, or changes its peer address, before any node runs at that address: etcd's `MemberAdd` and
-    /// `MemberUpdate`.
     AddOrMove(v1::MemberPlacement),
 }
 
 impl ChangeRequest {
-    /// The label of the change in metrics.
     pub(super) fn metric_label(&self) -> &'static str {
         match self {
             Self::Change(MemberChange::Add { .. }) | Self::AddOrMove(v1::MemberPlacement { is_new: true, .. }) => "add",

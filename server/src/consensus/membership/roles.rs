@@ -23,7 +23,6 @@ pub(crate) struct ReportedMember {
     pub(crate) awaits_promotion: bool,
 }
 
-/// The members, as clients see them.
 pub(crate) type ReportedMembers = BTreeMap<NodeId, ReportedMember>;
 
 pub(crate) fn reported(latest: &StoredMembership, committed: &StoredMembership) -> ReportedMembers {

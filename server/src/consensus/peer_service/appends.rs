@@ -28,14 +28,12 @@ impl PeerService {
     ) -> Result<AppendResponses, Status> {
         let first_request = requests.message().await?.ok_or_else(|| Status::invalid_argument("the stream is empty"))?;
         self.check_route(first_request.route.as_ref(), first_request.vote.map(|vote| vote.term)).await?;
-        // Whether the leader has lost its quorum. Each request updates this flag.
         let has_lost_quorum = Arc::new(AtomicBool::new(first_request.has_lost_quorum));
         let route = first_request.route.unwrap_or_default();
         let first_request = self.decode_and_check_append(first_request)?;
         let leader = first_request.vote;
         // A malformed request ends the stream. The leader notices the missing response and opens a new stream.
         let (service, latest_quorum_flag) = (self.clone(), Arc::clone(&has_lost_quorum));
-        // While the guard lives, the failover logic counts this leader's stream as open.
         let stream_guard = self.node.network.failover.track_leader_stream(leader.leader_id().term);
         let rest = requests.scan(stream_guard, move |_, request| {
             let request =
@@ -91,7 +89,6 @@ impl PeerService {
         result: &AppendResult<TypeConfig>,
     ) -> v1::AppendResponse {
         if let Err(AppendError::HigherVote(higher)) = result {
-            // A vote for the leader's own ID is reduced to its term, or the leader would take it for its own election.
             let higher_vote = clear_vote_if_for(*higher, leader.leader_id().voted_for);
             return append_result_to_wire(&Err(AppendError::HigherVote(higher_vote)));
         }
@@ -126,9 +123,6 @@ impl PeerService {
         let is_deposed = !requested_extension.is_zero() && leader < self.node.raft.metrics().borrow_watched().vote;
         let requested = if is_deposed { Duration::ZERO } else { requested_extension };
         let extension = self.node.network.extend_vote_promise(&leader, requested, since_last_heartbeat).await;
-        // `confirmed` is the part of the requested extension that this node grants. `has_fast_quorum` (unrelated to
-        // Fast Paxos) tells the leader that this node limited the extension because it has low-latency links to a
-        // quorum without the leader, and so might be a better leader.
         let (extension_ms, has_fast_quorum) = (milliseconds(extension.confirmed), extension.has_fast_quorum);
         let arrived = RaftInstant(Moment::now());
         // Whether openraft has accepted this leader's vote since the heartbeat arrived.
@@ -146,7 +140,6 @@ impl PeerService {
             // The order matters: openraft has to receive the heartbeat before the query for its effect.
             biased;
             handled = self.node.raft.append_entries(request) => match handled.map_err(unavailable_status)? {
-                // A successful response to a heartbeat names no entry, hence `Ok(None)` in both branches.
                 Ok(matched) => {
                     self.rollback.record_durable(matched);
                     Ok(None)
@@ -156,7 +149,6 @@ impl PeerService {
                     // member whose disk was lost. The first heartbeats to such a replacement name an entry that the
                     // lost data directory acknowledged.
                     if let AppendError::Conflict { log_id, .. } = rejected
-                        // 0: this node is not replacing a member.
                         && self.node.bootstrap.self_replacement.incarnation_to_replace() == 0
                     {
                         self.rollback.record_lost_entry(log_id).await.map_err(Status::internal)?;
@@ -177,8 +169,6 @@ impl PeerService {
         self: Arc<Self>,
         requests: Streaming<v1::AppendRequest>,
     ) -> impl Stream<Item = Result<v1::AppendResponse, Status>> + Send {
-        // `stream_guard` is set at the first response. Until the stream is dropped, it makes the failover logic count
-        // this leader's stream as open.
         let (service, mut stream_guard, mut arrived) = (self.clone(), None, Moment::default());
         let responses = requests.map_ok(move |heartbeat| {
             let (service, term) = (service.clone(), heartbeat.vote.map(|vote| vote.term));

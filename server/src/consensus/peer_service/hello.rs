@@ -16,13 +16,7 @@ impl PeerService {
         }
         self.node.peers.too_old.check_sender(&route)?;
         self.warn_of_clone(&request);
-        // A node whose `initial_cluster` lists none of the members' addresses in its log may be a clone, so it is
-        // *confined*: it stays out of the cluster. This call ends the confinement if `initial_cluster` does not list
-        // this node at all, as in etcd mode without a peer URL. Other clones cannot have such a node in their
-        // configuration, so the sender must have used the member's address in the log. The process at that address is
-        // by definition the member, not a clone.
         self.node.peers.addresses.current().note_incoming_hello();
-        // The sender's identity and addresses may call for a membership change, such as adding it as a learner.
         if let Some(announcement) = Announcement::from_hello(request).filter(|_| route.from != self.node.local.node_id)
         {
             self.node.membership_manager.queue_announcement(announcement);
@@ -31,23 +25,16 @@ impl PeerService {
         // A node that may be a clone hides the leader. Otherwise a new node whose configuration lists the clone would
         // ask the original cluster's leader to add the new node.
         if hello.leader_id != hello.node_id && self.node.peers.addresses.current().is_confined_as_possible_clone() {
-            // The ID 0 means that no leader is known.
             (hello.leader_id, hello.leader_address) = (0, String::new());
         }
-        // The response describes this node's links: to which processes it is connected (for readiness checks), and
-        // whether it has low-latency links to a quorum without the sender. A leader whose own links are slow uses the
-        // latter to choose a successor.
         let connected = self.node.connectivity.note_hello_and_list_connections(&route);
         let has_fast_quorum =
             self.node.peers.table.with_quorums(|quorums| quorums.are_steadily_fast_without(route.from));
         Ok(v1::HelloResponse {
-            // This node's leader priority and health, by which a leader chooses its successor.
             candidacy: Some(self.node.health.candidacy()),
             connected,
             has_fast_quorum,
             machine_version: self.node.state_machine.machine_versions().supported,
-            // Whether this node is building a snapshot or waiting to build one. Members with a custom state machine
-            // take turns, because saving it may pause the application of entries.
             snapshot_phase: self.node.compactor.phase().into(),
             dates_tokens: true,
             ..hello

@@ -1,14 +1,4 @@
 //! Receives the snapshot that a leader sends, and installs it.
-//!
-//! A *vote* is openraft's pair of a term and a node ID. The sender's vote names the sender as the leader of its term.
-//! This node, the receiver, responds with the same vote to accept the snapshot, or with its own higher vote to reject
-//! it.
-//!
-//! A rejection must not name the sender's ID. Suppose that an old leader with ID 1 was paused, and a replacement with
-//! the same ID was elected in term 3. The old leader resumes and sends a snapshot. If this node responded "term 3, node
-//! 1", the old leader would conclude that it had won term 3 itself, and two processes would lead. So
-//! `snapshot_response_vote(sender_vote, receiver_vote)` turns such a rejection into "term 3, no node", which only makes
-//! the old leader step down.
 
 use std::sync::Arc;
 
@@ -44,11 +34,8 @@ impl PeerService {
         let Some(Part::Begin(begin)) = requests.message().await?.and_then(|request| request.part) else {
             return Err(Status::invalid_argument("a snapshot transfer must begin with a manifest"));
         };
-        // Fails if the request's route (cluster, sender and recipient) names another cluster or data directory, or
-        // if the sender was replaced: the membership has a newer data directory for its node ID.
         self.check_route(begin.route.as_ref(), begin.vote.map(|vote| vote.term)).await?;
         let vote = vote_from_wire(begin.vote)?;
-        // Fails if the sender has this node's ID: openraft would conclude from the vote that this node is the leader.
         self.reject_vote_for_own_id(&vote)?;
         let (ours, theirs) = (self.node.local.state_machine_name, &begin.state_machine);
         if !are_state_machines_compatible(ours, theirs) {
@@ -62,7 +49,6 @@ impl PeerService {
             return Err(Status::data_loss("the snapshot manifest was corrupted in transit"));
         }
         let manifest = Manifest::decode(&begin.manifest).map_err(Status::invalid_argument)?;
-        // Stops this node if the snapshot's position conflicts with an entry that is committed here.
         self.stop_on_log_conflict(&vote, std::iter::once(manifest.position()))?;
         if own_vote > vote {
             reached!("snapshot/from-deposed-leader");
@@ -73,7 +59,6 @@ impl PeerService {
             return Ok(snapshot_response_vote(vote, self.record_leader_heartbeat(vote).await?));
         }
         let snapshots = self.node.snapshots.clone();
-        // `resume` is the file and offset at which the leader continues.
         let (transfer_id, resume) = run_blocking(move || snapshots.begin_transfer(manifest)).await?;
         let applied_index = self.node.applied.borrow().position.map_or(0, |position| position.index.get());
         tracing::info!(applied = applied_index, file = resume.file, offset = resume.offset, "receiving a snapshot");
@@ -90,7 +75,6 @@ impl PeerService {
                 reached!("snapshot/unused");
                 snapshots.mark_for_removal(snapshot);
             }
-            // Fails once the node has stopped and must no longer touch its data directory.
             let _io_guard = snapshots.file_io_gate.try_acquire()?;
             Ok(snapshots.remove_unused()?)
         })
@@ -132,7 +116,6 @@ impl PeerService {
                     .await?;
                 self.metrics.snapshot_received(bytes);
                 for _ in 0..count {
-                    // The leader may be gone.
                     let _ = responses
                         .send(Ok(v1::SnapshotResponse { result: Some(ResponseKind::Written(Written {})) }))
                         .await;

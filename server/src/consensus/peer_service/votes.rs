@@ -88,7 +88,6 @@ impl PeerService {
             tracing::info!(candidate, "vote denied: a leader with the candidate's ID may still hold the leader lease");
             return denied();
         }
-        // The promises that openraft does not know about: one from before a restart, or an extension.
         let is_promised = || self.node.leadership.vote_promise.forbids_vote(Moment::now(), &request);
         if is_promised() {
             tracing::debug!(candidate, "vote denied: this node has just restarted, or has extended the leader lease");
@@ -116,7 +115,6 @@ impl PeerService {
             return denied();
         }
         if is_pre_vote && response.vote_granted {
-            // Over a slow link, this node then lets a candidate with a lower ID campaign first.
             self.node.network.failover.note_pre_vote_granted(
                 self.node.local.node_id,
                 candidate,
@@ -126,8 +124,8 @@ impl PeerService {
         Ok(vote_response_to_wire(&response, candidate))
     }
 
-    /// Checks that the candidate is the process that responds at the member's address. An error says what was found
-    /// there instead. The member may have *moved* (restarted at a new address), so four addresses may differ:
+    /// Checks that the candidate is the process that responds at the member's address. The member may have moved, so
+    /// four addresses may differ:
     ///
     /// - `recorded_address`: from the candidate's own log, sent with its request.
     /// - `latest` and `committed`: from the latest and the committed membership in this node's log.
@@ -141,7 +139,6 @@ impl PeerService {
     /// 3. Neither log gives an address: there is nothing to check.
     async fn verify_candidate(&self, route: &v1::Route, recorded_address: Option<String>) -> Result<(), String> {
         let &v1::Route { from: id, from_incarnation: incarnation, from_process: process, .. } = route;
-        // The member with the candidate's ID and incarnation, in this node's latest and committed memberships.
         let [latest, committed] = {
             let metrics = self.node.raft.metrics();
             let metrics = metrics.borrow_watched();
@@ -173,7 +170,6 @@ impl PeerService {
             async |address: String| match self.node.peers.is_process_at(&address, id, incarnation, process).await {
                 Ok(true) => Ok(()),
                 Ok(false) => Err(format!("{address}: another process with the same data directory responds there")),
-                // `MOVE_WITHOUT_QUORUM` tells the operator how to move a member while the cluster has no leader.
                 Err(reason) => Err(format!(
                     "{address}: {reason}; if the candidate has moved and no leader is elected, {MOVE_WITHOUT_QUORUM}"
                 )),

@@ -19,8 +19,8 @@ use parking_lot::Mutex;
 use super::wire::log_id_from_wire;
 use crate::consensus::types::{LogId, RaftVote};
 
-/// The scope in which an acknowledgement holds: one data directory of a member, under one leader. `leader_vote` is that
-/// leader's term and ID. It is included because a later leader may replace uncommitted entries.
+/// The scope in which an acknowledgement holds: one data directory of a member, under one leader. A later leader may
+/// replace uncommitted entries.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) struct FollowerSession {
     pub(super) id: u32,
@@ -28,13 +28,11 @@ pub(super) struct FollowerSession {
     pub(super) leader_vote: RaftVote,
 }
 
-/// The last acknowledged entry of each follower, by node ID.
 #[derive(Debug, Default)]
 pub(super) struct AcknowledgedEntries(Mutex<HashMap<u32, (FollowerSession, LogId)>>);
 
 impl AcknowledgedEntries {
-    /// Records the entry that a successful response acknowledges, unless the session has already acknowledged a later
-    /// entry. Call it for every response to an append.
+    /// Call it for every response to an append.
     pub(super) fn note_response(&self, follower: FollowerSession, response: &v1::AppendResponse) {
         let Some(ResponseKind::Matched(v1::append_response::Matched { last: Some(last) })) = response.result else {
             return;
@@ -43,7 +41,6 @@ impl AcknowledgedEntries {
         self.0.lock().extend(highest.map(|log_id| (follower.id, (follower, log_id))));
     }
 
-    /// The last entry that the follower has acknowledged in this session.
     pub(super) fn last_log_id(&self, follower: FollowerSession) -> Option<LogId> {
         self.0.lock().get(&follower.id).filter(|(known, _)| *known == follower).map(|(_, last)| *last)
     }

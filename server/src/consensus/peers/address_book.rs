@@ -28,10 +28,8 @@ use crate::storage::layout::PEER_ADDRESSES_FILE;
 /// The maximum bytes to read from the file: enough for hundreds of members.
 const FILE_BYTES_MAX: u64 = 256 << 10;
 
-/// How long to wait for a DNS lookup that checks where this node listens.
 const OWN_LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The two ends of a connection to a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Endpoints {
     pub(super) remote: SocketAddr,
@@ -45,12 +43,10 @@ type Entries = BTreeMap<String, Endpoints>;
 pub(crate) struct AddressBook {
     path: PathBuf,
     entries: Mutex<Entries>,
-    /// The entries that were last read from the file, or that `save` last tried to write to it.
     saved: Mutex<Entries>,
 }
 
 impl AddressBook {
-    /// Reads the file in a data directory, if there is one.
     pub(crate) async fn load(data_directory: &Path) -> Self {
         let path = data_directory.join(PEER_ADDRESSES_FILE);
         let to_read = path.clone();
@@ -64,7 +60,6 @@ impl AddressBook {
     /// The address to listen on: `configured`, or its last known IP address if the name cannot be resolved now.
     pub(crate) async fn listen_address(&self, configured: &str) -> String {
         let Some(last) = self.get(configured) else { return configured.to_owned() };
-        // The dialer only does the DNS lookup here. It opens no connection.
         let dialer = Dialer::new(configured, None);
         let is_resolved = matches!(tokio::time::timeout(OWN_LOOKUP_TIMEOUT, dialer.resolve()).await, Ok(Ok(())));
         if is_resolved {
@@ -89,12 +84,10 @@ impl AddressBook {
         })
     }
 
-    /// The socket address at which the member with this `host:port` was last reached.
     pub(crate) fn get(&self, address: &str) -> Option<SocketAddr> {
         self.entries.lock().get(address).map(|endpoints| endpoints.remote)
     }
 
-    /// The `host:port` of each member that was last reached at this IP address.
     pub(crate) fn members_at(&self, ip: IpAddr) -> Vec<String> {
         let entries = self.entries.lock();
         let found = entries.iter().filter(|(_, endpoints)| endpoints.remote.ip().to_canonical() == ip);
@@ -117,7 +110,6 @@ impl AddressBook {
         }
     }
 
-    /// Drops the entries of former members, and writes the file if anything has changed.
     pub(super) async fn save(&self, io_gate: &FileIoGate, is_member: impl Fn(&str) -> bool) {
         let entries = {
             let mut entries = self.entries.lock();
@@ -128,7 +120,6 @@ impl AddressBook {
         if previously_saved == entries {
             return;
         }
-        // `unless_closed` skips the write once the node has stopped and released its data directory.
         let path = self.path.clone();
         let saving = io_gate.unless_closed(move || write(&path, &entries));
         if let Ok(Ok(Err(error))) = crate::work::spawn_blocking(saving).await {
@@ -138,7 +129,6 @@ impl AddressBook {
     }
 }
 
-/// The socket addresses of a `host:port`. Empty if the lookup fails, and in a simulation, which has no DNS.
 async fn resolve(address: &str) -> Vec<SocketAddr> {
     if cfg!(simulation) {
         return Vec::new();

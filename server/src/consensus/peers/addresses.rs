@@ -1,8 +1,7 @@
-//! Looks up the peer address of each member. That is the address in the membership in this node's log, unless the
-//! member has *moved* (restarted at a new address) and this node has accepted the move before the log records it.
-//! A node accepts a move without the leader only if its own configuration has the new address, or if the two nodes are
-//! the only voters. Otherwise the new process could be a *clone*, which runs on a copy of the member's data directory,
-//! and voters could disagree on which process is the member (`docs/internals/clones-and-moves.md`).
+//! The peer address of each member. That is the address in the membership in this node's log, unless this node has
+//! accepted the member's move before the log records it. A node accepts a move without the leader only if its own
+//! configuration has the new address, or if the two nodes are the only voters. Otherwise voters could disagree on which
+//! process is the member, and which is a clone (`docs/internals/clones-and-moves.md`).
 //!
 //! Every lookup first reads the latest membership. If a background task updated the addresses instead, a node could
 //! count a member's clone towards a quorum for as long as that task is paused.
@@ -22,7 +21,6 @@ use super::wire::log_id_from_wire;
 use crate::consensus::log::Raft;
 use crate::consensus::types::{LogId, Member, StoredMembership, TypeConfig, watch_server_state};
 
-/// The peer addresses of the members, for one node.
 pub(crate) struct Addresses {
     /// openraft's watch channel with the latest membership. A lookup takes the channel's read lock. No caller borrows
     /// from this channel, so a lookup cannot deadlock with a caller that holds other metrics of openraft.
@@ -38,8 +36,7 @@ impl Addresses {
         Self { server_metrics: OnceLock::new(), known: Mutex::new(known) }
     }
 
-    /// Starts following the membership in this node's log. A separate step, because the network, which uses these
-    /// addresses, must exist before openraft starts. Must finish before a leader can reach the node.
+    /// Starts following the membership in this node's log. Must finish before a leader can reach the node.
     pub(crate) async fn track_membership(&self, raft: &Raft) {
         let memberships = raft.with_raft_state(|state| {
             (state.membership_state.effective().clone(), state.membership_state.committed().clone())
@@ -69,20 +66,17 @@ impl Addresses {
     }
 }
 
-/// The addresses under one membership.
 #[derive(Default)]
 pub(crate) struct KnownAddresses {
     node_id: u32,
     /// The last membership in the log, committed or not.
     membership: Arc<StoredMembership>,
-    /// The log position of the last committed membership.
     committed: Option<LogId>,
     /// The addresses from the setting `initial_cluster`. Each is removed once this process sees it in a membership that
     /// is committed or superseded, so those that remain may be moves that the log has yet to record.
     configured: BTreeMap<u32, String>,
     /// The new address of each member whose move this node has accepted.
     moves: BTreeMap<u32, String>,
-    /// Set while this node is *confined*: it may be a clone, so it contacts only what `may_contact` allows.
     confinement: Option<Confinement>,
 }
 
@@ -94,41 +88,31 @@ impl KnownAddresses {
         latest.map_or(&member.peer_address, |latest| self.moves.get(&id).unwrap_or(&latest.peer_address))
     }
 
-    /// Whether this node may be a clone, and so must stay out of the cluster that its log records.
     pub(crate) fn is_confined_as_possible_clone(&self) -> bool {
         self.confinement.is_some()
     }
 
-    /// Whether this node may send more to `address` than a hello that only asks for the receiver's identity. A confined
-    /// node may do so only for its configured addresses, the leaders that the nodes there report, and accepted moves.
     pub(crate) fn may_contact(&self, address: &str) -> bool {
         self.confinement.as_ref().is_none_or(|it| it.allows(address) || self.moves.values().any(|to| to == address))
     }
 
-    /// Records a hello response from a node of this node's cluster, which may end the confinement. It ends if the
-    /// responder is at an address that the confinement does not allow, but shares an `initial_cluster` address with
-    /// this node.
     pub(crate) fn note_response(&mut self, address: &str, hello: &v1::HelloResponse) {
         self.confinement.take_if(|it| it.note_response(address, hello).is_break());
     }
 
-    /// Records a hello request from another node. This ends the confinement if `initial_cluster` lacks this node.
     pub(crate) fn note_incoming_hello(&mut self) {
         self.confinement.take_if(|it| it.ends_on_incoming_hello());
     }
 
-    /// Whether this node reaches any member at an address that the log does not record.
     pub(crate) fn has_unrecorded_moves(&self) -> bool {
         !self.moves.is_empty()
     }
 
-    /// Every node starts confined. This ends the confinement unless the membership has this node and other members,
-    /// and `initial_cluster` lists none of their addresses.
+    /// Every node starts confined.
     fn end_confinement_unless_required(&mut self) {
         self.confinement.take_if(|it| !it.applies_under(self.node_id, &self.membership));
     }
 
-    /// The member with this ID in the latest membership.
     pub(super) fn member_record(&self, id: u32) -> Option<&Member> {
         self.membership.membership().get_node(&id)
     }
@@ -140,7 +124,6 @@ impl KnownAddresses {
         self.configured.get(&id).map(String::as_str)
     }
 
-    /// Where a member has moved, or is configured to move, if the log does not record that.
     pub(crate) fn unrecorded_new_address(&self, id: u32) -> Option<&str> {
         self.moves.get(&id).map(String::as_str).or_else(|| self.configured_new_address(id))
     }
@@ -160,8 +143,6 @@ impl KnownAddresses {
         // configuration says that the member has stayed at `address`.
         let has_stayed = self.member_record(id).is_some_and(|member| member.client_address.is_empty())
             && self.configured_new_address(id) == Some(address);
-        // `in_place_at` is the log ID of the responder's latest membership. It is set only if that membership records
-        // the address at which the responder runs. If it is before `latest`, the responder has not seen the move.
         self.member_record(id).is_some_and(is_recorded_elsewhere)
             && hello.in_place_at.is_some_and(|position| Some(log_id_from_wire(position)) < latest)
             && !may_return
@@ -193,7 +174,6 @@ impl KnownAddresses {
 
     /// Whether this node may decide alone that a member that no longer responds at its old address has moved to
     /// `address`. The rule also applies if either node is a learner, since a learner may be a voter in a newer log.
-    /// `voter_sets` has one set of voters, or the old and the new set during joint consensus.
     pub(crate) fn may_accept_move_alone(&self, voter_sets: &[BTreeSet<u32>], id: u32, address: &str) -> bool {
         guard!(
             "move-quorum",
@@ -201,13 +181,10 @@ impl KnownAddresses {
         )
     }
 
-    /// Whether every accepted move would remain valid under these sets of voters.
     pub(crate) fn accepted_moves_stay_valid_under(&self, voter_sets: &[BTreeSet<u32>]) -> bool {
         self.moves.iter().all(|(id, address)| self.may_accept_move_alone(voter_sets, *id, address))
     }
 
-    /// Adopts the latest and the committed membership, and drops the configured addresses, accepted moves and
-    /// confinement that no longer apply.
     fn update(&mut self, latest: &Arc<StoredMembership>, committed: &StoredMembership) {
         if latest.log_id() == self.membership.log_id() && *committed.log_id() == self.committed {
             return;

@@ -62,11 +62,9 @@ pub(super) async fn yield_if_commit_only(request: v1::AppendRequest) -> v1::Appe
     request
 }
 
-/// The outer error is a transport failure. The inner result is the last matching log ID, or the peer's rejection: a log
-/// conflict or a higher vote.
+/// The outer error is a transport failure, and the inner error is the peer's rejection.
 type AppendRpcResult = Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>;
 
-/// An open append stream to a peer, and the conditions for closing it.
 pub(super) struct PeerStream<R> {
     pub(super) peer: u32,
     pub(super) requests: mpsc::Sender<v1::AppendRequest>,
@@ -75,24 +73,18 @@ pub(super) struct PeerStream<R> {
     /// that an open stream may still send, so a hung peer would block log compaction. After a timeout, the peer may
     /// need a snapshot. A link that stops delivering is detected sooner, by `TCP_USER_TIMEOUT`.
     pub(super) response_timeout: Duration,
-    /// How many peers share this node's uplink, and so its bandwidth.
     pub(super) peer_count: usize,
-    /// A peer whose match index is below this index is too slow: log compaction is about to purge the entries that it
-    /// needs. Log compaction raises this index. The stream to such a peer then ends, so that the purge can proceed.
+    /// The stream ends if the peer's match index is below this index, so that log compaction can proceed.
     pub(super) force_snapshot_below: Arc<AtomicU64>,
 }
 
-/// The stream of responses that openraft expects. Polling this stream also sends the requests. `S` is openraft's stream
-/// of requests, and `R` is the peer's stream of responses.
 pub(super) struct AppendPipeline<S, R> {
     /// The first request, which was taken from `input` before the stream was opened.
     first: Option<AppendEntriesRequest<TypeConfig>>,
     /// openraft's requests, and where to send them. `None` once either has ended.
     input: Option<(S, PollSender<v1::AppendRequest>)>,
-    /// This node's ID.
     leader: u32,
     peer: u32,
-    /// Sent with the first request.
     route: Option<v1::Route>,
     announced_commit: Arc<AnnouncedCommit>,
     responses: R,
@@ -102,7 +94,6 @@ pub(super) struct AppendPipeline<S, R> {
     silent_since: Instant,
     /// Fires no later than the deadline of the oldest unanswered request, and is extended only when it fires.
     timer: Pin<Box<Sleep>>,
-    // These three fields come from `PeerStream`, which describes them.
     response_timeout: Duration,
     peer_count: usize,
     force_snapshot_below: Arc<AtomicU64>,
@@ -181,13 +172,11 @@ where
             }
             self.announced_commit.announce(request.leader_commit.as_ref());
             let request = append_to_wire(self.route.take(), request);
-            // The first request sets `omit_repeated_matches` for the whole stream.
             // Sending cannot fail for lack of capacity, which was reserved. `responses` reports a closed stream.
             let _ = sender.send_item(v1::AppendRequest { omit_repeated_matches: is_first, ..request });
         }
     }
 
-    /// Whether a peer that matches up to `matched` needs entries that are to be purged.
     fn needs_snapshot(&self, matched: Option<&LogId>) -> bool {
         let index = self.force_snapshot_below.load(Ordering::Relaxed);
         index > self.force_snapshot_below_at_start && matched.map_or(0, LogId::index) < index
@@ -212,7 +201,6 @@ where
         let result =
             response.map_err(unreachable_error).and_then(|response| append_result_from_wire(response, self.leader));
         let Ok(Ok(matched)) = result else { return Poll::Ready(Some(result)) };
-        // A match answers every request that ends at or before the matched entry.
         self.unanswered.drain(..self.unanswered.partition_point(|(last, _)| *last <= matched));
         if self.needs_snapshot(matched.as_ref()) {
             tracing::warn!(
@@ -253,7 +241,6 @@ where
     }
 }
 
-/// Roughly the bytes of a request's entries on the wire.
 pub(super) fn entry_bytes(request: &AppendEntriesRequest<TypeConfig>) -> usize {
     const OVERHEAD_BYTES: usize = 32;
     let payload_bytes = |payload: &Payload| if let Payload::Normal(batch) = payload { batch.bytes() } else { 0 };

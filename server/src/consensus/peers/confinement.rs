@@ -1,5 +1,5 @@
-//! Quarantines a possible *clone*, a process on a copy of a member's data directory, to keep it away from the cluster
-//! that its log records. In this example, 1, 2 and 3 are production members, and 1', 2' and 3' are their clones:
+//! Keeps a possible clone away from the cluster that its log records. In this example, 1, 2 and 3 are production
+//! members, and 1', 2' and 3' are their clones:
 //!
 //! ```text
 //! staging node 1' starts on a clone of member 1, and its configuration lists only 2' and 3'
@@ -24,19 +24,16 @@ use d_engine_proto::v1;
 
 use crate::consensus::types::StoredMembership;
 
-/// The addresses that a confined node may contact.
 pub(super) struct Confinement {
     /// This node's address in its configuration. `None` if `initial_cluster` does not list this node, as when the node
     /// runs in etcd mode without a peer URL.
     own_address: Option<String>,
-    /// The addresses that this node's `initial_cluster` lists.
     configured: Vec<String>,
     /// For each configured address, the address of the leader that the member there has last reported.
     reported_leaders: BTreeMap<String, String>,
 }
 
 impl Confinement {
-    /// Returns `None` only if the simulation has disabled confinement.
     pub(super) fn new(node_id: u32, initial_cluster: &[v1::InitialMember]) -> Option<Self> {
         let own_address = initial_cluster.iter().find(|member| member.id == node_id).map(|own| own.address.clone());
         let configured = initial_cluster.iter().map(|member| member.address.clone()).collect();
@@ -70,7 +67,6 @@ impl Confinement {
         if !self.allows(address) && hello.initial_cluster.iter().any(|theirs| self.is_configured(&theirs.address)) {
             return ControlFlow::Break(());
         }
-        // The responder sets `in_place_at` only if it runs at the address that its own log records.
         let runs_at_recorded_address = hello.in_place_at.is_some();
         let knows_leader = hello.leader_id != 0;
         if self.is_configured(address) && runs_at_recorded_address && knows_leader {

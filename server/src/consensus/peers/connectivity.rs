@@ -6,9 +6,8 @@
 //! leader 1 reaches the new pod 3, and voter 2 still has its old address
 //! 3 is ready, so the rollout stops 1 ──► 2 and 3 elect no leader until that cache entry expires
 //! ```
-//! Every member therefore reports the processes to which it is connected. A *process* is one run of a member,
-//! identified by the node ID and a random ID drawn at startup. A voter that no member reports is down, and is not
-//! waited for.
+//! Every member therefore reports the processes to which it is connected. A voter that no member reports is down, and
+//! is not waited for.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -28,7 +27,6 @@ use crate::consensus::types::Membership;
 /// that is still broken then will not heal by itself.
 const WAIT_MAX: Duration = Duration::from_secs(120);
 
-/// Which members this node is connected to, and which they are connected to.
 pub(crate) struct Connectivity {
     own_process: v1::MemberProcess,
     started: Moment,
@@ -66,7 +64,6 @@ impl Connectivity {
                 .filter_map(|(id, peer)| Some(v1::MemberProcess { id: *id, process: peer.connected_process()? }));
             others.chain([self.own_process]).collect()
         });
-        // Cluster ID 0 means that the sender belongs to no cluster yet.
         let is_in_a_cluster = caller.cluster_id != 0;
         if is_in_a_cluster && report.iter().all(|known| known.process != caller.from_process) {
             self.hello_from_unconnected_peer.notify_one();
@@ -100,7 +97,6 @@ impl Connectivity {
     }
 }
 
-/// Describes a missing connection between this node and a running voter, in either direction.
 fn missing_link(own: v1::MemberProcess, voters: &[u32], peers: &BTreeMap<u32, Peer>) -> Option<String> {
     let connected = peers.iter().filter(|(_, peer)| peer.connected_process().is_some());
     let reached: BTreeMap<_, _> = connected.filter_map(|(id, peer)| Some((*id, peer.report()?))).collect();

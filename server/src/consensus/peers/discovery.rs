@@ -13,14 +13,13 @@ use super::links::{ConnectionClass, Links, root_cause_text};
 use super::wire::log_id_from_wire;
 use crate::tls::Tls;
 
-/// How long a member may take to respond. `Links` raises this for an address whose connection it measures as slow.
+/// How long a member may take to respond, unless its link is slow.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A client that sends hello requests to a cluster's nodes, without being a member.
 pub(crate) struct DiscoveryClient(Links);
 
 impl DiscoveryClient {
-    /// `address_book` has the last known IP addresses, which are used while DNS fails.
     pub(crate) fn new(address_book: AddressBook, tls: Option<Arc<Tls>>) -> Self {
         Self(Links::new(Arc::new(address_book), tls, TIMEOUT))
     }
@@ -29,7 +28,6 @@ impl DiscoveryClient {
     /// address, why it gave no membership.
     pub(crate) async fn members(&self, addresses: &[String]) -> Result<Vec<v1::InitialMember>, String> {
         let responses = join_all(addresses.iter().map(|address| self.hello_with_members(address))).await;
-        // `hello.membership` is the log ID of the last membership that the responding node knows to be committed.
         let newest = responses.iter().flatten().max_by_key(|hello| hello.membership.map(log_id_from_wire));
         newest.map(|hello| hello.members.clone()).ok_or_else(|| {
             let failed =

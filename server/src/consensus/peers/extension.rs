@@ -1,11 +1,8 @@
-//! The follower's side of a leader lease extension. A follower that acknowledges a heartbeat promises not to vote for
-//! another candidate for an election timeout. Over a slow link, the leader requests an *extension* of that promise, and
-//! this module decides how much to grant.
+//! The follower's side of a lease extension: decides how much to grant.
 //!
-//! A follower campaigns only after its leader has been silent for the *leader timeout*, which is longer than the
-//! election timeout. A promise within the leader timeout therefore costs nothing. A longer promise delays a failover,
-//! so it needs evidence that there is no *fast quorum* that could take over: a quorum without the leader, whose round
-//! trips are short enough for a lease without an extension.
+//! A promise that ends within the leader timeout costs nothing. A longer promise delays a failover, so it needs
+//! evidence that there is no *fast quorum* that could take over: a quorum without the leader, whose round trips are
+//! short enough for a lease without an extension.
 //!
 //! A leader also requests an extension when this node was merely paused. The two cases differ in timing: after a pause
 //! the heartbeats arrive in a burst, while on a slow link they keep their interval.
@@ -21,9 +18,7 @@ use crate::config::consensus::Timings;
 use crate::consensus::cluster::fast_round_trip_max;
 use crate::consensus::types::RaftVote;
 
-/// A voter's response to a request for a lease extension.
 pub(crate) struct ExtensionGrant {
-    /// The extension that was granted.
     pub(crate) confirmed: Duration,
     /// Whether the extension was limited because this node has fast links to a quorum without the leader.
     pub(crate) has_fast_quorum: bool,
@@ -31,19 +26,15 @@ pub(crate) struct ExtensionGrant {
 
 impl RaftNetwork {
     /// Extends this node's promise by up to `requested`. Call it for every heartbeat, before openraft sees it.
-    /// `since_last_heartbeat` is the time since the previous heartbeat arrived.
     pub(crate) async fn extend_vote_promise(
         &self,
         leader_vote: &RaftVote,
         requested: Duration,
         since_last_heartbeat: Duration,
     ) -> ExtensionGrant {
-        // openraft's leader ID consists of the leader's `term` and its node ID (`voted_for`).
         let (Timings { election_max, heartbeat, .. }, leader) = (self.peers.table.timings, leader_vote.leader_id());
-        // Extends the promise by `requested`, capped at `limit`, and returns the extension to confirm to the leader.
         let extend_up_to =
             |limit| self.leadership.vote_promise.extend(Moment::now(), leader.term, requested, limit, election_max);
-        // The longest extension that keeps the promise within the leader timeout.
         let free_extension_max = self.failover.leader_timeout.saturating_sub(election_max);
         let limited = ExtensionGrant { confirmed: extend_up_to(free_extension_max), has_fast_quorum: false };
         if requested <= free_extension_max {
@@ -75,7 +66,6 @@ impl RaftNetwork {
         let (sent, timeout) = (Moment::now(), fast_round_trip_max(self.peers.table.timings) * 9 / 8);
         // The measurement takes much longer than its timeout only if this process is paused.
         let was_not_paused = || Moment::now().since(sent) < 2 * timeout;
-        // `Ok(None)`: the hello failed. `Ok(Some(_))`: the member responded. `Err(_)`: the timeout expired.
         let measure = async |id: u32| match tokio::time::timeout(timeout, self.peers.probe_member(id)).await {
             Ok(None) => self.peers.table.update(id, |peer| peer.latency.note_failure()),
             Ok(Some(_)) | Err(_) if was_not_paused() => self.peers.table.note_round_trip(id, sent),

@@ -20,7 +20,6 @@ use tonic::{Code, ConnectError, Status};
 use crate::consensus::election::LeaderInfo;
 use crate::limits::FORWARDED_WAITING_MAX;
 
-/// Why a forwarded request has no response.
 #[derive(Clone, Debug, thiserror::Error)]
 pub(crate) enum ForwardError {
     /// No leader accepted the request, so it was certainly not executed.
@@ -40,12 +39,10 @@ pub(crate) struct Forwarder {
     pending: Arc<Mutex<PendingRequests>>,
 }
 
-/// The requests that wait for their responses, by request number.
 #[derive(Debug, Default)]
 struct PendingRequests {
     last_number: u64,
     callers: HashMap<u64, oneshot::Sender<ForwardResult>>,
-    /// Whether the stream has ended. No request is added afterwards.
     has_ended: bool,
 }
 
@@ -70,7 +67,6 @@ impl Forwarder {
         self.pending.lock().has_ended
     }
 
-    /// Sends `call`, an encoded client request, and waits for the leader's response.
     pub(crate) async fn forward(&self, call: Bytes, timeout: Duration) -> ForwardResult {
         let timeout_us = u64::try_from(timeout.as_micros()).unwrap_or(u64::MAX);
         let sending = async {
@@ -92,7 +88,6 @@ fn not_sent() -> ForwardError {
 }
 
 impl PendingRequests {
-    /// Registers a caller, and returns the number for its request. `None` if the stream has ended.
     fn add(&mut self, caller: oneshot::Sender<ForwardResult>) -> Option<u64> {
         if self.has_ended {
             return None;
@@ -139,7 +134,6 @@ pub(crate) fn coalesce_packets<S: Stream>(messages: S) -> impl Stream<Item = S::
     .fuse()
 }
 
-/// Passes each response to its caller until the stream ends, and then fails the requests that are still pending.
 async fn dispatch_responses(
     mut client: PeerClient<Channel>,
     requests: impl Stream<Item = v1::ForwardRequest> + Send + 'static,
@@ -152,7 +146,6 @@ async fn dispatch_responses(
                 match responses.message().await {
                     Ok(Some(v1::ForwardResponse { number, answer })) => {
                         let caller = pending.lock().callers.remove(&number);
-                        // The caller may have timed out.
                         let _ = caller.map(|caller| caller.send(Ok(answer)));
                     }
                     Ok(None) => break ForwardError::Unanswered("it closed the connection".to_owned()),

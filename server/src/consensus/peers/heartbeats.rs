@@ -32,20 +32,17 @@ const HEDGE_DELAY: Duration = Duration::from_millis(1);
 /// How long a quick quorum is preferred. Then all voters are asked again, in case others have become quicker.
 const PREFERENCE_TIME: Duration = Duration::from_millis(100);
 
-/// Stands for one round of heartbeats, which is one call of `confirm`. A voter's task sends the voter's ID here when
-/// the voter acknowledges its heartbeat.
+/// One round of heartbeats. A voter's task sends the voter's ID here when the voter acknowledges its heartbeat.
 type RoundAckSender = mpsc::Sender<u32>;
 
 /// The streams to the other voters, for one term and one membership. Dropping this value closes them.
 pub(crate) struct ReadIndexHeartbeats {
-    /// Each voter's ID, and the queue of the task that sends its heartbeats.
     voters: Vec<(u32, mpsc::Sender<RoundAckSender>)>,
     /// The voters to ask first, and until when.
     preferred: Mutex<Option<(Vec<u32>, Instant)>>,
 }
 
 impl ReadIndexHeartbeats {
-    /// Starts a task for each of the other `voters`. `vote` is this leader's term and ID, sent in every heartbeat.
     pub(crate) fn start(
         network: &Arc<RaftNetwork>,
         vote: RaftVote,
@@ -99,7 +96,6 @@ impl ReadIndexHeartbeats {
         true
     }
 
-    /// Sends a heartbeat to the selected voters. Skips a voter whose queue is full.
     fn send(&self, round: &RoundAckSender, is_selected: impl Fn(u32) -> bool) {
         for (_, voter) in self.voters.iter().filter(|(id, _)| is_selected(*id)) {
             let _ = voter.try_send(round.clone());
@@ -107,17 +103,14 @@ impl ReadIndexHeartbeats {
     }
 }
 
-/// The task that sends the heartbeats to one voter.
 struct VoterHeartbeatTask {
     network: Arc<RaftNetwork>,
     id: u32,
     member: Member,
-    /// The leader's vote.
     vote: RaftVote,
 }
 
 impl VoterHeartbeatTask {
-    /// Opens a stream for the first round. After a stream breaks, the next round opens a new one.
     async fn serve(self, mut queued: mpsc::Receiver<RoundAckSender>) {
         while let Some(first) = queued.recv().await {
             self.serve_stream(first, &mut queued).await;
@@ -128,7 +121,6 @@ impl VoterHeartbeatTask {
     /// `None`: the `Option` only allows `?`. The unanswered rounds end with their stream, so a response is never
     /// mistaken for the response to a later heartbeat.
     async fn serve_stream(&self, first: RoundAckSender, queued: &mut mpsc::Receiver<RoundAckSender>) -> Option<()> {
-        // Each `()` in this channel makes the stream send one heartbeat.
         let (heartbeats, outgoing) = mpsc::channel(READ_ROUNDS_MAX);
         let mut responses =
             pin!(self.network.open_heartbeat_stream(self.id, &self.member, self.vote, outgoing).try_flatten_stream());
@@ -142,7 +134,6 @@ impl VoterHeartbeatTask {
                     let round = unanswered.pop_front()?;
                     // Even a log conflict confirms the leadership. Only a higher vote does not.
                     if !matches!(result, Err(AppendError::HigherVote(_))) {
-                        // The round may have its quorum already.
                         let _ = round.try_send(self.id);
                     }
                 }

@@ -17,14 +17,10 @@ use parking_lot::Mutex;
 use crate::consensus::types::TypeConfig;
 use crate::storage::Vote;
 
-/// This node's identity, as its peers see it.
 pub(crate) struct LocalIdentity {
     pub(crate) node_id: u32,
     pub(crate) incarnation: u64,
-    /// The process ID, drawn at every start. It distinguishes this process from a process on a clone of its data
-    /// directory.
     pub(crate) process_id: u64,
-    /// The name of its state machine.
     pub(crate) state_machine_name: &'static str,
     /// 0 until the node belongs to a cluster.
     cluster_id: AtomicU64,
@@ -48,12 +44,10 @@ impl LocalIdentity {
         }
     }
 
-    /// Whether these IDs belong to another process that runs on a clone of this node's data directory.
     pub(crate) fn is_clone(&self, node_id: u32, incarnation: u64, process_id: u64) -> bool {
         (node_id, incarnation) == (self.node_id, self.incarnation) && process_id != self.process_id
     }
 
-    /// `None` until the node belongs to a cluster.
     pub(crate) fn cluster_id(&self) -> Option<u64> {
         Some(self.cluster_id.load(Ordering::Acquire)).filter(|id| *id != 0)
     }
@@ -63,7 +57,6 @@ impl LocalIdentity {
         self.cluster_id.store(cluster_id, Ordering::Release);
     }
 
-    /// As [`set_cluster_id`](Self::set_cluster_id), for a cluster that this node forms.
     pub(crate) fn set_formed_cluster_id(&self, cluster_id: u64) {
         self.has_formed_cluster.store(true, Ordering::Release);
         self.set_cluster_id(cluster_id);
@@ -91,7 +84,6 @@ struct Candidacy {
 }
 
 impl CandidateProcessIds {
-    /// Starts from the node's stored vote.
     pub(crate) fn from_stored_vote(vote: Option<Vote>) -> Self {
         let stored = vote.map(|vote| (vote.node_id.get(), Candidacy { term: vote.term.get(), process_id: None }));
         Self(Mutex::new(stored.into_iter().collect()))
@@ -103,7 +95,6 @@ impl CandidateProcessIds {
         let candidate = request.vote.leader_id();
         let asking = Candidacy { term: candidate.term, process_id: Some(process_id) };
         let mut candidacies = self.0.lock();
-        // `voted_for` is openraft's name for the candidate's node ID.
         match candidacies.get(&candidate.voted_for) {
             // The processes of its earlier terms are no longer known.
             Some(latest) if latest.term >= asking.term => *latest != asking,

@@ -4,11 +4,10 @@
 //! openraft sends a heartbeat only after the response to the last heartbeat. While openraft waits, this module repeats
 //! the heartbeat, so that the member hears from its leader in every interval, however slow the link is.
 //!
-//! A member that acknowledges a heartbeat *promises* to vote for no other candidate for an election timeout. The leader
-//! counts that promise from the time at which it sent the heartbeat. Over a slow link, the resulting lease has expired
-//! when the acknowledgement arrives, and openraft accepts no writes. So the leader asks such a member for an
-//! *extension* of its promise. During the extension, the member has already promised all that a further heartbeat could
-//! ask for, and the leader acknowledges openraft's heartbeats on the member's behalf. Time runs to the right:
+//! The leader counts a member's promise from the time at which it sent the heartbeat. Over a slow link, the resulting
+//! lease has expired when the acknowledgement arrives, and openraft accepts no writes. So the leader asks such a member
+//! for an extension. During the extension, the member has already promised all that a further heartbeat could ask for,
+//! and the leader acknowledges openraft's heartbeats on the member's behalf:
 //! ```text
 //! leader    sent ───── round trip ─────► acknowledges in the member's place ──┤ lease ┤
 //! member         └──► received ─────────────── extension ─────────────────────────┤ election timeout ┤ may vote
@@ -42,22 +41,16 @@ use crate::consensus::cluster::fast_round_trip_max;
 use crate::consensus::types::{Member, TypeConfig};
 use crate::limits::{HEARTBEATS_IN_FLIGHT_MAX, lease_ms_below};
 
-/// A heartbeat's outcome for openraft. `Err`: the RPC failed. `Ok(Err(_))`: the member reports a higher vote or a log
-/// conflict. `Ok(Ok(_))`: an acknowledgement, with the last matching log entry if it confirms one.
 type AppendRpcResult = Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>;
 
-/// The lease extensions that members have confirmed. They are kept apart from openraft's per-member network clients,
-/// because a membership change replaces those clients.
+/// The lease extensions that members have confirmed.
 #[derive(Debug, Default)]
 pub(crate) struct LeaseExtensions {
-    /// When each member's extension ends. A `FollowerSession` ties it to one data directory and one leader's term.
     ends: Mutex<BTreeMap<u32, (FollowerSession, Moment)>>,
-    /// When the leader last acknowledged a heartbeat on a member's behalf.
     last_acknowledged_for_member: Mutex<Option<Moment>>,
 }
 
 impl LeaseExtensions {
-    /// Whether the leader has acknowledged a heartbeat on a member's behalf since `moment`.
     pub(crate) fn has_acknowledged_for_member_since(&self, moment: Moment) -> bool {
         *self.last_acknowledged_for_member.lock() >= Some(moment)
     }
@@ -68,7 +61,6 @@ impl LeaseExtensions {
         // The member's clock may run faster than the leader's, so the leader counts on less than the whole extension.
         let extension_minus_clock_drift = Duration::from_millis(lease_ms_below(extension_ms));
         let end = sent + extension_minus_clock_drift;
-        // 0 means that the member has granted no extension.
         if extension_ms > 0 && !self.covers(follower, end) {
             self.ends.lock().insert(follower.id, (follower, end));
         }
@@ -78,7 +70,6 @@ impl LeaseExtensions {
         self.ends.lock().remove(&id);
     }
 
-    /// Whether the follower's extension is still in force at `moment`.
     fn covers(&self, follower: FollowerSession, moment: Moment) -> bool {
         self.ends.lock().get(&follower.id).is_some_and(|(known, end)| *known == follower && moment < *end)
     }
@@ -108,8 +99,7 @@ impl LeaseHeartbeats {
             Ok(result)
         };
         sending.await.unwrap_or_else(|status| {
-            // Counts as an unanswered heartbeat, even if the failure came before any was sent. A leader that has lost
-            // its quorum decides when to go silent (see `exchange`) by how long its heartbeats have been unanswered.
+            // Counts as an unanswered heartbeat even if none was sent, so that a leader without a quorum goes silent.
             network.peers.table.update(id, |peer| {
                 peer.latency.note_heartbeat_sent(Moment::now());
                 peer.latency.note_failure();
@@ -131,13 +121,11 @@ struct HeartbeatStream {
     waited: Duration,
     /// When this stream was last polled. A gap of more than two heartbeat intervals counts as a pause of this process.
     last_polled: Moment,
-    /// When this process last resumed from a pause.
     last_resumed: Moment,
 }
 
 struct PendingHeartbeat {
     sent: Moment,
-    /// The extension that the heartbeat requested.
     extension_ms: u64,
     /// Whether this module replaced openraft's `prev_log_id` with a later one: the last entry that the member has ever
     /// acknowledged to this leader. A member whose disk was rolled back lacks that entry, and so detects its loss.
@@ -176,7 +164,6 @@ impl HeartbeatStream {
         request: &AppendEntriesRequest<TypeConfig>,
         timeout: Duration,
     ) -> Result<AppendRpcResult, Status> {
-        // Whether the member's extension is in force, so that the leader may acknowledge on its behalf.
         // During a membership change, the member may be the only voter of the old or the new configuration. A sole
         // voter elects itself without a vote request, so its promise could not stop it, and does not count.
         let is_sole_voter = |metrics: &RaftMetrics<TypeConfig>| {
@@ -190,11 +177,7 @@ impl HeartbeatStream {
         // The responses to the heartbeats of earlier calls arrive first, and do not answer `request`.
         let mut older_unanswered = self.unanswered.len();
         loop {
-            // In two cases, the leader sends nothing so that the others can elect its successor:
-            // - During a leadership transfer, which suspends the lease, openraft stops its heartbeats. The repeats
-            //   must stop too.
-            // - A leader that has lost its quorum alternates between silent periods (`must_stop_sending`) and sending
-            //   periods. Its heartbeats would otherwise keep the members that it still reaches from voting.
+            // During a transfer, or without a quorum, heartbeats would keep the members from electing a successor.
             let is_repeat = self.unanswered.len() > older_unanswered;
             let is_transferring =
                 is_repeat && network.leadership.is_lease_suspended(follower.leader_vote.leader_id().term);
@@ -204,8 +187,6 @@ impl HeartbeatStream {
                 return Ok(Err(unreachable_error(Status::unavailable("this leader has no quorum"))));
             }
             // With an extension, the wait only collects responses, and ends before openraft's next heartbeat is due.
-            // If a member's promise is too short for the configured lease, the leader shortens the lease and triggers
-            // extra heartbeats. `heartbeat_interval` is the configured interval, shortened in the same proportion.
             let was_covered = is_covered();
             let wait_time =
                 if was_covered { network.promise_durations.heartbeat_interval(timings) * 3 / 4 } else { interval };
@@ -230,7 +211,6 @@ impl HeartbeatStream {
                 reached!("lease/extended");
                 // The clock is read under the lock, so that the value never decreases.
                 network.lease_extensions.last_acknowledged_for_member.lock().replace(Moment::now());
-                // Acknowledges the heartbeat on the member's behalf. `None`: this confirms no log entry.
                 return Ok(Ok(Ok(None)));
             }
         }
@@ -246,8 +226,6 @@ impl HeartbeatStream {
         if self.unanswered.len() >= HEARTBEATS_IN_FLIGHT_MAX {
             return;
         }
-        // The member may apply entries up to this commit index and show them to readers. Record the index before
-        // sending, so that lease reads on this leader wait for those entries too.
         network.announced_commit.announce(request.leader_commit.as_ref());
         let openraft_prev_log_id = request.prev_log_id;
         request.prev_log_id = network.acknowledged.last_log_id(follower).max(openraft_prev_log_id);
@@ -265,7 +243,6 @@ impl HeartbeatStream {
         network.peers.table.update(follower.id, |peer| peer.latency.note_heartbeat_sent(sent));
     }
 
-    /// The next response, if it arrives in time.
     async fn receive(
         &mut self,
         network: &RaftNetwork,
@@ -295,9 +272,7 @@ impl HeartbeatStream {
                 }
             }
         });
-        // A promise lasts for the member's own election timeout, which differs from the leader's during a rolling
-        // restart with new timeouts. The shortest promise limits the leader lease, so record this one before openraft
-        // sees the response.
+        // Before openraft sees the response, because the shortest promise limits the lease.
         network.promise_durations.note_response(id, &response);
         let result = match append_result_from_wire(response, network.peers.local.node_id) {
             // The conflict is about this module's `prev_log_id`, not openraft's, so report an acknowledgement that

@@ -29,14 +29,13 @@ use crate::storage::{FileIoGate, durable_file};
 /// The maximum bytes to read from the file: enough for thousands of members.
 const FILE_BYTES_MAX: u64 = 256 << 10;
 
-/// Ends the line of a member whose login tokens all have an issue time.
 const DATES_TOKENS: &str = "dates-tokens";
 
 /// Each member's incarnation, its level and whether it dates its tokens, by its ID.
 type Entries = BTreeMap<u32, (u64, u32, bool)>;
 
-/// Why a feature level (a set of commands that every member's version must support) cannot be used yet. Of several
-/// errors, the smallest is reported, so the variant that a retry cannot resolve comes first.
+/// Why a feature level cannot be used yet. Of several errors, the smallest is reported, so the variant that a retry
+/// cannot resolve comes first.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
 pub(crate) enum FeatureLevelError {
     #[error("{0} runs an older version: upgrade it")]
@@ -47,7 +46,6 @@ pub(crate) enum FeatureLevelError {
     UnknownMembers,
 }
 
-/// The levels of the other members.
 #[derive(Default)]
 pub(crate) struct PeerFeatureLevels {
     entries: Mutex<Entries>,
@@ -114,7 +112,6 @@ impl PeerFeatureLevels {
         join_all(responses).await.into_iter().flatten().min().map_or(Ok(()), Err)
     }
 
-    /// Whether a member is known to put an issue time into every login token.
     pub(crate) fn dates_tokens(&self, id: u32, incarnation: u64) -> bool {
         self.entries.lock().get(&id).is_some_and(|&(known, _, dates_tokens)| known == incarnation && dates_tokens)
     }
@@ -126,7 +123,6 @@ impl PeerFeatureLevels {
         }
         self.entries.lock().retain(|id, _| is_member(*id));
         let levels = Arc::clone(self);
-        // `unless_closed` skips the write once the node has stopped and released its data directory.
         let saving = file_io_gate.unless_closed(move || {
             let path = levels.path.lock();
             let entries = levels.entries.lock().clone();
@@ -141,7 +137,6 @@ impl PeerFeatureLevels {
                 );
             }
         });
-        // Fails only while the node stops.
         let _ = crate::work::spawn_blocking(saving).await;
     }
 }

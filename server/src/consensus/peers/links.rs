@@ -42,20 +42,16 @@ const RESPONSE_WINDOW_BYTES: u32 = 8 << 20;
 /// few retransmissions in a row are normal.
 const UNACKNOWLEDGED_TIMEOUT_FACTOR: u32 = 5;
 
-/// By how much a link's timeout exceeds the *leader timeout*: the time that a follower waits for a silent leader before
-/// it campaigns. A process pause that is too short to cause an election must not break a connection. With the default
-/// settings, a round trip that jumps to a second breaks no connection either.
+/// By how much a link's timeout exceeds the leader timeout. A pause that is too short to cause an election must not
+/// break a connection. With the default settings, a round trip that jumps to a second breaks no connection either.
 const TIMEOUT_MARGIN: Duration = Duration::from_millis(500);
 
-/// The kind of traffic on a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum ConnectionClass {
-    /// Log entries.
     Data,
     /// Heartbeats, votes and other small requests.
     Control,
     Snapshot,
-    /// Client requests, on their way to the leader.
     Forwarding,
 }
 
@@ -63,9 +59,7 @@ pub(super) enum ConnectionClass {
 #[derive(Clone)]
 pub(super) struct Link {
     channel: Channel,
-    /// Resolves the host name, and falls back to the last known IP address while DNS fails.
     pub(super) dialer: Dialer,
-    /// `None` until the first TCP connection is made.
     last_dial: Arc<Mutex<Option<LastDial>>>,
     pinned: PinnedAddress,
     aborted: CancellationToken,
@@ -73,10 +67,8 @@ pub(super) struct Link {
     pub(super) timeout: Duration,
 }
 
-/// The latest TCP connection of a [`Link`].
 #[derive(Clone, Copy)]
 struct LastDial {
-    /// The remote socket address and the local IP address.
     endpoints: Endpoints,
     /// Whether it used a cached address that DNS had not confirmed. Another server may have taken over that address.
     is_unconfirmed: bool,
@@ -86,7 +78,6 @@ struct LastDial {
 /// fails, because a DNS cache may still have the member's previous address.
 type PinnedAddress = Arc<Mutex<Option<SocketAddr>>>;
 
-/// Runs the tasks of one [`Link`] until it is aborted.
 #[derive(Clone)]
 struct AbortableExecutor(CancellationToken);
 
@@ -108,7 +99,6 @@ impl Link {
             .max_encoding_message_size(PEER_MESSAGE_BYTES_MAX)
     }
 
-    /// Sends a hello request. An error is a human-readable reason why there is no response.
     pub(super) async fn hello(
         &self,
         request: v1::HelloRequest,
@@ -130,49 +120,39 @@ impl Link {
         self.last_dial.lock().map(|dial| dial.endpoints)
     }
 
-    /// Makes new connections of all classes use this connection's IP address.
     pub(super) fn pin_ip_address(&self) {
         // A simulation has no DNS.
         *self.pinned.lock() = self.endpoints().map(|endpoints| endpoints.remote).filter(|_| !cfg!(simulation));
     }
 
-    /// Makes new connections follow DNS again.
     pub(super) fn unpin_ip_address(&self) {
         *self.pinned.lock() = None;
     }
 
-    /// Whether the connection uses a last known address that DNS had not confirmed.
     pub(super) fn uses_unconfirmed_address(&self) -> bool {
         self.last_dial.lock().is_some_and(|dial| dial.is_unconfirmed)
     }
 }
 
-/// The connections to one address, and the state that they share.
 struct Destination {
     dialer: Dialer,
     pinned: PinnedAddress,
     links: BTreeMap<ConnectionClass, Link>,
-    /// The request timeout for this address, which grows if the link is measured to be slow.
     timeout: Arc<Mutex<LinkTimeout>>,
-    /// Cancels the measurement of `timeout` when dropped.
     measurement: Option<DropGuard>,
 }
 
-/// All connections that this node makes.
 pub(crate) struct Links {
     destinations: Mutex<BTreeMap<String, Destination>>,
-    /// The last known IP address of each peer address, for use while DNS fails.
     pub(super) address_book: Arc<AddressBook>,
     tls: Option<Arc<Tls>>,
     /// The base timeout between members. Longer timeouts and intervals are multiples of it.
     pub(super) base_timeout: Duration,
     /// How long a small request may go without a response, unless its link is slow.
     shortest_timeout: Duration,
-    /// How many other members share this node's uplink.
     peer_count: AtomicUsize,
     /// Decides which addresses this node may connect to. `None`: all addresses.
     addresses: Option<Arc<Addresses>>,
-    /// The hosts that this node may connect to.
     exposure: Exposure,
 }
 
@@ -190,7 +170,6 @@ impl Links {
         }
     }
 
-    /// Raises the request timeout above `leader_timeout`: see [`TIMEOUT_MARGIN`].
     pub(crate) fn with_timeout_above(self, leader_timeout: Duration) -> Self {
         Self { shortest_timeout: self.base_timeout.max(leader_timeout + TIMEOUT_MARGIN), ..self }
     }
@@ -213,8 +192,6 @@ impl Links {
         self.peer_count.load(Ordering::Relaxed)
     }
 
-    /// The shared connection of this class to `address`. Fails if this node is confined and may not contact `address`:
-    /// see [`get_for_any_address`](Self::get_for_any_address).
     pub(super) fn get(&self, address: &str, class: ConnectionClass) -> Result<Link, Status> {
         if self.addresses.as_ref().is_some_and(|addresses| !addresses.current().may_contact(address)) {
             return Err(Status::unavailable(
@@ -224,9 +201,7 @@ impl Links {
         self.get_for_any_address(address, class)
     }
 
-    /// As [`get`](Self::get), but to any address. A node that may run on a copy of a member's data directory is
-    /// *confined* to the addresses in its configuration. To other addresses, it may send only a hello that omits its
-    /// own addresses.
+    /// As [`get`](Self::get), but also to an address that a confined node may not contact.
     pub(super) fn get_for_any_address(&self, address: &str, class: ConnectionClass) -> Result<Link, Status> {
         if address.is_empty() {
             return Err(Status::unavailable("its address is unknown: start it with the other members' addresses"));
@@ -253,7 +228,6 @@ impl Links {
         Ok(link)
     }
 
-    /// How long a small request to `address` may go without a response.
     pub(super) fn timeout(&self, address: &str) -> Duration {
         let measured = self.destinations.lock().get(address).map(|destination| destination.timeout.lock().current);
         measured.unwrap_or(self.shortest_timeout)
@@ -272,8 +246,6 @@ impl Links {
         let response = link.hello(request, link.timeout).await;
         let now = Moment::now();
         if let Some(destination) = self.destinations.lock().get_mut(address) {
-            // True if this hello took over a third of the timeout, or if the timeout has grown and may shrink again.
-            // False during a measurement, and shortly after one.
             let should_measure = destination.timeout.lock().begin_measurement(now, now.since(began));
             if should_measure {
                 self.measure(address, destination, v1::HelloRequest { protocol_version, route, ..Default::default() });
@@ -323,12 +295,10 @@ impl Links {
         }
     }
 
-    /// Closes the connections to the addresses for which `keep` returns false.
     pub(super) fn retain(&self, keep: impl Fn(&str) -> bool) {
         self.destinations.lock().retain(|address, _| keep(address));
     }
 
-    /// Creates a link, which connects on first use.
     fn open(
         &self,
         address: &str,
@@ -406,7 +376,6 @@ pub(super) async fn with_timeout<T>(
     }
 }
 
-/// Makes the connections of one [`Link`].
 #[derive(Clone)]
 struct Connector {
     address: Arc<str>,
@@ -431,7 +400,6 @@ impl Connector {
         Ok(stream)
     }
 
-    /// Connects to the pinned IP address, and unpins it if that fails. Without a pinned address, follows DNS.
     async fn connect(&self) -> io::Result<Dialed> {
         let Some(remote) = *self.pinned.lock() else { return self.dialer.connect(self.timeout).await };
         let dialed = Dialer::new(&remote.to_string(), None).connect(self.timeout).await;
@@ -442,7 +410,6 @@ impl Connector {
     }
 }
 
-/// Makes the connection fail once sent data has stayed unacknowledged for `timeout`.
 #[cfg(all(target_os = "linux", not(simulation)))]
 fn require_progress(stream: &TcpStream, timeout: Duration) -> io::Result<()> {
     socket2::SockRef::from(stream).set_tcp_user_timeout(Some(timeout))

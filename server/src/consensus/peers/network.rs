@@ -1,11 +1,5 @@
-//! The requests that this node sends to its peers. Each peer has a connection for each `ConnectionClass`. For example,
-//! `Data` carries log entries, and `Control` carries heartbeats, votes and other small requests.
-//!
-//! Every request or stream begins with a [`v1::Route`], which identifies the sender and the incarnation of the intended
-//! receiver. A receiver with another incarnation rejects the request.
-//!
-//! A *clone* is a second process on a copy of a member's data directory. It differs from the member only in its random
-//! process ID, and the member is whichever process responds at the member's address.
+//! The requests that this node sends to its peers. Every request or stream begins with a [`v1::Route`], which
+//! identifies the sender and the incarnation of the intended receiver. A receiver with another incarnation rejects it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -34,7 +28,6 @@ use crate::consensus::types::{Member, RaftVote, TypeConfig};
 use crate::limits::FORWARDED_ANSWER_BYTES_MAX;
 use crate::state_machine::StoreTime;
 
-/// The result of a `ReadIndex` round, which a quorum has confirmed to the current leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ConfirmedReadIndex {
     /// The log has to be applied up to this index before the read is served.
@@ -75,7 +68,6 @@ impl Peers {
         is_accepted
     }
 
-    /// Drops the state for nodes that are not among these members, and the connections to former addresses.
     pub(crate) fn retain_members(&self, members: &BTreeMap<u32, Member>) {
         let used: Vec<String> = members.iter().map(|(id, member)| self.address_of(*id, member)).collect();
         self.links.retain(|address| used.iter().any(|used| used == address));
@@ -118,7 +110,6 @@ impl Peers {
         Ok(hello.process == process)
     }
 
-    /// Invalidates the cache of [`is_process_at`](Self::is_process_at), unless it holds `process`.
     pub(super) fn drop_cached_process_unless(&self, id: u32, process: Option<u64>) {
         self.processes.lock().retain(|member, (_, found)| *member != id || Some(*found) == process);
     }
@@ -128,7 +119,6 @@ impl Peers {
         addresses.member_record(id).map(|member| addresses.address_of(id, member).to_owned())
     }
 
-    /// The reason for the last failed request to a member.
     pub(crate) fn last_failure(&self, id: u32) -> Option<String> {
         let link = self.address_of_id(id).and_then(|address| self.links.get(&address, ConnectionClass::Control).ok());
         let lookup = link.as_ref().and_then(Link::dns_error);
@@ -143,13 +133,11 @@ impl Peers {
         id.map_or(Some(any), |id| self.too_old.problem(Some(&self.address_of_id(id)?)))
     }
 
-    /// Converts `status` to openraft's `Unreachable` error, and keeps the reason for [`Self::last_failure`].
     pub(super) fn unreachable_error(&self, id: u32, status: Status) -> RPCError<TypeConfig> {
         self.table.update(id, |peer| peer.last_failure = Some(root_cause_text(&status)));
         unreachable_error(status)
     }
 
-    /// How long a small request to a member may go without a response.
     pub(super) fn timeout(&self, id: u32, member: &Member) -> Duration {
         self.links.timeout(&self.address_of(id, member))
     }
@@ -159,7 +147,6 @@ impl Peers {
         Ok(self.links.get(address, class)?.client())
     }
 
-    /// The header of a request from this process to the member `to`.
     pub(super) fn route(&self, to: u32, to_incarnation: u64) -> v1::Route {
         v1::Route {
             // 0: this node belongs to no cluster yet.
@@ -181,8 +168,7 @@ impl Peers {
         initial_cluster: Vec<v1::InitialMember>,
         addresses: Option<v1::Addresses>,
     ) -> Result<v1::HelloResponse, String> {
-        // A node that may be a clone is restricted to the addresses in its own configuration. To any other address, it
-        // may send only a hello that omits its own addresses. `get_for_any_address` skips the restriction for that.
+        // To an address that it may not contact, a confined node sends only a hello that omits its own addresses.
         let addresses = addresses.filter(|_| self.addresses.current().may_contact(address));
         let request = v1::HelloRequest { initial_cluster, addresses, ..self.hello_request(to) };
         let link = self
@@ -233,14 +219,12 @@ impl Peers {
         self.probe_record(id, &member).await.ok()
     }
 
-    /// Whether the response to a hello for node `to` comes from a different node, or from a node of another cluster.
     pub(super) fn is_unexpected_node(&self, to: u32, hello: &v1::HelloResponse) -> bool {
         // A cluster ID of 0 means no cluster yet, and a `to` of 0 accepts any node.
         let is_of_another_cluster = self.local.cluster_id().is_some_and(|own| ![0, own].contains(&hello.cluster_id));
         to != 0 && (hello.node_id != to || is_of_another_cluster)
     }
 
-    /// A hello request that carries only the sender's identity.
     pub(super) fn hello_request(&self, to: u32) -> v1::HelloRequest {
         let any_incarnation = 0;
         v1::HelloRequest {
@@ -263,7 +247,6 @@ impl Peers {
         let link = self.links.get(&self.address_of(to, member), ConnectionClass::Control)?;
         // The leader may have to ask members that are further away.
         let timeout = link.timeout + self.table.quorum_round_trip();
-        // The request ends as soon as a later term has a leader.
         let mut client = link.client();
         let is_replaced =
             |leader: &Option<LeaderInfo>| leader.is_some_and(|leader| leader.term > vote.leader_id().term);
@@ -277,7 +260,6 @@ impl Peers {
         Ok(ConfirmedReadIndex { index: LogIndex(response.index), store_time })
     }
 
-    /// Opens the stream on which requests are forwarded to a leader.
     pub(crate) fn open_forwarder(
         &self,
         to: u32,
@@ -285,7 +267,6 @@ impl Peers {
         leader: watch::Receiver<Option<LeaderInfo>>,
     ) -> Result<Forwarder, ForwardError> {
         let address = self.address_of(to, member);
-        // `NotTaken`: the request was certainly not executed.
         let link = |class| {
             self.links.get(&address, class).map_err(|status| ForwardError::NotTaken(status.message().to_owned()))
         };
@@ -301,7 +282,6 @@ impl Peers {
         Ok(forwarder)
     }
 
-    /// Asks a member for the hash of its state after the entry at `index`. `kind` is the version of the hash function.
     pub(crate) async fn fetch_state_hash(
         &self,
         to: u32,
@@ -316,7 +296,6 @@ impl Peers {
         Ok(hash.map(|hash| StateHash { index, kind, hash }))
     }
 
-    /// Tells a member that its state has diverged from the cluster's.
     pub(crate) async fn notify_diverged(&self, to: u32, member: &Member, expected: StateHash) -> Result<(), Status> {
         let StateHash { index, kind, hash } = expected;
         let route = Some(self.route(to, member.incarnation));

@@ -2,8 +2,7 @@
 //!
 //! Followers send each other no Raft messages until the leader fails. If they connected only then, an election would
 //! depend on DNS, and forwarding would depend on a leader that still accepts connections. So every member periodically
-//! sends a hello request on each connection that it may need at short notice. A hello response has a random `process`
-//! ID, which tells a member from a second process that runs on a copy of the member's data directory.
+//! sends a hello on each connection that it may need at short notice.
 //!
 //! DNS caches disagree for a while after a host name has moved. So when DNS stops listing the IP address of a
 //! connection, a member keeps that connection until the peer responds at the newly listed address.
@@ -33,8 +32,6 @@ const ROUND_PAUSE_FACTOR: u32 = 2;
 /// because it and the other voters cannot reach each other yet.
 const SHORT_PAUSE: Duration = Duration::from_millis(200);
 
-/// Each peer gets one connection for heartbeats and votes (`Control`), one for log entries (`Data`), and one for client
-/// requests to the leader (`Forwarding`).
 const PERSISTENT_CLASSES: [ConnectionClass; 3] =
     [ConnectionClass::Control, ConnectionClass::Data, ConnectionClass::Forwarding];
 
@@ -66,7 +63,6 @@ impl ConnectionKeeper {
         }
     }
 
-    /// Saves the IP addresses and feature levels of the current members, and drops those of former members.
     async fn save_peer_data(&self, membership: &Membership) {
         let (peers, members) = (&self.peers, &membership.members);
         if !members.is_empty() {
@@ -78,7 +74,6 @@ impl ConnectionKeeper {
         }
     }
 
-    /// Each round checks every connection to every other member. A membership change starts a new round at once.
     async fn run_rounds(&self, mut membership: watch::Receiver<Membership>, round_ended: &Notify) {
         let (peers, mut already_logged, mut has_reached_itself) = (&self.peers, BTreeSet::new(), false);
         loop {
@@ -91,7 +86,6 @@ impl ConnectionKeeper {
             let round = async {
                 let (this_node, others): (Vec<_>, Vec<_>) =
                     members.iter().partition(|(id, ..)| *id == peers.local.node_id);
-                // The timeouts of large transfers grow with the number of peers, which share this node's uplink.
                 peers.links.set_peer_count(others.len());
                 join_all(
                     others
@@ -102,8 +96,6 @@ impl ConnectionKeeper {
                 for (id, address, _) in &others {
                     log_dns_failure(peers, *id, address, &mut already_logged);
                 }
-                // A node listens on its own host name by default, so a restart needs that IP address too. One successful
-                // hello to itself records the address in the address book.
                 if let Some((id, address, member)) =
                     this_node.first().filter(|_| !has_reached_itself && !others.is_empty())
                 {
@@ -119,7 +111,6 @@ impl ConnectionKeeper {
                 let is_waiting_for_voters = self.connectivity.readiness_problem(&current).is_some();
                 if !is_waiting_for_voters {
                     let pause = (ROUND_PAUSE_FACTOR * peers.links.base_timeout).saturating_sub(SHORT_PAUSE);
-                    // A hello from a process that this node is not connected to, such as a restarted peer, ends the pause.
                     let _ = tokio::time::timeout(pause, self.connectivity.hello_from_unconnected_peer.notified()).await;
                 }
             };
@@ -169,7 +160,6 @@ impl ConnectionKeeper {
             link.unpin_ip_address();
             peers.links.close(address, class);
             let process_to_keep = None;
-            // Forgets which process was verified at the address, so that the next vote request verifies it again.
             peers.drop_cached_process_unless(id, process_to_keep);
             // The member is whichever process responds at its address now. Another process at the old IP address runs on a
             // copy of the member's data, so its streams are aborted. The streams of the same process may continue.
@@ -186,7 +176,6 @@ impl ConnectionKeeper {
                 // Only one connection's IP address is saved, or a name with several addresses would change the address
                 // book's file in every round.
                 if let Some(endpoints) = link.endpoints().filter(|_| class == ConnectionClass::Data) {
-                    // New connections of all classes use this IP address from now on, whatever a stale DNS cache says.
                     link.pin_ip_address();
                     peers.links.address_book.record(address, endpoints);
                 }
@@ -203,7 +192,6 @@ impl ConnectionKeeper {
             // On the control connection, pings have a short timeout and close a dead connection by themselves.
             Err(_) => {}
         }
-        // Drops the saved IP address if DNS no longer lists it.
         peers.links.address_book.drop_outdated(address, &link.dialer);
         None
     }
@@ -218,11 +206,8 @@ async fn find_at_new_address(peers: &Peers, id: u32, address: &str, link: &Link)
     (new_link.endpoints()?.remote != old.remote && !peers.is_unexpected_node(id, &hello)).then_some(hello)
 }
 
-/// Logs, once for each DNS outage, that a member is reached at its cached address. `already_logged` has the members
-/// whose current outage has been logged.
 fn log_dns_failure(peers: &Peers, id: u32, address: &str, already_logged: &mut BTreeSet<u32>) {
     let Ok(link) = peers.links.get(address, ConnectionClass::Control) else { return };
-    // An unconfirmed address is a last known IP address, which DNS had not confirmed when the connection was opened.
     let dns_outage = link.dialer.dns_problem().zip(link.endpoints()).filter(|_| link.uses_unconfirmed_address());
     match dns_outage {
         Some((reason, endpoints)) if already_logged.insert(id) => {

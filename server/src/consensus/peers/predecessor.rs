@@ -1,8 +1,8 @@
 //! Fences a *predecessor*: a process that was paused or partitioned, and returns after another process has taken over
 //! its node ID.
 //!
-//! In openraft, a *vote* is a term and the ID of the node that was voted for. Every Raft request carries the sender's
-//! vote. A node treats any vote with its own ID as its own election, so without fencing, a term could have two leaders:
+//! Every Raft request carries the sender's vote. A node treats any vote with its own ID as its own election, so without
+//! fencing, a term could have two leaders:
 //! ```text
 //! 1, leader in term 1            voter 2                         1', which replaces 1
 //! is paused                      votes for 1' ─────────────────► leads in term 3
@@ -29,7 +29,6 @@ use d_engine_proto::v1;
 
 use crate::consensus::types::{NO_NODE_ID, RaftVote, StoredMembership, to_log_position};
 
-/// Whether `vote` is for the node with this ID, whichever process that was.
 pub(crate) fn is_vote_for(vote: &RaftVote, id: u32) -> bool {
     vote.leader_id().voted_for == id
 }
@@ -60,7 +59,6 @@ pub(crate) fn snapshot_response_vote(sent: RaftVote, receiver_vote: RaftVote) ->
 /// If `term` is `None`, the request is treated as coming from a predecessor. That is harmless, because such requests,
 /// like ReadIndex or a forwarded request, are of no use when sent to a lagging member.
 ///
-/// `effective` is the latest membership in this node's log, which may not be committed yet.
 pub(crate) fn is_sender_replaced(
     route: &v1::Route,
     term: Option<u64>,
@@ -72,7 +70,6 @@ pub(crate) fn is_sender_replaced(
     recorded(committed).is_some_and(|incarnation| incarnation != route.from_incarnation)
         // A sender that `effective` records is a successor whose membership is not committed yet.
         && recorded(effective) != Some(route.from_incarnation)
-        // `None` is less than every term.
         && term < committed_membership_term()
         && guard!("superseded")
 }

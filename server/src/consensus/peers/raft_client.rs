@@ -48,7 +48,6 @@ const PROBE_FIRST_BYTES: usize = 64 << 10;
 /// A request with at least this many bytes of entries may, with its headers, be lost on a link with a wrong MTU.
 const LARGE_PACKET_BYTES: usize = 512;
 
-/// How many reasons for failed snapshot transfers are remembered, so that they are not logged again.
 const SNAPSHOT_FAILURES_MAX: usize = 8;
 
 impl RaftNetworkFactory<TypeConfig> for Arc<RaftNetwork> {
@@ -64,14 +63,12 @@ impl RaftNetworkFactory<TypeConfig> for Arc<RaftNetwork> {
     }
 }
 
-/// openraft's client for one peer.
 pub(crate) struct RaftClient {
     network: Arc<RaftNetwork>,
     target: u32,
     member: Member,
     class: ConnectionClass,
     heartbeats: LeaseHeartbeats,
-    /// The reasons for failed snapshot transfers that have been logged.
     snapshot_failures: Vec<String>,
 }
 
@@ -96,7 +93,6 @@ impl RaftClient {
         self.network.peers.route(self.target, self.member.incarnation)
     }
 
-    /// The key under which the peer's acknowledged entries are recorded. Another vote or incarnation starts afresh.
     fn follower(&self, leader_vote: RaftVote) -> FollowerSession {
         FollowerSession { id: self.target, incarnation: self.member.incarnation, leader_vote }
     }
@@ -105,14 +101,11 @@ impl RaftClient {
         self.network.peers.timeout(self.target, &self.member)
     }
 
-    /// The timeout for appends. It may exceed [`Self::timeout`], because an append also waits for the peer's disk.
     fn append_timeout(&self) -> Duration {
         let link_timeout = self.timeout();
         self.network.peers.table.get(self.target, |peer| peer.latency.append_timeout(Moment::now(), link_timeout))
     }
 
-    /// Fails while this leader has lost its quorum and stays silent, so that the others can elect a new leader.
-    /// openraft tries again soon.
     fn check_may_send(&self) -> Result<(), Unreachable<TypeConfig>> {
         if self.network.failover.must_stop_sending() {
             Err(Unreachable::from_string("this leader has no quorum"))
@@ -121,8 +114,6 @@ impl RaftClient {
         }
     }
 
-    /// Fails while this node must not campaign: for example, it still waits for its leader, or backs off after a failed
-    /// election. openraft tries again after its election timeout.
     fn check_may_campaign(&self, request: &VoteRequest<TypeConfig>) -> Result<(), Unreachable<TypeConfig>> {
         if self.network.failover.must_delay_campaign(request) {
             Err(Unreachable::from_string("it is too early to campaign"))
@@ -171,7 +162,6 @@ impl RaftClient {
         Ok(is_new_to_openraft.then_some(response))
     }
 
-    /// Checks whether the member has an entry on its disk, with an empty append after that entry.
     async fn probe_entry(
         &mut self,
         vote: RaftVote,
@@ -196,7 +186,6 @@ impl RaftClient {
 }
 
 impl NetBackoff<TypeConfig> for RaftClient {
-    /// `None` makes openraft use the backoff from its configuration.
     fn backoff(&self) -> Option<Backoff> {
         None
     }
@@ -214,7 +203,6 @@ impl NetStreamAppend<TypeConfig> for RaftClient {
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
-        // Only openraft's heartbeat client has the class `Control`. Its requests renew the leader lease.
         if self.class == ConnectionClass::Control {
             let responses = stream::unfold((self, input), move |(this, mut input)| async move {
                 let request = input.next().await?;
@@ -262,7 +250,6 @@ impl NetStreamAppend<TypeConfig> for RaftClient {
             let force_snapshot_below = Arc::clone(&self.network.force_snapshot_below);
             let peer_stream =
                 PeerStream { peer, requests, responses, response_timeout, peer_count, force_snapshot_below };
-            // The pipeline feeds `first` and then `input` into `requests`, and yields the peer's responses.
             Ok(AppendPipeline::new(
                 first,
                 input,
@@ -282,11 +269,9 @@ impl NetVote<TypeConfig> for RaftClient {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        // This node has promised a leader not to vote for another candidate yet, and that includes itself.
         if self.network.leadership.vote_promise.forbids_vote(Moment::now(), &rpc) {
             return Err(unreachable_error(Status::failed_precondition("the leader may still hold its lease")));
         }
-        // `VOTE_TIMEOUT` is long, because a late vote still counts unless the next election has begun.
         let timeout = if guard!("election-backoff") { VOTE_TIMEOUT.max(self.timeout()) } else { option.soft_ttl() };
         let mut client = self.control_client()?;
         let call = client.vote(vote_request_to_wire(self.route(), &rpc, &self.network.peers.own_address()));

@@ -10,7 +10,6 @@ use crate::limits::REPEATED_WARNING_LOG_PAUSE;
 pub(crate) struct RateLimitedWarning(Mutex<Moment>);
 
 impl RateLimitedWarning {
-    /// Whether to log the warning now. If so, it is due again after [`REPEATED_WARNING_LOG_PAUSE`].
     pub(crate) fn should_log(&self) -> bool {
         let (now, mut next) = (Moment::now(), self.0.lock());
         let is_due = now >= *next;

@@ -16,22 +16,16 @@ use super::forwarder::Forwarder;
 use super::links::Link;
 use crate::consensus::election::LeaderInfo;
 
-/// Watches one [`Forwarder`]: the gRPC stream that forwards requests to the leader of one term.
 pub(super) struct SilentLeaderCheck {
     pub(super) forwarder: Forwarder,
-    /// The connection that carries the stream.
     pub(super) forwarding: Link,
-    /// The connection to the same leader on which `hello` is sent as the probe.
     pub(super) control: Link,
     pub(super) hello: v1::HelloRequest,
     pub(super) response_timeout: Duration,
 }
 
 impl SilentLeaderCheck {
-    /// Aborts the forwarding connection once its leader is deposed and does not respond. Runs until the stream ends.
-    /// `leader` publishes the leader that this node currently knows.
     pub(super) async fn run(self, mut leader: watch::Receiver<Option<LeaderInfo>>) {
-        // Waits for a change of leader. The timeout only serves to notice that the stream has ended.
         while timeout(self.response_timeout, leader.changed()).await.is_err() {
             if self.forwarder.has_ended() {
                 return;

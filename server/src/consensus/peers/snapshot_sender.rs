@@ -24,8 +24,8 @@ const WRITE_TIMEOUT_FACTOR: u32 = 10;
 /// How long the receiver may take to accept a transfer, in the same unit. Includes the round trips of a new connection.
 const OPEN_TIMEOUT_FACTOR: u32 = 10;
 
-/// Sends the chunks that the receiver does not have yet, with a bounded number in flight. Returns the receiver's vote
-/// once it has installed or rejected the snapshot. `vote` is this leader's vote: in openraft, its term and node ID.
+/// Sends the chunks that the receiver does not have yet, with a bounded number in flight. Returns this leader's `vote`
+/// once the receiver has installed the snapshot, or the receiver's higher vote.
 pub(super) async fn send_snapshot(
     network: &RaftNetwork,
     route: v1::Route,
@@ -43,9 +43,6 @@ pub(super) async fn send_snapshot(
         state_machine: network.peers.local.state_machine_name.to_owned(),
     };
     let (requests, request_queue) = mpsc::channel(1 + SNAPSHOT_CHUNKS_IN_FLIGHT_MAX);
-    // The receiver returns this leader's vote on success, and otherwise its own higher vote. A higher vote for this
-    // node's ID may be meant for a node that has replaced this one under the same ID. So `snapshot_response_vote` keeps
-    // only the term of such a vote.
     let decode_final_vote =
         |returned| vote_from_wire(Some(returned)).map(|returned| snapshot_response_vote(vote, returned));
     let peer_ended = || Status::unavailable("the peer ended the snapshot transfer");
@@ -56,8 +53,6 @@ pub(super) async fn send_snapshot(
         with_timeout(OPEN_TIMEOUT_FACTOR * base_timeout, client.snapshot(ReceiverStream::new(request_queue)))
             .await?
             .into_inner();
-    // While the member makes progress, this leader retains the log entries after the snapshot, which the member needs
-    // next. `progress` reports that progress.
     let mut progress = network.catch_ups.begin_transfer(route.to, snapshot.position().index.get());
     // No timeout: the receiver may have to checksum the files that it already has.
     let resume = match responses.message().await?.and_then(|response| response.result) {
@@ -80,7 +75,6 @@ pub(super) async fn send_snapshot(
         while in_flight.len() < SNAPSHOT_CHUNKS_IN_FLIGHT_MAX
             && let Some(mut outgoing) = unsent.take()
         {
-            // `unless_closed` skips the read once the node has stopped and released its data directory.
             let read_task = crate::work::spawn_blocking(
                 network.file_io_gate.unless_closed(move || (outgoing.next_chunk(), outgoing)),
             );

@@ -1,6 +1,5 @@
-//! Makes the members take turns in building snapshots of a custom state machine: one that an application supplies.
-//! Such a state machine may be unable to apply commands while it is saved. All members apply the same entries, so they
-//! would otherwise all pause for a snapshot at the same moment.
+//! Makes the members take turns in building snapshots of a custom state machine, which may be unable to apply commands
+//! while it is saved. All members apply the same entries, so they would otherwise all pause at the same moment.
 //!
 //! Correctness does not depend on mutual exclusion, so a member that does not respond blocks no other member.
 
@@ -12,7 +11,6 @@ use futures_util::future::join_all;
 use super::network::Peers;
 use crate::consensus::types::Membership;
 
-/// How long a member may take to report whether it is building a snapshot, or waiting to build one.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Whether no other member is building a snapshot, and no member with a lower ID is waiting to build one.
@@ -22,7 +20,6 @@ pub(crate) async fn may_build_snapshot(peers: Peers, membership: Membership) -> 
     let peer_goes_first = others.map(|(id, (member, _))| async move {
         match peers.probe_member_within(id.get(), member, REPORT_TIMEOUT).await.map(|peer| peer.snapshot_phase()) {
             Ok(SnapshotPhase::Building) => true,
-            // The peer is waiting to build a snapshot too.
             Ok(SnapshotPhase::Due) => id.get() < own_id,
             Ok(SnapshotPhase::Unspecified) | Err(_) => false,
         }

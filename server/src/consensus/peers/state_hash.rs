@@ -9,32 +9,26 @@ use tokio::sync::watch;
 
 use crate::state_machine::StateDigest;
 
-/// The hash of a node's state after a log entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct StateHash {
-    /// The index of the last entry that was applied to the hashed state.
     pub(crate) index: LogIndex,
     /// Identifies the hash function, including its version. Hashes from different functions are not comparable.
     pub(crate) kind: u32,
-    /// The hash.
     pub(crate) hash: u64,
 }
 
 impl StateHash {
-    /// Whether the two hashes are comparable, and differ.
     pub(crate) fn contradicts(self, other: Self) -> bool {
         (self.index, self.kind) == (other.index, other.kind) && self.hash != other.hash
     }
 }
 
-/// The last hash of this node's state, and any mismatch that was reported for it.
 #[derive(Debug, Default)]
 pub(crate) struct StateHashes {
     pub(crate) local_hash: watch::Sender<Option<StateHash>>,
     /// The correct hash, once the consistency check has reported that this node's hash is wrong.
     pub(crate) mismatch: watch::Sender<Option<StateHash>>,
-    /// The latest hash that an application's own state machine has computed, with the index of the entry after which it
-    /// did so. A `StateDigest` is a `StateHash` without the index, and its `version` becomes the `kind`.
+    /// The latest hash that an application's own state machine has computed, and the entry after which it did so.
     pub(crate) digests: watch::Sender<Option<(LogIndex, StateDigest)>>,
 }
 

@@ -8,7 +8,6 @@ use d_engine_common::{guard, reached};
 use crate::clock::Moment;
 use crate::consensus::cluster::TIMEOUT_GROWTH_MAX;
 
-/// The pause between two measurements of a link.
 const MEASUREMENT_PAUSE: Duration = Duration::from_secs(2);
 
 /// The timeout for connection setup, pings and small requests to one address. A request that times out does not show

@@ -28,7 +28,6 @@ pub(crate) fn is_too_old(hello: &v1::HelloResponse) -> bool {
     hello.candidacy.is_none() || hello.connected.is_empty()
 }
 
-/// The error for a request from, or to, node `id`.
 fn too_old_status(id: u32) -> Status {
     Status::failed_precondition(describe(id))
 }
@@ -37,7 +36,6 @@ fn describe(id: u32) -> String {
     format!("node {id}: {TOO_OLD}")
 }
 
-/// The nodes whose last hello response was [too old](is_too_old), by their peer address.
 #[derive(Default)]
 pub(crate) struct TooOldNodes(Mutex<BTreeMap<String, TooOldNode>>);
 
@@ -49,7 +47,6 @@ struct TooOldNode {
 }
 
 impl TooOldNodes {
-    /// Records the response of the node at `address`, and logs an error if that node is too old.
     pub(super) fn note_hello_response(&self, address: &str, hello: &v1::HelloResponse) {
         let mut nodes = self.0.lock();
         if !is_too_old(hello) {
@@ -67,19 +64,16 @@ impl TooOldNodes {
         self.0.lock().retain(|address, _| is_used(address));
     }
 
-    /// Rejects a request from a process that is too old.
     pub(crate) fn check_sender(&self, route: &v1::Route) -> Result<(), Status> {
         let is_rejected =
             self.0.lock().values().any(|node| (node.id, node.process) == (route.from, route.from_process));
         if is_rejected { Err(too_old_status(route.from)) } else { Ok(()) }
     }
 
-    /// Rejects a request to an address at which a node is too old.
     pub(super) fn check_address(&self, address: &str) -> Result<(), Status> {
         self.0.lock().get(address).map_or(Ok(()), |node| Err(too_old_status(node.id)))
     }
 
-    /// Describes the node at `address` if it is too old; without an address, any such node.
     pub(crate) fn problem(&self, address: Option<&str>) -> Option<String> {
         let nodes = self.0.lock();
         nodes.iter().find(|(at, _)| address.is_none_or(|address| address == *at)).map(|(_, node)| describe(node.id))

@@ -1,7 +1,4 @@
 //! Conversions between openraft's messages and the protobuf messages of the peer protocol.
-//!
-//! In openraft, a *vote* is a term and a node ID. It is *committed* once a quorum has granted it, so a committed vote
-//! names the leader of its term.
 
 use d_engine_proto::v1;
 use openraft::errors::{RPCError, Unreachable};
@@ -89,9 +86,6 @@ pub(crate) fn append_result_to_wire(result: &AppendResult<TypeConfig>) -> v1::Ap
     v1::AppendResponse { result: Some(result), ..v1::AppendResponse::default() }
 }
 
-/// Decodes a response for the node `leader`. A higher vote for that node's own ID was cast for another process with
-/// that ID, such as one on a copy of its data. `clear_vote_if_for` keeps only the vote's term, or openraft would treat
-/// that election as its own.
 pub(super) fn append_result_from_wire(
     response: v1::AppendResponse,
     leader: u32,
@@ -127,7 +121,6 @@ pub(super) fn vote_request_to_wire(
     request
 }
 
-/// The candidate's peer address; `None` if the request has none.
 pub(crate) fn candidate_address_from_wire(request: &Request<v1::VoteRequest>) -> Option<String> {
     let address = request.metadata().get_bin(CANDIDATE_ADDRESS)?.to_bytes().ok()?;
     Some(String::from_utf8_lossy(&address).into_owned())
@@ -149,8 +142,6 @@ pub(crate) fn vote_request_from_wire(
     Ok(decoded)
 }
 
-/// Encodes a vote response. If a denial carries a vote for the candidate's ID, only its term is sent: that vote may be
-/// for another process with the ID, and the candidate would treat it as its own.
 pub(crate) fn vote_response_to_wire(response: &VoteResponse<TypeConfig>, candidate: u32) -> v1::VoteResponse {
     let vote = if response.vote_granted { response.vote } else { clear_vote_if_for(response.vote, candidate) };
     v1::VoteResponse {
@@ -160,8 +151,7 @@ pub(crate) fn vote_response_to_wire(response: &VoteResponse<TypeConfig>, candida
     }
 }
 
-/// Decodes a vote response. Clears the candidate's ID from a denial as [`vote_response_to_wire`] does, so that safety
-/// does not rest on the voter alone.
+/// Clears the candidate's ID from a denial as the voter does, so that safety does not rest on the voter alone.
 pub(super) fn vote_response_from_wire(
     response: v1::VoteResponse,
     candidate: u32,

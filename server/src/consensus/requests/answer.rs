@@ -15,16 +15,10 @@ pub(crate) enum ProposeError {
     NotLeader,
     /// Certainly not applied: too many bytes of proposals are pending.
     #[error("too many writes are pending: the limit is {pending_bytes_max} bytes")]
-    Overloaded {
-        /// The limit that was reached.
-        pending_bytes_max: usize,
-    },
+    Overloaded { pending_bytes_max: usize },
     /// Certainly not applied: the command does not fit into a log entry.
     #[error("the command has {bytes} bytes, the limit is {COMMAND_BYTES_MAX}")]
-    TooLarge {
-        /// The size of the command.
-        bytes: usize,
-    },
+    TooLarge { bytes: usize },
     /// Outcome unknown: the next leader may or may not commit the command.
     #[error("leadership was lost after the proposal was accepted")]
     LeadershipLost,

@@ -1,6 +1,5 @@
-//! A [`CompletionQueue`] collects the answers (responses) to many proposed commands of one caller, so
-//! that one log entry wakes the caller once. It also tells the proposer, which dequeues commands and
-//! batches them into log entries, whether the caller is still waiting, and which commands were withdrawn.
+//! Collects the answers to many proposed commands of one caller, so that one log entry wakes the caller once. It also
+//! tells the proposer whether the caller is still waiting, and which commands were withdrawn.
 
 use std::collections::BTreeSet;
 use std::mem;
@@ -46,7 +45,6 @@ impl CompletionQueue {
         Poll::Ready(())
     }
 
-    /// Frees unused buffer capacity.
     pub(crate) fn shrink(&self) {
         self.0.state.lock().answers.shrink_to_fit();
     }
@@ -81,7 +79,6 @@ impl Drop for CompletionQueue {
     }
 }
 
-/// The part of a `CompletionQueue` that the caller shares with its pending proposals.
 #[derive(Debug, Default)]
 pub(super) struct SharedCompletionQueue {
     state: Mutex<State>,
@@ -93,9 +90,7 @@ struct State {
     waker: Option<Waker>,
     /// The serial of the last dequeued proposal. One caller's proposals are dequeued in the order of their serials.
     last_dequeued: Option<u64>,
-    /// Serials of withdrawn proposals that have not been dequeued yet.
     withdrawn: BTreeSet<u64>,
-    /// Whether the caller has dropped its `CompletionQueue`.
     closed: bool,
 }
 
@@ -126,11 +121,9 @@ impl SharedCompletionQueue {
     }
 }
 
-/// Holds the lock of a caller's state, so that the caller cannot withdraw a proposal while it is dequeued.
 pub(super) struct DequeueGuard<'a>(parking_lot::MutexGuard<'a, State>);
 
 impl DequeueGuard<'_> {
-    /// Whether the caller has dropped its [`CompletionQueue`].
     pub(super) fn is_caller_gone(&self) -> bool {
         self.0.closed
     }

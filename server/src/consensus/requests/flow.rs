@@ -9,9 +9,8 @@ pub(crate) enum ProposalFlow {
     /// Renewals and expiry of client leases, which go ahead of all other flows. The tasks that propose them limit how
     /// many are queued, and the proposal queue limits how many are in flight.
     Leases,
-    /// Proposals with no recorded client address: those of the node's own tasks and the embedding application.
-    /// A client that authenticates with a peer certificate is
-    /// treated like a member, so its address is not recorded either.
+    /// Proposals with no recorded client address: those of the node's own tasks, of the embedding application, and of
+    /// clients that authenticate with a peer certificate.
     Local,
     /// A client connection to any member, identified by the client's socket address.
     Connection(SocketAddr),

@@ -21,11 +21,8 @@ use crate::consensus::peers::{ForwardError, Forwarder};
 use crate::feature_level::FeatureLevel;
 use crate::limits::PROPOSAL_OVERHEAD_BYTES;
 
-/// Serves a forwarded request within the timeout that it is given, and returns the response.
 pub(crate) type ForwardHandler = Arc<dyn Fn(Bytes, Duration) -> BoxFuture<'static, Bytes> + Send + Sync>;
 
-/// The stream that carries a request: one for lease requests, one for flows (client connections) with few outstanding
-/// requests, and one for busy flows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum StreamClass {
     Leases,
@@ -33,11 +30,9 @@ enum StreamClass {
     Heavy,
 }
 
-/// This node's handler for forwarded requests, and its streams to the leader.
 #[derive(Default)]
 pub(crate) struct Forwarding {
     handler: OnceLock<ForwardHandler>,
-    /// Returns the cluster's feature level: which kinds of log entry its members must be able to apply.
     feature_level: OnceLock<Box<dyn Fn() -> FeatureLevel + Send + Sync>>,
     /// The streams to the last leader that requests were forwarded to, by [`StreamClass`].
     forwarders: [Mutex<Option<(LeaderInfo, Forwarder)>>; 3],
@@ -45,7 +40,6 @@ pub(crate) struct Forwarding {
     outstanding: Mutex<BTreeMap<ProposalFlow, usize>>,
 }
 
-/// A forwarded request, whose cost counts for its flow until this value is dropped.
 pub(crate) struct OutstandingRequest<'a> {
     forwarding: &'a Forwarding,
     flow: ProposalFlow,
@@ -60,8 +54,6 @@ impl fmt::Debug for Forwarding {
 }
 
 impl Forwarding {
-    /// Sets the handler for forwarded requests, and the function that returns the cluster's feature level. Only the
-    /// first call has an effect.
     pub(crate) fn set_handler(
         &self,
         handler: ForwardHandler,
@@ -76,7 +68,6 @@ impl Forwarding {
     }
 
     /// Counts a request for its flow, and chooses its stream by the flow's outstanding cost, including this request.
-    /// `LIGHT_FLOW_COST_MAX` is the threshold by which the leader's queue also tells light flows from heavy ones.
     pub(crate) fn track_request(&self, flow: ProposalFlow, request: &Bytes) -> OutstandingRequest<'_> {
         let cost = request.len() + PROPOSAL_OVERHEAD_BYTES;
         let total = *self.outstanding.lock().entry(flow).and_modify(|total| *total += cost).or_insert(cost);
@@ -95,8 +86,6 @@ impl Forwarding {
 }
 
 impl OutstandingRequest<'_> {
-    /// The stream of this request's class to `leader`. Calls `open` unless the cached stream is to that leader, in the
-    /// same term, and has not ended.
     pub(crate) fn get_or_open_stream(
         &self,
         leader: LeaderInfo,

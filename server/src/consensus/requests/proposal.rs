@@ -16,10 +16,8 @@ use crate::consensus::types::COMMAND_OVERHEAD_BYTES;
 use crate::feature_level::FeatureLevel;
 use crate::limits::{BATCH_BYTES_MAX, BATCH_COMMANDS_MAX, PROPOSAL_OVERHEAD_BYTES};
 
-/// A command's requirements for the log entry that carries it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct EntryRequirements {
-    /// The set of commands that a member's release must support in order to apply this command.
     pub(crate) level: FeatureLevel,
     /// Whether the command must be the first of its entry, because the commands of an entry share a limit on the size
     /// of their responses, and this command may need all of it.
@@ -29,11 +27,9 @@ pub(crate) struct EntryRequirements {
 }
 
 impl EntryRequirements {
-    /// No requirements: every release supports the `Base` level.
     pub(crate) const NONE: Self = Self { level: FeatureLevel::Base, must_be_first: false, term: None };
 }
 
-/// The resources that pending commands use.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ProposalLoad {
     /// Memory, which counts towards `raft.backpressure.max_pending_bytes`.
@@ -57,7 +53,6 @@ impl std::ops::AddAssign for ProposalLoad {
     }
 }
 
-/// A command of a proposal.
 pub(super) struct Command {
     pub(super) tag: OperationTag,
     pub(super) encoded: Bytes,
@@ -71,7 +66,6 @@ impl Command {
     }
 }
 
-/// The recipient of a proposal's responses.
 pub(super) enum Recipient {
     /// The caller of a single command; `None` once the command has been moved into an entry.
     One(Option<oneshot::Sender<Answer>>),
@@ -105,7 +99,6 @@ impl Proposal {
         matches!(&self.recipient, Recipient::One(sender) if sender.as_ref().is_none_or(oneshot::Sender::is_closed))
     }
 
-    /// Responds to each command with the next one of `results`.
     pub(super) fn respond(mut self, results: &mut impl Iterator<Item = Answer>) {
         self.respond_to_remaining(results);
     }
@@ -115,7 +108,6 @@ impl Proposal {
         match &mut self.recipient {
             Recipient::One(sender) => {
                 if let (Some((_, answer)), Some(sender)) = (answers.next(), sender.take()) {
-                    // The caller may have stopped waiting.
                     let _ = sender.send(answer);
                 }
             }
@@ -127,10 +119,8 @@ impl Proposal {
         self.respond(&mut std::iter::repeat_with(|| Err(error.clone())));
     }
 
-    /// Fails the commands of a queued proposal, except those that were withdrawn.
     pub(super) fn fail_unless_withdrawn(mut self, error: &ProposeError) {
         if let Recipient::Many(completions) = &self.recipient {
-            // `mark_dequeued` returns false for a withdrawn command.
             let mut queue = completions.lock_for_dequeue();
             self.commands.retain(|command| queue.mark_dequeued(command.tag.serial));
         }
@@ -177,7 +167,6 @@ impl Proposal {
             Recipient::One(_) => {}
             Recipient::Many(completions) => {
                 let mut queue = completions.lock_for_dequeue();
-                // `mark_dequeued` returns false for a withdrawn command, and prevents a later withdrawal.
                 taken.commands.retain(|command| !queue.is_caller_gone() && queue.mark_dequeued(command.tag.serial));
             }
         }

@@ -2,8 +2,7 @@
 //!
 //! No command waits for others to arrive: an idle system adds no delay, and a busy system fills its batches while
 //! earlier batches are in flight. The queue is bounded in bytes. Beyond that bound, a proposal is rejected at once, so
-//! the caller knows that it was not applied. Each command belongs to a *flow*, such as a client connection. The queue
-//! keeps the order within a flow, and shares the log fairly between flows.
+//! the caller knows that it was not applied.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -44,11 +43,8 @@ pub(crate) struct PendingProposal {
     pub(crate) answer: oneshot::Receiver<Answer>,
 }
 
-/// The state that the proposer, its batcher and the entries in flight share.
 struct Shared {
     state: Mutex<State>,
-    /// Wakes the batcher when there are new commands, when an entry is no longer in flight, or when the proposer
-    /// closes.
     changed: Notify,
 }
 
@@ -56,7 +52,6 @@ struct State {
     queue: Queue,
     /// The entries that were proposed and are not applied yet, by [`InFlight::id`].
     unapplied: BTreeMap<u64, CommandBatch>,
-    /// Whether the proposer or its batcher is gone.
     is_closed: bool,
 }
 
@@ -78,8 +73,6 @@ impl Proposer {
         Self { shared, leadership, state_machine, pending_bytes_max }
     }
 
-    /// Proposes one command; the receiver gets its response, even if it is rejected. `requirements` constrains the log
-    /// entry that carries it: the feature level (command set) that members must support, and optionally the term.
     pub(crate) fn propose(
         &self,
         flow: ProposalFlow,
@@ -91,7 +84,6 @@ impl Proposer {
         answer
     }
 
-    /// Proposes a renewal or expiry of client leases. These commands go ahead of all other flows.
     pub(crate) fn propose_lease_command(&self, command: Bytes) -> PendingProposal {
         let (mut proposal, answer) = self.single_command_proposal(command, EntryRequirements::NONE);
         let (sender, committed) = oneshot::channel();
@@ -119,13 +111,11 @@ impl Proposer {
         requirements: EntryRequirements,
     ) -> (Proposal, oneshot::Receiver<Answer>) {
         let (sender, answer) = oneshot::channel();
-        // A tag matches a response to its command in a completion queue. A single command needs only a placeholder.
         let command = self.command(OperationTag { id: 0, serial: 0 }, command);
         (Proposal::new([command].into(), requirements, Recipient::One(Some(sender))), answer)
     }
 
     fn command(&self, tag: OperationTag, encoded: Bytes) -> Command {
-        // For fair queueing, `extra_cost` estimates the time to apply the command beyond what its size suggests.
         Command { tag, extra_cost: self.state_machine.extra_cost(&encoded), encoded }
     }
 
@@ -146,7 +136,6 @@ impl Proposer {
             drop(state);
             return proposal.fail(&ProposeError::NotLeader);
         }
-        // The queue returns the commands that exceed its memory limit.
         let rejected = state.queue.push(flow, proposal, now);
         drop(state);
         self.shared.changed.notify_one();
@@ -155,12 +144,10 @@ impl Proposer {
         }
     }
 
-    /// Bytes of proposals that wait for their response.
     pub(crate) fn pending_bytes(&self) -> usize {
         self.shared.state.lock().queue.bytes()
     }
 
-    /// Calls `visit` with every command that this node has submitted to openraft and has not applied yet.
     pub(crate) fn for_each_unapplied_command(&self, visit: impl FnMut(&[u8])) {
         let batches: Vec<CommandBatch> = self.shared.state.lock().unapplied.values().cloned().collect();
         batches.iter().flat_map(CommandBatch::commands).for_each(visit);
@@ -178,16 +165,13 @@ impl Drop for Proposer {
 /// queue, also if openraft drops the entry without a response.
 struct InFlight {
     shared: Arc<Shared>,
-    /// The entry's key in `State::unapplied`. It is not a log index.
     id: u64,
-    /// The entry's share of the queue's limits on memory and on work in flight.
     reservation: Reservation,
     /// Set only if the entry was applied. The queue adapts its limit on work in flight to that entry's latency.
     applied_at: Option<Instant>,
 }
 
 impl InFlight {
-    /// Records the outcome. `self` is dropped on return, which releases the reservation.
     fn end(mut self, is_applied: bool) {
         self.applied_at = is_applied.then(Instant::now);
     }
@@ -206,10 +190,8 @@ impl Drop for InFlight {
     }
 }
 
-/// The task that takes commands from the queue, and submits them to openraft as log entries.
 struct Batcher {
     raft: Raft,
-    /// The leader that this node knows of, if any.
     leader: watch::Receiver<Option<LeaderInfo>>,
     leadership: Arc<Leadership>,
     metrics: Arc<Metrics>,
@@ -253,7 +235,6 @@ impl Batcher {
                 let rejected = if is_leaderless { state.queue.drain() } else { Vec::new() };
                 (rejected, state.queue.has_queued())
             };
-            // A command that its caller has withdrawn (cancelled) gets no response.
             rejected.into_iter().for_each(|proposal| proposal.fail_unless_withdrawn(&ProposeError::NotLeader));
             tokio::select! {
                 biased;
@@ -269,9 +250,7 @@ impl Batcher {
         }
     }
 
-    /// Submits `proposals` to openraft as one log entry. Their callers get the responses later, from a callback.
     async fn submit(&self, mut proposals: Vec<Proposal>, in_flight: InFlight) {
-        // The store time with its term. `None` unless this node leads and has applied the first entry of its term.
         let term_time = self.leadership.store_clock.term_time();
         // Lets the simulation change the term after the store time was read. A real thread can be preempted anywhere,
         // but a simulated one only where it yields.
@@ -286,18 +265,15 @@ impl Batcher {
         if proposals.is_empty() {
             return;
         }
-        // Without a store time, the entry carries time zero, and applying it does not advance the store time.
         let store_time = term_time.map_or_else(StoreTime::default, |term_time| term_time.store_time);
         let mut commands = Vec::with_capacity(proposals.iter().map(|proposal| proposal.commands.len()).sum());
         for proposal in &proposals {
             commands.extend(proposal.commands.iter().map(|command| &command.encoded));
         }
         self.metrics.batch(commands.len());
-        // The entry requires the highest feature level among its commands. Members below that level reject it.
         let level = proposals.iter().map(|proposal| proposal.requirements.level).max().unwrap_or(FeatureLevel::Base);
         let encoded = CommandBatch::encode_for_level(level, store_time, commands.into_iter());
         self.shared.state.lock().unapplied.insert(in_flight.id, encoded.clone());
-        // The senders for `PendingProposal::committed`, which are notified before the entry is applied.
         let committed = proposals.iter_mut().filter_map(|proposal| proposal.committed.take()).collect();
         let respond_to_all = move |result: WriteResult| {
             in_flight.end(result.is_ok());

@@ -1,14 +1,12 @@
 //! Decides which pending commands go into the next log entry: weighted fair queueing between [flows](ProposalFlow). A
-//! flow is a source of commands, usually a client connection. A command's *cost* is its size plus the estimated work to
-//! apply it, in bytes. The *window* is the adaptive limit on the cost *in flight*: proposed, and not yet applied.
+//! command's *cost* is its size plus the estimated work to apply it, in bytes. The *window* limits the cost *in
+//! flight*: proposed, and not yet applied.
 //!
 //! ```text
 //! client leases ──────────────────────────────────────────► at once
 //! connection A  [1 MiB][1 MiB][1 MiB] ─┐ the earliest
 //! connection B  [put]                 ─┴ virtual finish ──► while the window has room ──► log entry
 //! ```
-//!
-//! A *proposal* is one or more commands of one caller, in order. Its *load* is its memory and its cost.
 //!
 //! Each flow is a FIFO. Virtual time counts the cost that a busy flow has been served, and the flow whose next command
 //! would finish first in virtual time goes next. So busy flows get equal cost, and a small command overtakes large
@@ -63,18 +61,14 @@ const TARGET_DELAY_ALONE: Duration = Duration::from_millis(40);
 /// How long the log counts as shared after a light flow and a heavy flow were in flight together.
 const SHARED_TIME: Duration = Duration::from_secs(5);
 
-/// A flow whose queue has not been empty for this long is logged.
 const BACKLOG_TIME_LOGGED: Duration = Duration::from_secs(2);
 
 /// The commands that are queued or in flight.
 #[derive(Default)]
 pub(super) struct Queue {
-    /// The memory that these commands use.
     bytes: usize,
     bytes_max: usize,
-    /// Renewals and expiries of client leases, which go ahead of all other flows.
     leases: VecDeque<Proposal>,
-    /// The flows with anything queued or in flight, except [`ProposalFlow::Leases`].
     flows: BTreeMap<ProposalFlow, Backlog>,
     /// The flows with anything queued, each once, in the order of their turns. The key is the virtual finish time, and
     /// then the value of `arrivals` at insertion.
@@ -87,22 +81,17 @@ pub(super) struct Queue {
     in_flight: InFlight,
     /// Until when the log counts as shared between light and heavy flows, which lowers the target queueing delay.
     shared_until: Option<Instant>,
-    /// When a long backlog of any flow was last logged, to limit the rate of that message.
     backlog_logged_at: Option<Instant>,
 }
 
-/// The pending commands of one flow.
 struct Backlog {
     proposals: VecDeque<Proposal>,
-    /// The cost of the flow's commands that are queued or in flight.
     cost: usize,
     /// The virtual time at which its next command starts.
     start: u64,
-    /// When `proposals` was last empty.
     since: Instant,
 }
 
-/// Totals over the entries in flight. Commands count as light or heavy by what their flow was when they were taken.
 #[derive(Default)]
 struct InFlight {
     lease_entries: usize,
@@ -114,9 +103,7 @@ struct InFlight {
     heavy_cost: usize,
 }
 
-/// The queue's resources that an entry holds until it is [finished](Queue::finish).
 pub(super) struct Reservation {
-    /// The memory and the cost of the commands that each flow has in the entry.
     loads: Vec<(ProposalFlow, ProposalLoad)>,
     light_cost: usize,
     heavy_cost: usize,
@@ -136,19 +123,16 @@ impl InFlight {
         self.light_cost + self.heavy_cost
     }
 
-    /// The counter that an entry belongs to.
     fn entry_counter_for(&mut self, reservation: &Reservation) -> &mut usize {
         if reservation.is_for_leases() { &mut self.lease_entries } else { &mut self.entries }
     }
 }
 
 impl Queue {
-    /// `bytes_max` bounds the memory of pending commands.
     pub(super) fn new(bytes_max: usize) -> Self {
         Self { bytes_max, ..Self::default() }
     }
 
-    /// Memory of the commands that are queued or in flight.
     pub(super) fn bytes(&self) -> usize {
         self.bytes
     }
@@ -190,12 +174,10 @@ impl Queue {
         Some(proposal).filter(|rest| !rest.commands.is_empty())
     }
 
-    /// The memory limit without the reserve for light flows.
     fn heavy_bytes_max(&self) -> usize {
         self.bytes_max - self.bytes_max / RESERVE_PARTS
     }
 
-    /// Appends a proposal to its flow's backlog, and gives the flow a turn if it had nothing queued.
     fn admit(&mut self, flow: ProposalFlow, proposal: Proposal, load: ProposalLoad, now: Instant) {
         if proposal.commands.is_empty() {
             return;
@@ -221,7 +203,6 @@ impl Queue {
         let mut proposals = Vec::new();
         let mut reservation =
             Reservation { loads: Vec::new(), light_cost: 0, heavy_cost: 0, cost_in_flight: 0, created_at: now };
-        // Counts the entry's commands and bytes against the size limits of one log entry.
         let mut budget = EntryBudget::default();
         if !self.leases.is_empty() && self.in_flight.lease_entries < LEASE_ENTRIES_MAX {
             while let Some((taken, load)) = take_from_first(&mut self.leases, &mut budget, usize::MAX) {
@@ -260,7 +241,6 @@ impl Queue {
         let (&turn, &flow) =
             self.turns.iter().take(TURNS_SEARCHED_MAX).find(|(_, flow)| has_heavy_room || is_light(flow))?;
         let backlog = self.flows.get_mut(&flow)?;
-        // `taken_cost` is the reservation's counter for this kind of flow, and `cost_max` limits this turn.
         let (taken_cost, cost_max) = if backlog.cost <= LIGHT_FLOW_COST_MAX {
             let left = (LIGHT_WINDOWS_MAX * window).saturating_sub(self.in_flight.light_cost + reservation.light_cost);
             (&mut reservation.light_cost, left)
@@ -310,7 +290,6 @@ impl Queue {
         if let Some(now) = applied_at {
             let is_shared = self.shared_until.is_some_and(|until| now < until);
             let target_delay = if is_shared { TARGET_DELAY_SHARED } else { TARGET_DELAY_ALONE };
-            // The window adapts its size to the latency of this entry.
             self.window.adapt_to_latency(reservation.cost_in_flight, now - reservation.created_at, target_delay);
         }
     }
@@ -339,7 +318,6 @@ impl Queue {
 }
 
 impl Backlog {
-    /// The virtual time at which its next turn would end.
     fn virtual_finish_time(&self) -> u64 {
         let next = self.proposals.front().and_then(|proposal| proposal.commands.front());
         let cost = next.map_or(0, |command| command.load().cost);

@@ -83,27 +83,22 @@ impl From<ReadBatchError> for ReadIndexError {
 
 type ConfirmResult = Result<ConfirmedReadIndex, ReadIndexError>;
 
-/// A member that asks the leader to confirm its reads.
 pub(crate) struct ReadIndexRequester {
     pub(crate) id: u32,
     pub(crate) incarnation: u64,
-    /// A random ID of the member's process, which tells it apart from a clone with the same incarnation.
     pub(crate) process: u64,
     /// The member's vote at a moment after the reads began.
     pub(crate) vote: RaftVote,
 }
 
-/// Confirms the reads of this node's clients and, while it leads, those of other members.
 pub(crate) struct ReadIndex {
     confirmer: Arc<Confirmer>,
     /// Concurrent reads share one confirmation, a *round*. A read joins a round that begins after it arrived.
     rounds_as_leader: ReadBatcher<ConfirmResult>,
-    /// The rounds that ask the current leader, whereas `rounds_as_leader` fail unless this node leads.
     rounds_via_leader: ReadBatcher<ConfirmResult>,
 }
 
 impl ReadIndex {
-    /// Spawns the tasks that confirm reads.
     pub(crate) fn start(raft: Raft, network: Arc<RaftNetwork>, fatal_error: &FatalError) -> Self {
         let confirmer = Arc::new(Confirmer {
             raft,
@@ -121,7 +116,6 @@ impl ReadIndex {
         Self { confirmer, rounds_as_leader, rounds_via_leader }
     }
 
-    /// Confirms that this node leads, for another member's read.
     pub(crate) async fn confirm_for_member(&self, requester: ReadIndexRequester) -> ConfirmResult {
         if let Some(index) = self.confirmer.confirm_by_requester_vote(&requester).await? {
             return self.confirmer.with_store_time(index).await;
@@ -129,12 +123,10 @@ impl ReadIndex {
         self.confirm_as_leader().await
     }
 
-    /// Confirms that this node leads.
     pub(crate) async fn confirm_as_leader(&self) -> ConfirmResult {
         self.rounds_as_leader.join_next_round().await?
     }
 
-    /// Asks the current leader, which may be this node.
     pub(crate) async fn confirm_via_leader(&self) -> ConfirmResult {
         self.rounds_via_leader.join_next_round().await?
     }
@@ -159,7 +151,6 @@ impl LocalRaftState {
             .map(|id| LogIndex(id.index()))
     }
 
-    /// Whether this node and `others` are a quorum.
     fn is_quorum_with(&self, others: &[u32]) -> bool {
         Quorum::is_reached_in(self.membership.get_joint_config(), |voter| voter == self.id || others.contains(&voter))
     }
@@ -172,10 +163,8 @@ impl LocalRaftState {
     }
 }
 
-/// The leader's vote and the log ID of the membership for which heartbeat streams were opened.
 type OpenedFor = (RaftVote, Option<LogId>);
 
-/// Runs the confirmation of one round of reads.
 struct Confirmer {
     raft: Raft,
     network: Arc<RaftNetwork>,
@@ -239,7 +228,6 @@ impl Confirmer {
             _ => state,
         };
         let leader_id = state.vote.leader_id().voted_for;
-        // A vote is committed once a quorum has granted it, so only then does it name an elected leader.
         let leader =
             state.membership.get_node(&leader_id).filter(|_| state.vote.is_committed() && leader_id != state.id);
         let leader = leader.ok_or(ReadIndexError::NoLeader)?;
@@ -253,7 +241,6 @@ impl Confirmer {
         self.confirm_with_state(&self.state().await?).await
     }
 
-    /// Confirms a read on the leader: by a round of heartbeats if possible, and otherwise by the slow path.
     async fn confirm_with_state(&self, state: &LocalRaftState) -> ConfirmResult {
         let index = match state.read_index() {
             Some(index) if guard!("quorum", self.is_acknowledged(state, self.timings.heartbeat).await) => index,
@@ -296,14 +283,12 @@ impl Confirmer {
             return false;
         }
         let heartbeats = self.heartbeats(state);
-        // Sends heartbeats, and waits until the voters that have acknowledged them satisfy the closure.
         let quorum = heartbeats.confirm(|voters| state.is_quorum_with(voters));
         // Three round trips: one to open the stream, one for the heartbeat, and one for jitter.
         let timeout = timeout + 3 * self.network.peers.table.quorum_round_trip();
         tokio::time::timeout(timeout, quorum).await == Ok(true)
     }
 
-    /// The heartbeat streams to the other voters. Reopens them if the vote or the membership has changed.
     fn heartbeats(&self, state: &LocalRaftState) -> Arc<ReadIndexHeartbeats> {
         let needed = (state.vote, *state.membership.log_id());
         let mut open = self.heartbeats.lock();
@@ -321,8 +306,6 @@ impl Confirmer {
     async fn confirm_slow_path(&self) -> Result<LogIndex, ReadIndexError> {
         let began = Moment::now();
         let index = self.openraft_read_index().await?;
-        // Over a slow link, a member promises not to vote for an extended time, during which the leader acknowledges
-        // openraft's heartbeats on that member's behalf. Such an acknowledgement relies on clocks.
         let may_rely_on_clocks = self.network.lease_extensions.has_acknowledged_for_member_since(began);
         if !may_rely_on_clocks {
             return Ok(index);
@@ -349,7 +332,6 @@ impl Confirmer {
         }
     }
 
-    /// Adds the current store time to a confirmed index. Waits up to the maximum election timeout for that time.
     async fn with_store_time(&self, index: LogIndex) -> ConfirmResult {
         // A newly elected leader knows the store time only once it has applied its first entry. `None`: the leader was
         // deposed, and its successor now counts the store time.

@@ -23,23 +23,17 @@ const SLOW_ROUND: Duration = Duration::from_millis(1);
 /// share rounds.
 const UNSPACED_ROUNDS_MAX: usize = 8;
 
-/// Why a read got no result.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum ReadBatchError {
-    /// [`READS_WAITING_MAX`] reads are waiting already.
     Full,
-    /// The task that runs the rounds has ended.
     Stopped,
 }
 
-/// Shares the result of each run of a function among all callers that joined before the run began.
 pub(super) struct ReadBatcher<T> {
-    /// The reads that wait for the next round, each as the channel for its result.
     waiting: mpsc::Sender<oneshot::Sender<T>>,
 }
 
 impl<T: Clone + Send + 'static> ReadBatcher<T> {
-    /// Spawns the task that calls `run` for each round.
     pub(super) fn start<F>(fatal_error: &FatalError, run: impl Fn() -> F + Send + 'static) -> Self
     where
         F: Future<Output = T> + Send + 'static,
@@ -59,16 +53,13 @@ impl<T: Clone + Send + 'static> ReadBatcher<T> {
     }
 }
 
-/// Starts rounds for the reads in `arrivals` and delivers their results, until the [`ReadBatcher`] is dropped.
 async fn serve<T: Clone, F: Future<Output = T>>(mut arrivals: mpsc::Receiver<oneshot::Sender<T>>, run: impl Fn() -> F) {
-    // Each running round sends its result to its readers, and then yields its start time.
     let mut running = FuturesUnordered::new();
     // The start time of the newest round. `None` once that round has ended, or `READ_ROUND_SPACING` has passed.
     let mut newest_start: Option<Instant> = None;
     let mut was_last_round_slow = false;
     loop {
         let needs_spacing = !was_last_round_slow || running.len() >= UNSPACED_ROUNDS_MAX;
-        // If set, the next round has to wait for the spacing, counted from this time.
         let spaced_from = newest_start.filter(|_| needs_spacing);
         let may_start = spaced_from.is_none() && running.len() < READ_ROUNDS_MAX;
         // Yields `None` at once if there is no spacing to wait for, which disables its branch of the `select!`.
@@ -92,7 +83,6 @@ async fn serve<T: Clone, F: Future<Output = T>>(mut arrivals: mpsc::Receiver<one
                 let began = *newest_start.insert(Instant::now());
                 running.push(run().map(move |result| {
                     for reader in readers {
-                        // The reader may have stopped waiting.
                         let _ = reader.send(result.clone());
                     }
                     began

@@ -6,9 +6,8 @@
 //! cluster took for that entry and everything ahead of it, and the window moves towards the amount that takes the
 //! target time. The target is the latency of an empty log plus some queueing, so a long round trip gets a large window.
 //!
-//! The amount is measured as *cost*: a command's size plus the work to apply it, in bytes. Costs are estimates, so a
-//! window that suited one kind of command may hold seconds of work of another kind. A large window therefore shrinks
-//! when it is no longer used, as TCP's congestion window does (RFC 7661).
+//! Costs are estimates, so a window that suited one kind of command may hold seconds of work of another kind. A large
+//! window therefore shrinks when it is no longer used, as TCP's congestion window does (RFC 7661).
 
 use std::time::Duration;
 
@@ -26,7 +25,6 @@ const WINDOW_COST_MAX: usize = ENTRIES_IN_FLIGHT_MAX * BATCH_BYTES_MAX;
 /// How long a large window is kept while the initial window would suffice.
 const UNUSED_TIME_MAX: Duration = Duration::from_millis(500);
 
-/// The adaptive limit on the cost in flight. The proposal queue enforces it.
 pub(super) struct FlowControlWindow {
     cost_limit: usize,
     /// The estimated latency of an entry with nothing ahead of it; `None` before the first entry.

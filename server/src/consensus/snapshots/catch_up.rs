@@ -17,7 +17,6 @@ use parking_lot::Mutex;
 use crate::clock::Moment;
 use crate::limits::{HELD_LOG_TIME_MIN, SNAPSHOT_TRANSFER_PAUSE_MAX};
 
-/// The members that are catching up, by their IDs.
 #[derive(Default)]
 pub(crate) struct SnapshotCatchUpTracker(Mutex<BTreeMap<u32, CatchUp>>);
 
@@ -34,7 +33,6 @@ struct CatchUp {
     round: Option<Round>,
 }
 
-/// One round of replication from the log.
 struct Round {
     /// The member's match index when it last advanced.
     matched: u64,
@@ -46,7 +44,6 @@ struct Round {
 }
 
 impl SnapshotCatchUpTracker {
-    /// Records that a member has accepted the transfer of the snapshot at `index`.
     pub(crate) fn begin_transfer(&self, member: u32, index: u64) -> OpenTransfer<'_> {
         let mut members = self.0.lock();
         let catch_up = members.entry(member).or_default();
@@ -93,7 +90,6 @@ impl CatchUp {
     }
 }
 
-/// One attempt to send a snapshot, until it is dropped.
 pub(crate) struct OpenTransfer<'a> {
     catch_ups: &'a SnapshotCatchUpTracker,
     member: u32,
@@ -104,7 +100,6 @@ pub(crate) struct OpenTransfer<'a> {
 }
 
 impl OpenTransfer<'_> {
-    /// Records that the member has stored the snapshot up to `offset` in the file with the number `file`.
     pub(crate) fn record_received_up_to(&mut self, file: u32, offset: u64) {
         self.catch_ups.0.lock().entry(self.member).and_modify(|catch_up| {
             if catch_up.furthest_received < (self.index, file, offset) {

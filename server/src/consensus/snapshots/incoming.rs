@@ -3,8 +3,6 @@
 //! The *manifest* lists a snapshot's files with their lengths and checksums. A file that does not match the manifest is
 //! fetched again. Every chunk has a checksum too. The files become a snapshot only once they are complete and the
 //! key-value store's records in them match their own checksums.
-//!
-//! `crash_points::reach` marks the places where tests inject a crash.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::Write;
@@ -21,7 +19,6 @@ use crate::state_machine::kv::verify_snapshot;
 use crate::storage::crash_points;
 use crate::storage::{LogPosition, StorageError, disk_space, io_error};
 
-/// A partially received snapshot.
 #[derive(Debug)]
 pub(crate) struct IncomingSnapshot {
     directory: PathBuf,
@@ -34,11 +31,9 @@ pub(crate) struct IncomingSnapshot {
     handle: Option<File>,
     offset: u64,
     crc32c: u32,
-    /// Bytes written since the last sync.
     unsynced: u64,
 }
 
-/// Why a snapshot or one of its chunks is not accepted.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ReceiveError {
     /// The data is corrupt or out of order.
@@ -50,7 +45,6 @@ pub(crate) enum ReceiveError {
          former leader once the receiver has caught up"
     )]
     CorruptAtLeader,
-    /// Another transfer has taken over.
     #[error("another snapshot transfer has replaced this one")]
     Superseded,
     /// The disk has no space for the snapshot.
@@ -61,7 +55,6 @@ pub(crate) enum ReceiveError {
         /// The bytes of the snapshot that are still missing.
         needed: u64,
     },
-    /// The disk failed.
     #[error(transparent)]
     Storage(#[from] StorageError),
 }
@@ -73,10 +66,8 @@ impl SnapshotStore {
         &self,
         manifest: Manifest,
     ) -> Result<(u64, v1::snapshot_response::Resume), ReceiveError> {
-        // Keeps the node from completing its shutdown while files are in use. Fails once the node has closed its files.
         let _io_guard = self.file_io_gate.try_acquire()?;
         let mut slot = self.incoming.lock();
-        // An earlier transfer of this snapshot has shown that it is corrupt at the leader.
         if *self.id_corrupt_at_leader.lock() == Some(manifest.id()) {
             return Err(ReceiveError::CorruptAtLeader);
         }
@@ -124,7 +115,6 @@ impl SnapshotStore {
         remove_directory(&directory)
     }
 
-    /// Whether every file has been received.
     pub(crate) fn is_transfer_complete(&self, transfer: u64) -> bool {
         let slot = self.incoming.lock();
         slot.as_ref().is_some_and(|incoming| incoming.transfer == transfer && incoming.is_complete())
@@ -168,14 +158,12 @@ impl IncomingSnapshot {
             manifest.write(&directory)?;
         }
         crash_points::reach("receive/begun")?;
-        // The caller sets `transfer`.
         let mut incoming =
             Self { directory, manifest, transfer: 0, file_index: 0, handle: None, offset: 0, crc32c: 0, unsynced: 0 };
         incoming.open_next_file()?;
         Ok(incoming)
     }
 
-    /// Finds the first incomplete file, and opens it for appending.
     fn open_next_file(&mut self) -> Result<(), StorageError> {
         while let Some(file) = self.manifest.files().get(self.file_index) {
             let path = self.directory.join(&file.path);

@@ -16,16 +16,12 @@ use prost::Message;
 use super::Snapshot;
 use crate::storage::{LogPosition, StorageError, durable_file, file_checksum, io_error};
 
-/// The name of the manifest's file in a snapshot's directory.
 pub(super) const FILE: &str = "MANIFEST";
 const MAGIC: &[u8] = b"d-engine snapshot 1\n";
-/// How many files a snapshot may have.
 const FILES_MAX: usize = 65_536;
 
-/// The description of a snapshot's contents.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Manifest {
-    /// The protobuf message, as it is stored and sent.
     wire: v1::SnapshotManifest,
 }
 
@@ -94,7 +90,6 @@ impl Manifest {
         self.wire.encode_to_vec()
     }
 
-    /// Reads the manifest of the snapshot in `directory`.
     pub(super) fn read(directory: &Path) -> Result<Self, StorageError> {
         let path = directory.join(FILE);
         let bytes = fs::read(&path).map_err(|error| io_error("read", &path, &error))?;
@@ -118,7 +113,6 @@ impl Manifest {
         written.map_err(|error| io_error("write", &path, &error))
     }
 
-    /// Reads every file and compares its length and checksum.
     pub(super) fn verify(&self, directory: &Path) -> Result<(), StorageError> {
         for file in self.files() {
             let path = directory.join(&file.path);
@@ -152,13 +146,11 @@ impl Manifest {
         &self.wire.files
     }
 
-    /// Bytes of all files.
     pub(crate) fn bytes(&self) -> u64 {
         self.files().iter().map(|file| file.bytes).fold(0, u64::saturating_add)
     }
 }
 
-/// Length and checksum of a file, as it is now.
 pub(super) fn length_and_checksum(path: &Path) -> io::Result<(u64, u32)> {
     let mut length_and_crc = (0, 0);
     file_checksum::update_from_reader(&mut File::open(path)?, &mut length_and_crc)?;

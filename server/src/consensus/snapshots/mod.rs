@@ -1,5 +1,4 @@
-//! The snapshots of a node. Each is a directory of files with a manifest. Within `consensus`, this module may depend
-//! only on the modules `failure` and `types`. `crash_points::reach` marks the places where tests inject a crash.
+//! The snapshots of a node. Each is a directory of files with a manifest.
 //!
 //! ```text
 //! snapshots/OWNER                 the node that writes here: see `ownership`
@@ -15,12 +14,6 @@
 //! The manifest's checksums may have been computed over a file that was already corrupt. So both the sender and the
 //! receiver verify the checksums of the key-value store's records inside the files. Building a snapshot does not verify
 //! them, because most snapshots are never sent.
-//!
-//! - `manifest`: a snapshot's log position and membership, and the length and checksum of each file.
-//! - `outgoing` and `incoming`: send and receive a snapshot in chunks, resumably.
-//! - `catch_up`: tracks the members that catch up from a snapshot, for which the leader retains its log.
-//! - `ownership`: checks that the snapshots and the state belong to the same node as the log, and records that node.
-//! - `recovery`: reconciles the snapshots, the state and the log at startup, and inspects a stopped node's snapshots.
 
 mod catch_up;
 mod incoming;
@@ -64,15 +57,12 @@ const RECEIVING_DIRECTORY: &str = "receiving";
 /// A marker file that exists in a snapshot while it is being installed. If the state is ahead of the log at startup,
 /// the marker tells an interrupted installation apart from a log that has lost its end.
 const INSTALLING_MARKER: &str = "INSTALLING";
-/// Directory of the state machine's files.
 const SNAPSHOT_STATE_DIRECTORY: &str = "state";
 
-/// A complete snapshot on disk.
 #[derive(Debug)]
 pub(crate) struct Snapshot {
     directory: PathBuf,
     manifest: Manifest,
-    /// Whether a file turned out to be corrupt.
     is_corrupt: AtomicBool,
     /// Whether a transfer has verified the snapshot's records. The manifest's checksums detect any later corruption.
     is_verified: Mutex<bool>,
@@ -100,7 +90,6 @@ impl Snapshot {
         self.manifest.position()
     }
 
-    /// The directory of the state machine's files.
     pub(crate) fn state(&self) -> PathBuf {
         self.directory.join(SNAPSHOT_STATE_DIRECTORY)
     }
@@ -119,13 +108,11 @@ impl Snapshot {
         check_applied_state("StateMachine::restore", &found, &expected)
     }
 
-    /// Records that the log is purged up to this snapshot. Blocks.
     pub(crate) fn end_installation(&self) -> Result<(), StorageError> {
         let marker = self.directory.join(INSTALLING_MARKER);
         fs::remove_file(&marker).map_err(|error| io_error("remove", &marker, &error))
     }
 
-    /// Verifies the snapshot's records, unless that was done before. Blocks.
     fn verify_once(&self) -> Result<(), StorageError> {
         let mut is_verified = self.is_verified.lock();
         if !*is_verified {
@@ -162,7 +149,6 @@ impl Snapshot {
 #[derive(Debug)]
 pub(crate) struct SnapshotStore {
     root: PathBuf,
-    /// File I/O holds a guard from this gate. The node's shutdown waits for all guards, and then the gate grants none.
     pub(crate) file_io_gate: FileIoGate,
     current: Mutex<Option<Arc<Snapshot>>>,
     /// Replaced snapshots. A transfer holds a clone of the `Arc`, so a reference count of 1 means that none is sending
@@ -171,19 +157,14 @@ pub(crate) struct SnapshotStore {
     /// Snapshots that had no readable manifest at startup. One of them may be the only copy of an in-memory state, so
     /// they stay until [`recover_at_startup`] knows that the node does not need them.
     unreadable: Vec<(PathBuf, StorageError)>,
-    /// Held while a snapshot is built.
     building: Mutex<()>,
     incoming: Mutex<Option<IncomingSnapshot>>,
     /// The ID of the last snapshot that was already corrupt at the sender. If a leader offers that snapshot again,
     /// this node rejects it without receiving it again.
     id_corrupt_at_leader: Mutex<Option<u64>>,
-    /// Whether a build has found corruption since the last snapshot.
     is_state_corrupt: AtomicBool,
-    /// Why the last build failed, unless there has been a snapshot since.
     build_failure: Mutex<Option<String>>,
-    /// Gives each transfer to this node a unique number.
     next_transfer_number: AtomicU64,
-    /// Payload bytes applied since the start.
     applied_bytes: AtomicU64,
 }
 
@@ -191,9 +172,6 @@ impl SnapshotStore {
     /// Opens the directory, creating it if necessary. The newest complete snapshot with a readable manifest becomes the
     /// current snapshot. Older snapshots are removed, and so is an unfinished build. A partial transfer stays, and so
     /// do files that d-engine did not create.
-    ///
-    /// # Errors
-    /// [`StorageError::Io`].
     pub(crate) fn open(root: &Path, file_io_gate: FileIoGate) -> Result<Self, StorageError> {
         create_dir_durably(root).map_err(|error| io_error("create", root, &error))?;
         restrict_to_owner(root);
@@ -357,8 +335,7 @@ impl SnapshotStore {
         self.replaced.lock().iter().any(|snapshot| Arc::strong_count(snapshot) == 1)
     }
 
-    /// Removes the replaced snapshots that are no longer being sent. The caller holds a guard of `file_io_gate`, which
-    /// keeps the node from closing its files meanwhile.
+    /// Removes the replaced snapshots that are no longer being sent. The caller holds a guard of `file_io_gate`.
     pub(crate) fn remove_unused(&self) -> Result<(), StorageError> {
         let unused = {
             let mut replaced = self.replaced.lock();
@@ -386,7 +363,6 @@ impl SnapshotStore {
     }
 }
 
-/// The directory name of a complete snapshot.
 fn snapshot_name(index: u64, id: u64) -> String {
     format!("{COMPLETE_PREFIX}{index:020}-{id:016x}")
 }

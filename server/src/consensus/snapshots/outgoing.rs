@@ -17,7 +17,6 @@ use crate::storage::{StorageError, descriptors, io_error};
 /// A snapshot that is being sent. Its files stay on disk until this value is dropped.
 pub(crate) struct OutgoingSnapshot {
     snapshot: Arc<Snapshot>,
-    /// The file that is being read, as its position in the snapshot's manifest.
     file_index: usize,
     offset: u64,
     /// The checksum of the file up to `offset`. `None` if the file was not read from its beginning: then only the
@@ -42,7 +41,6 @@ impl OutgoingSnapshot {
         if self.snapshot.is_corrupt() {
             return Err(io_error("send", &self.snapshot.directory, &io::Error::other("an earlier read failed")));
         }
-        // The first transfer of a snapshot verifies the checksums of the records in its files.
         let result = self.snapshot.verify_once().and_then(|()| self.read_chunk());
         result.inspect_err(|_| self.snapshot.is_corrupt.store(true, Ordering::Relaxed))
     }

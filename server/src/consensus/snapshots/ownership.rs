@@ -83,7 +83,7 @@ fn is_unrelated(
 
 /// The incarnations of the members that formed the cluster, if the log still has its first entry.
 fn initial_incarnations(engine: &dyn StorageEngine) -> Result<Option<BTreeSet<u64>>, StartError> {
-    // Entry 0 is the initial membership. A read with a byte limit of 0 still returns one entry.
+    // Entry 0 is the initial membership.
     let record = engine.read(LogIndex(0), LogIndex(1), 0).map_err(Arc::new)?.pop();
     Ok(match record.and_then(|record| entry::decode(record).ok()).map(|entry| entry.payload) {
         Some(Payload::Membership(membership)) => Some(incarnations(&membership)),
@@ -100,7 +100,6 @@ fn check_state(
 ) -> Result<(), StartError> {
     let Some((position, bytes)) = &applied.membership else { return Ok(()) };
     let next = LogIndex(position.index.get().saturating_add(1));
-    // A read with a byte limit of 0 still returns one entry.
     let record = engine.read(position.index, next, 0).map_err(Arc::new)?.pop();
     let logged = record.filter(|record| record.position == *position).and_then(|record| entry::decode(record).ok());
     let expected = match logged.map(|entry| entry.payload) {

@@ -75,9 +75,6 @@ pub(crate) fn recover_at_startup(
 /// The state directory of the newest intact snapshot in `root`, if that snapshot is newer than `after`. `root` belongs
 /// to a stopped node from which a cluster is recovered. It may hold the only copy of the data, so this function changes
 /// nothing in it. Blocks.
-///
-/// # Errors
-/// [`StorageError::Io`].
 pub(crate) fn newest_intact_snapshot(root: &Path, after: Option<LogPosition>) -> Result<Option<PathBuf>, StorageError> {
     let entries = match fs::read_dir(root) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
@@ -119,7 +116,6 @@ fn finish_installation(
         return Ok(());
     };
     let log = engine.state()?;
-    // The snapshot is needed if entries that the state has not applied are purged.
     let is_needed = log.purged.is_some_and(|purged| applied.is_none_or(|applied| applied.index < purged.index));
     if let Err(error) = verify(&snapshot.manifest, &snapshot.directory) {
         if is_needed {
@@ -149,7 +145,6 @@ fn verify(manifest: &Manifest, directory: &Path) -> Result<(), StorageError> {
     manifest.verify(directory).and_then(|()| verify_snapshot(&directory.join(SNAPSHOT_STATE_DIRECTORY)))
 }
 
-/// Purges the log up to the snapshot, which is the last step of an installation.
 fn purge_to(snapshot: &Snapshot, engine: &dyn StorageEngine) -> Result<(), StorageError> {
     engine.write(&purge_operations(engine, &engine.state()?, snapshot.position())?, Durability::Fsync)?;
     snapshot.end_installation()
@@ -172,6 +167,5 @@ fn purge_operations(
 /// Whether the log has the entry with this term and index, and so continues from that position.
 pub(crate) fn log_contains(engine: &dyn StorageEngine, position: LogPosition) -> Result<bool, StorageError> {
     let next = LogIndex(position.index.get() + 1);
-    // With a byte limit of 0, the read still returns one entry.
     Ok(engine.read(position.index, next, 0)?.first().map(|record| record.position) == Some(position))
 }

@@ -53,8 +53,6 @@ pub(super) fn watch_for_failure(node: &RaftNode, leadership_monitor: JoinHandle<
             reason = broken_disk => reason,
             reason = raft_ended => reason,
         };
-        // `LostByOthers`: other members have lost committed entries, so the leader's entry (`leaders`) conflicts with
-        // this node's (`committed`). This node must not start again, or the leader would overwrite the only copy.
         if let StartError::Storage(error) = &reason
             && let StorageError::LostByOthers { committed, leaders } = **error
         {

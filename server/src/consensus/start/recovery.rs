@@ -67,7 +67,6 @@ async fn check_and_recover(
             incarnation: identity.incarnation,
             file_io_gate: file_io_gate.clone(),
         };
-        // Fails if an earlier run has recorded that this member must stay stopped.
         stop_record.check(identity.cluster_id)?;
         snapshots::check_and_claim_ownership(&snapshots, identity, &*engine, &*state_machine)?;
         snapshots::recover_at_startup(&snapshots, &*engine, &*state_machine).map_err(Arc::new)?;
@@ -78,10 +77,9 @@ async fn check_and_recover(
 
 /// Checks that state machine and log belong together.
 ///
-/// A state machine that is ahead of its log cannot be replayed. Under `DiskFirst`, which fsyncs entries before it
-/// acknowledges them, this means that the log directory was lost. Under `MemFirst`, which does not, a power failure can
-/// cause it too, if the state machine's last batch reached the disk and the end of the log did not. The applied entries
-/// were committed, so openraft restarts the log after them, as after a snapshot.
+/// A state machine that is ahead of its log cannot be replayed. Under `DiskFirst`, this means that the log directory
+/// was lost. Under `MemFirst`, a power failure can cause it too. The applied entries were committed, so openraft
+/// restarts the log after them, as after a snapshot.
 fn check_log_matches_state(
     engine: &dyn StorageEngine,
     state: &StorageState,
@@ -104,10 +102,8 @@ fn check_log_matches_state(
         );
     }
     let next = LogIndex(applied.index.get().saturating_add(1));
-    // A read returns at least one entry, even with a limit of 0 bytes.
     let entry = engine.read(applied.index, next, 0).map_err(Arc::new)?.pop().map(|entry| entry.position);
-    // The state and the log conflict if their positions cannot both be in one log. If the log lacks the applied entry,
-    // the log's last position is compared instead.
+    // If the log lacks the applied entry, the log's last position is compared instead.
     match entry.or(end).filter(|found| conflict::conflicts(applied, *found)) {
         Some(LogPosition { index, term: found }) => {
             Err(StartError::StateOfAnotherLog { index, applied: applied.term, found })

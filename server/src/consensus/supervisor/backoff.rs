@@ -1,5 +1,4 @@
-//! A backoff between automatic leadership transfers, so that leadership does not flap between members. This module
-//! reads no clock.
+//! A backoff between automatic leadership transfers, so that leadership does not flap between members.
 //!
 //! Every transfer interrupts writes. If the load of leading causes a problem, each successor has the problem too. And a
 //! voter of high priority that is healthy only as a follower would get leadership back as fast as it loses it. So after
@@ -12,7 +11,6 @@ use std::time::Duration;
 use crate::clock::Moment;
 use crate::consensus::cluster::HealthProblem;
 
-/// The longest pause, as a multiple of the first pause for the same reason.
 const PAUSE_GROWTH_MAX: u32 = 20;
 /// The backoff resets once the time since the last transfer is this many times the pause after that transfer.
 const RESET_AFTER_PAUSES: u32 = 4;
@@ -20,9 +18,7 @@ const RESET_AFTER_PAUSES: u32 = 4;
 /// Why a leader transfers leadership automatically. Each health problem and each voter ID has its own backoff.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum TransferReason {
-    /// The leader has this health problem, such as a stalled disk.
     HealthProblem(HealthProblem),
-    /// The voter with this ID has a higher leader priority than the leader.
     Priority(u32),
 }
 
@@ -41,14 +37,12 @@ impl TransferReason {
 pub(super) struct TransferBackoff(BTreeMap<TransferReason, (Moment, Duration)>);
 
 impl TransferBackoff {
-    /// The length of the current pause; `None` if it has ended.
     pub(super) fn current_pause(&self, now: Moment, reason: TransferReason) -> Option<Duration> {
         self.0.get(&reason).filter(|(at, pause)| now.since(*at) < *pause).map(|(_, pause)| *pause)
     }
 
     /// Records a transfer. Call it after each transfer that interrupted writes, whatever its outcome.
     pub(super) fn note_transfer(&mut self, now: Moment, reason: TransferReason) {
-        // Removing a reason resets its backoff.
         self.0.retain(|_, (at, pause)| now.since(*at) < RESET_AFTER_PAUSES * *pause);
         let first = reason.first_pause();
         let pause = self.0.get(&reason).map_or(first, |(_, pause)| (2 * *pause).min(PAUSE_GROWTH_MAX * first));

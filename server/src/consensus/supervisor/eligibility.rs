@@ -1,9 +1,6 @@
-//! Chooses the target of a leadership transfer. Whether a voter is eligible depends on the health that it reports, and
-//! on its replication progress. This module reads no clock and sends no requests.
-//!
-//! A leader with a [`HealthProblem`] prefers an eligible successor. A healthy leader transfers
-//! leadership only to an eligible voter of higher priority, and only after that voter has been eligible for
-//! [`ELIGIBLE_FOR`], because a failed transfer pauses writes for a whole election.
+//! The conditions for a leader's successor. A leader with a health problem prefers an eligible successor. A healthy
+//! leader insists on one that has been eligible for [`ELIGIBLE_FOR`], because a failed transfer pauses writes for a
+//! whole election.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,10 +11,8 @@ use crate::clock::Moment;
 use crate::consensus::cluster::{HealthProblem, Report};
 use crate::limits::LEARNER_LAG_ENTRIES_MAX;
 
-/// How long a voter has to be eligible before it gets leadership because of its priority.
 const ELIGIBLE_FOR: Duration = Duration::from_secs(10);
 
-/// Why a voter is not eligible.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Ineligible {
     #[error("it does not respond")]
@@ -32,12 +27,10 @@ pub(super) enum Ineligible {
     Backoff(Duration),
 }
 
-/// The conditions that a leader's successor must meet.
 #[derive(Clone, Debug)]
 pub(super) struct SuccessorRequirements {
-    /// The successor must have stored the log up to this index: the leader's last index at its previous check for a
-    /// successor, about an election timeout ago. A transfer would give the successor just as long to catch up. A caller
-    /// that only ranks the candidates passes 0 here and in `committed_index`, which every voter has reached.
+    /// The successor must have stored the log up to the leader's last index at its previous check, about an election
+    /// timeout ago. A transfer would give the successor just as long to catch up.
     pub(super) last_index: u64,
     /// The successor must have applied this index: the leader's commit index at that same check.
     pub(super) committed_index: u64,
@@ -49,7 +42,6 @@ pub(super) struct SuccessorRequirements {
     pub(super) allows_slow_disk: bool,
 }
 
-/// A voter, as its leader sees it in one of its periodic checks for a successor.
 #[derive(Clone, Debug, Default)]
 pub(super) struct SuccessorCandidate {
     pub(super) id: u32,
@@ -60,8 +52,7 @@ pub(super) struct SuccessorCandidate {
 }
 
 impl SuccessorCandidate {
-    /// A sort key. The candidate with the greatest key is the best successor. Having caught up counts most: lacking at
-    /// most `LEARNER_LAG_ENTRIES_MAX` entries, the same limit as for promoting a learner.
+    /// The candidate with the greatest key is the best successor.
     pub(super) fn rank(&self, required: &SuccessorRequirements) -> impl Ord + use<> {
         let has_caught_up = self.match_index_and_lag.is_some_and(|(_, behind)| behind <= LEARNER_LAG_ENTRIES_MAX);
         (has_caught_up, self.check(required).is_ok(), self.report.priority, self.report.applied_index)
@@ -71,7 +62,6 @@ impl SuccessorCandidate {
         self.report.problem == Some(HealthProblem::StalledDisk)
     }
 
-    /// Succeeds if this voter is eligible.
     fn check(&self, required: &SuccessorRequirements) -> Result<(), Ineligible> {
         let (matched, behind) = self.match_index_and_lag.ok_or(Ineligible::Unresponsive)?;
         let is_tolerated = required.allows_slow_disk && self.has_stalled_disk();
@@ -87,14 +77,12 @@ impl SuccessorCandidate {
     }
 }
 
-/// The result of one check for a successor: the voter that is to take over now, if any, and why other voters may not.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct SuccessorDecision {
     pub(super) successor: Option<u32>,
     pub(super) ineligible: BTreeMap<u32, Ineligible>,
 }
 
-/// Selects a successor among the voters of higher priority, and tracks for how long each has been eligible.
 #[derive(Debug, Default)]
 pub(super) struct PrioritySelector {
     /// By node ID: the process ID of each eligible voter, and since when it has been eligible. A restart begins the
@@ -124,7 +112,6 @@ impl PrioritySelector {
             let same_process = previous.get(&id).filter(|(earlier_process, _)| *earlier_process == process);
             let since = same_process.map_or(now, |(_, since)| *since);
             self.eligible.insert(id, (process, since));
-            // After a transfer to a voter, the leader waits for a while before it tries the same voter again.
             match backoff.current_pause(now, TransferReason::Priority(id)) {
                 Some(pause) => drop(ineligible.insert(id, Ineligible::Backoff(pause))),
                 None => ranked.push((Reverse(candidate.report.priority), since, id)),
@@ -134,7 +121,6 @@ impl PrioritySelector {
         SuccessorDecision { successor: best.map(|(.., id)| id), ineligible }
     }
 
-    /// Restarts the [`ELIGIBLE_FOR`] delay for every voter.
     pub(super) fn reset(&mut self) {
         self.eligible.clear();
     }

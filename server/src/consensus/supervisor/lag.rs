@@ -21,13 +21,10 @@ const LAG_FACTOR: u32 = 3;
 /// The lower bound of `LeaderLag::entry_age_max`, for clusters with very short election timeouts.
 const ENTRY_AGE_FLOOR: Duration = Duration::from_secs(1);
 
-/// Beyond this many unapplied samples, the oldest samples are dropped.
 const SAMPLES_MAX: usize = 1024;
 
-/// The lag of one node.
 #[derive(Debug, Default)]
 pub(super) struct LeaderLag {
-    /// A transfer is due once a single lagging entry is older than this.
     entry_age_max: Duration,
     /// The time, counted in ticks.
     now: Duration,
@@ -41,15 +38,12 @@ pub(super) struct LeaderLag {
     counted_until: Duration,
     /// Whether the last sampled entry that this node applied took at least [`SLOW_ENTRY`], whatever it took elsewhere.
     last_entry_was_slow: bool,
-    /// Whether the lag has ever called for a transfer.
     was_ever_overdue: bool,
 }
 
-/// An entry whose time from append to apply is being measured.
 #[derive(Debug)]
 struct Sample {
     index: u64,
-    /// The value of `LeaderLag::now` when the entry was first seen in the log.
     appended: Duration,
     /// How long the fastest other voter took to apply the entry. `None` until a voter reports that it has applied it.
     apply_time_elsewhere: Option<Duration>,
@@ -111,9 +105,8 @@ impl LeaderLag {
         may_lag && self.samples.iter().any(|sample| sample.index <= committed && sample.apply_time_elsewhere.is_none())
     }
 
-    /// Records that another voter has applied the log up to `applied`. Two round trips to that voter are subtracted:
-    /// the commit index has to reach the voter and its report has to return, and as the leader it would wait for
-    /// neither. Only the first report of an entry counts, from whichever voter, so the voter's ID is not needed.
+    /// Records that another voter has applied the log up to `applied`. Two round trips are subtracted: the commit index
+    /// has to reach the voter and its report has to return, and as the leader it would wait for neither.
     pub(super) fn note_voter_applied(&mut self, applied: u64, round_trip: Duration) {
         for sample in self.samples.iter_mut().take_while(|sample| sample.index <= applied) {
             sample.apply_time_elsewhere =
@@ -127,12 +120,10 @@ impl LeaderLag {
         (oldest.age(self.now) > self.entry_age_max || self.total_lag >= LOG_STALL_MAX).then_some(oldest.index)
     }
 
-    /// Clears the accumulated lag. Call it while this node does not lead.
     pub(super) fn reset(&mut self) {
         (self.total_lag, self.counted_until) = (Duration::ZERO, self.now);
     }
 
-    /// Whether this node is too slow to lead, or was too slow once and its last applied sample was slow too.
     pub(super) fn is_slow(&self) -> bool {
         self.overdue_entry().is_some() || (self.was_ever_overdue && self.last_entry_was_slow)
     }
@@ -143,7 +134,6 @@ impl LeaderLag {
         self.samples.iter().find(|sample| sample.lags(self.now))
     }
 
-    /// Whether an entry that another voter has applied has waited here for at least `LOG_STALL_MAX`.
     pub(super) fn is_hung(&self) -> bool {
         self.oldest_lagging().is_some_and(|oldest| oldest.age(self.now) >= LOG_STALL_MAX)
     }

@@ -8,9 +8,8 @@
 //! kind 2     membership  body = a protobuf StoredMembership
 //! kind 3...  commands    as kind 1, but some of the commands need a higher feature level
 //! ```
-//! Numbers are little-endian. The encoding is stored on disk, so a change needs a new kind. A *feature level* is the
-//! set of commands that a release supports. Each level has its own kind, so that an older release rejects the entry and
-//! does not misread it.
+//! Numbers are little-endian. The encoding is stored on disk, so a change needs a new kind. Each feature level has its
+//! own kind, so that an older release rejects the entry and does not misread it.
 
 use std::fmt;
 use std::time::Duration;
@@ -42,12 +41,10 @@ pub(crate) enum DecodeError {
     Membership(String),
 }
 
-/// A batch of commands, encoded once.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct CommandBatch(Bytes);
 
 impl CommandBatch {
-    /// Encodes the commands of one entry.
     pub(crate) fn encode<'a>(
         store_time: StoreTime,
         commands: impl ExactSizeIterator<Item = &'a Bytes> + Clone,
@@ -74,12 +71,10 @@ impl CommandBatch {
         Self(buffer.freeze())
     }
 
-    /// The batch's size in the log.
     pub(crate) fn bytes(&self) -> usize {
         self.0.len()
     }
 
-    /// The batch's commands, up to the first truncated command.
     pub(crate) fn commands(&self) -> impl Iterator<Item = &[u8]> {
         let mut rest = self.0.get(COMMANDS_HEADER_BYTES..).unwrap_or_default();
         std::iter::from_fn(move || {
@@ -96,7 +91,6 @@ impl CommandBatch {
         if rest.remaining() < COMMANDS_HEADER_BYTES {
             return Err(DecodeError::Truncated);
         }
-        // Skip the kind.
         rest.advance(1);
         let store_time = StoreTime(Duration::from_nanos(rest.get_u64_le()));
         let count = rest.get_u32_le() as usize;
@@ -125,7 +119,6 @@ impl fmt::Display for CommandBatch {
     }
 }
 
-/// Encodes an entry for the log and for the peers.
 pub(crate) fn encode(entry: &Entry) -> LogRecord {
     let payload = match &entry.payload {
         Payload::Blank => Bytes::from_static(&[KIND_BLANK]),

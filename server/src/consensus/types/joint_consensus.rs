@@ -79,7 +79,6 @@ mod tests {
     fn after(voters: &[&[u32]], change: ChangeMembers<u32, Member>) -> Vec<Vec<u32>> {
         let voters = voters.iter().map(|ids| ids.iter().copied().collect()).collect();
         let members: BTreeMap<_, _> = (1..=3).map(|id| (id, Member::default())).collect();
-        // `true` retains demoted voters as learners.
         let next = JointChange(change).apply(&RaftMembership::new(voters, members).unwrap(), true).unwrap();
         next.get_joint_config().iter().map(|ids| ids.iter().copied().collect()).collect()
     }

@@ -32,8 +32,7 @@ impl Member {
     }
 
     /// The member's former peer address, if an operator has set a new address and the member still reports the former
-    /// one. The former address is part of the `EtcdMemberInfo` (with the member's etcd name and URLs) that is encoded
-    /// in `application_address`.
+    /// one.
     pub(crate) fn moved_from(&self) -> Option<&str> {
         EtcdMemberInfo::parse(&self.application_address)?.moved_from
     }

@@ -14,8 +14,6 @@ use super::member::Member;
 use super::runtime::Runtime;
 use crate::storage::{LogPosition, Vote};
 
-/// openraft's type parameters. A log entry carries a `CommandBatch` of encoded commands, a `Member` is a node's record
-/// in the membership, and a `JointChange` is one step of a membership change by joint consensus.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct TypeConfig;
 
@@ -79,7 +77,6 @@ pub(crate) struct ProposalCallback<T> {
 impl<T: OptionalSend + 'static> Responder<TypeConfig, T> for ProposalCallback<T> {
     fn on_commit(&mut self, _: LogId) {
         for sender in self.committed.drain(..) {
-            // The caller may have stopped waiting.
             let _ = sender.send(());
         }
     }
@@ -97,7 +94,8 @@ pub(crate) fn to_log_id(position: LogPosition) -> LogId {
     LogId::new_term_index(position.term.get(), position.index.get())
 }
 
-/// In openraft, a vote is *committed* once a quorum has granted it: it then names an elected leader.
+/// In openraft, a *vote* is a term and the node that was voted for. It is *committed* once a quorum has granted it, and
+/// then names an elected leader.
 pub(crate) fn to_storage_vote(vote: &RaftVote) -> Vote {
     let leader = vote.leader_id();
     Vote { term: Term(leader.term), node_id: NodeId(leader.voted_for), committed: vote.is_committed() }

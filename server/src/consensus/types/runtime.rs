@@ -15,11 +15,9 @@ use openraft_rt_tokio::TokioRuntime;
 use crate::clock::Moment;
 use crate::consensus::failure::FatalError;
 
-/// Tokio with [`Moment`] as its clock.
 #[derive(Debug)]
 pub(crate) struct Runtime(TokioRuntime);
 
-/// A [`Moment`] that implements openraft's `Instant`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct RaftInstant(pub(crate) Moment);
 

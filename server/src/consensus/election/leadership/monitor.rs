@@ -28,7 +28,6 @@ pub(crate) struct LeadershipMonitor {
     pub(crate) applied: watch::Receiver<ApplyProgress>,
     pub(crate) timings: Timings,
     pub(crate) metrics: Arc<Metrics>,
-    /// The term in which this node was last seen to lead, and since when.
     pub(crate) elected: Option<(u64, Moment)>,
 }
 
@@ -43,12 +42,10 @@ struct MetricsSnapshot {
     membership_index: Option<u64>,
     /// The last entry that the leader reported as committed, whether or not the local log has it.
     committed: Option<u64>,
-    /// The lease duration that one acknowledgement gives.
     lease: Duration,
 }
 
 impl LeadershipMonitor {
-    /// Runs until openraft stops.
     pub(crate) async fn run(mut self) {
         let mut changes = watch_server_state(&self.raft);
         let mut all_metrics = self.raft.metrics();
@@ -74,16 +71,13 @@ impl LeadershipMonitor {
                 changed = WatchReceiver::changed(&mut changes) => if changed.is_err() {
                     break;
                 },
-                // Publishes a new leader as soon as the first entry of its term is applied.
                 changed = self.applied.changed(), if self.leadership.known_leader().is_none() => if changed.is_err() {
                     break;
                 },
                 changed = WatchReceiver::changed(&mut all_metrics), if awaits_metrics => if changed.is_err() {
                     break;
                 },
-                // A member's promise has changed, so the current lease may have to be shortened.
                 _ = promise_changes.changed() => {}
-                // The end of the lease is published at once.
                 () = tokio::time::sleep(lease_left), if !lease_left.is_zero() => {}
                 () = tokio::time::sleep_until(last_tick + period) => {
                     last_tick = Instant::now();
@@ -96,7 +90,6 @@ impl LeadershipMonitor {
         }
     }
 
-    /// Brings [`Leadership`] up to date. Returns the current lease duration; `None` once openraft has stopped.
     fn observe(&mut self) -> Option<Duration> {
         // Taken before the metrics that it is compared with: a pause in between must not make a lease longer.
         let now = Moment::now();
@@ -137,7 +130,6 @@ impl LeadershipMonitor {
         // A sole voter is its own quorum.
         let acknowledged = if observed.is_sole_voter { Some(now) } else { observed.quorum_acknowledged };
         let last_contact = self.leadership.last_contact.load(Ordering::Relaxed);
-        // How long a follower trusts a silent leader: longer, if the leader has had it extend its promise not to vote.
         let silence_max = self.timings.election_max + self.leadership.vote_promise.extension(now);
         // A leader publishes itself only while its lease is valid. Any other node publishes its leader only while it
         // hears from that leader. Both wait until the first entry of the term is applied.

@@ -14,13 +14,11 @@ use crate::consensus::types::Member;
 use crate::storage::Identity;
 
 impl Bootstrap {
-    /// The node that forms a new cluster.
     pub(super) fn founder(&self) -> Option<u32> {
         let voters = self.initial_cluster.iter().filter(|member| !member.learner && !member.joining);
         voters.map(|member| member.id).min()
     }
 
-    /// Whether this node may treat the empty initial members as a new cluster.
     pub(super) async fn may_form_cluster(&self) -> bool {
         let Some(file) = self.new_cluster_file.clone() else {
             // A node that has asked for a self-replacement knows that its cluster exists.
@@ -85,7 +83,6 @@ impl Bootstrap {
         }
     }
 
-    /// The membership record of an initial member. `hello` is `None` for this node.
     fn member_of(&self, initial: &v1::InitialMember, hello: Option<&v1::HelloResponse>) -> Member {
         Member {
             peer_address: initial.address.clone(),
@@ -104,7 +101,6 @@ impl Bootstrap {
         self.self_replacement.problem().or_else(unjoined)
     }
 
-    /// Records why this node is not a member yet, and logs the reason periodically.
     pub(super) fn report_waiting(&self, missing: &MissingNodes, all_are_empty: bool, round: u32) {
         let founder = self.founder().unwrap_or_default();
         let is_joining = self.is_joining(self.local.node_id);
@@ -131,7 +127,6 @@ impl Bootstrap {
                 .to_owned(),
         };
         reason.push_str(&describe_missing(missing));
-        // An `incarnation_to_replace` of 0: this node is not asking to replace an earlier incarnation.
         if round % ROUNDS_PER_REPORT == ROUNDS_PER_REPORT - 1 && self.self_replacement.incarnation_to_replace() == 0 {
             if all_are_empty && (is_joining || self.new_cluster_file.is_some()) {
                 tracing::warn!("{reason}");

@@ -11,13 +11,11 @@ use crate::consensus::types::Member;
 use crate::feature_level::FeatureLevel;
 
 impl Bootstrap {
-    /// Builds the response to a hello from the sender in `route`.
     pub(crate) fn hello_response(&self, raft: &Raft, leadership: &Leadership, route: &v1::Route) -> v1::HelloResponse {
         let metrics = raft.metrics();
         let metrics = metrics.borrow_watched();
         let (effective, committed) = (&metrics.membership_config, &metrics.committed_membership_config);
         let is_sender = |member: &Member| member.incarnation == route.from_incarnation;
-        // In `route` and in the response, an ID or incarnation of 0 means "none".
         // A leader without a quorum may have been deposed. It does not name itself to a node that has joined a cluster,
         // because that node would trust its outdated membership, and might stop.
         let leader = metrics.current_leader.filter(|_| route.cluster_id == 0 || !leadership.has_lost_quorum());
@@ -42,7 +40,6 @@ impl Bootstrap {
             feature_level: FeatureLevel::advertised().number(),
             members: committed
                 .nodes()
-                // Only a sender that has no node ID yet needs the member list.
                 .filter(|_| route.from == 0)
                 .map(|(id, member)| v1::InitialMember {
                     id: *id,
@@ -65,7 +62,6 @@ impl Bootstrap {
             state_machine: self.local.state_machine_name.to_owned(),
             applied_index: Some(metrics.last_applied.as_ref().map_or(0, |id| id.index())),
             unix_time_ms: crate::clock::milliseconds(crate::clock::unix_time()),
-            // The position of this node's latest membership, if this node runs at the address recorded there.
             in_place_at: effective
                 .log_id()
                 .as_ref()
@@ -83,7 +79,6 @@ impl Bootstrap {
                 })
                 .map_or_else(String::new, |member| member.peer_address.clone()),
             former_incarnations: self.former_incarnations.clone(),
-            // The peer service fills in the rest.
             ..Default::default()
         }
     }

@@ -70,7 +70,6 @@ impl Bootstrap {
         Ok(missing)
     }
 
-    /// The addresses at which to ask each node. A member omits the nodes that have responded.
     fn addresses_to_ask(
         &self,
         peers: &Peers,
@@ -83,7 +82,6 @@ impl Bootstrap {
                 addresses.entry(*id).or_default().push(peers.address_of(*id, member));
             }
         } else {
-            // The leader may not be in `initial_cluster`. A `leader_id` of 0: the hello names no leader.
             let leaders = hellos.values().filter(|hello| hello.leader_id != 0);
             for leader in leaders {
                 addresses.entry(leader.leader_id).or_default().push(leader.leader_address.clone());
@@ -108,10 +106,8 @@ impl Bootstrap {
         addresses
     }
 
-    /// Checks for a clone, by sending a hello to every address that is known for this node. Each process has a random
-    /// ID (`process`), which tells this process from a clone. Also finds out whether the configured peer address is
-    /// outdated. In a deployment that came from etcd, it may have been outdated for years, because etcd reads that
-    /// address only at the first start.
+    /// Checks for a clone at every address that is known for this node. Also finds out whether the configured peer
+    /// address is outdated, perhaps for years, because etcd reads that address only at the first start.
     pub(super) async fn check_for_clone(
         &self,
         peers: &Peers,
@@ -199,7 +195,6 @@ impl Bootstrap {
     }
 }
 
-/// Evaluates one response, and acts on it. Returns why the response does not count, if it does not.
 fn process_response(
     round: &HelloRound<'_>,
     peers: &Peers,

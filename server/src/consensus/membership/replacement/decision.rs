@@ -1,5 +1,4 @@
-//! Self-replacement: decides whether the leader replaces a member that has lost its data with the *successor*, an empty
-//! node with the same ID. This module is pure: the module `leader` gathers the evidence and makes the change.
+//! The rules by which the leader grants or rejects a self-replacement. This module is pure.
 
 use d_engine_common::quorum::Quorum;
 use d_engine_common::{guard, reached};
@@ -9,9 +8,7 @@ use crate::consensus::cluster::ClusterView;
 use crate::consensus::membership::preconditions::check_no_change_in_progress;
 use crate::limits::{SELF_REPLACEMENT_WINDOW, SELF_REPLACEMENTS_MAX};
 
-/// The facts that the leader has just gathered.
 pub(super) struct ReplacementEvidence<'a> {
-    /// The member to replace.
     pub(super) id: u32,
     pub(super) leader_id: u32,
     pub(super) cluster_id: u64,
@@ -21,7 +18,6 @@ pub(super) struct ReplacementEvidence<'a> {
     pub(super) has_unrecorded_move: bool,
     /// Whether the leader has led for long enough to have heard from every member that runs.
     pub(super) has_waited_for_responses: bool,
-    /// The hello response from the successor's address.
     pub(super) successor: &'a v1::HelloResponse,
     /// Whether the successor is at the member's *known address*, at which the leader contacts that member, or at the
     /// address that the leader's configuration lists for the member.
@@ -34,7 +30,6 @@ pub(super) struct ReplacementEvidence<'a> {
     pub(super) replaced_too_often: &'a [u32],
 }
 
-/// Why a member is not replaced now.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Rejection {
     #[error("the node does not ask to replace the member's current data directory")]
@@ -69,13 +64,11 @@ pub(super) enum Rejection {
         SELF_REPLACEMENT_WINDOW.as_secs() / 60
     )]
     TooOften,
-    /// The successor's peer protocol, state machine or version is incompatible with the cluster; the text says how. The
-    /// module `leader` checks this after `decide` has granted the request.
+    /// The successor is incompatible with the cluster. This is checked after `decide` has granted the request.
     #[error("{0}")]
     Unfit(String),
 }
 
-/// Grants the replacement, or says why not.
 pub(super) fn decide(evidence: &ReplacementEvidence<'_>) -> Result<(), Rejection> {
     let ReplacementEvidence { id, view, successor, .. } = *evidence;
     // A member that an operator has added, but whose node has never started, has no data to lose.
@@ -83,9 +76,7 @@ pub(super) fn decide(evidence: &ReplacementEvidence<'_>) -> Result<(), Rejection
     // An empty node has cluster ID 0. But the successor already has this cluster's ID if an earlier leader began the
     // replacement, and was deposed before its membership entry was committed.
     let is_of_this_cluster = [0, evidence.cluster_id].contains(&successor.cluster_id);
-    // The successor needs an incarnation of its own; 0 means none.
     let is_successor = successor.node_id == id && ![0, member.incarnation].contains(&successor.incarnation);
-    // `replaces` is the incarnation that the successor asks to replace.
     if !is_successor || !is_of_this_cluster || successor.replaces != member.incarnation {
         return Err(Rejection::NotRequested);
     }
@@ -109,7 +100,6 @@ pub(super) fn decide(evidence: &ReplacementEvidence<'_>) -> Result<(), Rejection
         check_no_change_in_progress(view, evidence.has_unrecorded_move).map_err(|_| Rejection::ChangeInProgress)?;
         check_no_other_learner(id, view)?;
     }
-    // Each voter counts recent replacements in memory, and lists the members that have reached the limit.
     let voter_reports = evidence.voters.iter().map(|hello| &hello.replaced_too_often[..]);
     let is_at_limit = voter_reports.chain([evidence.replaced_too_often]).any(|at_limit| at_limit.contains(&id));
     if is_at_limit && guard!("replace-limit") {

@@ -1,4 +1,4 @@
-//! Limits the rate of self-replacement, in which an empty node takes the place of a member that has lost its data.
+//! Limits the rate of self-replacement.
 //!
 //! Every member counts the replacements that it sees, in memory. Before the leader replaces a member, it asks the
 //! voters which members have reached the limit. So the count is lost only if all voters that respond have restarted.
@@ -13,12 +13,9 @@ use crate::consensus::types::{Member, watch_server_state};
 use crate::limits::{SELF_REPLACEMENT_WINDOW, SELF_REPLACEMENTS_MAX};
 
 impl MembershipTask {
-    /// Watches the committed membership, and counts the replacements. Runs until openraft stops.
     pub(crate) async fn count_replacements(self) {
-        // `local` is this node's identity. `self_replacement` holds its history, and its reasons for rejected requests.
         let (local, self_replacement) = (&self.bootstrap.local, &self.bootstrap.self_replacement);
         let incarnation = |members: &BTreeMap<u32, Member>, id| members.get(&id).map(|member| member.incarnation);
-        // A watch channel with openraft's state, which includes the committed membership.
         let mut raft_state = watch_server_state(&self.raft);
         let mut before = BTreeMap::new();
         loop {
@@ -39,7 +36,6 @@ impl MembershipTask {
     }
 }
 
-/// The times of each member's latest replacements, the oldest first.
 #[derive(Default)]
 pub(super) struct ReplacementHistory(BTreeMap<u32, VecDeque<Moment>>);
 
@@ -59,7 +55,6 @@ impl ReplacementHistory {
         }
     }
 
-    /// The members that were replaced `SELF_REPLACEMENTS_MAX` times within the last `SELF_REPLACEMENT_WINDOW`.
     pub(super) fn at_limit(&self, now: Moment) -> Vec<u32> {
         let is_at_limit = |times: &VecDeque<Moment>| {
             times.iter().filter(|time| now.since(**time) < SELF_REPLACEMENT_WINDOW).count() >= SELF_REPLACEMENTS_MAX

@@ -18,11 +18,6 @@
 //! The ID never leaves the membership, and the member stays promotable. So any leader can continue after any step, and
 //! sees from the membership alone that a replacement is in progress. The incarnation changes only after the demotion is
 //! committed: otherwise the empty successor would vote in place of a member that has acknowledged entries.
-//!
-//! - `successor`: finds out which incarnation this node has to replace.
-//! - `leader`: queues the nodes to check (`ReplacementQueue`), sends the hellos, and changes the membership.
-//! - `decision`: the rules by which the leader grants or rejects a request.
-//! - `history`: limits how often one member may be replaced.
 
 mod decision;
 mod history;
@@ -41,11 +36,8 @@ use successor::ReplacementRequest;
 
 /// This node's state for self-replacements: as a successor, as a leader, and as a member that counts replacements.
 pub(crate) struct SelfReplacement {
-    /// The setting `cluster.self_replacement`.
     pub(crate) is_enabled: bool,
-    /// As a successor: the incarnation that this node asks to replace.
     request: Mutex<ReplacementRequest>,
-    /// As a member: when each member was last replaced.
     history: Mutex<ReplacementHistory>,
     /// Why this node last rejected a request, by the member's ID.
     rejections: Mutex<BTreeMap<u32, String>>,
@@ -57,12 +49,10 @@ impl SelfReplacement {
         Self { is_enabled, request: Mutex::default(), history: Mutex::default(), rejections: Mutex::default(), metrics }
     }
 
-    /// The members that must not be replaced again yet.
     pub(super) fn replaced_too_often(&self) -> Vec<u32> {
         self.history.lock().at_limit(Moment::now())
     }
 
-    /// Why this node last rejected a request to replace a member; empty if it did not.
     pub(super) fn last_rejection_reason(&self, id: u32) -> String {
         self.rejections.lock().get(&id).cloned().unwrap_or_default()
     }

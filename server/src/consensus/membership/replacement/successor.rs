@@ -1,8 +1,4 @@
-//! The successor's side of self-replacement, in which an empty node (the *successor*) replaces the member that has its
-//! ID and has lost its data. The successor finds out which incarnation it has to replace, and logs why it waits.
-//!
-//! The request is not a message of its own. This node puts `incarnation_to_replace` into its hello responses, and the
-//! leader fetches such a response once this node's hello requests have shown it a new incarnation under a member's ID.
+//! The successor's side of self-replacement: finds out which incarnation it has to replace, and logs why it waits.
 
 use d_engine_proto::v1;
 
@@ -11,15 +7,11 @@ use crate::consensus::membership::handshake::HelloResponses;
 use crate::consensus::peers::wire::log_id_from_wire;
 use crate::metrics::self_replacement::ReplacementStep;
 
-/// This process's request to replace the member that has its node ID, but an earlier incarnation (a lost data
-/// directory).
 #[derive(Default)]
 pub(super) struct ReplacementRequest {
     /// The incarnation to replace; 0: none.
     replaces: u64,
-    /// Whether this process has ever requested a replacement.
     was_ever_made: bool,
-    /// The last logged reason why the request is waiting.
     waiting_reason: String,
 }
 
@@ -34,7 +26,6 @@ impl SelfReplacement {
         self.request.lock().was_ever_made
     }
 
-    /// Why this node is waiting for its replacement; `None` if it is not.
     pub(crate) fn problem(&self) -> Option<String> {
         let request = self.request.lock();
         let reason = match request.waiting_reason.as_str() {
@@ -47,15 +38,12 @@ impl SelfReplacement {
     /// Updates the request after a round of hellos. `may_self_replace` is false if self-replacement is disabled, or if
     /// this node is a member already. The node then requests nothing.
     pub(crate) fn update_request(&self, own_incarnation: u64, may_self_replace: bool, hellos: &HelloResponses) {
-        // Trust the response with the newest membership, and the leader's among equals. A responder with the cluster ID
-        // 0 belongs to no cluster yet.
+        // Trust the response with the newest membership, and the leader's among equals.
         let of_cluster = hellos.values().filter(|hello| hello.cluster_id != 0);
         let newest = of_cluster.max_by_key(|hello| (hello.membership.map(log_id_from_wire), is_from_leader(hello)));
         let request = &mut *self.request.lock();
-        // `known_incarnation` is the incarnation that the responder's membership has for this node's ID; 0: none.
         let replaces = match newest {
             _ if !may_self_replace => 0,
-            // The cluster already knows this data directory, so there is nothing to replace.
             Some(hello) if hello.known_incarnation == own_incarnation => 0,
             Some(hello) => hello.known_incarnation,
             None => request.replaces,
