@@ -5,12 +5,9 @@ from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from functools import wraps
-from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from d_engine._entered import callers, is_held_by
-
-P = ParamSpec("P")
-T = TypeVar("T")
 
 _ONLY_PLAIN = "this decorates only plain functions: use d_engine.aio for async, `with` in a generator"
 _RUN_LATER = (Iterator, AsyncIterator, AbstractContextManager, AbstractAsyncContextManager)
@@ -47,7 +44,7 @@ class Decorator:
     def __init__(self, acquire: Callable[[], AbstractContextManager[Any, None]]) -> None:
         self._acquire = acquire
 
-    def __call__(self, function: Callable[P, T]) -> Callable[P, T]:
+    def __call__[**P, T](self, function: Callable[P, T]) -> Callable[P, T]:
         if not is_plain_function(function):
             raise TypeError(_ONLY_PLAIN)
         # Another decorator may hide a generator. Only the result shows whether that decorator runs it to its end.

@@ -6,7 +6,7 @@ from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
-from typing import TYPE_CHECKING, Generic, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, NamedTuple
 
 from d_engine import _native
 from d_engine.answers import FencingToken, Header, KeyValue, LeaseStatus, RunRecord
@@ -16,7 +16,6 @@ from d_engine.types import Between, Data, Duration
 if TYPE_CHECKING:
     from d_engine._gevent import CooperativeCalls
 
-T = TypeVar("T")
 
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
@@ -35,13 +34,13 @@ class Calls:
         self._client = client
         self._cooperative: CooperativeCalls | None = None
 
-    def call(
+    def call[T](
         self, request: _native.Request[T], timeout: Duration | None = None, late: Callable[[T], None] | None = None
     ) -> T:
         """Makes a call and waits for its answer. If it succeeds although it was interrupted, `late` gets the answer."""
         return self._waiter().call(request, timeout, late)
 
-    def lock_id(self, request: _native.Request[T]) -> tuple[int, bytes] | None:
+    def lock_id[T](self, request: _native.Request[T]) -> tuple[int, bytes] | None:
         """Identifies the lock or the election that a request acquires; `None` for any other request."""
         return self._client.lock_id(request)
 
@@ -49,7 +48,7 @@ class Calls:
         """Closes the client. `inside` has the blocks that the caller is in."""
         return self._waiter().close(timeout, inside)
 
-    def _waiter(self) -> "_native.Client | CooperativeCalls":
+    def _waiter(self) -> _native.Client | CooperativeCalls:
         if not uses_gevent():
             return self._client
         from d_engine import _gevent
@@ -58,7 +57,7 @@ class Calls:
         return self._cooperative
 
 
-def outcome_of_cancelled(
+def outcome_of_cancelled[T](
     request: _native.Request[T], answer: T | BaseException, late: Callable[[T], None] | None
 ) -> BaseException:
     """Disposes of the answer of a cancelled call, and returns the error that says what became of the call."""
@@ -72,7 +71,7 @@ def outcome_of_cancelled(
     return cancelled_too_late(request.writes(), answer)
 
 
-class Reader(Generic[T]):
+class Reader[T]:
     """Reads a stream of answers, such as the updates of a watch."""
 
     def __init__(self, calls: Calls) -> None:

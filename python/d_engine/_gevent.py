@@ -8,7 +8,7 @@ from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 from importlib import import_module
-from typing import Any, TypeVar
+from typing import Any
 from weakref import WeakKeyDictionary
 
 import gevent
@@ -19,8 +19,6 @@ from d_engine import _native
 from d_engine._calls import outcome_of_cancelled
 from d_engine.errors import Error
 from d_engine.types import Duration
-
-T = TypeVar("T")
 
 _READABLE = 1
 
@@ -41,7 +39,7 @@ class CooperativeCalls:
         self._client = client
         self._queues: WeakKeyDictionary[object, _Queue] = WeakKeyDictionary()
 
-    def call(self, request: _native.Request[T], timeout: Duration | None, late: Callable[[T], None] | None) -> T:
+    def call[T](self, request: _native.Request[T], timeout: Duration | None, late: Callable[[T], None] | None) -> T:
         """Makes a call. `gevent.Timeout` and `kill` cancel it, and get its outcome as their `__cause__`."""
         if not can_wait():
             return self._client.call(request, timeout, late)
@@ -79,7 +77,7 @@ class _Queue:
         self._answers: deque[tuple[int, Any]] = deque()
         self._watcher: Any = None
 
-    def call(self, request: _native.Request[T], timeout: Duration | None, late: Callable[[T], None] | None) -> T:
+    def call[T](self, request: _native.Request[T], timeout: Duration | None, late: Callable[[T], None] | None) -> T:
         id = self.native.submit(request, timeout)
         answer: Any = AsyncResult()
         self._waiting[id] = answer

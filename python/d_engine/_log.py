@@ -40,7 +40,7 @@ def _signals_to_block() -> set[signal.Signals]:
 
 
 @contextmanager
-def _masking(signals: set[signal.Signals], *, blocked: bool) -> Generator[None, None, None]:
+def _masking(signals: set[signal.Signals], *, blocked: bool) -> Generator[None]:
     """Blocks or unblocks signals in this thread, and does the opposite at the end."""
     if not signals:
         yield

@@ -2,7 +2,7 @@
 
 from collections import deque
 from collections.abc import Callable, Iterable
-from typing import Any, Generic, Literal, NoReturn, TypeAlias, TypeVar, final
+from typing import Any, Literal, NoReturn, final
 
 from d_engine._calls import Opened, Page, Verdict
 from d_engine.answers import (
@@ -37,18 +37,15 @@ from d_engine.types import Between, Data, Duration, LeaseId, LossReason, Registr
 
 __version__: str
 
-_T_co = TypeVar("_T_co", covariant=True)
-_T = TypeVar("_T")
-
 # Consistency, minimum revision, revision.
-_Read: TypeAlias = tuple[str | None, int | None, int | None]
+type _Read = tuple[str | None, int | None, int | None]
 # A key, a prefix and an interval: at most one of them is set; all keys if none is.
-_Keys: TypeAlias = tuple[Data | None, Data | None, Between | None]
+type _Keys = tuple[Data | None, Data | None, Between | None]
 # How the work of a block has ended. "none": there was no work.
-_End: TypeAlias = Literal["none", "returned", "stopped", "failed", "cancelled"]
+type _End = Literal["none", "returned", "stopped", "failed", "cancelled"]
 
 @final
-class Request(Generic[_T_co]):
+class Request[T]:
     def name(self) -> bytes: ...
     def waits(self) -> bool: ...
     def writes(self) -> bool: ...
@@ -84,9 +81,9 @@ class Client:
         bytes_in_flight_max: int | None = None,
         ignore_environment: bool = False,
     ) -> Client: ...
-    def call(
-        self, request: Request[_T], timeout: Duration | None = None, late: Callable[[_T], None] | None = None
-    ) -> _T: ...
+    def call[T](
+        self, request: Request[T], timeout: Duration | None = None, late: Callable[[T], None] | None = None
+    ) -> T: ...
     def lock_id(self, request: Request[Any]) -> tuple[int, bytes] | None: ...
     def queue(self) -> Queue: ...
     def namespace(self, prefix: Data) -> Client: ...

@@ -2,7 +2,7 @@
 
 import inspect
 from collections.abc import Callable
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from d_engine._blocks import is_plain_function
 from d_engine.answers import KeyValue
@@ -10,8 +10,6 @@ from d_engine.types import Change
 
 if TYPE_CHECKING:
     from d_engine.blocking.election import Leadership
-
-T = TypeVar("T")
 
 
 def decide(function: Callable[[KeyValue | None], Change], current: KeyValue | None) -> Change:
@@ -29,7 +27,7 @@ def check_work(work: object) -> None:
         raise TypeError(f"`lead` takes a plain function, not {work!r}: for an async function, use d_engine.aio")
 
 
-def run_work(work: Callable[["Leadership"], T], leadership: "Leadership") -> T:
+def run_work[T](work: Callable[[Leadership], T], leadership: Leadership) -> T:
     """Runs the work as a block of the leadership."""
     with leadership:
         return work(leadership)

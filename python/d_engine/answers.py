@@ -7,13 +7,11 @@ whether the key was changed.
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from datetime import datetime
-from typing import Literal, NamedTuple, TypeAlias, TypeVar, dataclass_transform
-
-T = TypeVar("T")
+from typing import Literal, NamedTuple, dataclass_transform
 
 
 @dataclass_transform(frozen_default=True, field_specifiers=(field,))
-def answer(kind: type[T]) -> type[T]:
+def answer[T](kind: type[T]) -> type[T]:
     """A dataclass that is frozen for type checkers only: at run time, that would make each call noticeably slower."""
     return dataclass(slots=True, unsafe_hash=True)(kind)
 
@@ -263,8 +261,8 @@ class IncrementResponse(_Response):
     """The new value of the counter."""
 
 
-Result: TypeAlias = (
-    "PutResponse | GetResponse | RangeResponse | DeleteResponse | DeleteRangeResponse | IncrementResponse | TxnResponse"
+type Result = (
+    PutResponse | GetResponse | RangeResponse | DeleteResponse | DeleteRangeResponse | IncrementResponse | TxnResponse
 )
 
 
@@ -459,7 +457,7 @@ class FencingToken(NamedTuple):
     revision: int
 
     @classmethod
-    def parse(cls, text: str) -> "FencingToken":
+    def parse(cls, text: str) -> FencingToken:
         """Reads the result of `str(token)`, and the form `epoch.revision` of releases up to 0.8.0.
 
         It raises `ValueError` for any other text.

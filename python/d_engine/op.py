@@ -9,7 +9,7 @@ True
 """
 
 from collections.abc import Sequence
-from typing import Any, Literal, TypeAlias
+from typing import Any, Literal
 
 from d_engine import _native
 from d_engine.answers import (
@@ -23,8 +23,8 @@ from d_engine.answers import (
 )
 from d_engine.types import Between, Data, Duration, LeaseId
 
-Condition: TypeAlias = _native.Condition
-Operation: TypeAlias = "_native.Request[Any]"
+Condition = _native.Condition
+type Operation = _native.Request[Any]
 Relation = Literal["==", "!=", "<", ">"]
 
 
@@ -70,12 +70,12 @@ def put(
     lease: LeaseId | None = None,
     ttl: Duration | None = None,
     return_previous: bool = False,
-) -> "_native.Request[PutResponse]":
+) -> _native.Request[PutResponse]:
     """Writes a key."""
     return _native.put(key, value, lease, ttl, return_previous)
 
 
-def get(key: Data) -> "_native.Request[GetResponse]":
+def get(key: Data) -> _native.Request[GetResponse]:
     """Reads a key."""
     return _native.get(key, (None, None, None))
 
@@ -87,7 +87,7 @@ def range(
     limit: int | None = None,
     descending: bool = False,
     keys_only: bool = False,
-) -> "_native.Request[RangeResponse]":
+) -> _native.Request[RangeResponse]:
     """Reads a range of keys, up to `limit` if it is not 0.
 
     If they do not fit into the response, about a megabyte, reading the `kvs` of the result raises an error.
@@ -95,7 +95,7 @@ def range(
     return _native.range((None, prefix, between), (None, None, None), limit, descending, keys_only, False)
 
 
-def delete(key: Data, *, return_previous: bool = False) -> "_native.Request[DeleteResponse]":
+def delete(key: Data, *, return_previous: bool = False) -> _native.Request[DeleteResponse]:
     """Deletes a key."""
     return _native.delete(key, return_previous)
 
@@ -107,20 +107,20 @@ def delete_range(
     from_key: Data | None = None,
     all: bool = False,
     return_previous: bool = False,
-) -> "_native.Request[DeleteRangeResponse]":
+) -> _native.Request[DeleteRangeResponse]:
     """Deletes a range of keys, or with `all=True` every key, as `Client.delete_range` does."""
     return _native.delete_range(prefix, between, from_key, all, return_previous)
 
 
 def increment(
     key: Data, delta: int = 1, *, min: int | None = None, max: int | None = None, ttl: Duration | None = None
-) -> "_native.Request[IncrementResponse]":
+) -> _native.Request[IncrementResponse]:
     """Adds to a counter, as `Client.increment` does. If the increment fails, the whole transaction fails."""
     return _native.increment(key, delta, min, max, ttl)
 
 
 def txn(
     *, when: Sequence[Condition] = (), then: Sequence[Operation] = (), otherwise: Sequence[Operation] = ()
-) -> "_native.Request[TxnResponse]":
+) -> _native.Request[TxnResponse]:
     """A nested transaction, up to eight levels deep."""
     return _native.txn(when, then, otherwise, (None, None, None))

@@ -6,12 +6,12 @@ from dataclasses import KW_ONLY, dataclass, field
 from datetime import timedelta
 from enum import Enum
 from os import PathLike
-from typing import TYPE_CHECKING, Any, Final, Literal, SupportsIndex, TypeAlias
+from typing import TYPE_CHECKING, Any, Final, Literal, SupportsIndex
 
 if TYPE_CHECKING:
-    from typing_extensions import Buffer
+    from collections.abc import Buffer
 
-    Data: TypeAlias = str | Buffer
+    Data = str | Buffer
     """A key or a value: text, which is stored as UTF-8, or a buffer, such as `bytes`. Numbers, including those of
     numpy, and arrays of objects raise `TypeError`."""
 else:
@@ -31,16 +31,16 @@ DELETE: Final = Action.DELETE
 KEEP: Final = Action.KEEP
 """Makes `update` leave the key as it is."""
 
-Change: TypeAlias = Data | Action
+Change = Data | Action
 """The result of the function of `update`: a new value, `DELETE` or `KEEP`."""
 
-Duration: TypeAlias = float | timedelta
+Duration = float | timedelta
 """Seconds, or a `timedelta`."""
 
-LeaseId: TypeAlias = SupportsIndex
+LeaseId = SupportsIndex
 """A lease ID, or an object that has one: the result of `grant_lease`, a kept lease or a lock."""
 
-Between: TypeAlias = tuple[Data, Data | None]
+Between = tuple[Data, Data | None]
 """A key range from a start (inclusive) to an end (exclusive).
 
 An end of `None` means no upper bound. Deletions reject an empty start or end.

@@ -16,13 +16,13 @@ from contextvars import Context, copy_context
 from datetime import datetime
 from inspect import isawaitable
 from types import ModuleType
-from typing import Any, TypeAlias
+from typing import Any
 
 import d_engine
 import d_engine.aio
 from d_engine import op
 
-Json: TypeAlias = dict[str, Any]
+type Json = dict[str, Any]
 
 OUTCOMES = {"not applied": 1, "applied": 2, "unknown": 3}
 BOTH_CAN = [

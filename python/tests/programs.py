@@ -9,7 +9,7 @@ from patience import PATIENCE
 
 def python(program: str) -> subprocess.Popen[str]:
     """Starts a program, which finds the server through the environment."""
-    # Since Python 3.12, a fork warns of any thread, including those of the library.
+    # A fork warns of any thread, including those of the library.
     command = [sys.executable, "-W", "ignore:This process:DeprecationWarning", "-c", textwrap.dedent(program)]
     return subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
 

@@ -175,8 +175,7 @@ def test_a_timeout_is_pythons_own_and_says_what_became_of_the_call(run: Run, pre
                 async with limit:
                     await client.lock(prefix)
             await ends
-            # In Python 3.11 it is only the context.
-            cancelled = caught.value.__context__
+            cancelled = caught.value.__cause__
             assert isinstance(cancelled, asyncio.CancelledError)
             assert isinstance(cancelled.__cause__, d_engine.Cancelled)
             assert cancelled.__cause__.outcome == "not applied"

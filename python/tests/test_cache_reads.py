@@ -26,7 +26,7 @@ VALUE_READS: list[Callable[[AnyCache], bytes | None]] = [
     lambda cache: cache.get("key"),
     lambda cache: cache.get(b"key"),
     lambda cache: cache.get(bytearray(b"key")),
-    lambda cache: cache["key"] if "key" in cache else None,  # noqa: SIM401
+    lambda cache: cache["key"] if "key" in cache else None,
     lambda cache: None if (text := cache.text("key")) is None else text.encode(),
     lambda cache: None if (kv := cache.kv("key")) is None else kv.value,
     lambda cache: next((kv.value for kv in cache.kvs()), None),

@@ -7,14 +7,11 @@ from collections.abc import Awaitable, Callable, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from dataclasses import dataclass
-from typing import TypeVar
 
 SHORT_TTL, LONG_TTL = 10, 60
 # Some locks wake all their waiters at each release, which takes minutes with hundreds.
 RACING_WAITERS_MAX = 16
 
-Client = TypeVar("Client")
-Key = TypeVar("Key")
 Step = Callable[[], object]
 AsyncStep = Callable[[], Awaitable[object]]
 
@@ -54,7 +51,7 @@ def scan(pairs: Iterable[tuple[object, object]]) -> int:
     return count
 
 
-def read_each(get: Callable[[Key], object], keys: list[Key]) -> Step:
+def read_each[Key](get: Callable[[Key], object], keys: list[Key]) -> Step:
     """Returns the step that reads the keys from a cache."""
 
     def step() -> None:
@@ -109,7 +106,7 @@ async def _gather(steps: list[AsyncStep], end: float) -> list[int]:
     return await asyncio.gather(*(_repeat_async(step, end) for step in steps))
 
 
-def serve(connect: Callable[[str], Client], prepare: Callable[[Client, Request, int], Step | None]) -> None:
+def serve[Client](connect: Callable[[str], Client], prepare: Callable[[Client, Request, int], Step | None]) -> None:
     """Serves requests with a thread for each caller. `prepare` returns a caller's step, or None without the feature."""
     clients: list[Client] = []
     for r in _requests():
@@ -122,7 +119,7 @@ def serve(connect: Callable[[str], Client], prepare: Callable[[Client, Request, 
                 print(count, time.monotonic() - began, flush=True)
 
 
-def serve_async(
+def serve_async[Client](
     connect: Callable[[str], Awaitable[Client]],
     prepare: Callable[[Client, Request, int], Awaitable[AsyncStep | None]],
 ) -> None:

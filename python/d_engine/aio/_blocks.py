@@ -7,17 +7,13 @@ from collections.abc import Callable, Coroutine
 from contextlib import AbstractAsyncContextManager
 from functools import wraps
 from itertools import takewhile
-from typing import TYPE_CHECKING, Any, NoReturn, ParamSpec, TypeVar
+from typing import TYPE_CHECKING, Any, NoReturn
 
 from d_engine import _native
 from d_engine._entered import callers, is_held_by
 from d_engine._log import logger
 from d_engine.aio._calls import AsyncCalls, closed_inside
-from d_engine.aio._task_groups import keep_count_exact
 from d_engine.errors import Error
-
-P = ParamSpec("P")
-T = TypeVar("T")
 
 _POLL_SECONDS = 0.05
 
@@ -43,7 +39,7 @@ class AsyncDecorator:
     def __init__(self, acquire: Callable[[], AbstractAsyncContextManager[Any, None]]) -> None:
         self._acquire = acquire
 
-    def __call__(self, function: Callable[P, Coroutine[Any, Any, T]]) -> Callable[P, Coroutine[Any, Any, T]]:
+    def __call__[**P, T](self, function: Callable[P, Coroutine[Any, Any, T]]) -> Callable[P, Coroutine[Any, Any, T]]:
         if not inspect.iscoroutinefunction(function):
             raise TypeError("the asyncio client decorates only async functions: use d_engine.Client for others")
 
@@ -96,7 +92,6 @@ class LossCanceller:
     def start(self) -> None:
         """Begins the block, in the caller's task."""
         if self._is_armed and (task := asyncio.current_task()):
-            keep_count_exact(task)
             self._task, self._earlier_cancellations = task, task.cancelling()
             self._calls.notify(_native.lost(self._handle), self._check)
 

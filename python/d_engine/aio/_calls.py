@@ -8,15 +8,13 @@ from concurrent.futures import Future
 from contextlib import suppress
 from datetime import timedelta
 from threading import Thread
-from typing import Any, Generic, TypeAlias, TypeVar
+from typing import Any
 from weakref import WeakKeyDictionary, finalize
 
 from d_engine import _native
 from d_engine._calls import outcome_of_cancelled, time_left
 from d_engine.errors import DeadlineExceeded, Internal, cancelled_too_late
 from d_engine.types import Duration
-
-T = TypeVar("T")
 
 _NO_LIMIT = timedelta(days=365)
 
@@ -36,7 +34,7 @@ class AsyncCalls:
         # The loop refers to its queue, and so keeps it alive until the queue has ended.
         finalize(self, _close, self._queues).atexit = False
 
-    async def call(
+    async def call[T](
         self, request: _native.Request[T], timeout: Duration | None = None, late: Callable[[T], None] | None = None
     ) -> T:
         """Makes a call and waits for its answer. If it succeeds although it was cancelled, `late` gets the answer."""
@@ -46,14 +44,16 @@ class AsyncCalls:
         except asyncio.CancelledError as cancelled:
             raise cancelled from await queue.cancel(request, id, answer, late)
 
-    def notify(self, request: _native.Request[T], ended: Callable[[], None]) -> None:
+    def notify[T](self, request: _native.Request[T], ended: Callable[[], None]) -> None:
         """Makes a call without a task. The loop calls `ended` after it, whether it has succeeded or failed."""
         _, _, answer = self._submit(request, None)
         # asyncio would log an error that was never retrieved.
         answer.add_done_callback(lambda done: done.exception())
         answer.add_done_callback(lambda _: ended())
 
-    def _submit(self, request: _native.Request[T], timeout: Duration | None) -> tuple["_Queue", int, asyncio.Future[T]]:
+    def _submit[T](
+        self, request: _native.Request[T], timeout: Duration | None
+    ) -> tuple[_Queue, int, asyncio.Future[T]]:
         loop = asyncio.get_running_loop()
         queue = self._queues.get(loop)
         if queue is None or queue.native.is_inherited():
@@ -63,7 +63,7 @@ class AsyncCalls:
         queue.send_soon(loop)
         return queue, id, answer
 
-    def lock_id(self, request: _native.Request[T]) -> tuple[int, bytes] | None:
+    def lock_id[T](self, request: _native.Request[T]) -> tuple[int, bytes] | None:
         """Identifies the lock or the election that a request acquires; `None` for any other request."""
         return self._client.lock_id(request)
 
@@ -110,13 +110,13 @@ class AsyncCalls:
         try:
             thread.start()
         except RuntimeError:
-            # Some versions of Python 3.12 start no thread in an exit handler.
+            # The interpreter is shutting down, or the process has reached its limit of threads.
             if timeout is not _NO_LIMIT:
                 close()
         return thread, closing
 
 
-class AsyncReader(Generic[T]):
+class AsyncReader[T]:
     """Reads a stream of answers, such as the updates of a watch.
 
     The tasks of a loop take turns. A cancelled task keeps its turn until its call has ended, so that a late answer
@@ -225,7 +225,7 @@ class _Queue:
             if answers:
                 asyncio.get_running_loop().call_soon(self._answer)
 
-    async def cancel(
+    async def cancel[T](
         self, request: _native.Request[T], id: int, answer: asyncio.Future[T], late: Callable[[T], None] | None
     ) -> BaseException:
         """Cancels a call, and waits until its outcome is known: about 100 ms at most."""
@@ -246,7 +246,7 @@ class _Queue:
         return outcome_of_cancelled(request, answer.exception() or answer.result(), late)
 
 
-_Queues: TypeAlias = WeakKeyDictionary[asyncio.AbstractEventLoop, _Queue]
+type _Queues = WeakKeyDictionary[asyncio.AbstractEventLoop, _Queue]
 
 
 def _close(queues: _Queues) -> None:

@@ -5,14 +5,10 @@ from collections.abc import AsyncIterator, Callable, Coroutine, Generator
 from contextlib import AbstractAsyncContextManager
 from functools import wraps
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, NoReturn, ParamSpec, TypeVar
-
-P = ParamSpec("P")
-T = TypeVar("T")
-T_co = TypeVar("T_co", covariant=True)
+from typing import TYPE_CHECKING, Any, NoReturn
 
 
-class Opening(Coroutine[Any, Any, T_co]):
+class Opening[T_co](Coroutine[Any, Any, T_co]):
     """A call that opens a resource: `await` returns it, `async with` also closes it, `async for` iterates over it.
 
     Like any coroutine, it can be used only once.
@@ -41,7 +37,7 @@ class Opening(Coroutine[Any, Any, T_co]):
     def __await__(self) -> Generator[Any, Any, T_co]:
         return self._open().__await__()
 
-    async def __aenter__(self: "Opening[AbstractAsyncContextManager[T]]") -> T:
+    async def __aenter__[T](self: Opening[AbstractAsyncContextManager[T]]) -> T:
         self._opened = opened = await self._open()
         return await opened.__aenter__()
 
@@ -50,10 +46,10 @@ class Opening(Coroutine[Any, Any, T_co]):
     ) -> None:
         await self._opened.__aexit__(kind, error, trace)
 
-    def __aiter__(self: "Opening[AsyncIterator[T]]") -> AsyncIterator[T]:
+    def __aiter__[T](self: Opening[AsyncIterator[T]]) -> AsyncIterator[T]:
         return self
 
-    async def __anext__(self: "Opening[AsyncIterator[T]]") -> T:
+    async def __anext__[T](self: Opening[AsyncIterator[T]]) -> T:
         if self._opened is None:
             self._opened = await self._open()
         given: T = await self._opened.__anext__()
@@ -71,7 +67,7 @@ class Opening(Coroutine[Any, Any, T_co]):
         self._opens.close()
 
 
-def opening(call: Callable[P, Coroutine[Any, Any, T]]) -> Callable[P, Opening[T]]:
+def opening[**P, T](call: Callable[P, Coroutine[Any, Any, T]]) -> Callable[P, Opening[T]]:
     """Lets a call return an `Opening`."""
 
     @wraps(call)

@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from d_engine._log import logger
 from d_engine.answers import KeyValue
@@ -12,7 +12,6 @@ from d_engine.types import Change
 if TYPE_CHECKING:
     from d_engine.aio.election import Leadership
 
-T = TypeVar("T")
 
 _STRAY_CANCELLATION = "the work was cancelled, but not by its caller"
 
@@ -32,7 +31,7 @@ def check_work(work: object) -> None:
         raise TypeError(f"`lead` takes an async function, which it calls in each term, not {work!r}")
 
 
-async def run_work(work: Callable[["Leadership"], Awaitable[T]], leadership: "Leadership") -> T:
+async def run_work[T](work: Callable[[Leadership], Awaitable[T]], leadership: Leadership) -> T:
     """Runs the work as a block of the leadership, and cancels it at a loss.
 
     The work runs in the caller's task, because anyio's cancel scopes and their shields belong to a task.

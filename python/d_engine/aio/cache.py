@@ -2,7 +2,7 @@
 
 from collections.abc import ItemsView, Iterator, KeysView, Mapping, ValuesView
 from types import TracebackType
-from typing import Literal, Self, TypeVar, overload
+from typing import Literal, Self, overload
 
 from d_engine import _native
 from d_engine._cache_handle import CacheHandle
@@ -12,8 +12,6 @@ from d_engine.aio.watch import SnapshotWatch
 from d_engine.answers import KeyValue
 from d_engine.errors import Error
 from d_engine.types import Data, Duration
-
-T = TypeVar("T")
 
 
 class _Keys(KeysView[bytes]):
@@ -73,7 +71,7 @@ class Cache(Mapping[bytes, bytes]):
     @overload
     def get(self, key: Data, default: bytes, /) -> bytes: ...
     @overload
-    def get(self, key: Data, default: T, /) -> bytes | T: ...
+    def get[T](self, key: Data, default: T, /) -> bytes | T: ...
     def get(self, key: Data, default: object = None, /) -> object:
         """Returns the value of a key, or `default` if it does not exist."""
         if (value := self._handle.kept_value(key)) is False:
@@ -83,7 +81,7 @@ class Cache(Mapping[bytes, bytes]):
     @overload
     def text(self, key: Data, /) -> str | None: ...
     @overload
-    def text(self, key: Data, default: T, /) -> str | T: ...
+    def text[T](self, key: Data, default: T, /) -> str | T: ...
     def text(self, key: Data, default: object = None, /) -> object:
         """Like `get`, but decodes the value as UTF-8, which may raise `UnicodeDecodeError`."""
         value = self.get(key)

@@ -6,7 +6,7 @@ from datetime import datetime
 from functools import partial
 from os import PathLike, fsdecode
 from types import TracebackType
-from typing import Literal, ParamSpec, Self, cast
+from typing import Literal, Self, cast
 
 from d_engine import _log, _native
 from d_engine._cache_handle import CacheHandle
@@ -37,8 +37,6 @@ from d_engine.answers import (
 )
 from d_engine.errors import Closed, Error, Locked
 from d_engine.types import Between, Consistency, Data, Duration, LeaseId, Tls, addresses, tls_options
-
-P = ParamSpec("P")
 
 
 class Client(KeyRequests):
@@ -144,7 +142,7 @@ class Client(KeyRequests):
         namespace = f" namespace={prefix!r}" if prefix else ""
         return f"<Client {endpoints}{namespace} {'closed' if self._native.is_closed() else 'open'}>"
 
-    def namespace(self, prefix: Data) -> "Client":
+    def namespace(self, prefix: Data) -> Client:
         """Returns a client confined to the keys under this prefix, which it adds and strips automatically.
 
         It is a view of this client, and needs no closing: its `close` and the end of its `with` block do nothing.
@@ -479,7 +477,7 @@ class Client(KeyRequests):
         return await self._calls.call(_native.status(address), timeout)
 
 
-def _connecting(make: Callable[P, Client]) -> Callable[P, Opening[Client]]:
+def _connecting[**P](make: Callable[P, Client]) -> Callable[P, Opening[Client]]:
     async def connect(*endpoints: P.args, **options: P.kwargs) -> Client:
         """Creates a client with the options of `Client`, and waits up to `call_timeout` for a node to respond.
 

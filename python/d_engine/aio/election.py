@@ -3,7 +3,7 @@
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from types import TracebackType
-from typing import Self, TypeVar
+from typing import Self
 
 from d_engine import _native, op
 from d_engine._calls import Opened
@@ -16,8 +16,6 @@ from d_engine.answers import ElectionLeader
 from d_engine.errors import Closed, DeadlineExceeded, Error
 from d_engine.types import Data, Duration
 
-T = TypeVar("T")
-
 
 class Election:
     """An election, in which at most one candidate leads at a time."""
@@ -29,8 +27,8 @@ class Election:
     def __repr__(self) -> str:
         return f"<Election {self._name!r}>"
 
-    async def lead(
-        self, value: Data, work: Callable[["Leadership"], Awaitable[T]], *, ttl: Duration | None = None
+    async def lead[T](
+        self, value: Data, work: Callable[[Leadership], Awaitable[T]], *, ttl: Duration | None = None
     ) -> T | None:
         """Calls `work` with the leadership whenever this process leads. `value` and `ttl` are those of `campaign`.
 
@@ -56,11 +54,11 @@ class Election:
                 candidate.forget()
         return None
 
-    async def _lead(
+    async def _lead[T](
         self,
         candidate: _native.Handle,
         campaign: _native.Request[Opened],
-        work: Callable[["Leadership"], Awaitable[T]],
+        work: Callable[[Leadership], Awaitable[T]],
     ) -> T:
         while True:
             term = await self._calls.call(_native.next_term(candidate))
@@ -81,7 +79,7 @@ class Election:
     @opening
     async def campaign(
         self, value: Data, *, ttl: Duration | None = None, timeout: Duration | None = None, cancel_on_loss: bool = True
-    ) -> "Leadership":
+    ) -> Leadership:
         """Waits to be elected, and leads until the `with` block ends. Without a `timeout`, it may wait forever.
 
         Other clients can see `value`. If this process dies, the next candidate is elected after `ttl` (default: 10 s).
@@ -93,7 +91,7 @@ class Election:
         return await self._calls.call(_native.ask_leader(self._name), timeout)
 
     @opening
-    async def observe(self, *, timeout: Duration | None = None) -> "Observer":
+    async def observe(self, *, timeout: Duration | None = None) -> Observer:
         """Observes the election: returns the current leader first, and then each new one."""
         return Observer(self._calls, await self._calls.call(_native.observe(self._name), timeout), self._name)
 

@@ -37,7 +37,7 @@ class Held(AsyncUsage):
     _USE_ONCE = "call `lock` or `semaphore` for each block, or decorate the function with `@client.locked`"
 
     def __init__(
-        self, calls: AsyncCalls, request: "_native.Request[Opened]", opened: Opened, cancel_on_loss: bool
+        self, calls: AsyncCalls, request: _native.Request[Opened], opened: Opened, cancel_on_loss: bool
     ) -> None:
         self._calls = calls
         self._request = request
@@ -53,7 +53,7 @@ class Held(AsyncUsage):
 
     @classmethod
     async def open(
-        cls, calls: AsyncCalls, request: "_native.Request[Opened]", timeout: Duration | None, cancel_on_loss: bool
+        cls, calls: AsyncCalls, request: _native.Request[Opened], timeout: Duration | None, cancel_on_loss: bool
     ) -> Self:
         """Makes the request that opens it."""
         if timeout is None and request.waits() and (lock_id := calls.lock_id(request)):
@@ -115,7 +115,7 @@ class Held(AsyncUsage):
         """
         await self._release(timeout)
 
-    async def _release(self, timeout: Duration | None, request: "_native.Request[None] | None" = None) -> None:
+    async def _release(self, timeout: Duration | None, request: _native.Request[None] | None = None) -> None:
         handle = self._opened.handle
         state = handle.hold_state()
         # After a close, the end of the work still releases. It records no result of a run, though.

@@ -386,7 +386,7 @@ class KeyRequests:
         return self._calls.call(_native.txn(when, then, otherwise, read), timeout)
 
 
-def _commit(update: _native.Handle, change: Change | None) -> "_native.Request[UpdateResponse | GetResponse]":
+def _commit(update: _native.Handle, change: Change | None) -> _native.Request[UpdateResponse | GetResponse]:
     """One attempt of an update. If the key has changed meanwhile, its result is a read of the key."""
     if change is None:
         # A forgotten `return` must not delete the key.

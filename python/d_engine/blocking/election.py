@@ -4,7 +4,7 @@
 from collections.abc import Callable
 from contextlib import suppress
 from types import TracebackType
-from typing import Self, TypeVar
+from typing import Self
 
 from d_engine import _native, op
 from d_engine._calls import Opened
@@ -15,8 +15,6 @@ from d_engine.blocking.held import LockGuard
 from d_engine.answers import ElectionLeader
 from d_engine.errors import Closed, DeadlineExceeded, Error
 from d_engine.types import Data, Duration
-
-T = TypeVar("T")
 
 
 class Election:
@@ -29,8 +27,8 @@ class Election:
     def __repr__(self) -> str:
         return f"<Election {self._name!r}>"
 
-    def lead(
-        self, value: Data, work: Callable[["Leadership"], T], *, ttl: Duration | None = None
+    def lead[T](
+        self, value: Data, work: Callable[[Leadership], T], *, ttl: Duration | None = None
     ) -> T | None:
         """Calls `work` with the leadership whenever this process leads. `value` and `ttl` are those of `campaign`.
 
@@ -56,11 +54,11 @@ class Election:
                 candidate.forget()
         return None
 
-    def _lead(
+    def _lead[T](
         self,
         candidate: _native.Handle,
         campaign: _native.Request[Opened],
-        work: Callable[["Leadership"], T],
+        work: Callable[[Leadership], T],
     ) -> T:
         while True:
             term = self._calls.call(_native.next_term(candidate))
@@ -80,7 +78,7 @@ class Election:
 
     def campaign(
         self, value: Data, *, ttl: Duration | None = None, timeout: Duration | None = None
-    ) -> "Leadership":
+    ) -> Leadership:
         """Waits to be elected, and leads until the `with` block ends. Without a `timeout`, it may wait forever.
 
         Other clients can see `value`. If this process dies, the next candidate is elected after `ttl` (default: 10 s).
@@ -91,7 +89,7 @@ class Election:
         """The current leader, or `None` if there is no leader."""
         return self._calls.call(_native.ask_leader(self._name), timeout)
 
-    def observe(self, *, timeout: Duration | None = None) -> "Observer":
+    def observe(self, *, timeout: Duration | None = None) -> Observer:
         """Observes the election: returns the current leader first, and then each new one."""
         return Observer(self._calls, self._calls.call(_native.observe(self._name), timeout), self._name)
 

@@ -38,7 +38,7 @@ class Held(Usage):
     _USE_ONCE = "call `lock` or `semaphore` for each block, or decorate the function with `@client.locked`"
 
     def __init__(
-        self, calls: Calls, request: "_native.Request[Opened]", opened: Opened
+        self, calls: Calls, request: _native.Request[Opened], opened: Opened
     ) -> None:
         self._calls = calls
         self._request = request
@@ -53,7 +53,7 @@ class Held(Usage):
 
     @classmethod
     def open(
-        cls, calls: Calls, request: "_native.Request[Opened]", timeout: Duration | None
+        cls, calls: Calls, request: _native.Request[Opened], timeout: Duration | None
     ) -> Self:
         """Makes the request that opens it."""
         if timeout is None and request.waits() and (lock_id := calls.lock_id(request)):
@@ -113,7 +113,7 @@ class Held(Usage):
         """
         self._release(timeout)
 
-    def _release(self, timeout: Duration | None, request: "_native.Request[None] | None" = None) -> None:
+    def _release(self, timeout: Duration | None, request: _native.Request[None] | None = None) -> None:
         handle = self._opened.handle
         state = handle.hold_state()
         # After a close, the end of the work still releases. It records no result of a run, though.

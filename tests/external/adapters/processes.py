@@ -66,7 +66,7 @@ class Process:
     """An application whose wall clock is `skew` seconds ahead. It is killed at the end of a `with` block."""
 
     def __init__(
-        self, command: Command, cluster: Server, skew: int = 0, on_line: Callable[["Process", str], None] | None = None
+        self, command: Command, cluster: Server, skew: int = 0, on_line: Callable[[Process, str], None] | None = None
     ) -> None:
         environment = os.environ | {"D_ENGINE_ENDPOINTS": ",".join(cluster.endpoints), "PYTHONUNBUFFERED": "1"}
         if skew:
@@ -80,7 +80,7 @@ class Process:
         self._reader = threading.Thread(target=self._read, args=[on_line])
         self._reader.start()
 
-    def _read(self, on_line: Callable[["Process", str], None] | None) -> None:
+    def _read(self, on_line: Callable[[Process, str], None] | None) -> None:
         for line in self._process.stdout or ():
             self.lines.append(line.decode().strip())
             if on_line:

@@ -187,8 +187,7 @@ pub fn release(x: &Checkout, release: &Release) -> Result<()> {
     package(&x.with_path(work.join("maturin/bin"))?, packages, &release.platforms)?;
 
     let source_package = format!("{}/d_engine-{version}.tar.gz", packages.display());
-    // Older versions of pip require a host in the URL.
-    let repository = format!("d_engine @ git+file://localhost{}#subdirectory=python", x.root.display());
+    let repository = format!("d_engine @ git+file://{}#subdirectory=python", x.root.display());
     let x = &x.at(work);
     for (what, source) in [("the source distribution", source_package), ("a git repository", repository)] {
         virtual_environment(x, &work.join("python"), &[&source])?;
