@@ -23,7 +23,7 @@ async function watch(client: Client, prefix: string, signal: AbortSignal): Promi
 
 const [command, name, instance, address] = process.argv.slice(2);
 if (!(command === "watch" && name) && !(command === "register" && address)) {
-  console.error("usage: discovery.mjs watch NAME | register NAME INSTANCE ADDRESS");
+  console.error("usage: discovery.mts watch NAME | register NAME INSTANCE ADDRESS");
   process.exit(2);
 }
 const stop = new AbortController();

@@ -17,8 +17,6 @@ export async function inBlock<T>(resource: Resource, body: () => T | PromiseLike
     return await enclosing.run([...current(), resource], body);
   } finally {
     running.delete(resource);
-    // Before Node.js 24, an enabled storage slows down every promise of the process.
-    if (running.size === 0) enclosing.disable();
   }
 }
 

@@ -79,7 +79,7 @@ export class History implements AsyncIterable<KeyChange> {
   }
 
   async *[Symbol.asyncIterator](): AsyncGenerator<KeyChange, void, undefined> {
-    for (let cursor: string | undefined = ""; cursor !== undefined; ) {
+    for (let cursor: string | undefined = ""; cursor !== undefined;) {
       const page: HistoryPage = await this.#readPage(cursor);
       this.#begin = page.begin;
       yield* page.changes;

@@ -113,7 +113,7 @@ export function toKeyValue(entry: Entry): KeyValue {
   let key: Buffer;
   let value: Buffer;
   if (keyAt + keySize < POOLED_BYTES_MAX) {
-    // The length is 0 if the application has detached the pool, for example by passing a value to a byte stream.
+    // The length is 0 if the application has detached the pool, which a runtime without `markAsUntransferable` allows.
     if (poolUsed + keyAt + keySize >= pool.length) renewPool();
     pool.set(bytes, poolUsed);
     key = new BufferView(poolMemory, poolUsed + keyAt, keySize);

@@ -217,7 +217,7 @@ export class Queue {
       return;
     }
     // The bridge writes the ID of each response, and then one reply.
-    for (const reader = new Reader(answers); reader.at < answers.length; ) {
+    for (const reader = new Reader(answers); reader.at < answers.length;) {
       reader.tag();
       const next = reader.end();
       reader.tag();

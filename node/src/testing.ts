@@ -193,7 +193,7 @@ export class TestCluster implements AsyncDisposable {
     const [client, signal] = [this.client(), AbortSignal.timeout(TIMEOUT_MS)];
     for (const endpoint of this.endpoints) {
       // Without a pause, which would never end under fake timers.
-      for (let ready = false; !ready; ) ({ ready } = await client.status(endpoint, { signal }));
+      for (let ready = false; !ready;) ({ ready } = await client.status(endpoint, { signal }));
     }
     await client.close();
   }

@@ -51,7 +51,7 @@ export async function update(
   if (typeof updater !== "function") throw invalid("the updater", "a function", updater);
   const [turn, opened] = await scope.open(pb.requests.beginUpdate, { key, ttlMs: whole(ttlMs, "ttlMs") }, options);
   try {
-    for (let current = opened.kvs[0]; ; ) {
+    for (let current = opened.kvs[0]; ;) {
       const request = commit(turn.handle, await updater(current));
       const { again, ...response } = await scope.call(pb.requests.commitUpdate, request, pb.readUpdated, { signal });
       if (!again) return response;

@@ -312,7 +312,7 @@ describe("with one node", () => {
     const { signal } = lock;
     const deleted = client.delete(lock.stillHeld.key);
     await new Promise((submitted) => process.nextTick(submitted));
-    for (const deadline = Date.now() + timeoutMs; lock.isHeld; ) assert.ok(Date.now() < deadline, "it stays held");
+    for (const deadline = Date.now() + timeoutMs; lock.isHeld;) assert.ok(Date.now() < deadline, "it stays held");
     assert.deepEqual([signal.aborted, lock.state, lock.lossReason], [true, "lost", "keyDeleted"]);
     await deleted;
     await assert.rejects(lock.release(), { code: "LeaseNotFound" });

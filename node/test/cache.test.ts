@@ -148,16 +148,12 @@ describe("with one node", () => {
     const [sent, other] = [cache.get("key"), cache.get("key")];
     assert.ok(sent && other);
     assert.deepEqual([sent.value.byteOffset % 8, other.value.byteOffset % 8], [0, 0]);
-    try {
-      new MessageChannel().port1.postMessage(sent.value, [sent.value.buffer as ArrayBuffer]);
-    } catch (error) {
-      // Node.js 20 copies a pooled buffer, and later versions reject it.
-      assert.equal((error as Error).name, "DataCloneError");
-    }
+    const transfer = () => new MessageChannel().port1.postMessage(sent.value, [sent.value.buffer as ArrayBuffer]);
+    assert.throws(transfer, { name: "DataCloneError" });
     assert.deepEqual([other, cache.get("key")], [expected, expected]);
   });
 
-  test("reads go on after a byte stream has detached the memory of a value", async () => {
+  test("a byte stream cannot detach the memory of a value", async () => {
     const client = connect();
     await client.put("key", "value");
     await using cache = await client.cache({ all: true });
@@ -165,12 +161,8 @@ describe("with one node", () => {
     await assertKey(cache, expected);
     const sent = cache.get("key");
     assert.ok(sent);
-    try {
-      new ReadableStream({ type: "bytes", start: (controller) => controller.enqueue(sent.value) });
-    } catch (error) {
-      // Node.js 20 detaches a pooled buffer, and later versions may reject it.
-      assert.equal((error as Error).name, "TypeError");
-    }
+    const detach = () => new ReadableStream({ type: "bytes", start: (controller) => controller.enqueue(sent.value) });
+    assert.throws(detach, TypeError);
     await assertKey(cache, expected);
   });
 

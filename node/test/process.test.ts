@@ -129,7 +129,7 @@ describe("with one node", () => {
 
   test("the service discovery example shows an instance until it stops", async () => {
     const example = (...args: string[]): Program =>
-      new Program(cluster.endpoints(), join(shown, "discovery.mjs"), ...args);
+      new Program(cluster.endpoints(), join(shown, "discovery.mts"), ...args);
     using watcher = example("watch", "api");
     using instance = example("register", "api", "node1", "192.0.2.1:8080");
     assert.equal(await watcher.line(), "+ services/api/node1 192.0.2.1:8080");

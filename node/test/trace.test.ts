@@ -30,7 +30,7 @@ test("the spans of the server are children of the active span", async (t) => {
   const span = { traceId: "0af7651916cd43dd8448eb211c80319c", spanId: "b7ad6b7169203331", traceFlags: 1 };
   const arrived = (): boolean => [span.traceId, span.spanId].every((id) => exported.includes(id, 0, "hex"));
   // The server drops spans whose export times out, so the request is repeated.
-  for (const deadline = Date.now() + 120_000; !arrived() && Date.now() < deadline; ) {
+  for (const deadline = Date.now() + 120_000; !arrived() && Date.now() < deadline;) {
     await context.with(trace.setSpanContext(context.active(), span), () => client.put("key", ""));
     await once(exports, "export", { signal: AbortSignal.timeout(10_000) }).catch(() => {});
   }

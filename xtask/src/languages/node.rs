@@ -134,7 +134,10 @@ pub fn prepare_tests_in(x: &Checkout, tree: &Path) -> Result<()> {
     // Inside the package, they can import it by its name. The directory stays: another test may be listing the tree.
     let shown = x.create_dir("node/test/shown")?;
     x.read_dir(&shown)?.iter().try_for_each(|file| x.remove_path(file))?;
-    x.copy_file("examples/service-discovery-typescript/discovery.mts", &shown)?;
+    // tsc checks one copy of the example, and Node.js runs the other without compiling it.
+    for directory in [&shown, &x.create_dir(tested.join("shown"))?] {
+        x.copy_file("examples/service-discovery-typescript/discovery.mts", directory)?;
+    }
     for (index, program) in code_blocks(&x.read_file("docs/guides/node.md")?, "ts").iter().enumerate() {
         x.write_file(shown.join(format!("guide-{}.mts", index + 1)), program)?;
     }
