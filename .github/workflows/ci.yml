@@ -17,7 +17,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 240
     container:
-      image: node:22-bookworm
+      image: python:3.15-bookworm
       # The tests create namespaces and mount file systems, and leave orphaned processes to be reaped.
       options: --privileged --init
       volumes: ["/usr/local/lib/android:/unused/android", "/usr/share/dotnet:/unused/dotnet"]

@@ -1,5 +1,5 @@
 name: Prepare the container
-description: Prepares a job in node:22-bookworm, which has git, make and Node.js. `make setup` installs the other tools.
+description: Prepares a job in python:3.15-bookworm, which has git, make and Python. `make setup` installs the other tools.
 
 runs:
   using: composite
@@ -19,6 +19,10 @@ runs:
     # Without zstd, the cache is compressed with gzip, which is much slower.
     - run: scripts/install-packages zstd
       shell: bash
+    - uses: actions/setup-node@v7
+      with:
+        node-version: 26
+        package-manager-cache: false
     - uses: actions/setup-go@v7
       with:
         go-version: stable

@@ -6,7 +6,7 @@ use xshell::cmd;
 use crate::checkout::Checkout;
 use crate::languages::{node, python};
 use crate::process::CmdExt as _;
-use crate::setup::{install_packages, virtual_environment};
+use crate::setup::{install_packages, install_python, virtual_environment};
 
 pub fn measure(x: &Checkout, seconds: u32) -> Result<()> {
     if !x.has("redis-server") {
@@ -15,7 +15,9 @@ pub fn measure(x: &Checkout, seconds: u32) -> Result<()> {
     let (server, directory) = (super::server(x, "D_ENGINE_PROGRAM")?, tempfile::tempdir()?);
     let (work, seconds) = (directory.path(), seconds.to_string());
     python::build(&x.with("PROFILE", "release"))?;
-    virtual_environment(x, &work.join("python"), &["limits==5.8.0", "redis[hiredis]==7.1.0"])?;
+    install_python(x)?;
+    // limits supports redis only up to version 7.
+    virtual_environment(x, &work.join("python"), &["limits==5.8.0", "redis[hiredis]==7.4.1"])?;
     node::build(x)?;
     cmd!(x, "npm install --prefix {work} --no-audit --no-fund --ignore-scripts --loglevel=error ioredis@6.2.0")
         .run_to_stderr()?;

@@ -13,7 +13,8 @@ use anyhow::{Context as _, Result};
 use xshell::cmd;
 
 pub use self::toolchains::{
-    install_free_threaded_python, install_helm, install_jdk_21, install_kubernetes, virtual_environment,
+    PYTHON_NEEDED, install_free_threaded_python, install_helm, install_jdk_21, install_kubernetes, install_python,
+    virtual_environment,
 };
 pub use self::tools::Purpose;
 use self::tools::{MAVEN, PIP, Tool, VENV};

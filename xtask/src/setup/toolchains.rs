@@ -10,11 +10,11 @@ use crate::checkout::{Checkout, same_content};
 
 /// What the newest etcd (bench/compare/go.mod) and Kubernetes (tests/external/kubernetes/go.mod) require.
 const GO_NEEDED: &str = "1.26";
-const NODE_NEEDED: &str = "20";
-const NODE_VERSION: &str = "22";
+const NODE_NEEDED: &str = "26";
+pub const PYTHON_NEEDED: &str = "3.15";
 const MDBOOK_VERSION: &str = "0.5.2";
 const HELM: &str = "helm.sh/helm/v4/cmd/helm@v4.3.2";
-const FREE_THREADED_PYTHON: &str = "python-freethreading=3.14 pytest";
+const FREE_THREADED_PYTHON: &str = "python-freethreading=3.15 pytest";
 const JDK_21: &str = "openjdk=21";
 const KUBERNETES: &str = "kubernetes-server=1.34 kubernetes-client=1.34 kubernetes-helm=4 coredns";
 
@@ -41,7 +41,7 @@ pub fn install_node(x: &Checkout) -> Result<()> {
         }
     }
     if !is_fine() && x.has("micromamba") {
-        install_from_conda_forge(x, "node", &format!("nodejs={NODE_VERSION}"))?;
+        install_from_conda_forge(x, "node", &format!("nodejs={NODE_NEEDED}"))?;
         link_program(x, "node", "bin/node")?;
         link_program(x, "node", "bin/npm")?;
     }
@@ -52,6 +52,26 @@ pub fn install_node(x: &Checkout) -> Result<()> {
             found()
         );
     }
+    Ok(())
+}
+
+fn python_version(x: &Checkout, python: impl AsRef<Path>) -> String {
+    x.cmd(python).arg("--version").ignore_stderr().read().unwrap_or_else(|_| "none".to_owned())
+}
+
+/// Makes `python3` the version that the client needs. Debian 12 has Python 3.11.
+pub fn install_python(x: &Checkout) -> Result<()> {
+    let found = || python_version(x, "python3");
+    if !at_least(PYTHON_NEEDED, &found()) && x.has("micromamba") {
+        install_from_conda_forge(x, "cpython", &format!("python={PYTHON_NEEDED} pip"))?;
+        link_program(x, "cpython", "bin/python3")?;
+    }
+    ensure!(
+        at_least(PYTHON_NEEDED, &found()),
+        "Python {PYTHON_NEEDED} or newer is needed as python3; found: {}. Install it from \
+         https://www.python.org/downloads, or install micromamba, and run this again",
+        found()
+    );
     Ok(())
 }
 
@@ -159,9 +179,11 @@ pub fn install_wheel(x: &Checkout, name: &str, package: &str, program: &str) -> 
 }
 
 pub fn install_environment(x: &Checkout, directory: &str, requirements: &str) -> Result<()> {
+    install_python(x)?;
     let directory = x.tools().join(directory);
     let installed = directory.join("requirements.txt");
-    if !same_content(&x.path(requirements), &installed) {
+    let is_current = at_least(PYTHON_NEEDED, &python_version(x, directory.join("bin/python")));
+    if !is_current || !same_content(&x.path(requirements), &installed) {
         println!("setup: installing the packages in {requirements} into {}", directory.display());
         virtual_environment(x, &directory, &["-r", requirements])?;
         x.copy_file(requirements, installed)?;

@@ -174,7 +174,7 @@ impl Purpose {
                     Tool::Go,
                     // A compiler for C and C++ that knows other systems and architectures.
                     Wheel { directory: "zig", package: "ziglang==0.17.1", program: "ziglang/zig" },
-                    Wheel { directory: "zigbuild", package: "cargo-zigbuild==0.24.1", program: "bin/cargo-zigbuild" },
+                    Wheel { directory: "zigbuild", package: "cargo-zigbuild==0.25.1", program: "bin/cargo-zigbuild" },
                 ],
             ),
             Vm => (
