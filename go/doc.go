@@ -35,8 +35,7 @@
 // its Outcome, which says whether a write was applied:
 //
 //	_, err := client.Put(ctx, "greeting", []byte("hello"))
-//	var failed *dengine.Error
-//	if errors.As(err, &failed) && failed.Outcome == dengine.Unknown {
+//	if failed, ok := errors.AsType[*dengine.Error](err); ok && failed.Outcome == dengine.Unknown {
 //		// Read the key before writing it again.
 //	}
 package dengine

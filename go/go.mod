@@ -1,3 +1,3 @@
 module d-engine.example/d-engine.git/go
 
-go 1.24
+go 1.27

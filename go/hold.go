@@ -147,8 +147,7 @@ func (h *held) release(ctx context.Context) error {
 		ctx = context.WithoutCancel(ctx)
 	}
 	err := h.client.call(ctx, operationRelease, h.handle, nothing{})
-	var failed *Error
-	if errors.As(err, &failed) && failed.Outcome == NotApplied &&
+	if failed, ok := errors.AsType[*Error](err); ok && failed.Outcome == NotApplied &&
 		(failed.Code == ErrClosed || failed.Code == ErrQueueFull || failed.Code == ErrCancelled || h.state() == Held) {
 		// The queue has not taken the call.
 		timeout := h.client.callTimeout

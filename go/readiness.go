@@ -38,7 +38,7 @@ func (c *Client) Readiness(ctx context.Context) Readiness {
 	})()
 	var found Readiness
 	err := c.queue.call(waiting, probe, &found)
-	if failed := new(Error); errors.As(err, &failed) {
+	if failed, ok := errors.AsType[*Error](err); ok {
 		return Readiness{Reason: failed.Message}
 	} else if err != nil {
 		return Readiness{Reason: err.Error()}

@@ -1,6 +1,6 @@
 module d-engine.example/d-engine.git/examples/partitions-go
 
-go 1.24
+go 1.27
 
 require d-engine.example/d-engine.git/go v0.0.0
 
