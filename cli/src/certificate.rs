@@ -35,21 +35,23 @@ pub(crate) struct Summary {
 }
 
 impl Summary {
-    pub(crate) fn of(Certificate { tbs_certificate: content, .. }: &Certificate) -> Self {
-        let is_ca = matches!(content.get(), Ok(Some((_, BasicConstraints { ca: true, .. }))));
-        let purposes = content.get::<ExtendedKeyUsage>().ok().flatten().map(|(_, usage)| usage.0);
+    pub(crate) fn of(certificate: &Certificate) -> Self {
+        let content = certificate.tbs_certificate();
+        let is_ca = matches!(content.get_extension(), Ok(Some((_, BasicConstraints { ca: true, .. }))));
+        let purposes = content.get_extension::<ExtendedKeyUsage>().ok().flatten().map(|(_, usage)| usage.0);
         // Without that extension, a certificate serves every purpose.
         let allows = |purpose| !is_ca && purposes.as_ref().is_none_or(|purposes| purposes.contains(&purpose));
         let usages = [(is_ca, "CA"), (allows(ID_KP_SERVER_AUTH), "server"), (allows(ID_KP_CLIENT_AUTH), "client")];
-        let names = content.get::<SubjectAltName>().ok().flatten().map(|(_, names)| names.0).unwrap_or_default();
-        let [not_before, not_after] = [content.validity.not_before, content.validity.not_after]
+        let names =
+            content.get_extension::<SubjectAltName>().ok().flatten().map(|(_, names)| names.0).unwrap_or_default();
+        let [not_before, not_after] = [content.validity().not_before, content.validity().not_after]
             .map(|time| Expiry::at(time.to_unix_duration().as_secs()).time());
         Self {
-            subject: content.subject.to_string(),
-            issuer: content.issuer.to_string(),
+            subject: content.subject().to_string(),
+            issuer: content.issuer().to_string(),
             usages: usages.into_iter().filter_map(|(applies, usage)| applies.then_some(usage)).collect(),
             names: names.iter().filter_map(name).collect(),
-            serial_number: content.serial_number.to_string(),
+            serial_number: content.serial_number().to_string(),
             not_before,
             not_after,
         }

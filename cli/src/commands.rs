@@ -168,7 +168,7 @@ pub(crate) fn run(command: Command, args: &ClientArgs) -> Result<ExitCode, Failu
 /// exit handlers must not run.
 pub(crate) fn exit_server(result: Result<(), Failure>, report: impl FnOnce(&Failure) -> ExitCode) -> ! {
     let code = result.err().map_or(0, |failure| {
-        report(&failure);
+        let _ = report(&failure);
         failure.exit_code()
     });
     let _ = std::io::stdout().flush();

@@ -99,8 +99,10 @@ pub(crate) async fn once(once: OnceArgs, args: &ClientArgs) -> Result<ExitCode, 
     // The local clock is the one by which cron has started this process.
     let scheduled = once.at.or_else(|| start_of_period(Timestamp::now(), once.every?));
     let scheduled = scheduled.ok_or_else(|| Failure::Usage("--every must be at least 1ms".to_owned()))?;
+    let at =
+        scheduled.try_into().map_err(|error| Failure::Usage(format!("cannot use the time {scheduled}: {error}")))?;
     let (client, lease_ttl) = once.work.client(once.ttl, args)?;
-    let request = client.once(&once.name, scheduled.into()).overlap(once.overlap).takeover(once.takeover);
+    let request = client.once(&once.name, at).overlap(once.overlap).takeover(once.takeover);
     let request = request.ttl(lease_ttl).label(once.label.as_deref().unwrap_or_default());
     // With --at, the next time is unknown, so another run can start as soon as the lease has ended.
     let request = request.period(once.every.unwrap_or_default());
@@ -197,7 +199,8 @@ pub(crate) async fn jobs(jobs: JobsArgs, args: &ClientArgs) -> Result<(), Failur
     if found.is_empty() {
         return Err(Failure::NotFound(format!("a job with the prefix \"{}\"", visible(prefix))));
     }
-    let now = SystemTime::from(Timestamp::now());
+    #[expect(clippy::disallowed_methods, reason = "schedules follow the wall clock")]
+    let now = SystemTime::now();
     let overdue = found.iter().filter_map(|(name, last)| match last.last_success {
         Some(success) if now.duration_since(success).unwrap_or_default() <= limit => None,
         Some(success) => Some(format!("job {} last succeeded at {}", visible(name), time(success))),

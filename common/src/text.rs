@@ -27,13 +27,13 @@ impl std::error::Error for EncodingError {}
 /// The text of a file in UTF-8, or in UTF-16 with a byte-order mark. The mark is left out.
 ///
 /// # Errors
-/// When the bytes are not valid in that encoding.
+/// When the bytes are not valid in that encoding, or have a NUL, as UTF-16 without its mark has.
 pub fn decode(bytes: &[u8]) -> Result<String, EncodingError> {
     let (text, encoding, has_errors) = encoding_rs::UTF_8.decode(bytes);
-    if !has_errors {
+    if !has_errors && !text.contains('\0') {
         return Ok(text.into_owned());
     }
-    let valid = text.split(char::REPLACEMENT_CHARACTER).next().unwrap_or_default();
+    let valid = text.split([char::REPLACEMENT_CHARACTER, '\0']).next().unwrap_or_default();
     Err(EncodingError { line: valid.split('\n').count(), encoding: encoding.name() })
 }
 
@@ -148,6 +148,8 @@ mod tests {
         assert_eq!(latin.to_string(), "line 2 is not valid UTF-8; save the file as UTF-8");
         let whole = utf16_of(&format!("\u{feff}{TEXT}"), u16::to_le_bytes);
         assert_eq!(decode(&whole[..whole.len() - 1]), Err(EncodingError { line: 1, encoding: "UTF-16LE" }));
+        let unmarked = utf16_of("password", u16::to_le_bytes);
+        assert_eq!(decode(&unmarked), Err(EncodingError { line: 1, encoding: "UTF-8" }));
     }
 
     #[test]

@@ -116,7 +116,7 @@ impl Rollback {
             (current, begin) = (page.header.revision, page.begin);
             check_gaps(target, &page.gaps)?;
             if let (Target::Time(_), Some(newest)) = (target, page.changes.first().and_then(|change| change.time))
-                && newest > SystemTime::from(Timestamp::now()) + CLOCK_SKEW_MAX
+                && SystemTime::try_from(Timestamp::now()).is_ok_and(|now| newest > now + CLOCK_SKEW_MAX)
             {
                 return Err(RollbackError::FutureChange(newest));
             }

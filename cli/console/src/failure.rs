@@ -8,7 +8,7 @@ use axum::response::{IntoResponse, Response};
 use d_engine_cli_common::review::ReviewError;
 use d_engine_cli_common::rollback::{RollbackError, Target};
 use d_engine_client::{Error, ErrorKind, HistoryBegin, Outcome};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::app::App;
 use crate::clock::date_and_time;
@@ -58,7 +58,7 @@ impl Failure {
     }
 
     /// A title, and the explanation below it.
-    fn explain(&self) -> (&'static str, Markup) {
+    fn explain(&self) -> (&'static str, Html) {
         let title = match self {
             Self::Call(error) => return explain(error),
             Self::Request(_) => "Invalid input",
@@ -72,13 +72,13 @@ impl Failure {
     }
 
     /// The failure as a box, where the rest of the page is still useful.
-    pub(crate) fn notice(&self) -> Markup {
+    pub(crate) fn notice(&self) -> Html {
         let (title, text) = self.explain();
         html! { div.notice.bad role="alert" { strong { (title) } (text) } }
     }
 }
 
-fn explain_too_short(target: Target, begin: HistoryBegin) -> (&'static str, Markup) {
+fn explain_too_short(target: Target, begin: HistoryBegin) -> (&'static str, Html) {
     match (target, begin.time) {
         (Target::Time(_), None) => (
             "These keys have no times",
@@ -94,7 +94,7 @@ fn explain_too_short(target: Target, begin: HistoryBegin) -> (&'static str, Mark
 }
 
 /// The client's own text is written for programmers: it names the operation, the error kind and API remedies.
-fn explain(error: &Error) -> (&'static str, Markup) {
+fn explain(error: &Error) -> (&'static str, Html) {
     let cluster = html! { "The " a href="./" { "Cluster page" } " shows whether there is a leader and a quorum." };
     let (title, advice) = match error.kind() {
         _ if error.outcome() == Outcome::Unknown => (
@@ -128,7 +128,7 @@ fn explain(error: &Error) -> (&'static str, Markup) {
     (title, html! { p { (plain(&sentence(error.message()))) } p { (advice) } })
 }
 
-fn error_page(app: &App, section: Section, status: StatusCode, title: &str, text: &Markup) -> Response {
+fn error_page(app: &App, section: Section, status: StatusCode, title: &str, text: &Html) -> Response {
     let body = html! {
         h1 { (title) }
         div.notice.bad role="alert" { (text) }
@@ -139,7 +139,7 @@ fn error_page(app: &App, section: Section, status: StatusCode, title: &str, text
 
 /// The title and the text of an error page, on their way from a handler to [`error_as_page`].
 #[derive(Clone)]
-struct Explanation((&'static str, Markup));
+struct Explanation((&'static str, Html));
 
 impl IntoResponse for Failure {
     fn into_response(self) -> Response {
@@ -174,6 +174,6 @@ pub(crate) async fn error_as_page(State(app): State<App>, uri: Uri, response: Re
     error_page(&app, Section::Cluster, status, title, &html! { p { (plain(&text)) } })
 }
 
-pub(crate) fn notice(text: &str) -> Markup {
+pub(crate) fn notice(text: &str) -> Html {
     html! { p.notice.bad role="alert" { (text) } }
 }

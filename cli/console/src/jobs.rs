@@ -7,7 +7,7 @@ use axum::extract::{Query, State};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use d_engine_client::RunRecord;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::Deserialize;
 
 use crate::app::App;
@@ -59,13 +59,13 @@ struct Updates {
 }
 
 impl Live for Updates {
-    async fn next(&mut self) -> Option<Markup> {
+    async fn next(&mut self) -> Option<Html> {
         tokio::time::sleep(UPDATE_INTERVAL).await;
         Some(list(&self.app, &self.params).await)
     }
 }
 
-async fn list(app: &App, params: &Params) -> Markup {
+async fn list(app: &App, params: &Params) -> Html {
     let prefix = String::from_utf8_lossy(&key_bytes(params.prefix.trim())).into_owned();
     let found = app.client.namespace(key_bytes(&params.namespace)).jobs(&prefix).await;
     html! {
@@ -88,7 +88,7 @@ async fn list(app: &App, params: &Params) -> Markup {
     }
 }
 
-fn row(job: &str, last: &RunRecord) -> Markup {
+fn row(job: &str, last: &RunRecord) -> Html {
     html! {
         tr {
             th scope="row" { (name(job.as_bytes())) }

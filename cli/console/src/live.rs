@@ -12,7 +12,7 @@ use axum::http::StatusCode;
 use axum::response::sse::{Event, KeepAlive, Sse};
 use axum::response::{IntoResponse, Response};
 use futures_util::stream;
-use maud::Markup;
+use maud::Html;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep_until};
 
@@ -35,7 +35,7 @@ impl Default for Streams {
 pub(crate) trait Live: Send + 'static {
     /// Waits for the next change and returns the elements that show it; `None` once there can be no more. Is never
     /// dropped halfway, except with the whole stream.
-    fn next(&mut self) -> impl Future<Output = Option<Markup>> + Send;
+    fn next(&mut self) -> impl Future<Output = Option<Html>> + Send;
 }
 
 impl Streams {

@@ -8,7 +8,7 @@ use axum::routing::get;
 use d_engine_cli_common::encoding::{Encoding, decode_text};
 use d_engine_client::Revision;
 use d_engine_common::text::is_unseen;
-use maud::{DOCTYPE, Markup, html};
+use maud::{DOCTYPE, Html, html};
 
 use crate::app::App;
 
@@ -69,7 +69,7 @@ pub(crate) fn routes() -> Router<App> {
 }
 
 /// A whole page. `live` is the address of the stream that keeps parts of it up to date.
-pub(crate) fn layout(app: &App, title: &str, section: Section, live: Option<&str>, body: &Markup) -> Markup {
+pub(crate) fn layout(app: &App, title: &str, section: Section, live: Option<&str>, body: &Html) -> Html {
     html! {
         (DOCTYPE)
         html lang="en" {
@@ -147,12 +147,12 @@ pub(crate) fn key_bytes(text: &str) -> Vec<u8> {
 }
 
 /// The name of a key, a lock or a user, with every character visible.
-pub(crate) fn name(name: &[u8]) -> Markup {
+pub(crate) fn name(name: &[u8]) -> Html {
     let text = key_text(name);
     spaced(&text, 0..text.len())
 }
 
-pub(crate) fn key_link(key: &[u8]) -> Markup {
+pub(crate) fn key_link(key: &[u8]) -> Html {
     html! { a href=(link("key", &[("key", &key_text(key))])) { (name(key)) } }
 }
 
@@ -161,11 +161,11 @@ pub(crate) fn rollback_link(prefix: &str, to: Revision) -> String {
     link("keys-rollback", &[("prefix", prefix), ("to", &to.to_string())])
 }
 
-pub(crate) fn columns(titles: &[&str]) -> Markup {
+pub(crate) fn columns(titles: &[&str]) -> Html {
     html! { thead { tr { @for title in titles { th scope="col" { (title) } } } } }
 }
 
-pub(crate) fn preview(value: &[u8]) -> Markup {
+pub(crate) fn preview(value: &[u8]) -> Html {
     const LENGTH: usize = 120;
     let beginning = &value[..value.len().min(LENGTH * 4)];
     let text = key_text(beginning).replace("\\x0a", " ");
@@ -176,7 +176,7 @@ pub(crate) fn preview(value: &[u8]) -> Markup {
 
 /// A part of a name. A space is written as its escape unless it stands between two words: a browser would drop it, or
 /// the reader would overlook it. A line may break after a slash.
-pub(crate) fn spaced(text: &str, part: Range<usize>) -> Markup {
+pub(crate) fn spaced(text: &str, part: Range<usize>) -> Html {
     let is_word =
         |at: Option<usize>| at.and_then(|at| text.as_bytes().get(at)).is_some_and(|byte| !b" /".contains(byte));
     let mut end = part.start;
@@ -193,7 +193,7 @@ pub(crate) fn spaced(text: &str, part: Range<usize>) -> Markup {
 
 /// The text as it is, except that characters which are invisible, or which would change the order of others, are shown by
 /// their names.
-pub(crate) fn plain(text: &str) -> Markup {
+pub(crate) fn plain(text: &str) -> Html {
     let is_marked = |character: char| is_unseen(character) && character != '\n' && character != '\t';
     html! {
         @for piece in text.split_inclusive(is_marked) {

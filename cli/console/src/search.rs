@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::page::{key_bytes, key_text, spaced};
 
@@ -34,7 +34,7 @@ impl Search {
         self.is_empty() || self.find(&key_text(name)).is_some()
     }
 
-    pub(crate) fn highlight(&self, name: &[u8]) -> Markup {
+    pub(crate) fn highlight(&self, name: &[u8]) -> Html {
         let text = key_text(name);
         let found = self.find(&text).unwrap_or_default();
         html! {

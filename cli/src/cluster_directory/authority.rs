@@ -144,7 +144,7 @@ impl Authority {
     }
 
     pub(super) fn subject(&self) -> &Name {
-        &self.certificate.tbs_certificate.subject
+        self.certificate.tbs_certificate().subject()
     }
 
     pub(super) fn certificate_file(&self) -> NewFile {
@@ -202,19 +202,20 @@ impl Authority {
 
     /// In Unix time.
     fn end(&self) -> Duration {
-        self.certificate.tbs_certificate.validity.not_after.to_unix_duration()
+        self.certificate.tbs_certificate().validity().not_after.to_unix_duration()
     }
 
     /// Tools derive a key identifier in different ways, and OpenSSL finds an issuer only by the one in its certificate.
     fn key_id(&self) -> Option<KeyIdMethod> {
-        let (_, SubjectKeyIdentifier(id)) = self.certificate.tbs_certificate.get().ok()??;
-        Some(KeyIdMethod::PreSpecified(id.into_bytes()))
+        let (_, SubjectKeyIdentifier(id)) = self.certificate.tbs_certificate().get_extension().ok()??;
+        Some(KeyIdMethod::PreSpecified(id.into_bytes().into()))
     }
 
     /// rcgen writes a name with one value for each attribute, and one attribute in each part.
     fn check_subject(&self) -> Result<(), Failure> {
         let mut seen = BTreeSet::new();
-        if self.subject().0.iter().all(|part| matches!(part.0.as_slice(), [only] if seen.insert(only.oid))) {
+        if self.subject().iter_rdn().all(|part| part.len() == 1) && self.subject().iter().all(|it| seen.insert(it.oid))
+        {
             return Ok(());
         }
         Err(Failure::Usage(format!(
@@ -230,7 +231,7 @@ impl Authority {
         let mut parameters = CertificateParams::default();
         parameters.key_identifier_method = self.key_id().unwrap_or(KeyIdMethod::Sha256);
         parameters.distinguished_name = DistinguishedName::new();
-        for attribute in self.subject().0.iter().flat_map(|part| part.0.iter()) {
+        for attribute in self.subject().iter() {
             let text = String::from_utf8_lossy(attribute.value.value()).into_owned();
             let value = match attribute.value.tag() {
                 Tag::PrintableString => DnValue::PrintableString(text.try_into().map_err(not_issued)?),
@@ -261,7 +262,7 @@ pub(super) fn read_certificates(file: &Path) -> Result<Vec<Certificate>, Failure
 }
 
 pub(super) fn public_key(certificate: &Certificate) -> &[u8] {
-    certificate.tbs_certificate.subject_public_key_info.subject_public_key.raw_bytes()
+    certificate.tbs_certificate().subject_public_key_info().subject_public_key.raw_bytes()
 }
 
 /// The key in `key_file`, and its certificate in `file` that expires last.
@@ -270,7 +271,7 @@ fn read_pair(file: &Path, key_file: &Path) -> Result<(Certificate, KeyPair), Fai
     let problem = "it contains no unencrypted private key in PKCS #8 for RSA, P-256, P-384 or Ed25519";
     let key = key.ok_or_else(|| unusable(key_file, &problem))?;
     let own = read_certificates(file)?.into_iter().filter(|found| public_key(found) == key.public_key_raw());
-    let certificate = own.max_by_key(|found| found.tbs_certificate.validity.not_after.to_unix_duration());
+    let certificate = own.max_by_key(|found| found.tbs_certificate().validity().not_after.to_unix_duration());
     Ok((certificate.ok_or_else(|| unusable(key_file, &format!("it is not the key of {}", text::path(file))))?, key))
 }
 

@@ -32,7 +32,7 @@ pub(super) struct Revocations {
 
 impl Revocations {
     pub(super) fn contains(&self, certificate: &Certificate) -> bool {
-        let serial = certificate.tbs_certificate.serial_number.as_bytes();
+        let serial = certificate.tbs_certificate().serial_number().as_bytes();
         self.members.contains_key(serial) || self.clients.contains_key(serial)
     }
 
@@ -67,7 +67,7 @@ impl ClusterDirectory {
             Role::Client => &mut revocations.clients,
         };
         for certificate in &certificates {
-            list.entry(certificate.tbs_certificate.serial_number.as_bytes().to_vec()).or_insert_with(now);
+            list.entry(certificate.tbs_certificate().serial_number().as_bytes().to_vec()).or_insert_with(now);
         }
         let file = revocations.sign(&peers, &clients)?;
         for entry in [CA.to_owned()].into_iter().chain(self.member_names()?) {

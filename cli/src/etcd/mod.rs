@@ -125,7 +125,7 @@ fn help() -> String {
     };
     format!(
         "{ABOUT}\n\nUsage: d-engine etcd [--check-config] [--check-client-cert FILE]... [FLAG]...\n\n\
-         Translated; docs/guides/etcd-binary.md has the details:\n{}\nIgnored:\n{}\nNot supported:\n{}",
+         Translated; docs/reference/etcd.md has the details:\n{}\nIgnored:\n{}\nNot supported:\n{}",
         list(|treatment| treatment == Treatment::Translated),
         list(|treatment| treatment == Treatment::Ignored),
         list(|treatment| matches!(treatment, Treatment::Unsupported(_))),

@@ -57,7 +57,7 @@ pub(super) async fn run(edit: EditArgs, args: &ClientArgs) -> Result<(), Failure
     let written = async {
         run_editor(editor, &file, &mut signals).await?;
         let saved = std::fs::read(&file).map_err(Failure::io(format!("cannot read {}", text::path(&file))))?;
-        let (after, note) = without_added_newline(&before, &saved);
+        let (after, note) = without_editor_additions(&before, &saved);
         if after == before {
             return Ok(None);
         }
@@ -132,8 +132,11 @@ async fn run_editor(editor: OsString, file: &Path, signals: &mut EndSignals) -> 
     }
 }
 
-/// The saved value without the final newline that editors add by themselves, and a note if that newline differs.
-fn without_added_newline<'a>(before: &[u8], saved: &'a [u8]) -> (&'a [u8], Option<&'static str>) {
+/// The saved value without the byte-order mark and the final newline that editors add by themselves, and a note if that
+/// newline differs.
+fn without_editor_additions<'a>(before: &[u8], saved: &'a [u8]) -> (&'a [u8], Option<&'static str>) {
+    let mark = "\u{feff}".as_bytes();
+    let saved = saved.strip_prefix(mark).filter(|_| !before.starts_with(mark)).unwrap_or(saved);
     match (before.ends_with(b"\n"), saved.strip_suffix(b"\n")) {
         (false, Some(rest)) => (
             rest.strip_suffix(b"\r").filter(|_| !before.ends_with(b"\r")).unwrap_or(rest),
@@ -141,5 +144,17 @@ fn without_added_newline<'a>(before: &[u8], saved: &'a [u8]) -> (&'a [u8], Optio
         ),
         (true, None) => (saved, Some("the value no longer ends with a newline")),
         _ => (saved, None),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_byte_order_mark_stays_only_if_the_value_had_one() {
+        let marked = "\u{feff}42".as_bytes();
+        assert_eq!(without_editor_additions(b"41", marked).0, b"42");
+        assert_eq!(without_editor_additions("\u{feff}41".as_bytes(), marked).0, marked);
     }
 }

@@ -268,7 +268,7 @@ impl InFlight {
             let fits = calls < u64::from(self.calls_max) && taken_bytes + bytes <= u64::from(self.bytes_max);
             fits.then(|| taken + CALL + bytes)
         };
-        self.taken.fetch_update(Ordering::SeqCst, Ordering::SeqCst, add).ok()?;
+        self.taken.try_update(Ordering::SeqCst, Ordering::SeqCst, add).ok()?;
         Some(Permit { in_flight: self, taken: CALL + bytes })
     }
 

@@ -177,7 +177,7 @@ impl Trusted {
         let fields: Vec<Any> = Vec::<Any>::from_der(&der).ok()?.first()?.decode_as().ok()?;
         let optional =
             |number| fields.iter().find(|field| field.tag() == Tag::ContextSpecific { constructed: true, number });
-        let (version, extensions) = (optional(TagNumber::N0), optional(TagNumber::N3));
+        let (version, extensions) = (optional(TagNumber(0)), optional(TagNumber(3)));
         let [_serial, _algorithm, issuer, validity, subject, ..] = &fields[usize::from(version.is_some())..] else {
             return None;
         };
@@ -187,7 +187,7 @@ impl Trusted {
             None => version.is_none() && subject == issuer,
         };
         let [not_before, not_after] = <[Any; 2]>::try_from(validity.decode_as::<Vec<Any>>().ok()?).ok()?;
-        let validity = Validity { not_before: time(&not_before)?, not_after: time(&not_after)? };
+        let validity = Validity::new(time(&not_before)?, time(&not_after)?);
         let subject = Name::from_der(&subject.to_der().ok()?).map(|name| text::visible(&name.to_string()));
         Some(Self { der, anchor, subject: subject.unwrap_or_default(), is_ca, validity })
     }

@@ -1,4 +1,4 @@
-//! The metrics that etcd's dashboards and alerts use, under etcd's names. `docs/reference/etcd-metrics.md` lists them,
+//! The metrics that etcd's dashboards and alerts use, under etcd's names. `docs/reference/etcd.md` lists them,
 //! and those without a counterpart; a test compares the two.
 
 use std::collections::BTreeMap;
@@ -237,7 +237,7 @@ mod tests {
         let all = metrics(true, 1 << 30);
         let method = GrpcMethod::from_path("etcdserverpb.KV/Put").unwrap();
         all.etcd().unwrap().record_rpc_end(method, 0, Duration::ZERO);
-        let document = std::fs::read_to_string("../docs/reference/etcd-metrics.md").unwrap();
+        let document = std::fs::read_to_string("../docs/reference/etcd.md").unwrap();
         let exported = document.split("\n## ").find(|section| section.starts_with("Exported")).unwrap();
         let documented = exported.lines().filter_map(|line| line.strip_prefix("| `")?.split('`').next());
         assert_eq!(names(&all), documented.map(str::to_owned).collect());

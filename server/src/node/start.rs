@@ -140,6 +140,7 @@ impl Startup {
     /// The phases between binding the ports and serving them. Etcd mode turns etcd's directory into an ordinary one
     /// first, so no phase depends on the mode.
     async fn load(&mut self, components: Components) -> Result<Loaded, NodeError> {
+        // Before the data directory is touched: a node that cannot serve must not form a cluster.
         let jwt_verifier = self.check_files().await?;
         let etcd_directory = match self.config.etcd.mode.is_some() && self.has_built_in_components {
             true => Some(EtcdDirectory::prepare(&self.config, self.tls.peers.clone()).await?),

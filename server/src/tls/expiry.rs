@@ -2,9 +2,10 @@
 
 use d_engine_common::text;
 use d_engine_common::tls::{CRYPTO_PROVIDER, pem};
-use x509_cert::Certificate;
+use x509_cert::der::asn1::Any;
 use x509_cert::der::{Decode, Encode};
 use x509_cert::time::Time;
+use x509_cert::{Certificate, TbsCertificate};
 
 #[derive(Clone, Debug)]
 pub(super) struct ChainExpiry {
@@ -18,7 +19,7 @@ impl ChainExpiry {
     /// Other certificates there do not count, such as the old CA during a rotation.
     pub(super) fn of_chain<'a>(chain: &'a [u8], ca_files: impl IntoIterator<Item = &'a [u8]>) -> Option<Self> {
         let ders = std::iter::once(chain).chain(ca_files).flat_map(|file| pem::certificates(file).unwrap_or_default());
-        let mut certificates = ders.map(|der| Certificate::from_der(&der).ok());
+        let mut certificates = ders.map(|der| Signed::parse(&der));
         let leaf = certificates.next()??;
         Some(Self::of_best_path(&leaf, &mut certificates.flatten().collect()))
     }
@@ -32,18 +33,15 @@ impl ChainExpiry {
     ///
     /// A renewed or cross-signed CA has several certificates, of which a verifier needs only one, so the longest-lived
     /// path counts. A path uses each of the `unused` certificates at most once, so cycles terminate.
-    fn of_best_path(certificate: &Certificate, unused: &mut Vec<Certificate>) -> Self {
-        let own_expiry = Self { time: certificate.tbs_certificate.validity.not_after, ca: None };
-        if has_issued(certificate, certificate) {
+    fn of_best_path(certificate: &Signed, unused: &mut Vec<Signed>) -> Self {
+        let own_expiry = Self { time: certificate.content.validity().not_after, ca: None };
+        if certificate.has_issued(certificate) {
             return own_expiry;
         }
-        let issuers: Vec<_> = unused.extract_if(.., |issuer| has_issued(issuer, certificate)).collect();
+        let issuers: Vec<_> = unused.extract_if(.., |issuer| issuer.has_issued(certificate)).collect();
         let path_expiries = issuers.iter().map(|issuer| {
             let expiry = Self::of_best_path(issuer, &mut unused.clone());
-            Self {
-                ca: expiry.ca.or_else(|| Some(text::visible(&issuer.tbs_certificate.subject.to_string()))),
-                ..expiry
-            }
+            Self { ca: expiry.ca.or_else(|| Some(text::visible(&issuer.content.subject().to_string()))), ..expiry }
         });
         path_expiries
             .max_by_key(Self::unix_seconds)
@@ -52,16 +50,31 @@ impl ChainExpiry {
     }
 }
 
-/// Whether `issuer` has issued `certificate`. Checks the signature too, because a new CA often has the name of the old
-/// one.
-fn has_issued(issuer: &Certificate, certificate: &Certificate) -> bool {
-    let key = issuer.tbs_certificate.subject_public_key_info.subject_public_key.raw_bytes();
-    let is_signed = |message: Vec<u8>| {
+#[derive(Clone)]
+struct Signed {
+    content: TbsCertificate,
+    /// The content as it was signed. Encoding it again could change the type of its times.
+    message: Vec<u8>,
+    signature: Vec<u8>,
+}
+
+impl Signed {
+    fn parse(der: &[u8]) -> Option<Self> {
+        let certificate = Certificate::from_der(der).ok()?;
+        Some(Self {
+            content: certificate.tbs_certificate().clone(),
+            message: Vec::<Any>::from_der(der).ok()?.first()?.to_der().ok()?,
+            signature: certificate.signature().raw_bytes().to_vec(),
+        })
+    }
+
+    /// Checks the signature too, because a new CA often has the name of the old one.
+    fn has_issued(&self, other: &Self) -> bool {
+        let key = self.content.subject_public_key_info().subject_public_key.raw_bytes();
         let mut algorithms = CRYPTO_PROVIDER.signature_verification_algorithms.all.iter();
-        algorithms.any(|algorithm| algorithm.verify_signature(key, &message, certificate.signature.raw_bytes()).is_ok())
-    };
-    issuer.tbs_certificate.subject == certificate.tbs_certificate.issuer
-        && certificate.tbs_certificate.to_der().is_ok_and(is_signed)
+        self.content.subject() == other.content.issuer()
+            && algorithms.any(|algorithm| algorithm.verify_signature(key, &other.message, &other.signature).is_ok())
+    }
 }
 
 #[cfg(test)]

@@ -27,16 +27,18 @@ pub(crate) struct CertificateIdentity {
 impl CertificateIdentity {
     /// Parses a certificate without verifying it. `None` if it is malformed.
     pub(super) fn from_certificate(certificate: &CertificateDer<'_>) -> Option<Self> {
-        let certificate = Certificate::from_der(certificate).ok()?.tbs_certificate;
-        let alternative_names = certificate.get::<SubjectAltName>().ok()?.map(|(_, SubjectAltName(names))| names);
+        let certificate = Certificate::from_der(certificate).ok()?;
+        let certificate = certificate.tbs_certificate();
+        let alternative_names =
+            certificate.get_extension::<SubjectAltName>().ok()?.map(|(_, SubjectAltName(names))| names);
         let names = alternative_names.unwrap_or_default().into_iter().filter_map(|name| match name {
             GeneralName::DnsName(name) | GeneralName::UniformResourceIdentifier(name) => Some(name.to_string()),
             _ => None,
         });
-        let mut attributes = certificate.subject.0.iter().flat_map(|attributes| attributes.0.iter());
+        let mut attributes = certificate.subject().iter();
         let common_name = attributes.find(|attribute| attribute.oid == COMMON_NAME);
         let common_name = common_name.and_then(|name| String::from_utf8(name.value.value().to_vec()).ok());
-        let subject = certificate.subject.to_string();
+        let subject = certificate.subject().to_string();
         Some(Self { subject, common_name, alt_names: names.collect(), is_peer: false })
     }
 

@@ -249,7 +249,7 @@ fn validity(cert_and_key: &CertifiedKey, config: &TlsConfig) -> Result<Validity,
         let problem = "it is not an X.509 certificate".to_owned();
         return Err(tls_error(CERT_FILE, &config.cert_file, problem, REMEDY_NEW_CERTIFICATES));
     };
-    let validity = leaf.tbs_certificate.validity;
+    let validity = *leaf.tbs_certificate().validity();
     let (time, not_after) = (UnixTime::now(), unix_time(validity.not_after));
     if not_after.as_secs() < time.as_secs() {
         let problem = describe_certificate_error(&CertificateError::ExpiredContext { time, not_after });

@@ -51,11 +51,12 @@ pub(super) struct CertificateRejection {
 
 impl CertificateRejection {
     pub(super) fn explain(leaf: &CertificateDer<'_>, error: &Error) -> Self {
-        let Ok(Certificate { tbs_certificate: leaf, .. }) = Certificate::from_der(leaf) else {
+        let Ok(certificate) = Certificate::from_der(leaf) else {
             return Self { problem: "it is not a well-formed X.509 certificate".to_owned(), remedy: REMEDY_REISSUE };
         };
-        let (reason, remedy) = explain_unsupported(&leaf).unwrap_or_else(|| explain_unverified(&leaf, error));
-        Self { problem: format!("subject {}: {reason}", display_name(&leaf.subject)), remedy }
+        let leaf = certificate.tbs_certificate();
+        let (reason, remedy) = explain_unsupported(leaf).unwrap_or_else(|| explain_unverified(leaf, error));
+        Self { problem: format!("subject {}: {reason}", display_name(leaf.subject())), remedy }
     }
 
     /// Predicts whether a handshake would reject a chain, assuming that the client has its private key.
@@ -64,7 +65,7 @@ impl CertificateRejection {
         let error = verifier.verify_client_cert(leaf, intermediates, UnixTime::now()).err().or_else(|| {
             // The chain is valid. But rustls looks at the client's own key only when it verifies the signature of the
             // handshake, so an unsupported key would still fail there.
-            explain_unsupported(&Certificate::from_der(leaf).ok()?.tbs_certificate)?;
+            explain_unsupported(Certificate::from_der(leaf).ok()?.tbs_certificate())?;
             // This error is only a placeholder: `explain` reports what is unsupported instead.
             Some(CertificateError::BadSignature.into())
         })?;
@@ -74,13 +75,13 @@ impl CertificateRejection {
 
 /// The problem and the remedy, if rustls rejects the certificate whichever CA has signed it.
 fn explain_unsupported(leaf: &TbsCertificate) -> Option<(String, &'static str)> {
-    if leaf.version != Version::V3 {
+    if leaf.version() != Version::V3 {
         return Some(("it has X.509 version 1 or 2, which cannot be verified".to_owned(), REMEDY_REISSUE));
     }
-    if matches!(leaf.get::<BasicConstraints>(), Ok(Some((_, BasicConstraints { ca: true, .. })))) {
+    if matches!(leaf.get_extension::<BasicConstraints>(), Ok(Some((_, BasicConstraints { ca: true, .. })))) {
         return Some(("it is a CA certificate, which cannot identify a client".to_owned(), REMEDY_REISSUE));
     }
-    let key = &leaf.subject_public_key_info;
+    let key = leaf.subject_public_key_info();
     let algorithm = Any::encode_from(&key.algorithm).ok()?;
     if algorithm.value() == &*alg_id::RSA_ENCRYPTION {
         let modulus_and_exponent = Vec::<UintRef<'_>>::from_der(key.subject_public_key.raw_bytes()).ok()?;
@@ -94,7 +95,7 @@ fn explain_unsupported(leaf: &TbsCertificate) -> Option<(String, &'static str)> 
 
 /// The problem and the remedy for a supported certificate whose verification failed with `error`.
 fn explain_unverified(leaf: &TbsCertificate, error: &Error) -> (String, &'static str) {
-    let issuer = display_name(&leaf.issuer);
+    let issuer = display_name(leaf.issuer());
     let Error::InvalidCertificate(error) = error else {
         return (d_engine_common::tls::describe(error), REMEDY_REISSUE);
     };

@@ -43,7 +43,7 @@ impl RevocationLists {
     /// The name of the first list issuer that is not among the `trusted` CAs.
     pub(super) fn untrusted_issuer<'a>(&self, trusted: impl Iterator<Item = CertificateDer<'a>>) -> Option<String> {
         let trusted = trusted.filter_map(|ca| Certificate::from_der(&ca).ok());
-        let trusted: Vec<_> = trusted.map(|ca| CaIdentity::subject_of(&ca.tbs_certificate)).collect();
+        let trusted: Vec<_> = trusted.map(|ca| CaIdentity::subject_of(ca.tbs_certificate())).collect();
         let untrusted = self.0.iter().find(|list| !trusted.iter().any(|ca| list.issuer.matches(ca)))?;
         Some(untrusted.issuer.name.to_string())
     }
@@ -59,7 +59,7 @@ impl RevocationLists {
         }
         for certificate in iter::once(leaf).chain(intermediates) {
             let certificate = Certificate::from_der(certificate).map_err(|_| CertificateError::BadEncoding)?;
-            if self.0.iter().any(|list| list.revokes(&certificate.tbs_certificate)) {
+            if self.0.iter().any(|list| list.revokes(certificate.tbs_certificate())) {
                 return Err(CertificateError::Revoked);
             }
         }
@@ -83,9 +83,9 @@ impl Crl {
     }
 
     fn revokes(&self, certificate: &TbsCertificate) -> bool {
-        let serial = certificate.serial_number.as_bytes();
+        let serial = certificate.serial_number().as_bytes();
         // Compares names, not key identifiers, which may change when a CA's certificate is renewed.
-        let has_same_issuer = || self.issuer.may_have_name(&certificate.issuer);
+        let has_same_issuer = || self.issuer.may_have_name(certificate.issuer());
         self.serials.contains(serial) && (serial.len() >= RANDOM_SERIAL_BYTES_MIN || has_same_issuer())
     }
 }
@@ -104,8 +104,8 @@ impl CaIdentity {
     }
 
     fn subject_of(ca: &TbsCertificate) -> Self {
-        let key_id = ca.get::<SubjectKeyIdentifier>().ok().flatten().map(|(_, SubjectKeyIdentifier(id))| id);
-        Self { name: ca.subject.clone(), key_id }
+        let key_id = ca.get_extension::<SubjectKeyIdentifier>().ok().flatten().map(|(_, SubjectKeyIdentifier(id))| id);
+        Self { name: ca.subject().clone(), key_id }
     }
 
     /// Whether this issuer of a list may be the CA with this name. Go's library, which cfssl uses, changes the string
@@ -113,7 +113,7 @@ impl CaIdentity {
     /// list's attributes only have to be a subset of the CA's.
     fn may_have_name(&self, name: &Name) -> bool {
         let attributes = |name: &Name| -> BTreeSet<String> {
-            name.0.iter().flat_map(|part| part.0.iter()).map(|attribute| attribute.to_string().to_lowercase()).collect()
+            name.iter().map(|attribute| attribute.to_string().to_lowercase()).collect()
         };
         attributes(&self.name).is_subset(&attributes(name))
     }

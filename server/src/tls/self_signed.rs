@@ -56,9 +56,9 @@ impl SelfSignedCert {
 pub(super) fn is_generated_by_etcd(cert_file: &Path) -> bool {
     let chain = fs::read(cert_file).ok().and_then(|file| pem::certificates(&file).ok());
     let certificate = chain.and_then(|chain| Certificate::from_der(chain.first()?).ok());
-    certificate.map(|certificate| certificate.tbs_certificate).is_some_and(|certificate| {
-        let key = certificate.subject_public_key_info.subject_public_key.raw_bytes();
-        certificate.issuer.to_string() == "O=etcd" && key.len() == P521_PUBLIC_KEY_BYTES
+    certificate.as_ref().map(Certificate::tbs_certificate).is_some_and(|certificate| {
+        let key = certificate.subject_public_key_info().subject_public_key.raw_bytes();
+        certificate.issuer().to_string() == "O=etcd" && key.len() == P521_PUBLIC_KEY_BYTES
     })
 }
 

@@ -39,7 +39,7 @@ fn have_same_key(one: &CertificateDer<'_>, other: &CertificateDer<'_>) -> bool {
 /// `issuer`.
 fn is_issued_by(ca: &CertificateDer<'_>, issuer: &CertificateDer<'_>) -> bool {
     let (Ok(ca), Ok(issuer)) = (Certificate::from_der(ca), Certificate::from_der(issuer)) else { return false };
-    let (ca, issuer) = (ca.tbs_certificate, issuer.tbs_certificate);
+    let (ca, issuer) = (ca.tbs_certificate(), issuer.tbs_certificate());
     // A root CA names itself as its issuer. Exclude it, because unrelated root CAs often have the same name.
-    ca.issuer != ca.subject && ca.issuer == issuer.subject
+    ca.issuer() != ca.subject() && ca.issuer() == issuer.subject()
 }

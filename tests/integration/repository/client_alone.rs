@@ -12,7 +12,7 @@ anyhow arc-swap archery async-trait atomic-waker base64 bitflags bytemuck bytes 
 d-engine-client d-engine-common d-engine-proto either encoding_rs equivalent fastrand fnv futures-channel futures-core
 futures-macro futures-sink futures-task futures-util getrandom h2 hashbrown hostname http http-body http-body-util
 httparse hyper hyper-timeout hyper-util imbl imbl-sized-chunks indexmap itertools itoa libc linux-raw-sys lock_api mio
-multiversion_no_op once_cell parking_lot parking_lot_core percent-encoding pin-project pin-project-internal
+multiversion_no_op parking_lot parking_lot_core percent-encoding pin-project pin-project-internal
 pin-project-lite proc-macro2 prost prost-derive quote rand_core rand_xoshiro resolv-conf rustix rustversion safe_arch
 scopeguard simdutf8 slab smallvec socket2 syn sync_wrapper tokio tokio-macros tokio-stream tokio-util tonic
 tonic-prost tower tower-layer tower-service tracing tracing-attributes tracing-core try-lock unicode-ident want wide

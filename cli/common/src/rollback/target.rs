@@ -6,7 +6,7 @@ use std::time::SystemTime;
 
 use d_engine_client::Revision;
 use jiff::civil::{DateTime, Time};
-use jiff::{Span, Timestamp, Zoned};
+use jiff::{Span, Timestamp, ZonedDateTime};
 
 use crate::units::format_time;
 
@@ -32,17 +32,17 @@ impl FromStr for Target {
     type Err = String;
 
     fn from_str(typed: &str) -> Result<Self, String> {
-        parse_at(typed, &Zoned::now())
+        parse_at(typed, &ZonedDateTime::now())
     }
 }
 
 /// Parses a revision, or a time that is not after `now`. A time without an offset is in the time zone of `now`.
-fn parse_at(typed: &str, now: &Zoned) -> Result<Target, String> {
+fn parse_at(typed: &str, now: &ZonedDateTime) -> Result<Target, String> {
     const EXPECTED: &str =
         "expected a revision, or a time such as '10m ago', 14:30, '2027-01-05 14:30' or 2027-01-05T13:30:00Z";
     let text = typed.trim();
     let local = |time: DateTime| {
-        let zoned = now.time_zone().to_ambiguous_zoned(time).unambiguous();
+        let zoned = now.time_zone().to_ambiguous_zoned_datetime(time).unambiguous();
         zoned.map_err(|_| format!("the clocks were changed around {time}: add the offset from UTC, such as +01:00"))
     };
     // The parser of spans would read 14:30:00 as an age, and those of local times would ignore an offset or a time zone.
@@ -50,7 +50,7 @@ fn parse_at(typed: &str, now: &Zoned) -> Result<Target, String> {
         return text.parse().map(|revision| Target::Revision(Revision(revision))).map_err(|_| EXPECTED.to_owned());
     } else if let Ok(time) = text.parse::<Timestamp>() {
         time
-    } else if let Ok(time) = text.parse::<Zoned>() {
+    } else if let Ok(time) = text.parse::<ZonedDateTime>() {
         time.timestamp()
     } else if let Some(span) = text.to_lowercase().parse::<Span>().ok().filter(|_| !text.contains(['+', ':'])) {
         now.checked_sub(span.abs()).map_err(|error| error.to_string())?.timestamp()
@@ -63,7 +63,7 @@ fn parse_at(typed: &str, now: &Zoned) -> Result<Target, String> {
     };
     match time > now.timestamp() {
         true => Err(format!("{time} is in the future: it is now {:.0}", now.timestamp())),
-        false => Ok(Target::Time(SystemTime::from(time))),
+        false => SystemTime::try_from(time).map(Target::Time).map_err(|error| error.to_string()),
     }
 }
 
@@ -75,7 +75,7 @@ mod tests {
 
     fn parse(typed: &str) -> Result<Target, String> {
         let berlin = TimeZone::posix("CET-1CEST,M3.5.0,M10.5.0/3").unwrap();
-        parse_at(typed, &"2027-01-05T15:00:00Z".parse::<Timestamp>().unwrap().to_zoned(berlin))
+        parse_at(typed, &"2027-01-05T15:00:00Z".parse::<Timestamp>().unwrap().to_zoned_datetime(berlin))
     }
 
     #[test]
@@ -92,7 +92,11 @@ mod tests {
             ("2027-01-05T13:30:00.123Z", "2027-01-05T13:30:00.123Z"),
             ("2027-01-05 08:30:00-05:00", "2027-01-05T13:30:00Z"),
         ] {
-            assert_eq!(parse(typed), Ok(Target::Time(expected.parse::<Timestamp>().unwrap().into())), "{typed}");
+            assert_eq!(
+                parse(typed),
+                Ok(Target::Time(expected.parse::<Timestamp>().unwrap().try_into().unwrap())),
+                "{typed}"
+            );
         }
     }
 

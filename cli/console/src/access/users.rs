@@ -3,7 +3,7 @@
 use axum::extract::State;
 use d_engine_client::KeyRange;
 use d_engine_proto::v1::{AccessMode, Grant, RoleAccess, ShowAccessResponse};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::readable::range_of;
 use crate::app::App;
@@ -13,12 +13,12 @@ use crate::page::{Section, columns, key_link, key_text, layout, link, name};
 /// The built-in role that has every permission.
 const ROOT: &str = "root";
 
-pub(super) async fn page(State(app): State<App>) -> Result<Markup, Failure> {
+pub(super) async fn page(State(app): State<App>) -> Result<Html, Failure> {
     let access = app.access().await?;
     Ok(layout(&app, "Users", Section::Users, None, &body(&app, &access)))
 }
 
-fn body(app: &App, access: &ShowAccessResponse) -> Markup {
+fn body(app: &App, access: &ShowAccessResponse) -> Html {
     let own = access.users.iter().find(|user| app.user() == Some(&user.name));
     let is_limited =
         access.mode() == AccessMode::On && own.is_some_and(|own| !own.roles.iter().any(|role| role == ROOT));
@@ -60,7 +60,7 @@ fn body(app: &App, access: &ShowAccessResponse) -> Markup {
     }
 }
 
-fn names<'a>(names: impl Iterator<Item = &'a String>) -> Markup {
+fn names<'a>(names: impl Iterator<Item = &'a String>) -> Html {
     let names: Vec<_> = names.collect();
     html! {
         @if names.is_empty() { span.hint { "none" } }
@@ -68,7 +68,7 @@ fn names<'a>(names: impl Iterator<Item = &'a String>) -> Markup {
     }
 }
 
-fn permissions(role: &RoleAccess) -> Markup {
+fn permissions(role: &RoleAccess) -> Html {
     let kind = |grant: &Grant| match (grant.read, grant.write) {
         (true, true) => "read, write",
         (true, false) => "read",
@@ -81,7 +81,7 @@ fn permissions(role: &RoleAccess) -> Markup {
 }
 
 /// A range in the form in which it was granted: all keys, one key, a prefix, or two bounds.
-pub(crate) fn describe(range: &KeyRange) -> Markup {
+pub(crate) fn describe(range: &KeyRange) -> Html {
     let (start, end) = (range.start(), range.end());
     html! {
         @if *range == KeyRange::all() {

@@ -10,7 +10,7 @@ use axum::response::Response;
 use d_engine_cli_common::units::{duration_words, format_duration};
 use d_engine_client::{Bytes, Client, ErrorKind, LeaseId, LockStatus, Revision};
 use futures_util::future::join_all;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::Deserialize;
 
 use super::scanner::{LeaseKeys, LeaseScanner, lock_names, queue, with_keys};
@@ -36,7 +36,7 @@ pub(super) struct Params {
     id: u64,
 }
 
-pub(super) async fn page(State(app): State<App>, Query(params): Query<Params>) -> Result<Markup, Failure> {
+pub(super) async fn page(State(app): State<App>, Query(params): Query<Params>) -> Result<Html, Failure> {
     let list = list(&app, &mut LeaseScanner::default(), LeaseId(params.after)).await?;
     let live = link("leases-live", &[("after", &params.after.to_string())]);
     let body = html! {
@@ -58,14 +58,14 @@ struct LiveList {
 }
 
 impl Live for LiveList {
-    async fn next(&mut self) -> Option<Markup> {
+    async fn next(&mut self) -> Option<Html> {
         tokio::time::sleep(UPDATE_INTERVAL).await;
         let list = list(&self.app, &mut self.scanner, self.after).await;
         Some(html! { section #leases { (list.unwrap_or_else(|failure| failure.notice())) } })
     }
 }
 
-async fn list(app: &App, scanner: &mut LeaseScanner, after: LeaseId) -> Result<Markup, Failure> {
+async fn list(app: &App, scanner: &mut LeaseScanner, after: LeaseId) -> Result<Html, Failure> {
     let page = scanner.leases(app, after, ROWS_MAX).await?;
     let times: Vec<_> =
         page.found.iter().map(|leased| app.client.lease_time_to_live(leased.lease).into_future()).collect();
@@ -97,7 +97,7 @@ async fn list(app: &App, scanner: &mut LeaseScanner, after: LeaseId) -> Result<M
     })
 }
 
-pub(super) async fn lease(State(app): State<App>, Query(params): Query<Params>) -> Result<Markup, Failure> {
+pub(super) async fn lease(State(app): State<App>, Query(params): Query<Params>) -> Result<Html, Failure> {
     let (title, live) = (format!("Lease {}", params.id), link("lease-live", &[("id", &params.id.to_string())]));
     let lease = show(&app, LeaseId(params.id)).await?;
     Ok(layout(&app, &title, Section::Leases, Some(&live), &html! { h1 { (title) } section #lease { (lease) } }))
@@ -113,7 +113,7 @@ struct LiveLease {
 }
 
 impl Live for LiveLease {
-    async fn next(&mut self) -> Option<Markup> {
+    async fn next(&mut self) -> Option<Html> {
         tokio::time::sleep(UPDATE_INTERVAL).await;
         let content = match show(&self.app, self.id).await {
             Err(Failure::Call(error)) if error.kind() == ErrorKind::LeaseNotFound => html! {
@@ -125,7 +125,7 @@ impl Live for LiveLease {
     }
 }
 
-async fn show(app: &App, id: LeaseId) -> Result<Markup, Failure> {
+async fn show(app: &App, id: LeaseId) -> Result<Html, Failure> {
     let lease = app.client.lease_time_to_live(id).await?;
     let leased = LeaseKeys { lease: id, key_count: lease.key_count, keys: Vec::new() };
     let leased = with_keys(app.client.clone(), leased, true).await?;
@@ -165,7 +165,7 @@ async fn queues_of(client: &Client, leases: &[LeaseKeys]) -> BTreeMap<Bytes, Loc
     locks.into_iter().zip(read).filter_map(|(lock, queue)| Some((lock, queue.ok()??))).collect()
 }
 
-fn holder(leased: &LeaseKeys, queues: &BTreeMap<Bytes, LockStatus>) -> Markup {
+fn holder(leased: &LeaseKeys, queues: &BTreeMap<Bytes, LockStatus>) -> Html {
     let claims = leased.keys.iter().filter_map(|key| {
         let (lock, queue) = queues.get_key_value(lock_name_in(key, leased.lease)?)?;
         let claimants = queue.holders.iter().chain(&queue.waiters);
@@ -184,7 +184,7 @@ fn holder(leased: &LeaseKeys, queues: &BTreeMap<Bytes, LockStatus>) -> Markup {
     }
 }
 
-fn keys(leased: &LeaseKeys) -> Markup {
+fn keys(leased: &LeaseKeys) -> Html {
     let listed = &leased.keys[..leased.keys.len().min(ROW_KEYS_MAX)];
     let others = leased.key_count.saturating_sub(listed.len() as u64);
     html! {

@@ -9,7 +9,7 @@ use axum::response::{IntoResponse, Response};
 use d_engine_cli_common::units::{duration_words, format_duration};
 use d_engine_client::{Bytes, Client, Error, ErrorKind, LeaseId, LockClaimant, LockStatus, Revision};
 use futures_util::stream::{self, StreamExt, TryStreamExt};
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::Deserialize;
 
 use super::UPDATE_INTERVAL;
@@ -85,7 +85,7 @@ pub(super) async fn live(State(app): State<App>, Query(params): Query<Params>) -
 }
 
 impl Live for LockFinder {
-    async fn next(&mut self) -> Option<Markup> {
+    async fn next(&mut self) -> Option<Html> {
         tokio::time::sleep(UPDATE_INTERVAL).await;
         Some(self.show().await)
     }
@@ -103,7 +103,7 @@ impl LockFinder {
         }
     }
 
-    async fn show(&mut self) -> Markup {
+    async fn show(&mut self) -> Html {
         let found = self.find().await;
         let ages = Ages::fetch(&self.app.client).await;
         html! {
@@ -195,7 +195,7 @@ async fn held_since(client: &Client, name: &[u8], holder: &LockClaimant) -> Resu
     Ok(Revision(held))
 }
 
-fn table(found: &LockList, search: &Search, ages: &Ages) -> Markup {
+fn table(found: &LockList, search: &Search, ages: &Ages) -> Html {
     html! {
         @if !found.locks.is_empty() {
             table.locks {
@@ -211,7 +211,7 @@ fn table(found: &LockList, search: &Search, ages: &Ages) -> Markup {
     }
 }
 
-fn row(lock: &Lock, search: &Search, ages: &Ages) -> Markup {
+fn row(lock: &Lock, search: &Search, ages: &Ages) -> Html {
     html! {
         tr {
             th scope="row" { a href=(link("locks", &[("name", &key_text(&lock.name))])) { (search.highlight(&lock.name)) } }
@@ -225,7 +225,7 @@ fn row(lock: &Lock, search: &Search, ages: &Ages) -> Markup {
     }
 }
 
-fn cells(lock: &Lock, queue: &LockStatus, ages: &Ages) -> Markup {
+fn cells(lock: &Lock, queue: &LockStatus, ages: &Ages) -> Html {
     let of_first = if queue.holders.len() > 1 { " (first holder)" } else { "" };
     html! {
         td.wraps data-name="Holder" { (holders(&queue.holders)) }
@@ -253,7 +253,7 @@ fn cells(lock: &Lock, queue: &LockStatus, ages: &Ages) -> Markup {
     }
 }
 
-fn holders(holders: &[LockClaimant]) -> Markup {
+fn holders(holders: &[LockClaimant]) -> Html {
     html! {
         @match holders.first() {
             Some(first) if first.permits > 1 => {
@@ -266,12 +266,12 @@ fn holders(holders: &[LockClaimant]) -> Markup {
     }
 }
 
-fn list(claimants: &[LockClaimant]) -> Markup {
+fn list(claimants: &[LockClaimant]) -> Html {
     html! { ol.plain { @for claimant in claimants.iter().take(LISTED_MAX) { li { (claimant_link(claimant)) } } } }
 }
 
 /// A link to a claimant's key, labelled with its description or, if it has none, with its lease.
-fn claimant_link(claimant: &LockClaimant) -> Markup {
+fn claimant_link(claimant: &LockClaimant) -> Html {
     let lease = claimant.lease.map(|lease| lease.to_string()).unwrap_or_default();
     html! {
         a href=(link("key", &[("key", &key_text(&claimant.key))])) {

@@ -5,7 +5,7 @@ use std::fmt::Write;
 use std::time::Duration;
 
 use d_engine_cli_common::units::duration_words;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::observer::{ClusterSnapshot, SAMPLES_MAX, Sample};
 use crate::page::count;
@@ -52,7 +52,7 @@ const CHARTS: [Chart; 3] = [
     },
 ];
 
-pub(super) fn charts(snapshot: &ClusterSnapshot) -> Markup {
+pub(super) fn charts(snapshot: &ClusterSnapshot) -> Html {
     let samples = &snapshot.samples;
     let begun = samples.front().map_or(Duration::ZERO, |first| first.at.elapsed());
     html! {
@@ -69,7 +69,7 @@ pub(super) fn charts(snapshot: &ClusterSnapshot) -> Markup {
 }
 
 impl Chart {
-    fn draw(&self, samples: &VecDeque<Sample>) -> Markup {
+    fn draw(&self, samples: &VecDeque<Sample>) -> Html {
         let values = |line: &Line| samples.iter().map(line.value).collect::<Vec<_>>();
         let lines: Vec<_> = self.lines.iter().map(|line| (line, values(line))).collect();
         let highest = lines.iter().flat_map(|(_, values)| values).flatten().copied().fold(0.0, f64::max);

@@ -6,7 +6,7 @@ use d_engine_cli_common::members::{NoStatus, Node, node_role, outage};
 use d_engine_cli_common::units::{duration_words, format_age, format_size};
 use d_engine_client::{Error, MemberRole};
 use d_engine_common::quorum::Quorum;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::clock;
 use crate::observer::{ClusterSnapshot, MemberState};
@@ -36,7 +36,7 @@ impl Health {
         }
     }
 
-    fn sign(self) -> Markup {
+    fn sign(self) -> Html {
         let sign = match self {
             Self::Good => "●",
             Self::Attention => "◐",
@@ -46,7 +46,7 @@ impl Health {
     }
 }
 
-pub(super) fn summary(snapshot: &ClusterSnapshot) -> Markup {
+pub(super) fn summary(snapshot: &ClusterSnapshot) -> Html {
     let nodes: Vec<Node> = snapshot.nodes.iter().map(|state| state.node.clone()).collect();
     let (all, ready) = (nodes.len(), snapshot.nodes.iter().filter(|state| state.is_ready()).count());
     let is_rejected = nodes.iter().any(|node| node.status.as_ref().is_err_and(is_rejection));
@@ -93,7 +93,7 @@ fn fault_tolerance(snapshot: &ClusterSnapshot) -> String {
     format!("{leads}{text}")
 }
 
-pub(super) fn table(snapshot: &ClusterSnapshot) -> Markup {
+pub(super) fn table(snapshot: &ClusterSnapshot) -> Html {
     html! {
         table #members .members {
             (columns(&["Member", "Health", "Lag", "Disk", "Memory", "Version", "Uptime"]))
@@ -102,7 +102,7 @@ pub(super) fn table(snapshot: &ClusterSnapshot) -> Markup {
     }
 }
 
-fn row(state: &MemberState) -> Markup {
+fn row(state: &MemberState) -> Html {
     let problems = problems(state);
     let health = problems.iter().map(|(health, _)| *health).max().unwrap_or(Health::Good);
     let status = state.node.status.as_ref().ok();
@@ -205,7 +205,7 @@ fn is_disk_low(free_bytes: u64, size_bytes: u64, store_bytes: u64) -> bool {
         && free_bytes < DISK_FREE_BYTES_MIN.saturating_add(store_bytes.saturating_mul(DISK_FREE_STORES_MIN))
 }
 
-pub(super) fn leaders(snapshot: &ClusterSnapshot) -> Markup {
+pub(super) fn leaders(snapshot: &ClusterSnapshot) -> Html {
     html! {
         section #leaders {
             h2 { "Leader changes" }
@@ -237,7 +237,7 @@ mod tests {
         let node = Node { id: None, address: String::new(), status: Ok(status.into()), load };
         let nodes = vec![MemberState { node, member: None, lag: 0, unreachable_since: None }];
         let snapshot = ClusterSnapshot { nodes, ..ClusterSnapshot::default() };
-        for shown in [summary(&snapshot), table(&snapshot)].map(Markup::into_string) {
+        for shown in [summary(&snapshot), table(&snapshot)].map(Html::into_string) {
             assert!(shown.contains("quota exceeded") && !shown.contains("healthy"), "{shown}");
         }
     }

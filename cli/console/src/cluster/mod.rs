@@ -7,7 +7,7 @@ use axum::Router;
 use axum::extract::State;
 use axum::response::Response;
 use axum::routing::get;
-use maud::{Markup, html};
+use maud::{Html, html};
 use tokio::sync::watch;
 
 use crate::app::App;
@@ -19,7 +19,7 @@ pub(crate) fn routes() -> Router<App> {
     Router::new().route("/", get(page)).route("/live", get(live))
 }
 
-async fn page(State(app): State<App>) -> Markup {
+async fn page(State(app): State<App>) -> Html {
     let mut snapshots = app.observer.snapshots();
     // The first snapshot is being fetched.
     let _ = snapshots.wait_for(|snapshot| !snapshot.nodes.is_empty()).await;
@@ -34,13 +34,13 @@ async fn live(State(app): State<App>) -> Response {
 struct Snapshots(watch::Receiver<ClusterSnapshot>);
 
 impl Live for Snapshots {
-    async fn next(&mut self) -> Option<Markup> {
+    async fn next(&mut self) -> Option<Html> {
         self.0.changed().await.ok()?;
         Some(parts(&self.0.borrow_and_update()))
     }
 }
 
-fn parts(snapshot: &ClusterSnapshot) -> Markup {
+fn parts(snapshot: &ClusterSnapshot) -> Html {
     html! {
         (members::summary(snapshot))
         (members::table(snapshot))

@@ -6,7 +6,7 @@ use std::time::Duration;
 use d_engine_client::{Bytes, Client, Error, KeyRange, Revision, WatchEvent, WatchStream};
 use futures_util::StreamExt;
 use futures_util::stream::SelectAll;
-use maud::{Markup, html};
+use maud::{Html, html};
 use tokio::time::timeout;
 
 use crate::page::{count, key_link, preview};
@@ -28,7 +28,7 @@ struct Change {
     revision: Revision,
     key: Bytes,
     /// `None`: the key was deleted.
-    value: Option<Markup>,
+    value: Option<Html>,
 }
 
 impl Changes {
@@ -65,16 +65,16 @@ impl Changes {
         self.last.push_back(Change { revision: event.revision(), key, value });
     }
 
-    pub(super) fn show(&self) -> Markup {
+    pub(super) fn show(&self) -> Html {
         show(&self.last, self.seen)
     }
 }
 
-pub(super) fn none_yet() -> Markup {
+pub(super) fn none_yet() -> Html {
     show(&VecDeque::new(), 0)
 }
 
-fn show(last: &VecDeque<Change>, seen: u64) -> Markup {
+fn show(last: &VecDeque<Change>, seen: u64) -> Html {
     html! {
         section #changes aria-label="Changes" {
             h2 { "Live changes" }

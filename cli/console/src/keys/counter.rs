@@ -2,7 +2,7 @@
 
 use axum::extract::{Form, State};
 use axum::response::Response;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::Deserialize;
 
 use super::write::{redirect_to_key, writable_key};
@@ -20,7 +20,7 @@ fn integer(text: &str) -> Option<i64> {
 }
 
 /// The form that increments a key; nothing if its value is not an integer.
-pub(super) fn form(key: &str, value: &[u8]) -> Markup {
+pub(super) fn form(key: &str, value: &[u8]) -> Html {
     html! {
         @if std::str::from_utf8(value).ok().and_then(integer).is_some() {
             form #increment .actions action="key-increment" method="post" {

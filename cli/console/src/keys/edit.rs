@@ -4,7 +4,7 @@ use axum::extract::{Form, Query, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Redirect, Response};
 use d_engine_client::{KeyRange, KeyValue, Revision, WatchStream};
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::Deserialize;
 
 use super::edit_format::EditFormat;
@@ -43,7 +43,7 @@ pub(super) struct Draft {
 
 impl Draft {
     /// `save` is the label of the main button. `stored` is the value that saving would replace.
-    fn form(&self, save: &str, stored: Option<&KeyValue>) -> Markup {
+    fn form(&self, save: &str, stored: Option<&KeyValue>) -> Html {
         let is_new = self.revision == 0;
         let back = if is_new { "keys".to_owned() } else { link("key", &[("key", &self.key)]) };
         let is_json = stored.is_some_and(|kv| json::document(&kv.value).is_some());
@@ -79,7 +79,7 @@ impl Draft {
     }
 
     /// The form again, below the reason why nothing was saved.
-    fn again(&self, app: &App, status: StatusCode, title: &str, content: &Markup) -> Response {
+    fn again(&self, app: &App, status: StatusCode, title: &str, content: &Html) -> Response {
         let body = html! {
             h1 { (title) }
             p.path { (path(&key_bytes(&self.key), true)) }
@@ -89,7 +89,7 @@ impl Draft {
     }
 }
 
-pub(super) async fn new(State(app): State<App>, Query(params): Query<Params>) -> Result<Markup, Failure> {
+pub(super) async fn new(State(app): State<App>, Query(params): Query<Params>) -> Result<Html, Failure> {
     let draft = Draft { key: params.prefix, ..Draft::default() };
     let body = html! { h1 { "New key" } (draft.form("Create", None)) };
     app.writable.then(|| layout(&app, "New key", Section::Keys, None, &body)).ok_or(Failure::ReadOnly)
@@ -136,7 +136,7 @@ struct ConflictWatch {
 }
 
 impl Live for ConflictWatch {
-    async fn next(&mut self) -> Option<Markup> {
+    async fn next(&mut self) -> Option<Html> {
         if !std::mem::take(&mut self.has_changed) {
             self.changes.next().await?.ok()?;
         }

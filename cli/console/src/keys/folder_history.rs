@@ -2,7 +2,7 @@
 
 use axum::extract::{Query, State};
 use d_engine_client::KeyRange;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::Deserialize;
 
 use super::history::{CHANGES_MAX, attribution, before, beginning, effect};
@@ -22,7 +22,7 @@ pub(super) struct Params {
     written: Option<u64>,
 }
 
-pub(super) async fn page(State(app): State<App>, Query(params): Query<Params>) -> Result<Markup, Failure> {
+pub(super) async fn page(State(app): State<App>, Query(params): Query<Params>) -> Result<Html, Failure> {
     let (prefix, types) = (key_bytes(&params.prefix), &app.message_types);
     let history = app.client.history_range(KeyRange::prefix(&prefix)).limit(CHANGES_MAX);
     let page = history.page(params.cursor.as_deref()).await?;

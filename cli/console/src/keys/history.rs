@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use d_engine_cli_common::rollback::{RollbackError, Target, check_gaps};
 use d_engine_client::{Client, ErrorKind, HistoryPage, KeyChange, KeyRange, KeyValue, Revision};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::notation::ViewOptions;
 use super::value::transition;
@@ -48,14 +48,14 @@ pub(super) fn before(change: &KeyChange) -> Revision {
 }
 
 /// The time and the author of a change, as far as a rule has kept them.
-pub(super) fn attribution(change: &KeyChange) -> Markup {
+pub(super) fn attribution(change: &KeyChange) -> Html {
     html! {
         @if let Some(time) = change.time { strong { (date_and_time(time)) } }
         @if let Some(author) = &change.author { span.author { "by " (name(author.as_bytes())) } }
     }
 }
 
-pub(super) fn effect(change: &KeyChange, options: &ViewOptions, types: &MessageTypes) -> Markup {
+pub(super) fn effect(change: &KeyChange, options: &ViewOptions, types: &MessageTypes) -> Html {
     let [before, after] = [&change.previous, &change.kv].map(|kv| kv.as_ref().map(|kv| &kv.value[..]));
     html! {
         @if change.expired {
@@ -69,7 +69,7 @@ pub(super) fn effect(change: &KeyChange, options: &ViewOptions, types: &MessageT
     }
 }
 
-pub(super) fn beginning(HistoryPage { begin, gaps, .. }: &HistoryPage) -> Markup {
+pub(super) fn beginning(HistoryPage { begin, gaps, .. }: &HistoryPage) -> Html {
     html! {
         p #begin .hint {
             @if begin.revision == Revision(0) {

@@ -3,7 +3,7 @@
 //! Only the whitespace between tokens ever changes. A parser that builds a tree would reorder members, round large
 //! numbers and rewrite escapes.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::de::IgnoredAny;
 
 use crate::page::plain;
@@ -52,7 +52,7 @@ pub(super) fn compact(text: &str) -> String {
 }
 
 /// JSON, or its beginning, with a class on each name, string, number and literal.
-pub(super) fn highlighted(text: &str) -> Markup {
+pub(super) fn highlighted(text: &str) -> Html {
     let tokens: Vec<_> = tokens(text).collect();
     html! {
         @for (number, token) in tokens.iter().enumerate() {

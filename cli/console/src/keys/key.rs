@@ -5,7 +5,7 @@ use axum::http::header;
 use axum::response::{IntoResponse, Response};
 use d_engine_cli_common::review::Scope;
 use d_engine_client::{KeyRange, KeyValue, Revision};
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::Deserialize;
 
 use super::changes::Changes;
@@ -58,7 +58,7 @@ struct LiveKey {
 }
 
 impl Live for LiveKey {
-    async fn next(&mut self) -> Option<Markup> {
+    async fn next(&mut self) -> Option<Html> {
         if !std::mem::take(&mut self.is_new) {
             // No watch reports that a version has left the history.
             self.changes.receive(REFRESH_INTERVAL).await?;
@@ -67,7 +67,7 @@ impl Live for LiveKey {
     }
 }
 
-async fn value_and_history(app: &App, params: &Params) -> Result<Markup, Failure> {
+async fn value_and_history(app: &App, params: &Params) -> Result<Html, Failure> {
     let key = params.key()?;
     let now = app.client.get(&key).await?;
     let (until, options) = (params.until.map_or(now.header.revision, Revision), params.view_options(app, &key));
@@ -76,7 +76,7 @@ async fn value_and_history(app: &App, params: &Params) -> Result<Markup, Failure
     Ok(html! { (current(app, params, &PointInTime::Now, now.kv.as_ref())) (history) })
 }
 
-fn current(app: &App, params: &Params, point: &PointInTime, kv: Option<&KeyValue>) -> Markup {
+fn current(app: &App, params: &Params, point: &PointInTime, kv: Option<&KeyValue>) -> Html {
     let revision = point.parameter();
     let here = [("key", &params.key[..])];
     let same_page = [here[0], ("revision", &revision[..])];
@@ -117,7 +117,7 @@ fn current(app: &App, params: &Params, point: &PointInTime, kv: Option<&KeyValue
     }
 }
 
-pub(super) async fn page(State(app): State<App>, Query(params): Query<Params>) -> Result<Markup, Failure> {
+pub(super) async fn page(State(app): State<App>, Query(params): Query<Params>) -> Result<Html, Failure> {
     let key = params.key()?;
     let text = key_text(&key);
     let scope = Scope::Key(key.clone().into());

@@ -7,7 +7,7 @@ use axum::response::{IntoResponse, Response};
 use d_engine_cli_common::review::Scope;
 use d_engine_client::{Client, ErrorKind, KeyRange, Revision};
 use futures_util::future::join_all;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::Deserialize;
 
 use super::changes::{self, Changes};
@@ -122,7 +122,7 @@ pub(super) async fn live(State(app): State<App>, Query(params): Query<Params>) -
 
 /// Links for a search text that is a whole key or a prefix. They also lead to keys that a search would reach late, or
 /// cannot reach with the user's permissions.
-async fn shortcuts(client: &Client, search: &Search, point: &PointInTime) -> Markup {
+async fn shortcuts(client: &Client, search: &Search, point: &PointInTime) -> Html {
     if search.is_empty() || *point != PointInTime::Now {
         return html! {};
     }
@@ -159,7 +159,7 @@ impl Table {
         Ok(Self { app, params, scan: Scan { prefix, readable, from, search, omitted, by_folder, revision } })
     }
 
-    async fn show(&self) -> Markup {
+    async fn show(&self) -> Html {
         let content = match self.content().await {
             Err(Failure::Call(error)) if error.kind() == ErrorKind::Compacted && !self.scan.prefix.is_empty() => {
                 html! {
@@ -185,7 +185,7 @@ impl Table {
         keys.count(&self.app.client.within(COUNT_TIMEOUT), self.scan.revision).await.ok()
     }
 
-    async fn content(&self) -> Result<Markup, Failure> {
+    async fn content(&self) -> Result<Html, Failure> {
         let Self { app, params, scan } = self;
         let (listing, total) = tokio::join!(scan.read(&app.client), self.count(&scan.prefix));
         let listing = listing?;
@@ -232,7 +232,7 @@ impl Table {
         })
     }
 
-    async fn rows(&self, rows: &[Row]) -> Markup {
+    async fn rows(&self, rows: &[Row]) -> Html {
         let Self { app, scan, .. } = self;
         let (mut counts, mut keys) = (Vec::new(), Vec::new());
         for row in rows {
@@ -284,7 +284,7 @@ struct LiveTable {
 }
 
 impl Live for LiveTable {
-    async fn next(&mut self) -> Option<Markup> {
+    async fn next(&mut self) -> Option<Html> {
         if let Some(took) = self.took {
             tokio::time::sleep(took.saturating_mul(REST_FACTOR).min(REFRESH_INTERVAL)).await;
             self.changes.receive(REFRESH_INTERVAL).await?;
@@ -297,7 +297,7 @@ impl Live for LiveTable {
 }
 
 /// A key or a folder with links to the folders above it.
-pub(super) fn path(key: &[u8], is_key: bool) -> Markup {
+pub(super) fn path(key: &[u8], is_key: bool) -> Html {
     let parts: Vec<_> = key.split_inclusive(|byte| *byte == SEPARATOR).collect();
     let mut above = Vec::new();
     html! {

@@ -5,7 +5,7 @@ use std::time::SystemTime;
 use d_engine_cli_common::review::Scope;
 use d_engine_cli_common::rollback::{Rollback, Target, check_gaps};
 use d_engine_client::{Client, HistoryPage, KeyRange, Revision};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::history::{before, kept_extent};
 use crate::clock::date_and_time;
@@ -51,7 +51,7 @@ impl PointInTime {
         if *self == Self::Now { String::new() } else { self.revision().to_string() }
     }
 
-    pub(super) fn banner(&self, now: &str) -> Markup {
+    pub(super) fn banner(&self, now: &str) -> Html {
         html! {
             @if let Self::Past { revision, time } = self {
                 p.notice.past {
@@ -90,7 +90,7 @@ fn reaches(history: &HistoryPage, text: &str) -> bool {
 }
 
 /// A form for choosing another point in time for these keys. `fields` are the other parameters of the page.
-pub(super) async fn time_form(client: &Client, keys: KeyRange, page: &str, fields: &[(&str, &str)]) -> Markup {
+pub(super) async fn time_form(client: &Client, keys: KeyRange, page: &str, fields: &[(&str, &str)]) -> Html {
     let history = kept_extent(client, keys).await;
     let presets = PRESETS.into_iter().filter(|text| history.as_ref().is_some_and(|history| reaches(history, text)));
     let placeholder = if history.is_some() { "Time or revision" } else { "Revision" };

@@ -5,7 +5,7 @@ use axum::response::{IntoResponse, Redirect, Response};
 use d_engine_cli_common::review::{Action, ReviewError, Scope};
 use d_engine_cli_common::rollback::{Rollback, RollbackError, Target};
 use d_engine_client::Revision;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::Deserialize;
 
 use super::listing::path;
@@ -113,7 +113,7 @@ async fn confirm_page(app: &App, params: &Params, problem: Option<&str>) -> Resu
     Ok(confirmation(app, &title, problem.is_some(), &body))
 }
 
-fn differences(app: &App, rollback: &Rollback) -> Markup {
+fn differences(app: &App, rollback: &Rollback) -> Html {
     let types = &app.message_types;
     html! {
         ol.versions {
@@ -138,6 +138,6 @@ fn differences(app: &App, rollback: &Rollback) -> Markup {
     }
 }
 
-fn more(keys: usize) -> Markup {
+fn more(keys: usize) -> Html {
     html! { @if keys > LISTED_MAX { li.hint { "and " (count((keys - LISTED_MAX) as u64)) " more" } } }
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use similar::{ChangeTag, TextDiff};
 
 use super::json;
@@ -18,7 +18,7 @@ const COMPARED_FOR: Duration = Duration::from_millis(50);
 /// Lines that are shown around a difference.
 const CONTEXT: usize = 2;
 
-pub(super) fn value(value: &[u8], options: &ViewOptions, types: &MessageTypes, page: &[(&str, &str)]) -> Markup {
+pub(super) fn value(value: &[u8], options: &ViewOptions, types: &MessageTypes, page: &[(&str, &str)]) -> Html {
     let rendered = options.render(value, types);
     let others = Notation::ALL.into_iter().filter(|other| *other != Notation::Protobuf || !types.is_empty());
     let address = |other: Notation| link("key", &[page, &[("as", other.name())]].concat());
@@ -50,7 +50,7 @@ pub(super) fn value(value: &[u8], options: &ViewOptions, types: &MessageTypes, p
 }
 
 /// A value, or its beginning. JSON is highlighted.
-pub(super) fn block(Rendered { notation, text, .. }: &Rendered) -> Markup {
+pub(super) fn block(Rendered { notation, text, .. }: &Rendered) -> Html {
     let shown = beginning(text, SHOWN_BYTES_MAX);
     html! {
         pre.value tabindex="0" {
@@ -67,7 +67,7 @@ pub(super) fn block(Rendered { notation, text, .. }: &Rendered) -> Markup {
     }
 }
 
-pub(super) fn difference(before: &[u8], after: &[u8], options: &ViewOptions, types: &MessageTypes) -> Markup {
+pub(super) fn difference(before: &[u8], after: &[u8], options: &ViewOptions, types: &MessageTypes) -> Html {
     if before.len().max(after.len()) > COMPARED_BYTES_MAX {
         let sizes = [before, after].map(|value| count(value.len() as u64));
         return html! { p.hint { "Too large to compare: " (sizes[0]) " bytes before, " (sizes[1]) " after." } };
@@ -103,7 +103,7 @@ pub(super) fn transition(
     after: Option<&[u8]>,
     options: &ViewOptions,
     types: &MessageTypes,
-) -> Markup {
+) -> Html {
     match (before, after) {
         (Some(before), Some(after)) => difference(before, after, options, types),
         _ => block(&options.render(before.or(after).unwrap_or_default(), types)),

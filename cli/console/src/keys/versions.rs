@@ -1,7 +1,7 @@
 //! One page of the history of a key, with a link to restore each version.
 
 use d_engine_client::{HistoryPage, KeyValue, Revision};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::history::{CHANGES_MAX, attribution, before, beginning, effect};
 use super::notation::ViewOptions;
@@ -19,7 +19,7 @@ pub(super) struct Versions<'a> {
 }
 
 impl Versions<'_> {
-    pub(super) async fn show(&self) -> Markup {
+    pub(super) async fn show(&self) -> Html {
         let page = self.app.client.history(self.key).revision(self.until).limit(CHANGES_MAX).page(None).await;
         html! {
             section #history {
@@ -32,7 +32,7 @@ impl Versions<'_> {
         }
     }
 
-    fn list(&self, page: &HistoryPage) -> Markup {
+    fn list(&self, page: &HistoryPage) -> Html {
         let types = &self.app.message_types;
         let valid_until = std::iter::once(self.until).chain(page.changes.iter().map(before));
         let oldest = page.changes.last().filter(|_| page.cursor.is_none());
@@ -64,7 +64,7 @@ impl Versions<'_> {
     }
 
     /// The links name a version by the `last` revision at which it was valid, which is the last to leave the history.
-    fn links(&self, written: Revision, version: Option<&KeyValue>, last: Revision, page: &HistoryPage) -> Markup {
+    fn links(&self, written: Revision, version: Option<&KeyValue>, last: Revision, page: &HistoryPage) -> Html {
         let is_current = self.current.is_some_and(|current| current.mod_revision == written);
         let is_readable = version.is_some() && !is_current && last >= page.begin.revision;
         let (key, last) = (key_text(self.key), last.to_string());

@@ -8,7 +8,7 @@ use axum::response::{IntoResponse, Redirect, Response};
 use d_engine_cli_common::encoding::decode_key;
 use d_engine_cli_common::units::duration_words;
 use d_engine_client::{Change, Client, Error, KeyRange, KeyValue, Revision};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::history;
 use crate::app::App;
@@ -73,7 +73,7 @@ pub(super) async fn replace(
 }
 
 /// A page that asks for confirmation, which it may do again after a conflict.
-pub(super) fn confirmation(app: &App, title: &str, has_conflict: bool, body: &Markup) -> Response {
+pub(super) fn confirmation(app: &App, title: &str, has_conflict: bool, body: &Html) -> Response {
     let status = if has_conflict { StatusCode::CONFLICT } else { StatusCode::OK };
     (status, layout(app, title, Section::Keys, None, body)).into_response()
 }
@@ -85,7 +85,7 @@ pub(super) fn redirect_to_key(key: &str, revision: Option<Revision>) -> Response
 }
 
 /// Reports the parameter `written` of a redirect: the revision of a change, or 0 if none was needed.
-pub(super) fn written_notice(written: Option<u64>) -> Markup {
+pub(super) fn written_notice(written: Option<u64>) -> Html {
     html! {
         @match written {
             None => {},
@@ -96,7 +96,7 @@ pub(super) fn written_notice(written: Option<u64>) -> Markup {
 }
 
 /// Says for how long a change of these keys can be undone.
-pub(super) async fn undo_hint(app: &App, keys: KeyRange) -> Markup {
+pub(super) async fn undo_hint(app: &App, keys: KeyRange) -> Html {
     let is_kept = history::kept_extent(&app.client, keys).await.is_some();
     html! {
         p.hint {

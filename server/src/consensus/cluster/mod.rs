@@ -1,5 +1,6 @@
 //! This node's knowledge of the other members, apart from Raft's state. This module sends no requests. Safety never
-//! depends on it: whatever a vote or the leader lease relies on is kept by `election` and `peers`.
+//! depends on the peers' records: what a vote or the leader lease must remember is kept by `election` and `peers`. The
+//! lease and membership changes rely only on the timings and on openraft's state, which this module passes on.
 
 mod latency;
 mod peer;

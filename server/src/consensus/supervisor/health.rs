@@ -104,6 +104,10 @@ impl NodeHealth {
         self.applied.borrow().position.map_or(0, |position| position.index.get())
     }
 
+    pub(super) fn is_log_open(&self) -> bool {
+        self.durable.has_changed().is_ok()
+    }
+
     pub(super) fn durable_index(&self) -> u64 {
         self.durable.borrow().map_or(0, |position| position.index.get())
     }

@@ -130,6 +130,9 @@ impl Supervisor {
     fn step(&mut self, now: Moment, view: &Observation, event: Event) -> Vec<Action> {
         let mut actions = Vec::new();
         match event {
+            // A stopping node still waits for its log, whose disk may hang.
+            Event::Tick if !view.cluster.is_running => self.stalls.tick(view, &mut actions),
+            _ if !view.cluster.is_running => {}
             Event::Tick => {
                 self.stalls.tick(view, &mut actions);
                 self.sample_lag(view, &mut actions);

@@ -27,7 +27,7 @@ pub(crate) struct SupervisorTask {
 }
 
 impl SupervisorTask {
-    /// Runs until openraft stops.
+    /// Runs until openraft has stopped and the log is closed.
     pub(crate) async fn run(self, mut supervisor: Supervisor) {
         let (mut in_progress, mut tick) = (FuturesUnordered::new(), pin!(sleep(Duration::ZERO)));
         loop {
@@ -41,7 +41,7 @@ impl SupervisorTask {
             };
             let now = Moment::now();
             let view = self.observe(now);
-            if !view.cluster.is_running {
+            if !view.cluster.is_running && !self.health.is_log_open() {
                 return;
             }
             for action in supervisor.step(now, &view, event) {

@@ -28,7 +28,7 @@ pub(super) struct NodeItems<T> {
     shared_len: usize,
     /// The [`prefix`] of each key after the shared bytes. Unused slots hold `u64::MAX`.
     prefixes: [u64; ITEMS_MAX],
-    items: SmallVec<[T; ITEMS_MAX]>,
+    items: SmallVec<T, ITEMS_MAX>,
 }
 
 impl<T: Keyed> NodeItems<T> {

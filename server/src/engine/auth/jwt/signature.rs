@@ -46,7 +46,7 @@ impl PublicKey {
 fn certificate_key(block: &str) -> Option<String> {
     let (body, _) = block.strip_prefix("-----BEGIN CERTIFICATE-----")?.split_once("-----END")?;
     let der = BASE64_STANDARD.decode(body.split_whitespace().collect::<String>()).ok()?;
-    let key = Certificate::from_der(&der).ok()?.tbs_certificate.subject_public_key_info.to_der().ok()?;
+    let key = Certificate::from_der(&der).ok()?.tbs_certificate().subject_public_key_info().to_der().ok()?;
     Some(format!("-----BEGIN PUBLIC KEY-----\n{}\n-----END PUBLIC KEY-----\n", BASE64_STANDARD.encode(key)))
 }
 

@@ -19,7 +19,7 @@ pub(super) const UNIQUE: &str = "########";
 pub(super) const CONTROL: &str = "/d_engine.v1.Control/Exchange";
 pub(super) const PIPELINE: &str = "/d_engine.v1.Pipeline/Exchange";
 
-/// The permissions by which a member decides a request, according to `SECURITY.md`.
+/// The permissions by which a member decides a request, according to `docs/internals/security.md`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum AuthSource {
     /// The leader's current permissions.
