@@ -1,4 +1,4 @@
-//! Decides what a run may demand, by `docs/concepts/fault-model.md`.
+//! Decides what a run may demand, by the fault model in `docs/internals/verification.md`.
 //!
 //! | the faults so far | the run demands |
 //! | --- | --- |
