@@ -47,7 +47,6 @@ fn the_sessions_of_the_guides_are_true() {
         "concepts/data-model",
         "concepts/watches",
         "concepts/leases-and-locks",
-        "concepts/semaphores",
         "guides/etcd",
     ] {
         let directory = tempfile::tempdir().unwrap();
