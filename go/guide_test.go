@@ -28,7 +28,6 @@ var guideKeys = map[string]string{"jobs/1": "queued", "settings/theme": "dark", 
 
 // For each block, by heading and position: the patterns of the lines that it prints, and what the test does between.
 var guideSteps = map[string][]string{
-	"Install and connect 1":       {},
 	"Install and connect 2":       {},
 	"Install and connect 3":       {"ready|not ready: .+"}, // A busy machine may take longer than the probe.
 	"Read, write and list 1":      {"admin", "users/ada admin"},
@@ -141,6 +140,9 @@ func buildGuide(t *testing.T, directory, secureAddress string) map[string]string
 			name, code := fmt.Sprint(heading, " ", i+1), match[1]
 			if formatted, err := format.Source([]byte(code)); err != nil || string(formatted) != code {
 				t.Fatalf("%s: gofmt changes or rejects the block: %v", name, err)
+			}
+			if strings.HasPrefix(code, "package main") {
+				continue // The first program, which xtask builds and runs.
 			}
 			if heading == "Tracing" {
 				continue // Only parsed, because the module does not depend on OpenTelemetry.

@@ -40,9 +40,15 @@
 #[cfg(doctest)]
 #[doc = include_str!("../../docs/guides/rust.md")]
 struct Guide;
+/// Runs the functions of that guide, which `tests/integration/repository/doc_examples.rs` extracts into a file.
+///
+/// ```
+/// include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/support/guide.rs"));
+/// include!(env!("RUST_GUIDE_FUNCTIONS", "`scripts/xtask test rustdoc` sets RUST_GUIDE_FUNCTIONS"));
+/// fn main() { run_examples(EXAMPLES) }
+/// ```
 #[cfg(doctest)]
-#[doc = include_str!("../../docs/guides/clients.md")]
-struct GuideToAllLanguages;
+struct GuideFunctions;
 #[cfg(doctest)]
 #[doc = include_str!("../../docs/guides/counters.md")]
 struct GuideToCounters;

@@ -49,8 +49,6 @@ describe("with one node", () => {
   const connect = (): Client => new Client({ endpoints: cluster.endpoints(), callTimeoutMs: 60_000 });
   const prints = (lines: string[]) => async (file: string) => assert.deepEqual(await output(start(file)), lines);
 
-  testProgram("Install and connect", 1, prints(["hello"]));
-
   testProgram("Read, write and list", 1, prints(["admin", "users/ada = admin"]));
 
   testProgram("Read, write and list", 2, async (file) => {
@@ -126,7 +124,8 @@ describe("with one node", () => {
   });
 });
 
-testProgram("Install and connect", 2, async (file) => {
+// The first program is plain JavaScript, which xtask runs.
+testProgram("Install and connect", 1, async (file) => {
   const directory = mkdtempSync(join(tmpdir(), "d-engine-guide-"));
   const [environment, path] = [process.env, (name: string): string => join(directory, name)];
   try {

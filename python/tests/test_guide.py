@@ -24,7 +24,7 @@ GIVEN = {"jobs/1": "queued", "settings/theme": "dark", "seats/taken": "not a num
 """The keys that exist before the blocks run."""
 
 STEPS: dict[str, list[str | signal.Signals | Callable[[d_engine.Client], object]]] = {
-    "Install and connect 1": [],
+    "Install and connect 1": ["hello"],
     SECURE: [],
     "Read, write and list 1": ["admin", "None", "users/ada admin", "users/bob guest"],
     "Read, write and list 2": ["jobs/1", "None"],

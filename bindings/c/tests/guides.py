@@ -61,7 +61,7 @@ HISTORY: list[Step] = [
     DONE,
 ]
 COMMON: dict[str, list[Step]] = {
-    "Install and connect 1": [DONE, lambda: "hello" in kv("get", "greeting")],
+    "Install and connect 1": ["hello", DONE, lambda: "hello" in kv("get", "greeting")],
     SECURE: [DONE, lambda: "EUR" in as_admin("kv", "get", "billing/currency")],
     "Read, write and list 1": ["admin", "null|missing", "users/ada admin", "users/bob guest", DONE],
     "Change a value safely 1": ["ada is the owner", "bob is the owner", "1", DONE],

@@ -1,6 +1,17 @@
 // Tests the functions that `docs/guides/rust.md` shows. Each runs in a child process and a namespace of its own, so that
 // the test can read what it prints and send it a signal. `tests/integration/repository/doc_examples.rs` starts the cluster.
 
+/// Runs all examples, or in a child process the one that it was started for.
+fn run_examples(examples: &[(&str, fn())]) {
+    let only = std::env::var(guide::EXAMPLE).ok();
+    for (name, run) in examples {
+        if only.as_deref().is_none_or(|only| only == *name) {
+            eprintln!("running {name}");
+            run();
+        }
+    }
+}
+
 /// Runs a function of the guide, and checks it with the scenario of its name.
 fn check<E: std::fmt::Debug>(example: impl AsyncFnOnce(&d_engine_client::Client) -> Result<(), E>) {
     let name = std::any::type_name_of_val(&example).rsplit("::").next().expect("a name");
@@ -28,12 +39,13 @@ mod guide {
 
     use d_engine_client::{Client, Error};
 
-    /// The variable that is set in the child process.
+    /// The variables that are set in the child process.
+    pub const EXAMPLE: &str = "D_ENGINE_GUIDE_EXAMPLE";
     pub const NAMESPACE: &str = "D_ENGINE_GUIDE_NAMESPACE";
     pub const TIMEOUT: Duration = Duration::from_secs(60);
 
     pub async fn scenario(name: &str, client: &Client, namespace: &str) -> Result<(), Error> {
-        let start = || Example::start(namespace);
+        let start = || Example::start(name, namespace);
         match name {
             "list_users" => assert_eq!(start().output(), ["admin", r#"b"users/ada" = b"admin""#]),
             "show_history" => {
@@ -107,9 +119,10 @@ mod guide {
     }
 
     impl Example {
-        fn start(namespace: &str) -> Self {
+        fn start(name: &str, namespace: &str) -> Self {
             let mut command = Command::new(std::env::current_exe().expect("the path of this test"));
-            let mut child = command.env(NAMESPACE, namespace).stdout(Stdio::piped()).spawn().expect("a process");
+            command.env(EXAMPLE, name).env(NAMESPACE, namespace);
+            let mut child = command.stdout(Stdio::piped()).spawn().expect("a process");
             let (output, (sender, lines)) = (BufReader::new(child.stdout.take().expect("a pipe")), channel());
             std::thread::spawn(move || output.lines().map_while(Result::ok).try_for_each(|line| sender.send(line)));
             Self { child, lines }

@@ -168,7 +168,7 @@ fn libraries(x: &Checkout) -> Result<OsString> {
 
 /// The classes of the first program and of the Kotlin guide, which share one start of the compiler.
 fn programs(x: &Checkout) -> Result<PathBuf> {
-    let inputs = ["docs/guides/clients.md", "docs/guides/kotlin.md", GUIDES, "kotlin/pom.xml", "kotlin/src/main"];
+    let inputs = ["docs/guides/kotlin.md", GUIDES, "kotlin/pom.xml", "kotlin/src/main"];
     super::cached(x, "kotlin-program", &inputs.map(Path::new), |to| compile_programs(x, &libraries(x)?, to))
 }
 

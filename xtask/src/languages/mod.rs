@@ -59,7 +59,7 @@ impl Language {
         if drivers.is_empty() { Ok(()) } else { conformance::test_drivers(x, drivers) }
     }
 
-    /// Compiles and runs the program in docs/guides/clients.md, with the library that the language's stage has built.
+    /// Compiles and runs the first program of the language's guide, with the library that its stage has built.
     pub fn check_program(self, x: &Checkout) -> Result<()> {
         let directory = shared_temp_dir()?;
         let work = directory.path();
@@ -71,7 +71,7 @@ impl Language {
             Self::Node => node::run_program(x, work),
             Self::Swift => swift::run_program(x, work),
         }?;
-        println!("the example for {self:?} in docs/guides/clients.md prints what it should");
+        println!("the first program of the guide for {self:?} prints what it should");
         Ok(())
     }
 }
@@ -111,10 +111,13 @@ pub fn shared_temp_dir() -> Result<TempDir> {
     Ok(TempDir::with_prefix_in("d-engine-", "/tmp")?)
 }
 
-/// Writes the program that docs/guides/clients.md shows in a language into a file. It prints `hello`.
+/// Writes the first program of a language's guide into a file. It prints `hello`. `language` is the block's tag.
 pub fn write_program(x: &Checkout, language: &str, file: impl AsRef<Path>) -> Result<()> {
-    let program = code_blocks(&x.read_file(x.root.join("docs/guides/clients.md"))?, language).concat();
-    ensure!(!program.is_empty(), "docs/guides/clients.md has no example in {language}");
+    let page = format!("docs/guides/{}.md", if language == "js" { "node" } else { language });
+    let blocks = code_blocks(&x.read_file(x.root.join(&page))?, language);
+    // Swift's guide begins with a package manifest.
+    let program = blocks.into_iter().find(|block| !block.starts_with("// swift-tools-version"));
+    let program = program.with_context(|| format!("{page} has no example in {language}"))?;
     Ok(x.write_file(file, program)?)
 }
 

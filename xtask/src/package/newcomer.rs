@@ -1,5 +1,5 @@
-//! Follows docs/getting-started/installation.md on systems without a compiler, with the programs of
-//! docs/guides/clients.md.
+//! Follows docs/getting-started/installation.md on systems without a compiler, with the first programs of the
+//! clients' guides.
 //!
 //! For each processor that has packages, the systems are a bare Debian and, like Alpine, musl and BusyBox alone. This
 //! needs root, and for another processor what the task `arm64` needs.

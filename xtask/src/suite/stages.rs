@@ -83,13 +83,8 @@ const SIMULATED: Inputs = &[
 ];
 const UPGRADED: Inputs = &[COMMON, BINARY, HARNESS, &["tests/integration/released", "xtask/src/compatibility.rs"]];
 /// What the clients in other languages share. The server is not among it: `conformance` tests them against each new server.
-const CLIENT: &[&str] = &[
-    "bindings/bridge",
-    "docs/guides/clients.md",
-    "tests/released/api/changed.txt",
-    "tests/released/check",
-    "xtask/src/languages/mod.rs",
-];
+const CLIENT: &[&str] =
+    &["bindings/bridge", "tests/released/api/changed.txt", "tests/released/check", "xtask/src/languages/mod.rs"];
 const C: &[&str] = &["bindings/c", "docs/guides/c.md", "tests/released/api/c.txt", "xtask/src/languages/c.rs"];
 const GO: &[&str] = &["bindings/c", "go", "examples/*-go/*", "*/go.md", "*/go.rs", "*/go.txt"];
 const PYTHON: &[&str] = &["*python*"];
