@@ -1,5 +1,5 @@
 //! Random, overlapping faults of agents, applications, proxies and servers. Two primaries, and traffic to a demoted
-//! replica, may occur only in the cases that docs/reference/lead.md lists: [`Exceptions::add`] is that list.
+//! replica, may occur only in the cases that docs/guides/lead-agent.md lists: [`Exceptions::add`] is that list.
 //!
 //! Each round starts from a healthy system, injects one fault at the primary and some others, heals them in random
 //! order, and waits until the system is healthy again. An exception covers one replica or proxy, for one round.
