@@ -62,8 +62,8 @@ fn upgrade_package(m: &Machine) -> Result<()> {
     m.guest.run("test -d /var/lib/d-engine/data; rm -r /var/lib/d-engine /var/log/d-engine; userdel d-engine").map(drop)
 }
 
-/// Up to 0.5.0, the unit had a dynamic user, and a disk had to be mounted in /var/lib/private. The documented steps keep
-/// that data. This step uses the archive.
+/// Up to 0.5.0, the unit had a dynamic user, and a disk had to be mounted in /var/lib/private. The documented steps
+/// keep that data. This step uses the archive.
 fn upgrade_with_private_disk(m: &Machine) -> Result<()> {
     follow(m, PACKAGES, &["linux-amd64.tar.gz"])?;
     // Derives the old unit from the current one, so that this step outlives the next release.
