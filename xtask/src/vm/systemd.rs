@@ -62,14 +62,14 @@ fn upgrade_package(m: &Machine) -> Result<()> {
     m.guest.run("test -d /var/lib/d-engine/data; rm -r /var/lib/d-engine /var/log/d-engine; userdel d-engine").map(drop)
 }
 
-/// Up to 0.5.0, the unit had a dynamic user, and a disk had to be mounted in /var/lib/private. The documented steps
-/// keep that data. This step uses the archive.
+/// Up to 0.5.0, the unit had a dynamic user, and a disk had to be mounted in /var/lib/private. The node must not start
+/// without that data. This step uses the archive.
 fn upgrade_with_private_disk(m: &Machine) -> Result<()> {
     follow(m, PACKAGES, &["linux-amd64.tar.gz"])?;
     // Derives the old unit from the current one, so that this step outlives the next release.
     m.guest.run(
         "sed '/^User=/a DynamicUser=yes' /usr/local/lib/systemd/system/d-engine.service |
-            grep -v '^Logs' >/etc/systemd/system/d-engine.service
+            grep -v '^Assert\\|^Logs' >/etc/systemd/system/d-engine.service
         mount --mkdir /dev/vdb /var/lib/private/d-engine",
     )?;
     bootstrap(m)?;
@@ -77,6 +77,10 @@ fn upgrade_with_private_disk(m: &Machine) -> Result<()> {
     m.guest
         .run("systemctl disable --now d-engine; rm /etc/systemd/system/d-engine.service; systemctl daemon-reload")?;
     follow(m, SETUP, &["systemd-sysusers"])?;
+    for mount_point in ["/var/lib/private", "/var/lib/private/d-engine", "/var/lib/private/d-engine/data"] {
+        m.guest.run(&format!("umount /dev/vdb; mount --mkdir /dev/vdb {mount_point}"))?;
+        m.guest.fails("systemctl start d-engine", "Assertion failed")?;
+    }
     follow(m, OLD_UNIT, &["disable --now", "rm /var"])?;
     m.guest.run("umount /dev/vdb; mount --mkdir /dev/vdb /var/lib/d-engine")?;
     follow(m, OLD_UNIT, &["enable --now"])?;
