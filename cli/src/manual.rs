@@ -66,12 +66,19 @@ fn describe(command: &Command, path: &str, blocks: &mut Vec<String>) {
     blocks.push(format!("{} {path}", "#".repeat(depth.max(2))));
     blocks.push(paragraphs(command.get_long_about().or(command.get_about())).join("\n\n"));
     blocks.push(format!("```text\n{}\n```", command.clone().render_usage()));
-    let row = |subcommand: &&Command| {
+    let link = |subcommand: &&Command| {
         let name = subcommand.get_name();
         let anchor = format!("{path} {name}").replace(' ', "-");
-        (format!("[`{name}`](#{anchor})"), paragraphs(subcommand.get_about()).join(" "))
+        format!("[`{name}`](#{anchor})")
     };
-    blocks.extend(table("Command", subcommands.iter().map(row)));
+    if depth == 1 {
+        let row = |subcommand: &&Command| (link(subcommand), paragraphs(subcommand.get_about()).join(" "));
+        blocks.extend(table("Command", subcommands.iter().map(row)));
+    } else if !subcommands.is_empty() {
+        // A table would repeat the first line of each section that follows.
+        let links: Vec<_> = subcommands.iter().map(link).collect();
+        blocks.push(format!("Commands: {}.", links.join(", ")));
+    }
     let is_listed = |arg: &&Arg| !arg.is_hide_set() && (depth == 1 || !(arg.is_global_set() || arg.get_id() == "help"));
     blocks.extend(table("Argument", command.get_arguments().filter(is_listed).map(argument)));
     // Groups of commands only repeat the exit codes.
