@@ -20,19 +20,19 @@
 
   <properties>
     <project.build.sourceEncoding>UTF-8</project.build.sourceEncoding>
-    <maven.compiler.release>17</maven.compiler.release>
+    <maven.compiler.release>25</maven.compiler.release>
     <native.directory>lib</native.directory>
-    <shedlock.version>7.10.1</shedlock.version>
+    <shedlock.version>7.12.0</shedlock.version>
+    <!-- The latest version of kotlin-maven-allopen, which must match the compiler. -->
     <kotlin.version>2.4.21</kotlin.version>
-    <kotlin.compiler.jvmTarget>17</kotlin.compiler.jvmTarget>
+    <kotlin.compiler.jvmTarget>25</kotlin.compiler.jvmTarget>
     <!-- The daemon would keep running after the build. -->
     <kotlin.compiler.daemon>false</kotlin.compiler.daemon>
     <kotlin.compiler.incremental>true</kotlin.compiler.incremental>
     <!-- Spring Boot sets the versions of Kotlin's libraries in a project, and code compiled against later ones fails there.
-         Spring Boot 3.5 has these coroutines and the standard library 1.9. From API level 2.2 on, suspending functions need
-         functions that 1.9 lacks; 2.0 is the lowest level that the compiler accepts. -->
-    <coroutines.version>1.8.1</coroutines.version>
-    <kotlin.compiler.apiVersion>2.0</kotlin.compiler.apiVersion>
+         Spring Boot 4.2 has these coroutines and the standard library 2.4. -->
+    <coroutines.version>1.11.0</coroutines.version>
+    <kotlin.compiler.apiVersion>2.4</kotlin.compiler.apiVersion>
   </properties>
 
   <dependencies>
@@ -56,7 +56,7 @@
     <dependency>
       <groupId>org.junit.jupiter</groupId>
       <artifactId>junit-jupiter-api</artifactId>
-      <version>5.14.5</version>
+      <version>6.1.3</version>
       <optional>true</optional>
     </dependency>
     <!-- For dengine.shedlock. -->
@@ -66,32 +66,31 @@
       <version>${shedlock.version}</version>
       <optional>true</optional>
     </dependency>
-    <!-- For dengine.spring, which also uses the spring-context that comes with it. Version 7 gives LockRegistry a type
-         parameter, which would break reflection under version 6. -->
+    <!-- For dengine.spring, which also uses the spring-context that comes with it. -->
     <dependency>
       <groupId>org.springframework.integration</groupId>
       <artifactId>spring-integration-core</artifactId>
-      <version>6.5.10</version>
+      <version>7.2.1</version>
       <optional>true</optional>
     </dependency>
 
     <dependency>
       <groupId>org.junit.jupiter</groupId>
       <artifactId>junit-jupiter</artifactId>
-      <version>5.14.5</version>
+      <version>6.1.3</version>
       <scope>test</scope>
     </dependency>
     <dependency>
       <groupId>org.junit.platform</groupId>
       <artifactId>junit-platform-launcher</artifactId>
-      <version>1.14.5</version>
+      <version>6.1.3</version>
       <scope>test</scope>
     </dependency>
     <!-- For examples/service-spring. Its logging would print to the standard output of the other tests' processes. -->
     <dependency>
       <groupId>org.springframework.boot</groupId>
-      <artifactId>spring-boot-starter-web</artifactId>
-      <version>3.5.7</version>
+      <artifactId>spring-boot-starter-webmvc</artifactId>
+      <version>4.2.1</version>
       <scope>test</scope>
       <exclusions>
         <exclusion>
@@ -100,7 +99,7 @@
         </exclusion>
         <exclusion>
           <groupId>org.springframework.boot</groupId>
-          <artifactId>spring-boot-starter-json</artifactId>
+          <artifactId>spring-boot-starter-jackson</artifactId>
         </exclusion>
       </exclusions>
     </dependency>
@@ -108,7 +107,7 @@
     <dependency>
       <groupId>org.springframework.boot</groupId>
       <artifactId>spring-boot-test</artifactId>
-      <version>3.5.7</version>
+      <version>4.2.1</version>
       <scope>test</scope>
     </dependency>
     <!-- For the stage `adapters`. ShedLock's suite for providers was last published in this version. -->
@@ -135,14 +134,14 @@
     <dependency>
       <groupId>org.jetbrains.kotlinx</groupId>
       <artifactId>kotlinx-serialization-json-jvm</artifactId>
-      <version>1.11.0</version>
+      <version>1.13.0</version>
       <scope>test</scope>
     </dependency>
     <!-- The client finds OpenTelemetry by reflection. The driver of the conformance suite uses the real API. -->
     <dependency>
       <groupId>io.opentelemetry</groupId>
       <artifactId>opentelemetry-extension-kotlin</artifactId>
-      <version>1.51.0</version>
+      <version>1.68.0</version>
       <scope>test</scope>
     </dependency>
   </dependencies>
@@ -157,9 +156,31 @@
     </resources>
     <plugins>
       <plugin>
+        <groupId>org.apache.maven.plugins</groupId>
+        <artifactId>maven-enforcer-plugin</artifactId>
+        <version>3.8.0</version>
+        <executions>
+          <execution>
+            <goals>
+              <goal>enforce</goal>
+            </goals>
+            <configuration>
+              <rules>
+                <requireJavaVersion>
+                  <version>${maven.compiler.release}</version>
+                </requireJavaVersion>
+                <requireMavenVersion>
+                  <version>3.10</version>
+                </requireMavenVersion>
+              </rules>
+            </configuration>
+          </execution>
+        </executions>
+      </plugin>
+      <plugin>
         <groupId>org.codehaus.mojo</groupId>
         <artifactId>exec-maven-plugin</artifactId>
-        <version>3.6.4</version>
+        <version>3.8.1</version>
         <executions>
           <execution>
             <id>library</id>
@@ -180,8 +201,6 @@
         <configuration>
           <args>
             <arg>-Xconsistent-data-class-copy-visibility</arg>
-            <!-- Suppresses the warning that this API level is old. -->
-            <arg>-Xsuppress-version-warnings</arg>
             <!-- The JVM links each invokedynamic by generating classes, which delays an application's first request. -->
             <arg>-Xlambdas=class</arg>
             <arg>-Xsam-conversions=class</arg>
@@ -242,7 +261,7 @@
       <plugin>
         <groupId>org.jetbrains.dokka</groupId>
         <artifactId>dokka-maven-plugin</artifactId>
-        <version>2.1.0</version>
+        <version>2.2.0</version>
         <configuration>
           <offlineMode>true</offlineMode>
         </configuration>
@@ -250,17 +269,17 @@
       <plugin>
         <groupId>org.apache.maven.plugins</groupId>
         <artifactId>maven-resources-plugin</artifactId>
-        <version>3.3.1</version>
+        <version>3.5.0</version>
       </plugin>
       <plugin>
         <groupId>org.apache.maven.plugins</groupId>
         <artifactId>maven-compiler-plugin</artifactId>
-        <version>3.14.0</version>
+        <version>3.16.0</version>
       </plugin>
       <plugin>
         <groupId>org.apache.maven.plugins</groupId>
         <artifactId>maven-dependency-plugin</artifactId>
-        <version>3.8.1</version>
+        <version>3.11.0</version>
         <executions>
           <execution>
             <!-- For programs that are started without Maven: the driver of the conformance suite. -->
@@ -294,16 +313,16 @@
       <plugin>
         <groupId>org.apache.maven.plugins</groupId>
         <artifactId>maven-surefire-plugin</artifactId>
-        <version>3.5.4</version>
+        <version>3.7.0</version>
         <configuration>
           <!-- As in .mvn/jvm.config: optimising does not pay off in a process that runs for seconds. -->
-          <argLine>-XX:TieredStopAtLevel=1 -XX:+UseSerialGC</argLine>
+          <argLine>-XX:TieredStopAtLevel=1 -XX:+UseSerialGC --enable-native-access=ALL-UNNAMED</argLine>
         </configuration>
       </plugin>
       <plugin>
         <groupId>org.apache.maven.plugins</groupId>
         <artifactId>maven-jar-plugin</artifactId>
-        <version>3.4.2</version>
+        <version>3.5.1</version>
         <configuration>
           <!-- No module descriptor: only an automatic module lets the adapters implement interfaces from the class path. -->
           <archive>
@@ -316,7 +335,7 @@
       <plugin>
         <groupId>org.apache.maven.plugins</groupId>
         <artifactId>maven-source-plugin</artifactId>
-        <version>3.3.1</version>
+        <version>3.5.0</version>
         <configuration>
           <excludeResources>true</excludeResources>
         </configuration>
@@ -331,12 +350,12 @@
       <plugin>
         <groupId>org.apache.maven.plugins</groupId>
         <artifactId>maven-install-plugin</artifactId>
-        <version>3.1.4</version>
+        <version>3.2.0</version>
       </plugin>
       <plugin>
         <groupId>org.apache.maven.plugins</groupId>
         <artifactId>maven-deploy-plugin</artifactId>
-        <version>3.1.4</version>
+        <version>3.2.0</version>
       </plugin>
       <!-- Signs the jars for Maven Central, in `scripts/xtask kotlin bundle`. -->
       <plugin>

@@ -142,9 +142,10 @@ pub fn prebuilt(x: &Checkout) -> Result<PathBuf> {
     x.remove_path(&work)?;
     // Maven marks in its working directory what it has unpacked, and would not unpack that again.
     let x = x.at(x.create_dir(&work)?);
+    let unpack = crate::setup::MAVEN_UNPACK;
     cmd!(
         x,
-        "mvn --batch-mode --quiet --strict-checksums org.apache.maven.plugins:maven-dependency-plugin:3.8.1:unpack
+        "mvn --batch-mode --quiet --strict-checksums {unpack}
             -Dartifact=org.rocksdb:rocksdbjni:{version}:jar:linux64 -Dmdep.unpack.includes={library}
             -DoutputDirectory={work}"
     )

@@ -27,3 +27,7 @@ runs:
       with:
         go-version: stable
         cache: false
+    # `make setup` installs the JDK and GCC with it, because those of Debian 12 are too old.
+    - uses: mamba-org/setup-micromamba@v2
+      with:
+        init-shell: none

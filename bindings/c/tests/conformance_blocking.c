@@ -379,8 +379,7 @@ static int32_t campaign(struct task *task, d_engine_answer **answer, json_t *sai
     return code;
 }
 
-static int32_t proclaim(struct task *task, d_engine_answer **answer, json_t *said) {
-    (void)said;
+static int32_t proclaim(struct task *task, d_engine_answer **answer, json_t *) {
     const d_engine_lock *leadership = (const d_engine_lock *)(uintptr_t)number(task, "handle");
     return d_engine_election_proclaim(leadership, bytes(task, "value"), task->timeout_ms, answer);
 }
@@ -420,14 +419,12 @@ static int32_t once(struct task *task, d_engine_answer **answer, json_t *said) {
     return code == D_ENGINE_SKIPPED ? D_ENGINE_OK : code;
 }
 
-static int32_t finish(struct task *task, d_engine_answer **answer, json_t *said) {
-    (void)said;
+static int32_t finish(struct task *task, d_engine_answer **answer, json_t *) {
     const char *error = flag(task, "failed") ? json_string_value(json_object_get(task->with, "error")) : NULL;
     return d_engine_once_finish((const d_engine_lock *)(uintptr_t)number(task, "handle"), error, task->timeout_ms, answer);
 }
 
-static int32_t lost(struct task *task, d_engine_answer **answer, json_t *said) {
-    (void)answer, (void)said;
+static int32_t lost(struct task *task, d_engine_answer **, json_t *) {
     while (!d_engine_lock_lost((const d_engine_lock *)(uintptr_t)number(task, "handle"), LONG_MS)) {}
     return D_ENGINE_OK;
 }
@@ -446,13 +443,11 @@ static int32_t register_key(struct task *task, d_engine_answer **answer, json_t 
     return code;
 }
 
-static int32_t update(struct task *task, d_engine_answer **answer, json_t *said) {
-    (void)said;
+static int32_t update(struct task *task, d_engine_answer **answer, json_t *) {
     return d_engine_registration_update(registration(task), bytes(task, "value"), answer);
 }
 
-static int32_t wait_registered(struct task *task, d_engine_answer **answer, json_t *said) {
-    (void)said;
+static int32_t wait_registered(struct task *task, d_engine_answer **answer, json_t *) {
     return d_engine_registration_wait(registration(task), task->timeout_ms ? task->timeout_ms : LONG_MS, answer);
 }
 
@@ -508,14 +503,12 @@ static int32_t watch_cache(struct task *task, d_engine_answer **answer, json_t *
     return code;
 }
 
-static int32_t release(struct task *task, d_engine_answer **answer, json_t *said) {
-    (void)said;
+static int32_t release(struct task *task, d_engine_answer **answer, json_t *) {
     if (number(task, "handle") & 1) return d_engine_registration_close(registration(task), task->timeout_ms, answer);
     return d_engine_lock_release((const d_engine_lock *)(uintptr_t)number(task, "handle"), task->timeout_ms, answer);
 }
 
-static int32_t close_client(struct task *task, d_engine_answer **answer, json_t *said) {
-    (void)answer, (void)said;
+static int32_t close_client(struct task *task, d_engine_answer **, json_t *) {
     // Calls that were cut off report that themselves.
     // The blocking function has no default timeout.
     d_engine_client_close(task->client, json_object_get(task->with, "within_ms") ? number(task, "within_ms") : LONG_MS);

@@ -12,6 +12,7 @@ use crate::checkout::{Checkout, same_content};
 use crate::package::Release;
 use crate::platform;
 use crate::process::CmdExt as _;
+use crate::setup::c23_compiler;
 
 const HEADER: &str = "bindings/c/include/d_engine.h";
 /// What only the Go client calls.
@@ -23,7 +24,9 @@ const EXPORTED: [&str; 3] = ["d_engine_", "uniffi_d_engine_", "ffi_d_engine_"];
 pub const SYSTEM_LIBRARIES: [&str; 3] = ["-lpthread", "-ldl", "-lm"];
 /// Turns the guide for C, Kotlin, Java or Swift into one program, and checks what its blocks do.
 pub const GUIDES: &str = "bindings/c/tests/guides.py";
-pub const WARNINGS: [&str; 3] = ["-Wall", "-Wextra", "-Werror"];
+const WARNINGS: [&str; 3] = ["-Wall", "-Wextra", "-Werror"];
+/// How the project's own programs are compiled.
+pub const C23: [&str; 4] = ["-std=c23", "-Wall", "-Wextra", "-Werror"];
 
 #[derive(Subcommand)]
 pub enum Task {
@@ -154,19 +157,33 @@ pub fn install_from(x: &Checkout, library: &Path, prefix: &Path) -> Result<()> {
 /// The stage `c_client`.
 pub fn test(x: &Checkout) -> Result<()> {
     let x = &super::for_tests(x);
+    check_header(x)?;
     check(x, &test_library(x)?)?;
     check_guide(x)?;
     Language::C.check_program(x)
 }
 
+/// The tests are in C23, but applications include the header from older C and from C++.
+fn check_header(x: &Checkout) -> Result<()> {
+    for (compiler, language, standards) in
+        [("cc", "c", ["c99", "c11", "c17"]), ("c++", "c++", ["c++11", "c++17", "c++23"])]
+    {
+        for standard in standards {
+            cmd!(x, "{compiler} -x {language} -std={standard} -pedantic {WARNINGS...} -fsyntax-only {HEADER}").run()?;
+        }
+    }
+    println!("the header compiles from C99 and C++11 on");
+    Ok(())
+}
+
 /// Runs every block of docs/guides/c.md under AddressSanitizer.
 fn check_guide(x: &Checkout) -> Result<()> {
-    let (library, directory) = (test_library(x)?, tempfile::tempdir()?);
+    let (cc, library, directory) = (c23_compiler(x)?, test_library(x)?, tempfile::tempdir()?);
     let work = directory.path();
     cmd!(x, "python3 {GUIDES} write c {work}/guide.c").run()?;
     cmd!(
         x,
-        "cc -std=c11 -g {WARNINGS...} -fsanitize=address -I{library} {work}/guide.c {library}/libd_engine.a
+        "{cc} {C23...} -g -fsanitize=address -I{library} {work}/guide.c {library}/libd_engine.a
             {SYSTEM_LIBRARIES...} -o {work}/guide"
     )
     .run()?;
@@ -184,11 +201,11 @@ pub fn test_library(x: &Checkout) -> Result<PathBuf> {
 
 /// Compiles the programs of `check` into `work`, in `bindings/c`.
 fn compile_tests(x: &Checkout, library: &Path, work: &Path) -> Result<()> {
-    let here = x.current_dir();
+    let (cc, here) = (c23_compiler(x)?, x.current_dir());
     let compile = |name: &str, source: &str, flags: &[&str]| {
         cmd!(
             x,
-            "cc -std=c11 -D_GNU_SOURCE -g {WARNINGS...} {flags...} -I{library} {here}/{source} {library}/libd_engine.a
+            "{cc} {C23...} -D_GNU_SOURCE -g {flags...} -I{library} {here}/{source} {library}/libd_engine.a
                 {SYSTEM_LIBRARIES...} -o {work}/{name}"
         )
         .run()
@@ -246,9 +263,9 @@ fn check(x: &Checkout, library: &Path) -> Result<()> {
 }
 
 pub fn run_program(x: &Checkout, work: &Path) -> Result<()> {
-    let library = test_library(x)?;
+    let (cc, library) = (c23_compiler(x)?, test_library(x)?);
     super::write_program(x, "c", work.join("greeting.c"))?;
-    cmd!(x, "cc -std=c11 {WARNINGS...} -I{library} {work}/greeting.c {library}/libd_engine.a {SYSTEM_LIBRARIES...}")
+    cmd!(x, "{cc} {C23...} -I{library} {work}/greeting.c {library}/libd_engine.a {SYSTEM_LIBRARIES...}")
         .arg("-o")
         .arg(work.join("greeting"))
         .run()?;
@@ -260,10 +277,10 @@ pub fn write_drivers(x: &Checkout) -> Result<()> {
     let (library, sources) = (test_library(x)?, x.path("bindings/c/tests"));
     let built = super::cached(x, "c-driver", &[&library, &sources], |to| {
         let json = cmd!(x, "pkg-config --cflags --libs jansson").read()?;
-        let json = json.split_whitespace();
+        let (cc, json) = (c23_compiler(x)?, json.split_whitespace());
         let compile = cmd!(
             x,
-            "cc -std=c11 -D_GNU_SOURCE -O1 {WARNINGS...} -I{library} {sources}/conformance.c
+            "{cc} {C23...} -D_GNU_SOURCE -O1 -I{library} {sources}/conformance.c
                 {sources}/conformance_blocking.c {library}/libd_engine.a {json...} {SYSTEM_LIBRARIES...} -o {to}/driver"
         );
         Ok(compile.run()?)

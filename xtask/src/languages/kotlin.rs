@@ -14,7 +14,6 @@ use crate::checkout::Checkout;
 use crate::package::{Release, central};
 use crate::platform;
 use crate::process::CmdExt as _;
-use crate::setup::install_jdk_21;
 
 /// A JVM that does little work starts faster with only the first compiler and one thread for garbage collection.
 const QUICK_JVM: [&str; 2] = ["-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC"];
@@ -22,9 +21,9 @@ const QUICK_JVM: [&str; 2] = ["-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC"];
 /// The build directory of the profile `stage` in kotlin/pom.xml.
 const TESTED: &str = "kotlin/target/stage";
 
-/// Spring Boot sets older versions of Kotlin's libraries than the client asks for.
+/// Spring Boot sets the versions of Kotlin's libraries, which may be older than the client asks for.
 const SPRING_BOOT: &str = "<parent><groupId>org.springframework.boot</groupId>\
-    <artifactId>spring-boot-starter-parent</artifactId><version>3.5.0</version></parent>";
+    <artifactId>spring-boot-starter-parent</artifactId><version>4.2.1</version></parent>";
 
 const START_CLUSTER: &str =
     "class Packaged { public static void main(String[] none) { new dengine.testing.DEngineCluster().close(); } }";
@@ -120,9 +119,7 @@ pub fn check_generated(x: &Checkout) -> Result<()> {
 /// The stage `kotlin`.
 pub fn test(x: &Checkout) -> Result<()> {
     let x = &super::for_tests(x);
-    // Without the variable, the test of virtual threads reports that it has not run.
-    let java_21 = if x.has("micromamba") { Some(install_jdk_21(x)?.join("java")) } else { None };
-    maven_for_tests(&java_21.map_or_else(|| x.clone(), |java| x.with("JAVA_21", java)), &["package"])?;
+    maven_for_tests(x, &["package"])?;
     Language::Kotlin.check_program(x)?;
     check_guides(x)?;
     check_module(x)
@@ -189,7 +186,7 @@ fn compile_programs(x: &Checkout, libraries: &OsStr, work: &Path) -> Result<()> 
     cmd!(
         x,
         "java {QUICK_JVM...} -cp {compiler}:{libraries} org.jetbrains.kotlin.cli.jvm.K2JVMCompiler
-            -no-stdlib -no-reflect -Werror -jvm-target 17 -cp {libraries} -d {work} {work}/Greeting.kt {work}/Guide.kt"
+            -no-stdlib -no-reflect -Werror -jvm-target 25 -cp {libraries} -d {work} {work}/Greeting.kt {work}/Guide.kt"
     )
     .run()?;
     Ok(())

@@ -13,8 +13,8 @@ use anyhow::{Context as _, Result};
 use xshell::cmd;
 
 pub use self::toolchains::{
-    PYTHON_NEEDED, install_free_threaded_python, install_helm, install_jdk_21, install_kubernetes, install_python,
-    virtual_environment,
+    MAVEN_UNPACK, PYTHON_NEEDED, c23_compiler, install_free_threaded_python, install_helm, install_kubernetes,
+    install_python, virtual_environment,
 };
 pub use self::tools::Purpose;
 use self::tools::{MAVEN, PIP, Tool, VENV};
@@ -39,7 +39,9 @@ pub fn run(x: &Checkout, purposes: &[Purpose]) -> Result<()> {
         Tool::Package(..) | Tool::RocksdbDownloader => Ok(()),
         Tool::Wheel { directory, package, program } => toolchains::install_wheel(x, directory, package, program),
         Tool::Environment { directory, requirements } => toolchains::install_environment(x, directory, requirements),
+        Tool::C23 => c23_compiler(x).map(drop),
         Tool::Go => toolchains::install_go(x),
+        Tool::Java => toolchains::install_java(x),
         Tool::Node => toolchains::install_node(x),
         Tool::Swift => swift::command(x).map(drop),
         Tool::Mdbook => toolchains::install_mdbook(x),
@@ -57,7 +59,8 @@ fn missing_package(x: &Checkout, tool: Tool) -> Option<&'static str> {
         Tool::RocksdbDownloader if librocksdb::needs_download(x) => missing_package(x, MAVEN),
         Tool::Wheel { .. } => missing_package(x, PIP),
         Tool::Environment { .. } => missing_package(x, VENV),
-        Tool::RocksdbDownloader | Tool::Go | Tool::Node | Tool::Swift | Tool::Mdbook => None,
+        Tool::Java => missing_package(x, MAVEN),
+        Tool::RocksdbDownloader | Tool::C23 | Tool::Go | Tool::Node | Tool::Swift | Tool::Mdbook => None,
     }
 }
 

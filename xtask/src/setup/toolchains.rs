@@ -7,15 +7,20 @@ use xshell::cmd;
 
 use super::install_packages;
 use crate::checkout::{Checkout, same_content};
+use crate::process::CmdExt as _;
 
-/// What the newest etcd (bench/compare/go.mod) and Kubernetes (tests/external/kubernetes/go.mod) require.
-const GO_NEEDED: &str = "1.26";
+const GCC: &str = "gcc=16";
+const GO_NEEDED: &str = "1.27";
+const JAVA_NEEDED: &str = "25";
+const MAVEN_NEEDED: &str = "3.10";
+const MAVEN_VERSION: &str = "3.10.3";
+/// The goal with which Maven downloads and extracts an archive.
+pub const MAVEN_UNPACK: &str = "org.apache.maven.plugins:maven-dependency-plugin:3.11.0:unpack";
 const NODE_NEEDED: &str = "26";
 pub const PYTHON_NEEDED: &str = "3.15";
 const MDBOOK_VERSION: &str = "0.5.2";
-const HELM: &str = "helm.sh/helm/v4/cmd/helm@v4.3.2";
+const HELM: &str = "helm.sh/helm/v4/cmd/helm@v4.3.3";
 const FREE_THREADED_PYTHON: &str = "python-freethreading=3.15 pytest";
-const JDK_21: &str = "openjdk=21";
 const KUBERNETES: &str = "kubernetes-server=1.34 kubernetes-client=1.34 kubernetes-helm=4 coredns";
 
 /// Whether a version, after any prefix such as `v` or `go`, is at least the needed one.
@@ -102,6 +107,67 @@ pub fn install_go(x: &Checkout) -> Result<()> {
     Ok(())
 }
 
+/// Installs the JDK and Maven. Some `mvn` must be there already.
+pub fn install_java(x: &Checkout) -> Result<()> {
+    install_jdk(x)?;
+    let found = || {
+        let banner = cmd!(x, "mvn --batch-mode --version").ignore_stderr().read().unwrap_or_default();
+        banner.split_whitespace().skip_while(|word| *word != "Maven").nth(1).unwrap_or("none").to_owned()
+    };
+    // Debian 12 has Maven 3.8, which can download a later one from its makers.
+    if !at_least(MAVEN_NEEDED, &found()) {
+        println!("setup: installing Maven {MAVEN_VERSION} into {}", x.tools().display());
+        // Maven marks in its working directory what it has unpacked, and would not unpack that again.
+        let work = tempfile::tempdir()?;
+        let (x, to) = (&x.at(work.path()), x.tools().join("maven"));
+        cmd!(
+            x,
+            "mvn --batch-mode --quiet --strict-checksums {MAVEN_UNPACK}
+                -Dartifact=org.apache.maven:apache-maven:{MAVEN_VERSION}:tar.gz:bin -DoutputDirectory={to}"
+        )
+        .run()
+        .with_context(|| format!("Maven {MAVEN_NEEDED} or newer is needed; found: {}. The download failed", found()))?;
+        link_program(x, "maven", &format!("apache-maven-{MAVEN_VERSION}/bin/mvn"))?;
+    }
+    Ok(())
+}
+
+fn install_jdk(x: &Checkout) -> Result<()> {
+    let found = || cmd!(x, "javac --version").ignore_stderr().read().unwrap_or_else(|_| "none".to_owned());
+    let is_fine = || at_least(JAVA_NEEDED, &found());
+    // Debian 12 has JDK 17.
+    let package = format!("openjdk-{JAVA_NEEDED}-jdk-headless");
+    if !is_fine() && debian_has(x, &package, JAVA_NEEDED) {
+        install_packages(x, &[&package])?;
+    }
+    if !is_fine() && x.has("micromamba") {
+        install_from_conda_forge(x, "jdk", &format!("openjdk={JAVA_NEEDED}"))?;
+        ["bin/jar", "bin/java", "bin/javac"].into_iter().try_for_each(|program| link_program(x, "jdk", program))?;
+    }
+    ensure!(
+        is_fine(),
+        "JDK {JAVA_NEEDED} or newer is needed; found: {}. Install it from https://adoptium.net, or install micromamba, \
+         and run this again",
+        found()
+    );
+    Ok(())
+}
+
+/// A compiler for C23: `cc`, or else a GCC that this installs. That one stays off the PATH, so that cargo keeps its
+/// linker.
+pub fn c23_compiler(x: &Checkout) -> Result<PathBuf> {
+    if cmd!(x, "cc -std=c23 -E -x c /dev/null").succeeds() {
+        return Ok("cc".into());
+    }
+    let programs = install_off_path(x, "gcc", GCC).context("cc does not support C23, so a newer GCC is needed")?;
+    let launcher = programs.join("gcc-for-system");
+    if !launcher.exists() {
+        // It would otherwise look for headers and libraries only among those of conda-forge.
+        x.write_launcher(&launcher, &[], &[&programs.join("gcc"), &"--sysroot=/"])?;
+    }
+    Ok(launcher)
+}
+
 /// Whether apt would install at least this version of a package.
 fn debian_has(x: &Checkout, package: &str, needed: &str) -> bool {
     let policy = cmd!(x, "apt-cache policy {package}").env("LC_ALL", "C").ignore_stderr().read().unwrap_or_default();
@@ -127,11 +193,6 @@ pub fn install_kubernetes(x: &Checkout) -> Result<PathBuf> {
 /// Installs a Python without the GIL, with pytest, and returns the directory of its programs.
 pub fn install_free_threaded_python(x: &Checkout) -> Result<PathBuf> {
     install_off_path(x, "python-free-threaded", FREE_THREADED_PYTHON)
-}
-
-/// Installs JDK 21, which Debian 12 lacks, and returns the directory of its programs.
-pub fn install_jdk_21(x: &Checkout) -> Result<PathBuf> {
-    install_off_path(x, "jdk-21", JDK_21)
 }
 
 fn install_off_path(x: &Checkout, directory: &str, packages: &str) -> Result<PathBuf> {

@@ -78,7 +78,11 @@ pub enum Tool {
         directory: &'static str,
         requirements: &'static str,
     },
+    /// A compiler for C23.
+    C23,
     Go,
+    /// The JDK and Maven.
+    Java,
     Node,
     Swift,
     Mdbook,
@@ -99,7 +103,6 @@ const GIT: Tool = Package("git", "command -v git");
 const IP: Tool = Package("iproute2", "[ $(uname) != Linux ] || command -v ip");
 /// The conformance driver for C reads JSON.
 const JANSSON: Tool = Package("libjansson-dev", "pkg-config --exists jansson");
-const JDK: Tool = Package("default-jdk-headless", "command -v javac");
 const OPENSSL: Tool = Package("openssl", "command -v openssl");
 const PKG_CONFIG: Tool = Package("pkg-config", "command -v pkg-config");
 const PS: Tool = Package("procps", "command -v ps");
@@ -140,15 +143,15 @@ impl Purpose {
             ),
             Test => (&[Check], &[FAKETIME, GIT, IP, Package("curl", "command -v curl")]),
             Faults => (&[Demo], &[FAKETIME, IP, Tool::Go]),
-            C => (&[Demo], &[OPENSSL, PYTHON, PKG_CONFIG, JANSSON, VALGRIND]),
+            C => (&[Demo], &[OPENSSL, PYTHON, PKG_CONFIG, JANSSON, VALGRIND, Tool::C23]),
             Go => (&[Demo], &[OPENSSL, PYTHON, DIG, IP, Tool::Go]),
-            Kotlin => (&[Demo], &[OPENSSL, PYTHON, PS, JDK, MAVEN]),
+            Kotlin => (&[Demo], &[OPENSSL, PYTHON, PS, Tool::Java]),
             Node => (&[Demo], &[OPENSSL, Tool::Node]),
             Python => (&[Demo, Postgres], &[OPENSSL, PYTHON_TOOLS]),
             Swift => (&[Demo], &[OPENSSL, PYTHON, PKG_CONFIG, Tool::Swift]),
-            Conformance => (&[Kotlin, Node], &[PKG_CONFIG, JANSSON, PYTHON_TOOLS, Tool::Go]),
+            Conformance => (&[Kotlin, Node], &[PKG_CONFIG, JANSSON, PYTHON_TOOLS, Tool::C23, Tool::Go]),
             Generate => (&[Demo], &[PYTHON]),
-            Format => (&[], &[MAVEN, PYTHON_TOOLS, Tool::Go, Tool::Node]),
+            Format => (&[], &[PYTHON_TOOLS, Tool::Go, Tool::Java, Tool::Node]),
             Lint => (&[Demo, Format], &[GIT, Package("shellcheck", "command -v shellcheck")]),
             Guard => (&[Demo], &[VALGRIND]),
             Postgres => (&[], &[Package("postgresql", "command -v initdb || [ -x \"$(pg_config --bindir)/initdb\" ]")]),

@@ -11,9 +11,10 @@ use xshell::{Cmd, cmd};
 use crate::bench::Compare;
 use crate::cargo::{self, Rocksdb};
 use crate::checkout::Checkout;
-use crate::languages::c::{self, WARNINGS};
+use crate::languages::c::{self, C23};
 use crate::languages::{self, go, kotlin, node, python, swift};
 use crate::process::CmdExt as _;
+use crate::setup::c23_compiler;
 
 /// The names of interfaces, each with d-engine's library and then its peers.
 type Interfaces = Vec<(&'static str, Vec<Value>)>;
@@ -120,10 +121,11 @@ impl<'a> Builder<'a> {
         let (Self { x, directory, .. }, prefix) = (self, self.c_library()?);
         let sources = x.at("bench/languages/c");
         for (program, files) in [("worker-c", &["worker.c", "features.c"][..]), ("start-c", &["start.c"])] {
+            let cc = c23_compiler(x)?;
             cmd!(
                 sources,
-                "cc -O2 {WARNINGS...} -I{prefix}/include {files...} -L{prefix}/lib -Wl,-rpath,{prefix}/lib -ld_engine
-                    -pthread -o {directory}/{program}"
+                "{cc} {C23...} -D_GNU_SOURCE -O2 -I{prefix}/include {files...} -L{prefix}/lib -Wl,-rpath,{prefix}/lib
+                    -ld_engine -pthread -o {directory}/{program}"
             )
             .run()?;
         }

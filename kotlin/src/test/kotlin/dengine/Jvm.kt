@@ -15,6 +15,7 @@ internal fun javaCommand(vararg arguments: String, classPath: String = TEST_CLAS
     "${System.getProperty("java.home")}/bin/java",
     "-XX:TieredStopAtLevel=1",
     "-XX:+UseSerialGC",
+    "--enable-native-access=ALL-UNNAMED",
     "-cp",
     classPath,
     *arguments,

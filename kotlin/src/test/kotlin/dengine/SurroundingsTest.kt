@@ -8,9 +8,7 @@ import java.io.File
 import java.time.Duration
 import java.util.concurrent.CompletableFuture
 import java.util.concurrent.CountDownLatch
-import java.util.concurrent.ExecutorService
 import java.util.concurrent.Executors
-import org.junit.jupiter.api.Assumptions.assumeTrue
 import org.junit.jupiter.api.Test
 import org.junit.jupiter.api.extension.ExtendWith
 import org.junit.jupiter.api.io.TempDir
@@ -23,14 +21,10 @@ class SurroundingsTest {
     @TempDir
     lateinit var directory: File
 
-    /** Later JDKs no longer pin a virtual thread inside `synchronized`. The stage `kotlin` sets the variable. */
     @Test
-    fun `pinned virtual threads hold up no request and no loss on JDK 21`(cluster: DEngineCluster) {
-        val java = System.getenv("JAVA_21")
-        if (java == null) println("virtual threads: not run: JAVA_21 is not set, as JDK 21 is installed only with micromamba")
-        assumeTrue(java != null)
+    fun `virtual threads make requests, and busy ones hold up no loss`(cluster: DEngineCluster) {
         val carriers = "-Djdk.virtualThreadScheduler.parallelism=$CARRIERS"
-        outputOf(listOf(java) + javaCommand(carriers, OnVirtualThreads::class.java.name, cluster.endpoints.single()).drop(1))
+        outputOf(javaCommand(carriers, OnVirtualThreads::class.java.name, cluster.endpoints.single()))
     }
 
     /** Maven copies that jar beside the classes. */
@@ -55,17 +49,15 @@ private fun patientClient(endpoint: String): DEngineClient =
     DEngineClient.builder().endpoints(endpoint).callTimeout(Duration.ofMinutes(1)).build()
 
 internal object OnVirtualThreads {
-    /** By reflection, because the tests are compiled for Java 17. */
-    private val threads = Executors::class.java.getMethod("newVirtualThreadPerTaskExecutor").invoke(null) as ExecutorService
+    private val threads = Executors.newVirtualThreadPerTaskExecutor()
 
     @JvmStatic
     fun main(arguments: Array<String>): Unit = patientClient(arguments.single()).use { client ->
-        check(Runtime.version().feature() == 21) { "this is JDK ${Runtime.version()}" }
-        readWhileSomeArePinned(client)
-        loseWhileAllArePinned(client)
+        readConcurrently(client)
+        loseWhileAllCarriersAreBusy(client)
     }
 
-    private fun readWhileSomeArePinned(client: DEngineClient) {
+    private fun readConcurrently(client: DEngineClient) {
         val cache = client.cache(Keys.key("key"))
         fun read() {
             cache.get("key")
@@ -77,11 +69,11 @@ internal object OnVirtualThreads {
         readers.forEach { it.get() }
     }
 
-    private fun loseWhileAllArePinned(client: DEngineClient) {
+    private fun loseWhileAllCarriersAreBusy(client: DEngineClient) {
         val lease = CompletableFuture<Long>()
-        val (pinned, stopped) = CountDownLatch(CARRIERS) to CountDownLatch(1)
+        val (busy, stopped) = CountDownLatch(CARRIERS) to CountDownLatch(1)
         threads.submit {
-            client.lead("pinned", "") { leadership ->
+            client.lead("busy", "") { leadership ->
                 lease.complete(leadership.lease)
                 runCatching { Thread.sleep(Long.MAX_VALUE) }
                 stopped.countDown()
@@ -90,13 +82,12 @@ internal object OnVirtualThreads {
         lease.join()
         repeat(CARRIERS) {
             threads.submit {
-                synchronized(Any()) {
-                    pinned.countDown()
-                    stopped.await()
-                }
+                busy.countDown()
+                // A virtual thread keeps its carrier until it blocks.
+                while (stopped.count > 0) Thread.onSpinWait()
             }
         }
-        pinned.await()
+        busy.await()
         client.revokeLease(lease.join())
         stopped.await()
     }

@@ -7,7 +7,7 @@ import dengine.javaapi.LockOptions
 import org.springframework.integration.support.locks.LockRegistry
 
 /**
- * Spring Integration's [LockRegistry], for versions 6 and 7. The application has to depend on `spring-integration-core`.
+ * Spring Integration's [LockRegistry]. The application has to depend on `spring-integration-core`.
  *
  * Locks are renewed in the background, and take memory only while they are held, so there is nothing to renew or expire. To
  * keep registries apart, give each a [DEngineClient.namespace].
@@ -16,7 +16,7 @@ import org.springframework.integration.support.locks.LockRegistry
 public class DEngineLockRegistry @JvmOverloads constructor(
     private val client: DEngineClient,
     private val options: LockOptions = LockOptions.builder().build(),
-) : LockRegistry {
+) : LockRegistry<DEngineLock> {
     /**
      * Returns the lock with this name, without acquiring it.
      *

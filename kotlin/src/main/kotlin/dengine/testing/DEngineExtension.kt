@@ -14,7 +14,7 @@ import java.util.concurrent.ConcurrentHashMap
 import java.util.function.Consumer
 
 /**
- * Runs a [DEngineCluster] for tests with JUnit 5, and removes it afterwards: one for all tests of a class or, as a
+ * Runs a [DEngineCluster] for tests with JUnit, and removes it afterwards: one for all tests of a class or, as a
  * field of an instance with `@RegisterExtension`, one for each test. Tests may have a parameter of the type
  * [DEngineCluster], [Client] or [DEngineClient].
  *
@@ -64,7 +64,7 @@ public class DEngineExtension @JvmOverloads constructor(
             else -> return cluster
         }
         // Otherwise its locks and registrations would remain for all later tests.
-        if (isShared) context.getStore(ExtensionContext.Namespace.create(this)).put(client, ClosedWithTest(client))
+        if (isShared) context.getStore(ExtensionContext.Namespace.create(this)).put(client, client)
         return client
     }
 
@@ -96,9 +96,3 @@ private val sharedClusters = ConcurrentHashMap<Int, DEngineCluster>()
 
 private fun sharedCluster(nodes: Int): DEngineCluster =
     sharedClusters.computeIfAbsent(nodes) { DEngineCluster(nodes).apply { deleteAfterExit() } }
-
-/** JUnit closes an [AutoCloseable] only from version 5.13 on. */
-@Suppress("DEPRECATION")
-private class ClosedWithTest(private val client: AutoCloseable) : ExtensionContext.Store.CloseableResource, AutoCloseable {
-    override fun close() = client.close()
-}
