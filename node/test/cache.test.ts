@@ -161,7 +161,8 @@ describe("with one node", () => {
     await assertKey(cache, expected);
     const sent = cache.get("key");
     assert.ok(sent);
-    const detach = () => new ReadableStream({ type: "bytes", start: (controller) => controller.enqueue(sent.value) });
+    const bytes = sent.value as Buffer<ArrayBuffer>;
+    const detach = () => new ReadableStream({ type: "bytes", start: (controller) => controller.enqueue(bytes) });
     assert.throws(detach, TypeError);
     await assertKey(cache, expected);
   });
