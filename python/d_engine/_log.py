@@ -62,6 +62,13 @@ def _wait_until_readable(descriptor: int) -> None:
         select.select([descriptor], [], [])
 
 
+class _NoGreenlet:
+    """What gevent's fork hook gets as the handle of a real thread, which Python itself marks as ended in the child."""
+
+    def _set_done(self, enter_hub: bool = True) -> None:
+        pass
+
+
 class _Forwarder(threading.Thread):
     def __init__(self, log: _native.Log, blocked_signals: set[signal.Signals]) -> None:
         super().__init__(name="d-engine-log", daemon=True)
@@ -69,6 +76,9 @@ class _Forwarder(threading.Thread):
         self._blocked_signals = blocked_signals
         self._is_logging = threading.Lock()
         self._is_stopped = False
+        if inspect.isbuiltin(threading.get_ident):
+            # The hook of gevent 26.9 fails on the handle of a thread that is older than its patch. It prefers this one.
+            vars(self)["_DummyThread__ghandle"] = _NoGreenlet()
 
     def run(self) -> None:
         # A greenlet, unlike a thread, goes on in a forked child.

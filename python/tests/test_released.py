@@ -5,7 +5,7 @@ import subprocess
 import typing
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from types import ModuleType
+from types import ModuleType, UnionType
 
 import d_engine
 from d_engine import aio, errors, op, testing, types
@@ -57,7 +57,8 @@ def uses(path: str, item: object) -> Iterator[str]:
             if name.strip("_") in PROTOCOLS.split() or not name.startswith("_"):
                 yield from uses(f"{path}.{name}", getattr(item, name, None))
     else:
-        yield from (f"{path}: {getattr(choice, '__name__', choice)}" for choice in typing.get_args(item))
+        for choice in typing.get_args(item):
+            yield f"{path}: {choice if isinstance(choice, UnionType) else getattr(choice, '__name__', choice)}"
 
 
 def everything() -> Iterator[str]:

@@ -3,6 +3,7 @@
 import gc
 import logging
 import pydoc
+import queue
 import signal
 import threading
 import time
@@ -68,14 +69,18 @@ def test_the_loop_of_another_thread_ends_with_what_it_reads(client: d_engine.Cli
 def test_ctrl_c_takes_no_update_away(client: d_engine.Client) -> None:
     watch = client.watch("key")
     written: list[int] = []
+    # `Thread.start` does not survive an interrupt, so the signal waits for its end.
+    started: queue.SimpleQueue[None] = queue.SimpleQueue()
 
     def interrupt() -> None:
+        started.get()
         signal.raise_signal(signal.SIGINT)
         # The update may arrive before the waiting thread handles signals, which it does only now and then.
         written.append(client.put("key", "v").revision)
 
     def read(interrupts: threading.Thread) -> None:
         interrupts.start()
+        started.put(None)
         for _ in watch:
             pass
 
@@ -205,7 +210,7 @@ def test_objects_describe_themselves(client: d_engine.Client, d_engine_server: S
         assert repr(guard) == f"<LockGuard 'job' token={guard.token} held>"
     assert repr(cache) == "<Cache prefix='a/' closed>"
     for connect in (d_engine.connect, aio.connect):
-        assert "connect(*endpoints: str" in pydoc.plain(pydoc.render_doc(connect))
+        assert "connect(\n    *endpoints: str" in pydoc.plain(pydoc.render_doc(connect))
 
 
 def test_the_timeout_of_what_reads_many_pages_is_that_of_the_whole(client: d_engine.Client) -> None:
