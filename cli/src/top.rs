@@ -142,7 +142,7 @@ fn rows(responses: Vec<TopResponse>, top: &TopArgs) -> Vec<Row> {
         let per_second = |bytes: u64| bytes.saturating_mul(1_000_000) / duration_us;
         for client in clients {
             let user = Some(client.user).filter(|user| !user.is_empty() && top.by != Some(Grouping::Address));
-            let address = Some(client.address).filter(|_| top.by != Some(Grouping::User));
+            let address = (top.by != Some(Grouping::User)).then_some(client.address);
             let sum = sums.entry((user, address)).or_default();
             sum.connections += client.connections;
             sum.requests_per_second += client.requests as f64 * 1e6 / duration_us as f64;

@@ -2,12 +2,7 @@
 //!
 //! Everything here serves tests, and panics with a message that says what was expected. No product crate may depend on
 //! it.
-#![expect(
-    clippy::expect_used,
-    clippy::panic,
-    clippy::cast_possible_truncation,
-    reason = "test support: a failed step ends the test with a message"
-)]
+#![expect(clippy::cast_possible_truncation, reason = "the numbers of tests are small")]
 
 pub mod checkers;
 pub mod cluster;

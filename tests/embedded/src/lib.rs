@@ -2,7 +2,6 @@
 //!
 //! This package has all test support that links the server. The tests of `d-engine-tests` only run its binary, so they
 //! are not built again after an edit to the server.
-#![expect(clippy::expect_used, reason = "test support: a failed step ends the test with a message")]
 
 use std::path::PathBuf;
 

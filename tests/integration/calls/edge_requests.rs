@@ -283,7 +283,7 @@ async fn every_bound_is_exact_and_a_refused_request_changes_nothing() {
     let before = store(&mut kv).await;
     for (name, ask, code) in forbidden(before.0) {
         // Without a deadline of the client where the server's is tested, as the two would race.
-        let deadline = Some(wait::TIMEOUT).filter(|_| code != Behind);
+        let deadline = (code != Behind).then_some(wait::TIMEOUT);
         let detail = refusal(name, ask.send(kv.clone(), deadline).await, code);
         let revision = if [Behind, FutureRevision].contains(&code) { before.0 } else { 0 };
         assert_eq!(detail.detail.revision, revision, "{name}");

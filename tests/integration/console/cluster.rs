@@ -33,7 +33,7 @@ fn load(client: Client) -> impl Drop {
         }
     }
     Load(tokio::spawn(async move {
-        for number in 0u64.. {
+        for number in 0..u64::MAX {
             let _ = client.put(format!("load/{}", number % 100), number.to_string()).await;
             for _ in 0..5 {
                 let _ = client.get("load/1").await;

@@ -131,7 +131,7 @@ async fn an_address_that_guesses_is_throttled_in_every_api_and_told_so() {
     // From now on the password is cached.
     assert_eq!(outcome(&client, "app", "hunter2").await, Code::Ok);
     let guess = async |guesser: usize| {
-        for round in 0.. {
+        for round in 0..u64::MAX {
             // Too long to be hashed, so that the allowance is used up however slow the machine is.
             outcome(&client, "app", &format!("{guesser:040} {round:040}")).await;
         }

@@ -20,7 +20,6 @@
 //! process  host  network      what nodes and clients run on
 //! disk  clock  trace          the log's disk, the time, and what has happened
 //! ```
-#![expect(clippy::expect_used, reason = "a failed step ends the run with a message")]
 
 mod actions;
 mod arguments;

@@ -37,7 +37,7 @@ impl Confinement {
     pub(super) fn new(node_id: u32, initial_cluster: &[v1::InitialMember]) -> Option<Self> {
         let own_address = initial_cluster.iter().find(|member| member.id == node_id).map(|own| own.address.clone());
         let configured = initial_cluster.iter().map(|member| member.address.clone()).collect();
-        Some(Self { own_address, configured, reported_leaders: BTreeMap::new() }).filter(|_| guard!("confinement"))
+        guard!("confinement").then_some(Self { own_address, configured, reported_leaders: BTreeMap::new() })
     }
 
     pub(super) fn allows(&self, address: &str) -> bool {

@@ -5,7 +5,6 @@
 /// # Panics
 /// When `SEED` is no number.
 #[must_use]
-#[expect(clippy::expect_used, reason = "a wrong seed ends the test")]
 pub fn seed() -> u64 {
     let given = std::env::var("SEED").ok().map(|seed| seed.parse().expect("SEED is a number"));
     let seed = given.unwrap_or_else(|| fastrand::u64(..1_000_000));

@@ -168,7 +168,7 @@ fn open(path: &Path) -> io::Result<File> {
 /// Whether a crash has left a part of a line at the end of the file.
 fn is_torn(path: &Path) -> bool {
     let length = std::fs::metadata(path).ok().filter(|file| file.is_file()).map_or(0, |file| file.len());
-    let mut last = [b'\n'];
+    let mut last = *b"\n";
     length > 0 && File::open(path).and_then(|file| file.read_exact_at(&mut last, length - 1)).is_ok() && last != *b"\n"
 }
 

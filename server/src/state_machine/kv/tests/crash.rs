@@ -63,7 +63,7 @@ fn a_killed_process_leaves_exactly_a_prefix_of_what_it_applied() {
 fn child() {
     let (directory, seed) = task();
     let machine = open(&directory);
-    for index in index_of(machine.applied().position) + 1.. {
+    for index in index_of(machine.applied().position) + 1..u64::MAX {
         machine.apply(&log_entry(seed, index)).unwrap();
         tell(machine.applied().position, machine.durable());
     }

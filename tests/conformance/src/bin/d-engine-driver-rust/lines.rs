@@ -158,7 +158,6 @@ impl Open {
     }
 }
 
-#[expect(clippy::expect_used, reason = "the runner's configuration is valid, and its cluster is healthy")]
 async fn join(config: String) -> EmbeddedEngine {
     let engine = EmbeddedEngine::start_with(config).await.expect("the engine starts");
     engine.wait_ready(TIMEOUT).await.expect("the engine joins the cluster");

@@ -173,7 +173,6 @@ impl Driver {
         Ok(json!({}))
     }
 
-    #[expect(clippy::panic, reason = "the runner opens a client before it is used")]
     fn client(&self, name: &str) -> Client {
         lock(&self.clients).get(name).cloned().unwrap_or_else(|| panic!("no client is called {name}"))
     }
@@ -205,7 +204,6 @@ impl Driver {
         handle
     }
 
-    #[expect(clippy::panic, reason = "the runner uses the handles it was given")]
     fn resource(&self, handle: u64) -> Resource {
         lock(&self.resources).get(&handle).cloned().unwrap_or_else(|| panic!("nothing has the handle {handle}"))
     }
