@@ -90,7 +90,8 @@ pub fn install_go(x: &Checkout) -> Result<()> {
         install_packages(x, &["golang-go"])?;
     }
     if !is_fine() && x.has("micromamba") {
-        install_from_conda_forge(x, "go", &format!("go-nocgo={GO_NEEDED}"))?;
+        install_from_conda_forge(x, "go", &format!("go-nocgo={GO_NEEDED}"))
+            .with_context(|| format!("Go {GO_NEEDED} or newer is needed: install it from https://go.dev/dl"))?;
         // That package disables cgo, which the client needs. The file is a hard link into micromamba's cache.
         let (file, defaults) = ("go/go/go.env", x.read_file("go/go/go.env")?);
         x.remove_path(file)?;
@@ -142,6 +143,11 @@ fn install_jdk(x: &Checkout) -> Result<()> {
     }
     if !is_fine() && x.has("micromamba") {
         install_from_conda_forge(x, "jdk", &format!("openjdk={JAVA_NEEDED}"))?;
+        // Like Debian's JDKs, it should trust the system's certificate authorities, such as that of a registry's mirror.
+        let trusted = Path::new("/etc/ssl/certs/java/cacerts");
+        if trusted.exists() {
+            x.link(trusted, x.tools().join("jdk/lib/jvm/lib/security/cacerts"))?;
+        }
         ["bin/jar", "bin/java", "bin/javac"].into_iter().try_for_each(|program| link_program(x, "jdk", program))?;
     }
     ensure!(
