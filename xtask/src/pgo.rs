@@ -115,7 +115,8 @@ fn build(
     let optimised = compile(&with_flag(x, &format!("-Cprofile-use={}", profile.display())))?;
     let hottest = cmd!(x, "{tools}/llvm-profdata show --topn={HOTTEST} {profile}").read()?;
     // zig strips a binary's symbols, so they come from our crates that were compiled with this profile.
-    let crates = x.glob(&built, "deps/libd_engine*.rlib")?.into_iter().filter(|it| modified(it) >= modified(&profile));
+    let crates = x.glob(&built, "build/d-engine*/*/out/libd_engine*.rlib")?;
+    let crates = crates.into_iter().filter(|it| modified(it) >= modified(&profile));
     let symbols = cmd!(x, "{tools}/llvm-nm --quiet --defined-only --just-symbol-name {crates...}").read()?;
     check_match(&hottest, &symbols).with_context(|| format!("{} is not optimised", optimised.display()))?;
     Ok(optimised)

@@ -28,9 +28,10 @@ pub fn d_engine() -> PathBuf {
 #[must_use]
 pub fn built(name: &str) -> PathBuf {
     let exe = std::env::current_exe().expect("a running program has a path");
+    // Cargo puts a test into `build/PACKAGE/HASH/out`, below the directory of the binaries.
     exe.ancestors()
         .skip(1)
-        .take(2)
+        .take(5)
         .map(|directory| directory.join(name))
         .find(|path| path.is_file())
         .unwrap_or_else(|| panic!("no {name} near {}: run `scripts/xtask test build` first", exe.display()))
