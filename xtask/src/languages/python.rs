@@ -72,11 +72,13 @@ pub fn test(x: &Checkout) -> Result<()> {
 
 /// The stage `python_free_threaded`: the tests with threads and forks, on a Python without the GIL.
 pub fn test_free_threaded(x: &Checkout) -> Result<()> {
-    if !x.has("micromamba") {
-        println!("python_free_threaded: not run: its Python comes from conda-forge, which needs micromamba");
-        return Ok(());
-    }
-    let programs = install_free_threaded_python(x)?;
+    let programs = match install_free_threaded_python(x) {
+        Ok(programs) => programs,
+        Err(error) => {
+            println!("python_free_threaded: not run: cannot install its Python: {error}");
+            return Ok(());
+        }
+    };
     let built = build_module_for(x, &programs.join("python"));
     // The other stages expect the module for the stable ABI, at the same path.
     super::build_test_libraries(x)?;
