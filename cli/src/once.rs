@@ -43,7 +43,7 @@ pub(crate) struct OnceArgs {
     #[arg(long, value_name = "DURATION", value_parser = parse_duration, group = "schedule")]
     every: Option<Duration>,
     /// Run for this scheduled time, such as 2026-01-01T03:00:00Z
-    #[arg(long, value_name = "TIME", group = "schedule")]
+    #[arg(long, value_name = "TIME", value_parser = parse_time, group = "schedule")]
     at: Option<Timestamp>,
     /// Start even while a run for an earlier time is in progress
     #[arg(long)]
@@ -93,6 +93,10 @@ pub(crate) struct JobsArgs {
     /// Exit with 5 if a listed job has not succeeded within this time, and with 1 if no job is listed
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     succeeded_within: Option<Duration>,
+}
+
+fn parse_time(text: &str) -> Result<Timestamp, &'static str> {
+    text.trim().parse().map_err(|_| "a time with its offset from UTC is expected, such as 2026-01-01T03:00:00Z")
 }
 
 pub(crate) async fn once(once: OnceArgs, args: &ClientArgs) -> Result<ExitCode, Failure> {

@@ -4,12 +4,12 @@
 
 // swiftlint:disable all
 /**
- * The interface through which Kotlin and Swift use the client. `generate` writes in both languages what calls it, so a
- * change here that one of them does not follow fails when that is compiled. The C library contains it.
+ * The interface through which Kotlin and Swift use the client. It is linked into the C library. `generate` writes the
+ * bindings for both languages, so an incompatible change here breaks their build.
  *
- * It carries the bridge's queue: operations go in by `submit`, and one thread of the host takes their answers by
- * `drain`. Every function is synchronous, so that no thread of the library ever calls the host, and a cancelled call
- * still has its answer, which says what became of it.
+ * It exposes the bridge's queue: the host calls `submit`, and one of its threads calls `drain`. Every function is
+ * synchronous, so that no thread of the library ever calls the host, and a cancelled call still gets an answer with
+ * its outcome.
  *
  * No function borrows two buffers: see `generate`. Those that are called often borrow one instead of returning a record
  * or a `Vec<u8>`, whose conversion takes longer than the call.

@@ -61,7 +61,9 @@ fn without_homes(own: &str, item: &str) -> String {
             _ => path.to_owned(),
         }
     };
-    let (mut text, mut rest) = (String::new(), item);
+    // Programs name these by `std::io`, wherever the standard library defines them.
+    let item = item.replace("core::io::", "std::io::").replace("alloc::io::", "std::io::");
+    let (mut text, mut rest) = (String::new(), item.as_str());
     while let Some(begin) = rest.find(in_path) {
         let (before, path) = rest.split_at(begin);
         let (path, after) = path.split_at(path.find(|c| !in_path(c)).unwrap_or(path.len()));

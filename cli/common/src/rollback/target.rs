@@ -42,17 +42,21 @@ fn parse_at(typed: &str, now: &ZonedDateTime) -> Result<Target, String> {
         "expected a revision, or a time such as '10m ago', 14:30, '2027-01-05 14:30' or 2027-01-05T13:30:00Z";
     let text = typed.trim();
     let local = |time: DateTime| {
+        if now.time_zone().is_unknown() {
+            return Err("the local time zone is unknown: correct TZ, or add the offset from UTC, such as +01:00".into());
+        }
         let zoned = now.time_zone().to_ambiguous_zoned_datetime(time).unambiguous();
         zoned.map_err(|_| format!("the clocks were changed around {time}: add the offset from UTC, such as +01:00"))
     };
-    // The parser of spans would read 14:30:00 as an age, and those of local times would ignore an offset or a time zone.
+    // The parser of spans would read 14:30:00 as an age, and 1,000ms as one millisecond. Those of local times would
+    // ignore an offset or a time zone.
     let time = if text.bytes().all(|byte| byte.is_ascii_digit()) {
         return text.parse().map(|revision| Target::Revision(Revision(revision))).map_err(|_| EXPECTED.to_owned());
     } else if let Ok(time) = text.parse::<Timestamp>() {
         time
     } else if let Ok(time) = text.parse::<ZonedDateTime>() {
         time.timestamp()
-    } else if let Some(span) = text.to_lowercase().parse::<Span>().ok().filter(|_| !text.contains(['+', ':'])) {
+    } else if let Some(span) = text.to_lowercase().parse::<Span>().ok().filter(|_| !text.contains(['+', ':', ','])) {
         now.checked_sub(span.abs()).map_err(|error| error.to_string())?.timestamp()
     } else if let Some(time) = text.parse::<DateTime>().ok().filter(|_| !text.contains('[')) {
         local(time)?.timestamp()
@@ -101,10 +105,25 @@ mod tests {
     }
 
     #[test]
+    fn a_local_time_needs_a_known_time_zone() {
+        let now = "2027-01-05T15:00:00Z".parse::<Timestamp>().unwrap().to_zoned_datetime(TimeZone::unknown());
+        assert!(parse_at("14:30", &now).unwrap_err().contains("time zone is unknown"));
+        assert_eq!(parse_at("10m ago", &now), parse("10m ago"));
+    }
+
+    #[test]
     fn unclear_and_future_times_are_rejected() {
-        for typed in
-            ["", "-1", "+10m", "16:30", "14:30+05:00", "2026-10-25 02:30", "2027-01-05 14:30[No/Where]", "soon"]
-        {
+        for typed in [
+            "",
+            "-1",
+            "+10m",
+            "16:30",
+            "14:30+05:00",
+            "2026-10-25 02:30",
+            "2027-01-05 14:30[No/Where]",
+            "1,000ms",
+            "soon",
+        ] {
             assert!(parse(typed).is_err(), "{typed}: {:?}", parse(typed));
         }
     }
