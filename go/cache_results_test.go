@@ -22,17 +22,6 @@ func openCache(t *testing.T, client *dengine.Client, prefix string) *dengine.Cac
 	return cache
 }
 
-// Reads some keys and the whole range often enough for the cache to keep the results.
-func warm(t *testing.T, cache *dengine.Cache, keys ...string) {
-	t.Helper()
-	for range 3 {
-		cachedRange(t, cache, dengine.AllKeys())
-		for _, key := range keys {
-			cached(t, cache, key)
-		}
-	}
-}
-
 // Includes the few calls of other goroutines.
 func nativeCalls(work func()) int64 {
 	before := runtime.NumCgoCall()

@@ -317,3 +317,14 @@ func TestShutdownWaitsForWhatReadsManyKeys(t *testing.T) {
 		}
 	}
 }
+
+// Reads some keys and the whole range often enough for the cache to keep the results.
+func warm(t *testing.T, cache *dengine.Cache, keys ...string) {
+	t.Helper()
+	for range 3 {
+		cachedRange(t, cache, dengine.AllKeys())
+		for _, key := range keys {
+			cached(t, cache, key)
+		}
+	}
+}
