@@ -554,8 +554,13 @@ impl<'a> Step<'a> {
 }
 
 fn has_comparison(command: &v1::Command) -> bool {
+    fn at_any_depth(txn: &v1::TxnRequest) -> bool {
+        let mut operations = txn.then.iter().chain(&txn.otherwise).filter_map(|it| it.operation.as_ref());
+        !txn.compare.is_empty()
+            || operations.any(|it| matches!(it, v1::txn_operation::Operation::Txn(nested) if at_any_depth(nested)))
+    }
     match command.command.as_ref().unwrap() {
-        Command::Txn(txn) => !txn.compare.is_empty(),
+        Command::Txn(txn) => at_any_depth(txn),
         other => matches!(other, Command::CompareAndSwap(_)),
     }
 }
