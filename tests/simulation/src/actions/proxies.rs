@@ -1,5 +1,6 @@
 //! Clients whose only endpoint is a proxy. Faults of followers must cost them neither a lease nor an event.
 
+use std::rc::Rc;
 use std::time::Duration;
 
 use d_engine_client::Client;
@@ -43,6 +44,7 @@ async fn run(cluster: &Cluster, proxy: Proxy) {
 
 async fn keep_and_watch(cluster: &Cluster, client: Client) -> Option<()> {
     let (begun, members, leader, key) = (clock::elapsed(), cluster.members(), cluster.leader()?, unique("proxied"));
+    let configuration = leader.configuration();
     let (keeper, mut events) = (client.keep_lease(TTL).await.ok()?, client.watch(&key).await.ok()?);
     let written = async {
         wait::pass(time_between(100, 5000)).await;
@@ -56,7 +58,9 @@ async fn keep_and_watch(cluster: &Cluster, client: Client) -> Option<()> {
         written = written => written.is_some(),
     };
     let disturbed = disturbed_minority(cluster, &members, begun)?;
-    if disturbed.len() <= 1 && !disturbed.contains(&leader.id) && cluster.leader()? == leader {
+    // A change of the voters counts before it is committed, and its quorum may need the disturbed member.
+    let has_same_quorums = cluster.leader()? == leader && Rc::ptr_eq(&leader.configuration(), &configuration);
+    if disturbed.len() <= 1 && !disturbed.contains(&leader.id) && has_same_quorums {
         trace::count("client checked behind a proxy");
         if let Err(error) = keeper.check() {
             cluster.report(format!("behind a proxy since {begun:?}: {error}"));
