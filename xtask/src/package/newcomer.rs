@@ -13,7 +13,7 @@ use xshell::cmd;
 use super::{Release, check};
 use crate::checkout::Checkout;
 use crate::languages::{go, write_program};
-use crate::setup::PYTHON_NEEDED;
+use crate::setup::{JAVA_NEEDED, PYTHON_NEEDED};
 use crate::{debian, platform, process};
 
 /// Enters a system. Arguments from `$0`: its root, the directory of the packages, its processor, and commands.
@@ -30,7 +30,7 @@ const ENTER: &str = r#"
 
 const SERVE: &str = "d-engine server --dev & d-engine --timeout 60s kv put ready yes";
 const PUT_AND_GET: &str = "d-engine kv put greeting hello; d-engine kv get --raw greeting";
-const INSTALL_WHEELS: &str = "/python/bin/python3 -m venv venv
+const INSTALL_WHEELS: &str = "/runtimes/bin/python3 -m venv venv
     venv/bin/pip install --no-index --find-links /packages --only-binary :all: d_engine d_engine_server
     PATH=/venv/bin:$PATH";
 const PYTHON_TEST: &str = r#"venv/bin/python -c '
@@ -45,16 +45,13 @@ pub fn run(x: &Checkout, release: &Release) -> Result<()> {
     write_programs(x, release)?;
     for processor in check::linux_processors(packages, version) {
         let architecture = platform::architecture(processor);
-        let system = System::create(x, release, processor, "gnu", "?essential default-jre-headless")?;
-        system.add_python()?;
+        let system = System::create(x, release, processor, "gnu", "?essential")?;
+        system.add_runtimes()?;
         system.prints_hello("the wheels", &format!("{INSTALL_WHEELS}; {SERVE}; python /greeting.py"))?;
         system.prints_hello("a test in Python", PYTHON_TEST)?;
         let install = format!("dpkg --install /packages/d-engine_*_{architecture}.deb");
         system.prints_hello("the package for Debian", &format!("{install}; {SERVE}; {PUT_AND_GET}"))?;
-        system.prints_hello(
-            "Java",
-            &format!("{SERVE}; /usr/lib/jvm/default-java/bin/java -cp '/java:/java/*' Greeting"),
-        )?;
+        system.prints_hello("Java", &format!("{SERVE}; /runtimes/bin/java -cp '/java:/java/*' Greeting"))?;
         system.run_compiled_programs()?;
 
         if packages.join(format!("d_engine-{version}-{processor}-unknown-linux-musl.tar.gz")).exists() {
@@ -121,15 +118,16 @@ impl<'a> System<'a> {
         Ok(Self { x, release, platform, root })
     }
 
-    /// Installs conda-forge's Python into /python, because Debian's is too old for the client.
-    fn add_python(&self) -> Result<()> {
+    /// Installs conda-forge's Python and Java into /runtimes, because Debian's are too old for the clients.
+    fn add_runtimes(&self) -> Result<()> {
         let Self { x, root, .. } = self;
-        ensure!(x.has("micromamba"), "Python for the bare system comes from conda-forge: install micromamba");
+        ensure!(x.has("micromamba"), "Python and Java for the bare system come from conda-forge: install micromamba");
         let architecture = platform::processor(&self.platform).replace("x86_64", "64");
         Ok(cmd!(
             x,
-            "micromamba create --yes --quiet --prefix {root}/python --relocate-prefix /python --no-pyc --always-copy
-                --platform linux-{architecture} --override-channels --channel conda-forge python={PYTHON_NEEDED}"
+            "micromamba create --yes --quiet --prefix {root}/runtimes --relocate-prefix /runtimes --no-pyc --always-copy
+                --platform linux-{architecture} --override-channels --channel conda-forge
+                python={PYTHON_NEEDED} openjdk={JAVA_NEEDED}"
         )
         .run()?)
     }

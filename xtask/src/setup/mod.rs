@@ -13,8 +13,8 @@ use anyhow::{Context as _, Result};
 use xshell::cmd;
 
 pub use self::toolchains::{
-    MAVEN_UNPACK, PYTHON_NEEDED, c23_compiler, install_free_threaded_python, install_helm, install_kubernetes,
-    install_python, virtual_environment,
+    JAVA_NEEDED, MAVEN_UNPACK, PYTHON_NEEDED, c23_compiler, install_free_threaded_python, install_helm,
+    install_kubernetes, install_python, virtual_environment,
 };
 pub use self::tools::Purpose;
 use self::tools::{MAVEN, PIP, Tool, VENV};

@@ -11,7 +11,7 @@ use crate::process::CmdExt as _;
 
 const GCC: &str = "gcc=16";
 const GO_NEEDED: &str = "1.27";
-const JAVA_NEEDED: &str = "25";
+pub const JAVA_NEEDED: &str = "25";
 const MAVEN_NEEDED: &str = "3.10";
 const MAVEN_VERSION: &str = "3.10.3";
 /// The goal with which Maven downloads and extracts an archive.
