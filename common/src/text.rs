@@ -40,7 +40,10 @@ pub fn decode(bytes: &[u8]) -> Result<String, EncodingError> {
 /// A text that is not a duration.
 #[cfg(feature = "duration")]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("a number above 0 with a unit is expected, such as 500ms, 5s, 10m, 1h30m or 7d")]
+#[error(
+    "a number above 0 with a unit is expected, such as 500ms, 1.5s, 10m, 1h30m or 7d; days are whole, and longer units \
+     come first"
+)]
 pub struct InvalidDuration;
 
 /// Parses a duration such as `500ms`, `1.5s`, `1h30m` or `7d`, in any letter case. Longer units come first.
@@ -168,7 +171,7 @@ mod tests {
             assert_eq!(parse_duration(text), Ok(Duration::from_secs(seconds)), "{text}");
         }
         assert_eq!(["1500ms", "1.5s"].map(parse_duration), [Ok(Duration::from_millis(1500)); 2]);
-        for text in ["", "5", "s", "0s", "-1s", "1us", "1mo", "1,000ms", "1h30", "18446744073709551615m"] {
+        for text in ["", "5", "s", "0s", "-1s", "1us", "1mo", "1,000ms", "1h30", "1.5d", "18446744073709551615m"] {
             assert_eq!(parse_duration(text), Err(InvalidDuration), "{text}");
         }
     }
