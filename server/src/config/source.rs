@@ -121,10 +121,12 @@ pub(super) fn read_config_file(path: &Path) -> Result<(PathBuf, String), ConfigE
     Err(rejected.unwrap_or(ConfigError::NotFound { path, with_extension }))
 }
 
-/// Parses the text of a file. An error has the line, counted from 1, and a description of the problem.
+/// Parses the text of a file. An error has the line, counted from 1, and the key with its problem.
 pub(crate) fn parse_toml<T: DeserializeOwned>(content: &str) -> Result<T, (Option<usize>, String)> {
-    T::deserialize(Deserializer::from(parse_document(content)?))
-        .map_err(|error| (error.span().map(|span| line_number(content, span.start)), redacted(error.message())))
+    serde_path_to_error::deserialize(Deserializer::from(parse_document(content)?)).map_err(|error| {
+        let line = error.inner().span().map(|span| line_number(content, span.start));
+        (line, redacted(&format!("{}: {}", error.path(), error.inner().message())))
+    })
 }
 
 fn parse_document(content: &str) -> Result<Spanned<DeTable<'_>>, (Option<usize>, String)> {

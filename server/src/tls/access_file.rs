@@ -264,13 +264,13 @@ mod tests {
     }
 
     #[test]
-    fn parser_accepts_bom_and_crlf_and_reports_error_lines() {
+    fn parser_accepts_bom_and_crlf_and_names_the_line_and_key_of_an_error() {
         let with_bom = permissions("\u{feff}[team]\r\nwrite = [\"team/\"]\r\n", "team", &[]).unwrap();
         assert!(with_bom.allows(RequiredPermission::Keys(KeyPermission::Write, KeyOrRange::One(b"team/a"))));
         for (text, words) in [
             ("[team]\n\nreads = [\"a\"]", ["line 3", "`reads`", "`read`"]),
-            ("[team]\nread = \"a\"", ["line 2", "a sequence", "read = [\"shared/\"]"]),
-            ("team = true", ["line 1", "a table with", "admin = true"]),
+            ("[team]\nread = \"a\"", ["line 2: team.read: ", "a sequence", "read = [\"shared/\"]"]),
+            ("team = true", ["line 1: team: ", "a table with", "admin = true"]),
             ("# empty\n", ["tls.access_file", "access.toml", "no table"]),
         ] {
             let rejection = permissions(text, "team", &[]).err().unwrap().to_string();
