@@ -20,23 +20,25 @@ pub(crate) fn is_interactive() -> bool {
     leads_group && stdin().is_terminal() && stdout().is_terminal() && stderr().is_terminal()
 }
 
+/// Counts the keys again after each answer, because a question can stay open for long.
 pub(super) async fn delete_range(client: &Client, range: &KeyRange) -> Result<(), Failure> {
     if !is_interactive() {
         return Ok(());
     }
-    match client.range(range.clone()).count_only().await {
-        Ok(response) => delete(response.count.unwrap_or_default()).await,
-        Err(error) if error.is_permission_denied() => {
-            ask("You lack the permission to count these keys. Delete them all?").await
+    let (mut confirmed, mut reason) = (UNCONFIRMED_KEYS_MAX, "");
+    loop {
+        let count = match client.range(range.clone()).count_only().await {
+            Ok(response) => response.count.unwrap_or_default(),
+            Err(error) if error.is_permission_denied() => {
+                return ask("You lack the permission to count these keys. Delete them all?").await;
+            }
+            Err(error) => return Err(error.into()),
+        };
+        if count <= confirmed {
+            return Ok(());
         }
-        Err(error) => Err(error.into()),
-    }
-}
-
-async fn delete(count: u64) -> Result<(), Failure> {
-    match count > UNCONFIRMED_KEYS_MAX && is_interactive() {
-        true => ask(&format!("Delete {}?", units::keys(count))).await,
-        false => Ok(()),
+        ask(&format!("{reason}Delete {}?", units::keys(count))).await?;
+        (confirmed, reason) = (count, "Keys were added meanwhile; --yes deletes any number. ");
     }
 }
 

@@ -1,7 +1,7 @@
 //! `kv ls`, `kv get --prefix`, `kv cp`, `kv mv`, and the confirmation of deletes.
 
 use super::{numbered, on_terminal, shell_on_terminal};
-use crate::shell::{LONG_TIMEOUT, PROGRAM, Server};
+use crate::shell::{LONG_TIMEOUT, PROGRAM, Server, until};
 
 #[test]
 fn ls_shows_one_level() {
@@ -73,4 +73,20 @@ fn only_a_terminal_is_asked_before_a_large_delete() {
     shell_on_terminal(&server, &format!("'{PROGRAM}' {LONG_TIMEOUT} kv del cc/ --prefix; echo a script"), "\n");
     on_terminal(&server, "kv del d/ --prefix", "");
     assert_eq!(server.content(), "");
+}
+
+#[test]
+fn keys_that_are_added_during_the_question_are_not_deleted_unasked() {
+    let server = Server::with(&numbered("a/", 11, "v"));
+    let screen = tempfile::NamedTempFile::new().unwrap();
+    let command = format!("exec '{PROGRAM}' {LONG_TIMEOUT} kv del a/ --prefix");
+    let mut terminal = server.spawn_program("script", &["-qefc", &command, screen.path().to_str().unwrap()]);
+    let shows = |text: &str| until(text, || std::fs::read_to_string(&screen).unwrap().contains(text).then_some(()));
+    shows("Delete 11 keys?");
+    server.text(&["kv", "put", "a/added", "v"]);
+    terminal.write("y\n");
+    shows("Delete 12 keys?");
+    terminal.write("n\n");
+    assert_eq!(terminal.code(), 3);
+    assert_eq!(server.content(), numbered("a/", 11, "v") + "a/added = v\n");
 }
