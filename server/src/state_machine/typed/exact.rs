@@ -36,7 +36,7 @@ impl Location {
         let depth = self.depth + levels;
         if depth > DEPTH_MAX {
             return Err(self.error(&format!(
-                "is nested more than {DEPTH_MAX} levels deep, and could not be restored: use a flat collection"
+                "is nested more than {DEPTH_MAX} levels deep, and could not be decoded: use a flat collection"
             )));
         }
         Ok(Self { depth, is_in_some: false, ..self })
@@ -45,7 +45,7 @@ impl Location {
     fn check_nil<E: Error>(self) -> Result<(), E> {
         if self.is_in_some {
             return Err(self.error(
-                "has a `Some` of an empty value, such as `Some(None)` or `Some(())`, which would be restored as \
+                "has a `Some` of an empty value, such as `Some(None)` or `Some(())`, which would be decoded as \
                  `None`: use an enum",
             ));
         }
@@ -56,7 +56,7 @@ impl Location {
     fn error<E: Error>(self, problem: &str) -> E {
         match self.field {
             Some(field) => E::custom(format_args!("the field `{field}` {problem}")),
-            None => E::custom(format_args!("the state {problem}")),
+            None => E::custom(format_args!("the value {problem}")),
         }
     }
 }
@@ -231,7 +231,7 @@ mod tests {
             write(&Container::Newtype(lossy)),
             write(&Container::Tuple(1, lossy)),
         ] {
-            assert!(written.unwrap_err().starts_with("the state has a `Some` of an empty value"));
+            assert!(written.unwrap_err().starts_with("the value has a `Some` of an empty value"));
         }
         assert!(write(&Container::Struct { limit: [lossy] }).unwrap_err().starts_with("the field `limit` has"));
     }

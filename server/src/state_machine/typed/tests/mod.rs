@@ -152,3 +152,28 @@ fn values_that_json_would_change_or_reject_are_kept() {
     );
     assert_eq!(value, codec::read(&codec::encode(&value).unwrap()[..]).unwrap());
 }
+
+#[test]
+fn command_that_would_lose_a_some_is_rejected() {
+    #[derive(Serialize, Deserialize)]
+    struct Patch {
+        email: Option<Option<String>>,
+    }
+    codec::encode_command(&Patch { email: None }).unwrap();
+    let error = codec::encode_command(&Patch { email: Some(None) }).unwrap_err().to_string();
+    assert!(error.starts_with("the field `email` has a `Some` of an empty value"), "{error}");
+}
+
+#[test]
+fn command_that_restores_its_some_is_accepted() {
+    #[derive(Debug, PartialEq, Serialize, Deserialize)]
+    struct Patch {
+        #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "present")]
+        email: Option<Option<String>>,
+    }
+    fn present<'de, D: serde::Deserializer<'de>>(input: D) -> Result<Option<Option<String>>, D::Error> {
+        Option::deserialize(input).map(Some)
+    }
+    let clear = Patch { email: Some(None) };
+    assert_eq!(clear, codec::read(&codec::encode_command(&clear).unwrap()[..]).unwrap());
+}
