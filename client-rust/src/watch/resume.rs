@@ -154,7 +154,7 @@ impl ResumeState {
     fn created(&mut self, created: &v1::WatchCreated) -> Result<Revision, Failure> {
         // A watch can be opened during an outage. But resuming on a stale node would report stale data as current again
         // and again.
-        if created.is_stale && self.opened {
+        if created.is_stale && self.opened && guard!("watch-rotation") {
             let detail = v1::ErrorDetail::of(ErrorCode::Unavailable, v1::Outcome::NotApplied);
             let message = "the node has no leader, or is behind it".to_owned();
             return Err(Failure::ServerError(Box::new(DetailedStatus { message, detail })));

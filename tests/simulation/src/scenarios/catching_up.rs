@@ -2,11 +2,12 @@
 
 use d_engine_tests::wait;
 
-use super::steps::{SECOND, assert_reached, members, times_reached};
+use super::steps::{SECOND, assert_reached, isolate, members, times_reached};
 use crate::actions::lasting::slow_down;
 use crate::clock::{self, NEVER};
 use crate::cluster::Cluster;
-use crate::host::Delays;
+use crate::host::{CLIENTS, Delays};
+use crate::network::{self, Effect};
 use crate::progress::Progress;
 
 /// The leader is due to build several snapshots while the follower installs one.
@@ -30,6 +31,21 @@ pub(super) async fn watches_leave_a_lagging_follower(cluster: &'static Cluster) 
     progress.demand(&others).await?;
     assert_reached("watch/left-stale-member");
     Ok(())
+}
+
+/// The three members near the clients cannot serve watches. One of them lags but knows the leader, so it keeps the
+/// control streams, which would otherwise lead the watches to a healthy member.
+pub(super) async fn watches_pass_two_partitioned_members(cluster: &'static Cluster) -> Result<(), String> {
+    let mut machines = cluster.machines();
+    machines.sort_by_key(|machine| !machine.leads());
+    let (far, near) = machines.split_at(2);
+    for host in far.iter().map(|machine| machine.host.number) {
+        network::disturb(Effect::Lag(SECOND / 10), NEVER, move |route| route.touches(host) && route.touches(CLIENTS));
+    }
+    let mut progress = Progress::start(cluster, 12).await;
+    slow_down(&near[..1], |delays| Delays { apply: SECOND, ..delays });
+    near[1..].iter().for_each(|machine| isolate(machine, NEVER));
+    progress.demand(far).await
 }
 
 /// Counters need a feature level of every member, and the member that stays down cannot be asked for its level.

@@ -82,6 +82,7 @@ pub(crate) const SCENARIOS: &[Scenario] = scenarios! {
     logins::constant_logins_do_not_starve_tokens,        DEFAULT,    ["slow-login"];
     catching_up::slow_install_needs_one_snapshot,        SNAPSHOTS,  ["catch-up-log"];
     catching_up::watches_leave_a_lagging_follower,       DEFAULT,    ["watch-freshness"];
+    catching_up::watches_pass_two_partitioned_members,   FIVE_NODES, ["watch-rotation"];
     catching_up::first_increment_needs_only_a_quorum,    DEFAULT,    ["saved-levels"];
     clients::session_is_registered_behind_a_backlog,     DEFAULT,    ["session-backlog"];
     clients::leases_are_kept_over_slow_links,            FIVE_NODES, ["renewal-timeout"];
