@@ -5736,8 +5736,7 @@ pub struct Operation {
     pub timeout_us: u64,
     #[prost(message, optional, tag = "3")]
     pub trace: ::core::option::Option<TraceContext>,
-    /// Set if the client cannot reach the leader. A follower then forwards leader-only requests to the leader. Versions
-    /// that predate this field return NOT_LEADER instead.
+    /// Set if the client cannot reach the leader. A follower then forwards leader-only requests to the leader.
     #[prost(bool, tag = "26")]
     pub forward: bool,
     #[prost(
