@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use d_engine_proto::v1;
+use data_encoding::HEXLOWER_PERMISSIVE;
 
 use super::raw::read_policy;
 use super::read::rest_of_limit;
@@ -84,8 +85,7 @@ impl Cursor {
     pub(super) fn parse(text: &str) -> Option<Self> {
         let (revision, rest) = text.split_once('-')?;
         let (returned, hex) = rest.split_once('-')?;
-        let byte = |at: usize| u8::from_str_radix(hex.get(at..at + 2)?, 16).ok();
-        let bound = (0..hex.len()).step_by(2).map(byte).collect::<Option<Bytes>>()?;
+        let bound = HEXLOWER_PERMISSIVE.decode(hex.as_bytes()).ok()?.into();
         Some(Self { revision: revision.parse().ok()?, returned: returned.parse().ok()?, bound })
     }
 
@@ -106,8 +106,7 @@ impl Cursor {
 
 impl fmt::Display for Cursor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}-{}-", self.revision, self.returned)?;
-        self.bound.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
+        write!(f, "{}-{}-{}", self.revision, self.returned, HEXLOWER_PERMISSIVE.encode(&self.bound))
     }
 }
 
