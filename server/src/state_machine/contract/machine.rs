@@ -72,7 +72,7 @@ where
     fn apply(&mut self, command: M::Command, context: &Context) -> Result<(), Violation> {
         let version = M::required_version(&command);
         expect_equal("a command must not require more than the machine's VERSION", &version.min(M::VERSION), &version)?;
-        let encoded = expect_ok("encoding the command", codec::encode(&command))?;
+        let encoded = expect_ok("encoding the command", codec::encode_command(&command))?;
         let decoded = || expect_ok("decoding the command", codec::read::<M::Command>(&encoded[..]));
         let response = self.reference.apply(decoded()?, context);
         let expect_same_result = |rule: &str, machine: &mut M, command| {

@@ -44,24 +44,18 @@ fn write_with(value: &impl Serialize, output: impl Write, bytes_mode: BytesMode)
     value.serialize(&mut serializer).map_err(io::Error::other)
 }
 
-/// Encodes a value without the checks of [`write()`]. Sessions cache responses, so members of every release must encode
-/// the same ones.
+/// Encodes a response, without the checks of [`write()`]. Sessions cache responses, so members of every release must
+/// encode the same ones.
 pub(crate) fn encode(value: &impl Serialize) -> io::Result<Vec<u8>> {
     let mut encoded = Vec::new();
     write_with(value, &mut encoded, BytesMode::Normal).map(|()| encoded)
 }
 
-/// Encodes a command, and verifies that it is decoded again with each `Some`. An undecodable command in the log would stop
-/// every member.
+/// Encodes a command with the checks of [`write()`], and verifies that it can be decoded again, because an undecodable
+/// command in the log would stop every member.
 pub(crate) fn encode_command<C: Serialize + DeserializeOwned>(command: &C) -> io::Result<Vec<u8>> {
     let mut encoded = Vec::new();
-    if let Err(loss) = write(command, &mut encoded) {
-        encoded = encode(command)?;
-        // A field with a `deserialize_with` may restore its `Some(None)`, which is then found in the decoded command too.
-        if write(&read::<C>(&encoded[..])?, io::sink()).is_ok() {
-            return Err(loss);
-        }
-    }
+    write(command, &mut encoded)?;
     // In the normal form, each byte of a `Vec<u8>` takes up to two bytes. The compact form, a MessagePack byte string,
     // is only a fallback for a command that would be too large, because some types, such as tagged enums, cannot read
     // it.

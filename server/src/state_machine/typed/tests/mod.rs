@@ -163,17 +163,3 @@ fn command_that_would_lose_a_some_is_rejected() {
     let error = codec::encode_command(&Patch { email: Some(None) }).unwrap_err().to_string();
     assert!(error.starts_with("the field `email` has a `Some` of an empty value"), "{error}");
 }
-
-#[test]
-fn command_that_restores_its_some_is_accepted() {
-    #[derive(Debug, PartialEq, Serialize, Deserialize)]
-    struct Patch {
-        #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "present")]
-        email: Option<Option<String>>,
-    }
-    fn present<'de, D: serde::Deserializer<'de>>(input: D) -> Result<Option<Option<String>>, D::Error> {
-        Option::deserialize(input).map(Some)
-    }
-    let clear = Patch { email: Some(None) };
-    assert_eq!(clear, codec::read(&codec::encode_command(&clear).unwrap()[..]).unwrap());
-}
