@@ -24,7 +24,7 @@ impl RaftNodeConfig {
     pub fn with_override_config(mut self, path: impl AsRef<Path>) -> Result<Self, ConfigError> {
         let (path, content) = read_config_file(path.as_ref())?;
         let at_line = |line| Place::File { path: path.clone(), line };
-        let document = parse_document(&content)
+        let document = parse_document(&content, keys::KEYS)
             .map_err(|(line, message)| ConfigError::Malformed { place: at_line(line), message })?;
         self.apply_table("", document.get_ref(), &|offset| at_line(Some(line_number(&content, offset))))?;
         if has_no_key(document.get_ref()) {
@@ -121,28 +121,31 @@ pub(super) fn read_config_file(path: &Path) -> Result<(PathBuf, String), ConfigE
     Err(rejected.unwrap_or(ConfigError::NotFound { path, with_extension }))
 }
 
-/// Parses the text of a file. An error has the line, counted from 1, and the key with its problem.
-pub(crate) fn parse_toml<T: DeserializeOwned>(content: &str) -> Result<T, (Option<usize>, String)> {
-    serde_path_to_error::deserialize(Deserializer::from(parse_document(content)?)).map_err(|error| {
+/// Parses the text of a file that may have these `keys`. An error has the line, counted from 1, and the key with its problem.
+pub(crate) fn parse_toml<T: DeserializeOwned>(content: &str, keys: &[&str]) -> Result<T, (Option<usize>, String)> {
+    serde_path_to_error::deserialize(Deserializer::from(parse_document(content, keys)?)).map_err(|error| {
         let line = error.inner().span().map(|span| line_number(content, span.start));
         (line, redacted(&format!("{}: {}", error.path(), error.inner().message())))
     })
 }
 
-fn parse_document(content: &str) -> Result<Spanned<DeTable<'_>>, (Option<usize>, String)> {
+fn parse_document<'a>(content: &'a str, keys: &[&str]) -> Result<Spanned<DeTable<'a>>, (Option<usize>, String)> {
     DeTable::parse(content).map_err(|error| {
         let line = error.span().map(|span| line_number(content, span.start));
-        (line, describe_syntax_error(&error, content).unwrap_or_else(|| redacted(error.message())))
+        (line, describe_syntax_error(&error, content, keys).unwrap_or_else(|| redacted(error.message())))
     })
 }
 
 /// Adds to the parser's message the key on that line, and the character at fault if it is not printable ASCII.
-fn describe_syntax_error(error: &Error, content: &str) -> Option<String> {
+fn describe_syntax_error(error: &Error, content: &str, keys: &[&str]) -> Option<String> {
     let span = error.span()?;
     let (before, rest) = content.split_at_checked(span.start)?;
-    let (name, value) = before.rsplit('\n').next()?.split_once('=').unwrap_or_default();
+    let line_start = before.rsplit('\n').next()?;
+    let value = line_start.split_once('=').map(|(_, value)| value);
+    let line = content[span.start - line_start.len()..].lines().next().unwrap_or_default();
+    let (name, _) = line.split_once('=').unwrap_or_default();
     // Text that is not the name of a key may be part of a secret.
-    let is_key = keys::KEYS.iter().any(|key| format!(".{key}").ends_with(&format!(".{}", name.trim())));
+    let is_key = keys.iter().any(|key| format!(".{key}").ends_with(&format!(".{}", name.trim())));
     let mut message = redacted(error.message());
     if is_key {
         message = format!("{}: {message}", name.trim());
@@ -151,7 +154,9 @@ fn describe_syntax_error(error: &Error, content: &str) -> Option<String> {
     let mut characters = rest.char_indices().take_while(|(at, _)| *at < span.len().max(1));
     Some(match characters.find(|(_, character)| !character.is_ascii_graphic() && !character.is_ascii_whitespace()) {
         Some((_, character)) => format!("{message}; unexpected {character:?}"),
-        None if is_key && !value.contains(['"', '\'']) => message + "; text needs quotes, and a number has no unit",
+        None if is_key && value.is_some_and(|value| !value.contains(['"', '\''])) => {
+            message + "; text needs quotes, and a number has no unit"
+        }
         None => message,
     })
 }

@@ -102,7 +102,7 @@ fn read(path: &Path) -> Result<Acl, TlsError> {
     let content = text::decode(&bytes).map_err(|error| invalid(error.to_string(), read_remedy))?;
     let remedy = "write a table for each name, such as [\"app.example.org\"], with the prefixes of keys that it may \
                   read = [\"shared/\"] and write = [\"app/\"], or with admin = true";
-    let acl: Acl = parse_toml(&content).map_err(|(line, problem)| {
+    let acl: Acl = parse_toml(&content, &["read", "write", "admin"]).map_err(|(line, problem)| {
         let line = line.map_or_else(String::new, |line| format!("line {line}: "));
         invalid(format!("{line}{problem}"), remedy)
     })?;
@@ -270,6 +270,8 @@ mod tests {
         for (text, words) in [
             ("[team]\n\nreads = [\"a\"]", ["line 3", "`reads`", "`read`"]),
             ("[team]\nread = \"a\"", ["line 2: team.read: ", "a sequence", "read = [\"shared/\"]"]),
+            ("[team]\nadmin = TRUE", ["line 2: admin: ", "invalid boolean", "admin = true"]),
+            ("[team]\nread = []\nread = []", ["line 3: read: ", "duplicate key", "access.toml"]),
             ("team = true", ["line 1: team: ", "a table with", "admin = true"]),
             ("# empty\n", ["tls.access_file", "access.toml", "no table"]),
         ] {
