@@ -215,6 +215,7 @@ fn end_with_parent() -> Result<(), SuperviseError> {
 
 /// Sends SIGTERM to this process when its parent is gone.
 #[cfg(not(target_os = "linux"))]
+#[expect(clippy::disallowed_methods, reason = "only its own thread sleeps, and no portable event tells of that end")]
 fn end_with_parent() -> Result<(), SuperviseError> {
     let parent = getppid();
     // A thread, because the process would wait for a task before it exits.
