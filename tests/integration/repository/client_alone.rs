@@ -9,13 +9,13 @@ use super::root;
 /// The crates that a program with the client alone compiles. Add one only if it is worth its time.
 const CLIENT_NEEDS: &str = "
 anyhow arc-swap archery async-trait atomic-waker base64 bitflags bytemuck bytes cfg-if core_detect d-engine
-d-engine-client d-engine-common d-engine-proto either encoding_rs equivalent fastrand fnv futures-channel futures-core
-futures-macro futures-sink futures-task futures-util getrandom h2 hashbrown hostname http http-body http-body-util
-httparse hyper hyper-timeout hyper-util imbl imbl-sized-chunks indexmap itertools itoa libc linux-raw-sys lock_api mio
-multiversion_no_op parking_lot parking_lot_core percent-encoding pin-project pin-project-internal
+d-engine-client d-engine-common d-engine-proto data-encoding either encoding_rs equivalent fastrand fnv futures-channel
+futures-core futures-macro futures-sink futures-task futures-util getrandom h2 hashbrown hostname http http-body
+http-body-util httparse hyper hyper-timeout hyper-util imbl imbl-sized-chunks indexmap itertools itoa libc linux-raw-sys
+lock_api mio multiversion_no_op parking_lot parking_lot_core percent-encoding pin-project pin-project-internal
 pin-project-lite proc-macro2 prost prost-derive quote rand_core rand_xoshiro resolv-conf rustix rustversion safe_arch
-scopeguard simdutf8 slab smallvec socket2 syn sync_wrapper tokio tokio-macros tokio-stream tokio-util tonic
-tonic-prost tower tower-layer tower-service tracing tracing-attributes tracing-core try-lock unicode-ident want wide
+scopeguard simdutf8 slab smallvec socket2 syn sync_wrapper tokio tokio-macros tokio-stream tokio-util tonic tonic-prost
+tower tower-layer tower-service tracing tracing-attributes tracing-core try-lock unicode-ident want wide
 ";
 
 /// The lines that `cargo tree` prints with these arguments.
