@@ -1,7 +1,7 @@
 //! etcd's own tests, with d-engine in the place of etcd's binary, and the comparison of its recovery procedures.
 //!
 //! They use fixed ports, name other hosts, and leave servers behind when they fail. So each test gets its own process,
-//! network and process namespace, and several can run at once. ETCD_JOBS says how many.
+//! network and process namespace, and several can run at once. E2E_JOBS says how many.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -57,7 +57,7 @@ pub fn run(x: &Checkout, suites: &[Suite]) -> Result<()> {
         Some(server) => x.caller.join(server),
         None => rust::build_binaries(x, &["d-engine"]).map(|_| x.debug().join("d-engine"))?,
     };
-    let (directory, jobs) = (x.create_dir(cached(x, "ETCD_TESTS", "etcd-tests"))?, go_jobs(x));
+    let (directory, jobs) = (x.create_dir(cached(x, "E2E_DIRECTORY", "etcd-tests"))?, go_jobs(x));
     let suites = if suites.is_empty() { Suite::value_variants() } else { suites };
     if suites.contains(&Suite::Recovery) {
         x.link(newest_etcd(x)?, directory.join("real-etcd"))?;
@@ -100,7 +100,7 @@ fn run_suite(x: &Checkout, suite: Suite, directory: &Path) -> Result<Vec<String>
         command.arg("-bin-dir").arg(directory);
         Test { name: name.to_owned(), command, log: logs.join(name) }
     };
-    let jobs = x.setting("ETCD_JOBS").map_or(Ok(JOBS_DEFAULT), |jobs| jobs.parse()).context("ETCD_JOBS")?;
+    let jobs = x.setting("E2E_JOBS").map_or(Ok(JOBS_DEFAULT), |jobs| jobs.parse()).context("E2E_JOBS")?;
     let started = Instant::now();
     let outcomes = run_all(tests.lines().filter(|name| !left_out.contains(name)).map(test).collect(), jobs.max(1))?;
 
