@@ -4,10 +4,11 @@ use std::future::ready;
 use std::rc::Rc;
 use std::time::Duration;
 
+use d_engine_client::NodeId;
 use d_engine_server::backup::{self, NewNode};
 use d_engine_tests::wait;
 
-use super::steps::{SECOND, assert_reached, members};
+use super::steps::{SECOND, assert_reached, elect, members};
 use crate::clock;
 use crate::cluster::Cluster;
 use crate::machine::Machine;
@@ -55,6 +56,27 @@ pub(super) async fn drills_stop_no_member(cluster: &'static Cluster) -> Result<(
     reboot(&other, 3 * SECOND).await;
     write(cluster).await;
     assert_eq!(cluster.members(), before);
+    Ok(())
+}
+
+/// A paused leader is taken for dead, and a copy of its data directory starts at its address. The copy has the same
+/// incarnation, so the voters cannot reject the leader as replaced when it resumes.
+pub(super) async fn paused_leader_ignores_the_election_of_its_copy(cluster: &'static Cluster) -> Result<(), String> {
+    const PAUSE: Duration = Duration::from_secs(20);
+    write(cluster).await;
+    let ([original, followers @ ..], resumption) = (members(cluster), clock::elapsed() + PAUSE);
+    original.pause(resumption);
+    cluster.model.borrow_mut().note_clone(&original);
+    let copy = cluster.add_successor(original.id);
+    copy.load_image(&original.take_image().expect("it has started"));
+    elect(&followers, PAUSE / 4).await;
+    wait::pass(PAUSE / 4).await;
+    let transfer = cluster.client().transfer_leadership().to(NodeId(copy.id)).await;
+    transfer.map_err(|error| format!("the copy does not lead: {error}"))?;
+    wait::pass(resumption.saturating_sub(clock::elapsed()) + 3 * SECOND).await;
+    assert_reached("vote/name-removed");
+    cluster.destroy(&original);
+    write(cluster).await;
     Ok(())
 }
 

@@ -91,6 +91,7 @@ pub(crate) const SCENARIOS: &[Scenario] = scenarios! {
     clients::work_outlives_its_client,                   DEFAULT,    ["running-work"];
     copies::staging_clones_stay_out_during_reboots,      DEFAULT,    ["confinement"];
     copies::drills_stop_no_member,                       DEFAULT,    ["former-quorum"];
+    copies::paused_leader_ignores_the_election_of_its_copy, DEFAULT, ["own-vote"];
     grace::kept_leases_outlast_leader_changes,           DEFAULT,    ["renewals"];
     grace::late_holders_extend_the_grace_period,         DEFAULT,    ["late-return"];
     grace::dead_holder_expires_between_leaders,          DEFAULT,    ["punctual-return"];
