@@ -189,7 +189,11 @@
               <goal>exec</goal>
             </goals>
             <configuration>
-              <executable>${project.basedir}/build</executable>
+              <executable>${project.basedir}/../scripts/xtask</executable>
+              <arguments>
+                <argument>kotlin</argument>
+                <argument>build</argument>
+              </arguments>
             </configuration>
           </execution>
         </executions>
