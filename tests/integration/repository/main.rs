@@ -10,6 +10,7 @@ mod doc_examples;
 mod docs;
 mod formats;
 mod helm;
+mod maven;
 mod sessions;
 mod tidy;
 mod troubleshooting;
