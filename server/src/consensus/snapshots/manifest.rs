@@ -19,6 +19,8 @@ use crate::storage::{LogPosition, StorageError, durable_file, file_checksum, io_
 pub(super) const FILE: &str = "MANIFEST";
 const MAGIC: &[u8] = b"d-engine snapshot 1\n";
 const FILES_MAX: usize = 65_536;
+/// A manifest cannot tell this position from a missing one. It is that of a founding member's initial membership.
+pub(super) const NO_POSITION: LogPosition = LogPosition { term: Term(0), index: LogIndex(0) };
 
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Manifest {
@@ -27,7 +29,7 @@ pub(crate) struct Manifest {
 
 impl Manifest {
     pub(super) fn new(wire: v1::SnapshotManifest) -> Result<Self, String> {
-        if wire.index == 0 && wire.term == 0 {
+        if (LogPosition { term: Term(wire.term), index: LogIndex(wire.index) }) == NO_POSITION {
             return Err("it names no log entry".into());
         }
         if wire.files.len() > FILES_MAX {

@@ -272,7 +272,8 @@ impl SnapshotStore {
     fn try_build(&self, state_machine: &dyn StateMachine) -> Result<Option<Arc<Snapshot>>, StorageError> {
         let _io_guard = self.file_io_gate.try_acquire()?;
         let _building = self.building.lock();
-        let Some(applied) = state_machine.applied().position else { return Ok(None) };
+        let applied = state_machine.applied().position.filter(|applied| *applied != manifest::NO_POSITION);
+        let Some(applied) = applied else { return Ok(None) };
         let current = self.current().filter(|current| current.position() >= applied && current.is_reusable());
         if current.is_some() {
             return Ok(current);

@@ -110,6 +110,16 @@ fn is_found_corrupt(snapshot: &Arc<Snapshot>) -> bool {
 }
 
 #[test]
+fn a_member_that_has_applied_only_its_initial_membership_has_no_snapshot_and_is_not_corrupt() {
+    let disk = Disk::new();
+    let Opened { kv, snapshots } = disk.open();
+    let content = EntryContent::Membership(Bytes::from_static(b"founders"));
+    kv.apply(&CommittedEntry { position: at(0, 0), content }).unwrap();
+    assert!(snapshots.build(&kv).unwrap().is_none());
+    assert_eq!((snapshots.is_state_corrupt(), snapshots.build_failure()), (false, None));
+}
+
+#[test]
 fn a_crash_at_any_step_of_building_leaves_the_last_snapshot_or_the_new_one() {
     let disk = Disk::new();
     // More than is applied below: the log never ends before the state.

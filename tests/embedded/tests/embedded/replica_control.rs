@@ -298,6 +298,8 @@ async fn members_take_turns_at_their_snapshots() {
             .push(Replica::start(config, Journal::<0> { saves: saves.clone(), ..Journal::default() }).await.unwrap());
     }
     replicas[0].execute(Command::Record).await.unwrap();
+    // A quorum need not include this member, which can save only what it has applied.
+    assert_eq!(replicas[2].read(|journal| journal.entries.len()).await.unwrap(), 1);
     let (gate, mut begun) = (saves.gate.lock().await, saves.begun.subscribe());
     let consensus = replicas[2].engine().consensus().unwrap();
     let (saved, ()) = tokio::join!(consensus.trigger_snapshot(), async {
