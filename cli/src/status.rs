@@ -98,7 +98,7 @@ pub(crate) async fn run(status: StatusArgs, args: &ClientArgs) -> Result<(), Fai
     let with = |cause| rows.iter().find(|row| failure(row) == Some(cause));
     let hint = match (with(NoStatus::Unauthenticated), with(NoStatus::Unreachable)) {
         (Some(_), _) => format!(" {}", args.credentials_hint()),
-        (None, Some(row)) => endpoint_hint(&[&row.address]),
+        (None, Some(_)) => endpoint_hint(&args.endpoints()),
         (None, None) => String::new(),
     };
     Err(Failure::Unhealthy(format!("{problem}{hint}")))

@@ -335,6 +335,15 @@ fn a_variable_that_a_bad_value_came_from_is_named() {
 }
 
 #[test]
+fn status_quotes_every_endpoint_of_the_variable() {
+    let (first, second) = (stranger(), stranger());
+    let mut command = Command::new(PROGRAM);
+    command.env("D_ENGINE_ENDPOINTS", format!("{first},{second}"));
+    let (_, message) = code_and_message(command.args(["status", "--timeout", "2s"]).output().unwrap());
+    assert!(message.contains(&format!("D_ENGINE_ENDPOINTS is set to {first}, {second}.")), "{message}");
+}
+
+#[test]
 fn a_backup_tells_how_many_keys_it_has() {
     let server = Server::start();
     server.text(&["kv", "put", "k", "v"]);
