@@ -53,7 +53,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "The leader changes frequently"
-          description: "Disk or network latency is too high for the leader lease. Compare d_engine_log_write_duration_seconds with raft.read_consistency.lease_duration_ms."
+          description: "Disk or network latency is too high for the leader timeout. Compare d_engine_log_write_duration_seconds with raft.election.leader_timeout."
       - alert: DEngineSlowDisk
         expr: histogram_quantile(0.99, sum by (namespace, instance, le) (rate(d_engine_log_write_duration_seconds_bucket{job="d-engine"}[5m]))) > 0.05
         for: 5m
