@@ -53,6 +53,10 @@ func dEngineCommand(c *Cluster, member int) *exec.Cmd {
 		command.Env = append(command.Environ(), "D_ENGINE__TLS__CERT_FILE="+files.certificate,
 			"D_ENGINE__TLS__KEY_FILE="+files.key, "D_ENGINE__TLS__PEER_CA_FILE="+files.CA, "D_ENGINE__TLS__PEER_NAME="+peerName)
 	}
+	if c.Hosts != nil {
+		// Like etcd's members, these serve the benchmark's other namespaces without TLS. 0.8.0 would reject the flag.
+		command.Env = append(command.Environ(), "D_ENGINE_INSECURE=true")
+	}
 	if c.Retention > 0 {
 		command.Env = append(command.Environ(), fmt.Sprint("D_ENGINE__RAFT__STATE_MACHINE__HISTORY__RETENTION_MS=", c.Retention.Milliseconds()))
 	}
