@@ -48,7 +48,7 @@ func blocks(r report.Report, languages matrix.Results) map[string]string {
 		t := r.Table(name)
 		return withCommand(t, matching(rowsOf(t, metrics...), pattern), etcdColumns)
 	}
-	const mainRows = `^(puts|one put|strongest|one strongest|put until|servers' CPU per put, 64|servers' anon)`
+	const etcdClientRows = `^(puts|one put|strongest|one strongest|weakest|put until|fan-out: events|servers' CPU per put, 64|servers' anon)`
 	return map[string]string{
 		"conditions":     conditions(peers),
 		"summary":        summary(peers),
@@ -56,8 +56,7 @@ func blocks(r report.Report, languages matrix.Results) map[string]string {
 		"languages":      languages.Summary(),
 		"peers":          withCommand(peers, matching(peersRows, `connection|^one|watch|fan-out|anonymous`), peersColumns, toBestPeer),
 		"failover":       show(peers, matching(peersRows, `SIGKILL`), peersColumns, toBestPeer),
-		"etcd-client":    show(peers, matching(peersRows, mainRows+`|^weakest|^fan-out: events`), []string{dEngine + viaEtcdAPI, etcd}, etcdAPIToEtcd),
-		"plain":          show(peers, matching(peersRows, mainRows), []string{plain, dEngine}, plainToPGO),
+		"etcd-client":    show(peers, matching(peersRows, etcdClientRows), []string{dEngine + viaEtcdAPI, etcd}, etcdAPIToEtcd),
 		"shared":         withCommand(r.Table(sharedPart.name), matching(sharedRows(sharedSteps), `callers`), etcdColumns, toEtcd),
 		"embedded":       withCommand(embedded, embeddedRows(embedded), nil),
 		"zones":          byName(latencyPart.name, `, (median|p99)$`, report.Milliseconds),
@@ -112,7 +111,7 @@ func summary(peers *report.Table) string {
 		newRow("Latency of the most consistent read", oneGet, report.P50),
 		newRow("Failover after the leader crashes", failover, report.P50),
 	}
-	return peers.Markdown(report.View{Rows: rows, Columns: slices.Insert(slices.Clone(peersColumns), 1, plain), Digits: publishedDigits})
+	return peers.Markdown(report.View{Rows: rows, Columns: peersColumns, Digits: publishedDigits})
 }
 
 // The README's table of the embedded engine.
