@@ -30,9 +30,9 @@
     <kotlin.compiler.daemon>false</kotlin.compiler.daemon>
     <kotlin.compiler.incremental>true</kotlin.compiler.incremental>
     <!-- Spring Boot sets the versions of Kotlin's libraries in a project, and code compiled against later ones fails there.
-         Spring Boot 4.2 has these coroutines and the standard library 2.4. -->
-    <coroutines.version>1.11.0</coroutines.version>
-    <kotlin.compiler.apiVersion>2.4</kotlin.compiler.apiVersion>
+         Spring Boot 4.0 has these coroutines and the standard library 2.2. -->
+    <coroutines.version>1.10.2</coroutines.version>
+    <kotlin.compiler.apiVersion>2.2</kotlin.compiler.apiVersion>
   </properties>
 
   <dependencies>

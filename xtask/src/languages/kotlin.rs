@@ -21,9 +21,25 @@ const QUICK_JVM: [&str; 2] = ["-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC"];
 /// The build directory of the profile `stage` in kotlin/pom.xml.
 const TESTED: &str = "kotlin/target/stage";
 
-/// Spring Boot sets the versions of Kotlin's libraries, which may be older than the client asks for.
+/// The oldest supported line of Spring Boot, which replaces the versions of Kotlin's libraries with its own.
 const SPRING_BOOT: &str = "<parent><groupId>org.springframework.boot</groupId>\
-    <artifactId>spring-boot-starter-parent</artifactId><version>4.2.1</version></parent>";
+    <artifactId>spring-boot-starter-parent</artifactId><version>4.0.10</version></parent>";
+
+/// Puts and gets work with any coroutines. Watches and leader work fail with older ones than the client was built with.
+const WATCH_AND_LEAD: &str = r#"
+import module java.base;
+
+public class WatchAndLead {
+    public static void main(String[] none) throws InterruptedException {
+        var seen = new CompletableFuture<Object>().orTimeout(60, TimeUnit.SECONDS);
+        try (var client = dengine.javaapi.DEngineClient.create();
+                var _ = client.watch(dengine.Keys.prefix("led"), it -> seen.complete(it.getEvents().get(0).getKey()))) {
+            client.lead("election", "candidate", _ -> client.put("led", "yes"));
+            seen.join();
+        }
+        IO.println(seen.join());
+    }
+}"#;
 
 const START_CLUSTER: &str =
     "class Packaged { public static void main(String[] none) { new dengine.testing.DEngineCluster().close(); } }";
@@ -234,8 +250,9 @@ pub fn release(x: &Checkout, release: &Release) -> Result<()> {
         &project,
         x.read_file(&project)?.replace("</modelVersion>", &format!("</modelVersion>{SPRING_BOOT}")),
     )?;
-    run("settings-java", "-Dexec.mainClass=Greeting", "hello", "hello")?;
-    println!("Java: the same with Spring Boot");
+    x.write_file(work.join("settings-java/src/main/java/WatchAndLead.java"), WATCH_AND_LEAD)?;
+    run("settings-java", "-Dexec.mainClass=WatchAndLead", "led", "led")?;
+    println!("Java: a watch and leader work with Spring Boot");
 
     let (jar, x) = (x.path(format!("kotlin/target/d-engine-{version}.jar")), x.at(work));
     cmd!(x, "jar --extract --file {jar} META-INF/LICENSES-linked").run()?;
