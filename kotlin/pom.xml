@@ -6,7 +6,7 @@
   <groupId>example.dengine</groupId>
   <artifactId>d-engine</artifactId>
   <!-- The version of the workspace; a test compares them. -->
-  <version>0.9.0</version>
+  <version>0.10.0</version>
   <name>d-engine</name>
   <description>The client of d-engine for Kotlin and Java</description>
   <licenses>

@@ -14,7 +14,7 @@ patches:
     patch: |-
       - op: replace
         path: /spec/template/spec/containers/0/image
-        value: d-engine-lead:0.9.0
+        value: d-engine-lead:0.10.0
       - op: replace
         path: /spec/template/spec/containers/0/env/0/value
         value: ""

@@ -42,7 +42,7 @@ spec:
                   matchLabels: { app.kubernetes.io/name: d-engine, app.kubernetes.io/component: member }
       containers:
         - name: d-engine
-          image: d-engine:0.9.0
+          image: d-engine:0.10.0
           imagePullPolicy: IfNotPresent
           terminationMessagePolicy: FallbackToLogsOnError
           # A node's id is its pod's ordinal plus one. The id never changes, and the volume belongs to that id. Members
