@@ -11,7 +11,7 @@ import {
   writeIf,
 } from "./conditional.js";
 import { Election } from "./election.js";
-import { invalid, removed } from "./error.js";
+import { invalid } from "./error.js";
 import * as pb from "./generated/messages.js";
 import { checkWork, claim, KeptLease, Lock, type LockOptions, type Work } from "./held.js";
 import { History, type HistoryOptions, type HistoryPage, type HistoryPageOptions, historyPage } from "./history.js";
@@ -167,7 +167,7 @@ export class Client implements AsyncDisposable {
   /**
    * Reads the puts and deletions of a key or a range, newest first, including keys that no longer exist. If a history rule
    * covers a key, its changes outlast compaction and have a time and an author. Otherwise its history is what compaction has
-   * left. A loop fetches pages on demand, and the timeout applies to each. A member of version 0.8.0 responds with `Unsupported`.
+   * left. A loop fetches pages on demand, and the timeout applies to each.
    */
   history(keys: Keys | Bytes, options: HistoryOptions = {}): History {
     checked(options, "history");
@@ -367,11 +367,6 @@ export class Client implements AsyncDisposable {
     checked(options, "a lock");
     const request = { ...claim(name, options.value ?? "", options), now: true };
     return new Lock(...(await this.#scope.open(pb.requests.lock, request, options)));
-  }
-
-  /** @internal `await using` would accept an `undefined` from it, and run its block without the lock. */
-  tryLock(): never {
-    throw removed("`tryLock`", 'call `lockNow`, which fails with the code "Locked" if another client holds the lock');
   }
 
   /**

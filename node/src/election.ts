@@ -1,7 +1,7 @@
 /** Leader election. */
 
 import type { Buffer } from "node:buffer";
-import { type DEngineError, removed } from "./error.js";
+import type { DEngineError } from "./error.js";
 import * as pb from "./generated/messages.js";
 import { type CampaignOptions, checkWork, claim, FencingToken, Lock, type Work } from "./held.js";
 import { stoppable } from "./iteration.js";
@@ -88,11 +88,6 @@ export class Election {
   async withLeadership<T>(value: Bytes, work: Work<Leadership, T>, options: CampaignOptions = {}): Promise<T> {
     checkWork(work);
     return await (await this.campaign(value, options)).runBlock(work);
-  }
-
-  /** @internal The clients in other languages have this name for `keepLeading`. */
-  lead(): never {
-    throw removed("`lead`", "call `keepLeading` to campaign again after each loss, or `withLeadership` for one term");
   }
 
   /** The current leader, if there is one. */

@@ -65,11 +65,6 @@ function numbered(outcome: Outcome, message: string, more: ErrorOptions & Partia
   return new DEngineError(code ?? "Unrecognized", outcome, text, more);
 }
 
-/** The error for a name that the API lacks, where `undefined` or the runtime's own error would not name the remedy. */
-export function removed(name: string, remedy: string): TypeError {
-  return new TypeError(`d-engine has no ${name}: ${remedy}`);
-}
-
 /** The text of anything that was thrown. */
 export function describe(error: unknown): string {
   // `instanceof` misses the errors of another realm, such as that of a test runner.

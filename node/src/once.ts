@@ -1,6 +1,6 @@
 /** Scheduled jobs that run once, although several replicas start them. */
 
-import { DEngineError, describe, invalid, removed } from "./error.js";
+import { DEngineError, describe, invalid } from "./error.js";
 import * as pb from "./generated/messages.js";
 import { checkWork, FencingToken, Leased, type Work } from "./held.js";
 import { checked } from "./names.js";
@@ -132,14 +132,12 @@ export class JobRun extends Leased {
     await this.giveUp(options);
   }
 
-  /** @internal */
-  release(): never {
-    throw this.#misused("`release` for the run of a job");
-  }
-
-  /** @internal */
+  /** @internal The caller will not end this run in another way, and it would block all later runs of this job. */
   get [Symbol.asyncDispose](): never {
-    throw this.#misused("`await using` for the run of a job");
+    this.endInBackground();
+    throw new TypeError(
+      "the run of a job does not support `await using`: call `execute` or `finish`, which record the result, or else `abandon`",
+    );
   }
 
   /** The only argument of `finish` may also be what the work has thrown, and then the caller will not try again. */
@@ -151,12 +149,6 @@ export class JobRun extends Leased {
       const message = `${(error as Error).message}; to record an object as the failure, call \`finish(object, {})\``;
       throw new DEngineError("InvalidArgument", "notApplied", message);
     }
-  }
-
-  /** The caller will not end this run in another way, and it would block all later runs for as long as the process lives. */
-  #misused(name: string): TypeError {
-    this.endInBackground();
-    return removed(name, "call `execute` or `finish`, which record the result, or else `abandon`");
   }
 }
 

@@ -1,6 +1,5 @@
 /** One page of a range, for applications that page by themselves. */
 
-import { removed } from "./error.js";
 import type * as pb from "./generated/messages.js";
 import type { ReadOptions } from "./options.js";
 import type { RangeOptions } from "./txn.js";
@@ -28,20 +27,5 @@ export class RangePage {
     this.revision = revision;
     this.kvs = kvs;
     this.cursor = cursor || undefined;
-  }
-
-  /** @internal A loop would take `undefined` for the last page. */
-  get more(): never {
-    throw removed("`more` in a page", "test whether its `cursor` is set");
-  }
-
-  /** @internal */
-  get next(): never {
-    throw removed("`next` in a page", "pass its `cursor` to `rangePage`");
-  }
-
-  /** @internal */
-  get count(): never {
-    throw removed("`count` in a page", "call the client's `count`");
   }
 }

@@ -111,7 +111,6 @@ describe("with one node", () => {
     await client.delete("c");
     const second = await client.rangePage({ all: true }, { limit: 2, cursor: first.cursor });
     assert.deepEqual([keysOf(first.kvs), keysOf(second.kvs), second.cursor], ["ab", "c", undefined]);
-    for (const name of ["more", "next"]) assert.throws(() => Reflect.get(first, name), /`cursor`/);
   });
 
   test("a cache throws outside its range, and once its client is closed", async () => {
@@ -125,14 +124,6 @@ describe("with one node", () => {
     assert.throws(() => cache.range(), { code: "Closed" });
   });
 
-  test("tryLock and lead throw, and name their replacements", () => {
-    const client = cluster.client();
-    // @ts-expect-error: the declarations lack it
-    assert.throws(() => client.tryLock("job"), { name: "TypeError", message: /`lockNow`/ });
-    // @ts-expect-error: the declarations lack it
-    assert.throws(() => client.election("job").lead("", assert.fail), /`keepLeading`.*`withLeadership`/);
-  });
-
   test("a run that is closed like a lock throws, and does not block its job", async () => {
     const client = cluster.client();
     const scope = async (): Promise<void> => {
@@ -141,11 +132,8 @@ describe("with one node", () => {
       assert.fail("the block has run");
     };
     await assert.rejects(scope, { name: "TypeError", message: /`execute`/ });
-    const second = await won(client, "report");
-    // @ts-expect-error: the declarations lack it
-    assert.throws(() => second.release(), /`abandon`/);
     await (await won(client, "report")).abandon({ timeoutMs });
-    assert.equal((await won(client, "report")).record.attempt, 4);
+    assert.equal((await won(client, "report")).record.attempt, 3);
   });
 
   test("finish tells its options from an error", async () => {

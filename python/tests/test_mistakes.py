@@ -61,15 +61,6 @@ def test_lock_is_no_decorator(client: Any) -> None:
         aio.Client().lock("job")(print)
 
 
-def test_cancel_on_loss_names_its_replacement(prefix: str) -> None:
-    async def work() -> None:
-        async with aio.Client(call_timeout=PATIENCE) as client, client.lock(prefix) as guard, guard.cancel_on_loss():
-            pass
-
-    with pytest.raises(TypeError, match="by itself"):
-        asyncio.run(work())
-
-
 def test_decorator_rejects_a_function_that_would_run_after_the_release(client: d_engine.Client) -> None:
     async def coroutine() -> None: ...
 

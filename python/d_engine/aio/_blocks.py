@@ -7,7 +7,7 @@ from collections.abc import Callable, Coroutine
 from contextlib import AbstractAsyncContextManager
 from functools import wraps
 from itertools import takewhile
-from typing import TYPE_CHECKING, Any, NoReturn
+from typing import TYPE_CHECKING, Any
 
 from d_engine import _native
 from d_engine._entered import callers, is_held_by
@@ -68,11 +68,6 @@ class AsyncUsage(ABC):
 
         def __exit__(self, *_: object) -> None:
             pass
-
-        def cancel_on_loss(self) -> NoReturn:
-            """Raises `TypeError`: `async with guard` cancels its block at a loss."""
-            self._abandon()
-            raise TypeError("`async with guard` cancels its block at a loss by itself: remove `guard.cancel_on_loss()`")
 
 
 class LossCanceller:

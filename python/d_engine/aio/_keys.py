@@ -200,8 +200,7 @@ class KeyRequests:
         history is what compaction has left. The result's `begin` says where the history begins.
 
         It returns only the changes after `after_revision` and up to `revision`, both of which may have been compacted.
-        Iteration fetches pages on demand, and `timeout` applies to each page. A member of version 0.8.0 responds with
-        `Unsupported`.
+        Iteration fetches pages on demand, and `timeout` applies to each page.
         """
         keys, read = (key, prefix, between), (consistency, min_revision, revision)
 
