@@ -45,8 +45,7 @@ type History struct {
 // compaction has left.
 //
 // The methods of the result send the requests, with ctx. The call timeout applies to each page. AtRevision sets the
-// newest revision whose changes are returned, which may have been compacted. A member of version 0.8.0 responds with
-// ErrUnsupported.
+// newest revision whose changes are returned, which may have been compacted.
 func (c *Client) History(ctx context.Context, keys Keys, options ...HistoryOption) *History {
 	request := newHistory(keys, options)
 	return &History{readPage: func(cursor string) (*HistoryPage, error) { return request.pageAt(ctx, c, cursor) }}

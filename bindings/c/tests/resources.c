@@ -102,7 +102,7 @@ static void pages_continue_through_a_compaction(void) {
     assert(is(d_engine_answer_key_value(answer)->value, "new"));
     d_engine_answer_free(answer);
 
-    // The struct of 0.8.0 ends before the option, and its padding may hold anything.
+    // The struct of an older header ends before the option, and its padding may hold anything.
     options.size = offsetof(d_engine_range_options, through_compaction);
     size_t padding = offsetof(d_engine_range_options, keys_only) + 1;
     memset((char *)&options + padding, 0xff, options.size - padding);

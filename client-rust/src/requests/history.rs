@@ -184,7 +184,7 @@ impl Client {
     /// ```
     ///
     /// # Errors
-    /// The same as for [`get`](Self::get), except `Compacted`, and also `Unsupported` from a member of version 0.8.0.
+    /// The same as for [`get`](Self::get), except `Compacted`.
     pub fn history(&self, key: impl IntoBytes) -> History {
         self.history_range(KeyRange::key(key))
     }

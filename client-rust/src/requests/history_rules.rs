@@ -83,8 +83,7 @@ impl Client {
     /// ```
     ///
     /// # Errors
-    /// The same as for [`put`](Self::put), and also `InvalidArgument` for an empty prefix, `Unsupported` from a leader of
-    /// version 0.8.0, and `Unavailable` while another member is too old for history rules.
+    /// The same as for [`put`](Self::put), and also `InvalidArgument` for an empty prefix.
     pub fn keep_history(&self, prefix: impl IntoBytes, retention: Duration) -> ChangeHistory {
         let retention_ms = u64::try_from(retention.as_millis()).unwrap_or(u64::MAX);
         self.change_history(Change::Keep(v1::KeepHistory { prefix: prefix.into_bytes(), retention_ms }))

@@ -13,8 +13,7 @@ extension Client {
     /// }
     /// ```
     ///
-    /// The iteration needs the permission to read the key. It throws ``DEngineError/Kind/unsupported`` if it reaches a
-    /// member of version 0.8.0.
+    /// The iteration needs the permission to read the key.
     ///
     /// - Parameters:
     ///   - options: Their revision is the newest one whose changes are returned. It may have been compacted.

@@ -306,8 +306,7 @@ public class Client private constructor(
      * history is what compaction has left. [History.begin] says how far back it is complete.
      *
      * It returns the changes after [afterRevision] and up to [revision], which may have been compacted. A [limit] of 0 means no
-     * limit, and the [timeout] applies to each page. It needs the permission to read all of the keys, and fails with
-     * [ErrorKind.UNSUPPORTED] if it reaches a member of version 0.8.0.
+     * limit, and the [timeout] applies to each page. It needs the permission to read all of the keys.
      */
     public fun history(
         keys: Keys,

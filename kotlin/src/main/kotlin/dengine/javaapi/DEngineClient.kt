@@ -178,7 +178,7 @@ public class DEngineClient internal constructor(
      *
      * If a history rule covers the key, its changes outlast compaction, and have a time and an author. Otherwise the history is
      * what compaction has left. [HistoryIterable.begin] says how far back it is complete. It needs the permission to read the
-     * key, and fails with `UNSUPPORTED` if it reaches a member of version 0.8.0.
+     * key.
      */
     @JvmOverloads
     public fun history(key: String, options: HistoryOptions = HistoryOptions.builder().build()): HistoryIterable =
