@@ -25,14 +25,14 @@ func selection(command string) string {
 
 func TestArgumentsSelectSystemsAndWorkloads(t *testing.T) {
 	for command, want := range map[string]string{
-		"peers --only fail-over --kills 3 --keys 0":         "d-engine,d-engine/etcd-api,etcd peers failover",
+		"peers --only failover --kills 3 --keys 0":          "d-engine,d-engine/etcd-api,etcd peers failover",
 		"peers --only hot --seconds 0.5 -systems etcd":      "etcd peers hot key",
-		"peers -before c -only eventual,follower":           "d-engine,before peers weakest get, watch on a follower",
+		"peers -before c -only weakest,follower":            "d-engine,before peers weakest get, watch on a follower",
 		"peers -plain c -only lease,fan-out":                "plain,d-engine,d-engine/etcd-api,etcd peers lease get, watch fan-out",
 		"peers --churn-seconds 9 --only none -systems etcd": "etcd churn",
 		"peers -rounds 0 -keys 9 -only put -systems etcd":   "etcd many-keys put",
 		"shared 5 3 put":                          "d-engine,d-engine/etcd-api,etcd shared put, put until a watch has it",
-		"shared -systems etcd 1 1 serializable":   "etcd shared eventual get",
+		"shared -systems etcd 1 1 eventual":       "etcd shared eventual get",
 		"growth -only d-engine values=192 leases": "d-engine growth/values,growth/leases",
 		"production locks -before c latency":      "d-engine,d-engine/etcd-api,etcd latency,locks",
 	} {

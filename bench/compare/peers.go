@@ -102,7 +102,7 @@ func definePeers(s *settings, flags *flag.FlagSet) func([]string) error {
 		s.steps = slices.DeleteFunc(slices.Clone(peersSteps), func(step step) bool {
 			// The hot key runs only on request, because its puts would add to the memory at rest.
 			return step.Point == hotKey && *only == "" || step.Point == failover && s.kills == 0 ||
-				!slices.ContainsFunc(strings.Split(*only, ","), func(text string) bool { return step.matches(strings.Contains, text) })
+				!slices.ContainsFunc(strings.Split(*only, ","), func(text string) bool { return strings.Contains(step.Workload, text) })
 		})
 		if len(s.steps) > 0 {
 			s.parts = append(s.parts, peersPart)

@@ -13,18 +13,18 @@ import (
 
 // Gets come first, so that they do not pay for the background work that puts leave. The failover disconnects the clients.
 var peersSteps = []step{
-	{oneGet, "linearizable get", getAny(client.Strongest).measure},
-	{strongestGets, "linearizable get", getAny(client.Strongest).measure},
-	{oneLeaseGet, "leader-only get", measureLeaderOnlyGets},
-	{leaseGets, "leader-only get", measureLeaderOnlyGets},
-	{weakestGets, "eventual get", getAny(client.Weakest).measure},
-	{onePut, "", putAny(usualKeys).measure},
-	{puts, "", putAny(usualKeys).measure},
-	{hotKey, "", putAny(1).measure},
-	{atRest, "", measureAtRest},
-	{followerWatch, "", measureWatch},
-	{fanOut, "", measureFanOut},
-	{failover, "fail-over", measureFailover},
+	{oneGet, getAny(client.Strongest).measure},
+	{strongestGets, getAny(client.Strongest).measure},
+	{oneLeaseGet, measureLeaderOnlyGets},
+	{leaseGets, measureLeaderOnlyGets},
+	{weakestGets, getAny(client.Weakest).measure},
+	{onePut, putAny(usualKeys).measure},
+	{puts, putAny(usualKeys).measure},
+	{hotKey, putAny(1).measure},
+	{atRest, measureAtRest},
+	{followerWatch, measureWatch},
+	{fanOut, measureFanOut},
+	{failover, measureFailover},
 }
 
 // Starts a cluster with that many keys. Client i connects to member i modulo the cluster's size.

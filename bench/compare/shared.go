@@ -26,13 +26,13 @@ var shared = benchmark{
 const manyCallers = 1000
 
 var sharedSteps = []step{
-	{at("linearizable get", 1), "linearizable range", getAny(client.Strongest).measure},
-	{at("linearizable get", manyCallers), "linearizable range", getAny(client.Strongest).measure},
-	{at("eventual get", 1), "serializable range", getAny(client.Weakest).measure},
-	{at("eventual get", manyCallers), "serializable range", getAny(client.Weakest).measure},
-	{at("put", 1), "", putAny(usualKeys).measure},
-	{at("put", manyCallers), "", putAny(usualKeys).measure},
-	{at("put until a watch has it", 1), "put until a watch shows it", measureOwnWatch},
+	{at("linearizable get", 1), getAny(client.Strongest).measure},
+	{at("linearizable get", manyCallers), getAny(client.Strongest).measure},
+	{at("eventual get", 1), getAny(client.Weakest).measure},
+	{at("eventual get", manyCallers), getAny(client.Weakest).measure},
+	{at("put", 1), putAny(usualKeys).measure},
+	{at("put", manyCallers), putAny(usualKeys).measure},
+	{at("put until a watch has it", 1), measureOwnWatch},
 }
 
 var sharedPart = part{
@@ -68,7 +68,7 @@ func defineShared(s *settings, flags *flag.FlagSet) func([]string) error {
 			all = slices.Concat(all, kubernetesSteps)
 		}
 		s.steps = slices.DeleteFunc(slices.Clone(all), func(step step) bool {
-			return len(arguments) == 3 && !step.matches(strings.HasPrefix, arguments[2])
+			return len(arguments) == 3 && !strings.HasPrefix(step.Workload, arguments[2])
 		})
 		if len(s.steps) == 0 {
 			return fmt.Errorf("no workload begins with %q; the workloads are: %s", arguments[2], workloadNames(all))

@@ -29,9 +29,9 @@ import (
 const token = "administrator"
 
 var kubernetesSteps = []step{
-	{at("kube-apiserver: create an object", 1), "", measureKubernetes((*kubernetes).createObject)},
-	{at("kube-apiserver: create an object", 100), "", measureKubernetes((*kubernetes).createObject)},
-	{at("kube-apiserver: list 1000 objects", 1), "", measureKubernetes((*kubernetes).listObjects)},
+	{at("kube-apiserver: create an object", 1), measureKubernetes((*kubernetes).createObject)},
+	{at("kube-apiserver: create an object", 100), measureKubernetes((*kubernetes).createObject)},
+	{at("kube-apiserver: list 1000 objects", 1), measureKubernetes((*kubernetes).listObjects)},
 }
 
 // A kube-apiserver has its own etcd client, so only those columns have results.

@@ -26,13 +26,7 @@ const (
 // One measurement of a round.
 type step struct {
 	report.Point
-	// The workload's name in earlier releases, which still selects it.
-	formerly string
-	measure  func(*trial, report.Point)
-}
-
-func (s step) matches(match func(name, text string) bool, text string) bool {
-	return match(s.Workload, text) || match(s.formerly, text)
+	measure func(*trial, report.Point)
 }
 
 func workloadNames(steps []step) string {

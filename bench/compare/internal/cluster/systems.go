@@ -54,7 +54,7 @@ func dEngineCommand(c *Cluster, member int) *exec.Cmd {
 			"D_ENGINE__TLS__KEY_FILE="+files.key, "D_ENGINE__TLS__PEER_CA_FILE="+files.CA, "D_ENGINE__TLS__PEER_NAME="+peerName)
 	}
 	if c.Hosts != nil {
-		// Like etcd's members, these serve the benchmark's other namespaces without TLS. 0.8.0 would reject the flag.
+		// Like etcd's members, these serve the benchmark's other namespaces without TLS.
 		command.Env = append(command.Environ(), "D_ENGINE_INSECURE=true")
 	}
 	if c.Retention > 0 {

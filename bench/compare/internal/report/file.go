@@ -22,7 +22,7 @@ type entry struct {
 	Rounds                                             []Sample
 }
 
-// Load reads a report. A file that is missing or empty has no tables, and neither has that of a release before 0.8.0.
+// Load reads a report. A file that is missing or empty has no tables.
 func Load(path string) (r Report, err error) {
 	text, err := os.ReadFile(path)
 	if errors.Is(err, fs.ErrNotExist) || err == nil && len(text) == 0 {
@@ -36,9 +36,6 @@ func Load(path string) (r Report, err error) {
 		return nil, fmt.Errorf("cannot read the report %s: %w", path, err)
 	}
 	for _, e := range entries {
-		if e.Table == "" {
-			continue
-		}
 		t := r.Table(e.Table)
 		if t.Points == nil {
 			t.Machine, t.Command, r = e.Machine, e.Command, append(r, t)
@@ -98,8 +95,6 @@ func (t *Table) entry(p Point, c Column) map[Metric]any {
 	e := map[Metric]any{
 		"table": t.Name, "machine": t.Machine, "command": t.Command,
 		"workload": p.Workload, "callers": p.Callers, "column": c.Name, "system": c.system(), "version": c.Version,
-		// Every entry of earlier releases' reports has these.
-		Throughput: 0, P50: 0, P99: 0, Resident: 0, ServerCPU: 0,
 	}
 	var rounds []Sample
 	for _, sample := range t.Samples(p, c.Name) {

@@ -108,7 +108,7 @@ func save(t *testing.T, path string, tables ...*Table) {
 	}
 }
 
-func TestReportKeepsTheReleasedFields(t *testing.T) {
+func TestEntryHasItsCellAndOnlyTheMeasuredMetrics(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "report.json")
 	save(t, path, twoRounds("peers"))
 	text, _ := os.ReadFile(path)
@@ -118,7 +118,7 @@ func TestReportKeepsTheReleasedFields(t *testing.T) {
 	}
 	for field, want := range map[string]any{
 		"workload": "put", "system": "d-engine", "callers": 64.0, "version": "d-engine 1",
-		"ops_per_s": 300.0, "p50_us": 0.0, "p99_us": 0.0, "rss_mib": 0.0, "cpu_us_per_op": 0.0,
+		"ops_per_s": 300.0, "rss_mib": nil,
 	} {
 		if got := entries[0][field]; got != want {
 			t.Errorf("%s is %v, not %v", field, got, want)
@@ -128,9 +128,6 @@ func TestReportKeepsTheReleasedFields(t *testing.T) {
 
 func TestSavingReplacesOnlyItsOwnTable(t *testing.T) {
 	path, again := filepath.Join(t.TempDir(), "report.json"), newTable("first")
-	if err := os.WriteFile(path, []byte(`[{"workload": "of an earlier release"}]`), 0o600); err != nil {
-		t.Fatal(err)
-	}
 	again.Add(puts, "etcd", Sample{Throughput: 1})
 	save(t, path, twoRounds("first"), twoRounds("second"), again)
 	r, err := Load(path)
