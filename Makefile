@@ -52,8 +52,8 @@ test: setup-test ## Tests the server, the CLI and the Rust client, with real clu
 test-%: setup-% ## Tests one client: c, go, kotlin (with Java), node, python or swift
 	@$(XTASK) test-client $*
 
-test-all: setup-all ## Runs every stage of CI, and the long ones that CI leaves out
-	@$(XTASK) test --all
+test-all: setup-all ## Runs every stage of CI, and the long ones; EXCUSED="stages that cannot run here"
+	@$(XTASK) test --all $(addprefix --excuse=,$(EXCUSED))
 
 upgrade: setup-test setup-go setup-node setup-python ## Upgrades a cluster of the last release, and runs that release's tests
 	@$(XTASK) test --verbose upgrade released_tests

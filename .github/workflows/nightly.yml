@@ -25,7 +25,8 @@ jobs:
           # The upgrade test builds the last release.
           fetch-depth: 0
       - uses: ./.github/actions/prepare
-      - run: make test-all
+      # conda-forge has no free-threaded Python 3.15.
+      - run: make test-all EXCUSED=python_free_threaded
       - if: failure()
         uses: actions/upload-artifact@v7
         with:

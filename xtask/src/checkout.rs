@@ -13,6 +13,9 @@ use xshell::{Cmd, Shell};
 
 use crate::process;
 
+/// Where Debian has servers and network tools. It is not on the PATH of ordinary users.
+const SBIN: &str = "/usr/sbin";
+
 /// A checkout of the repository, and a shell that starts in its root. Relative paths are relative to the shell.
 #[derive(Clone)]
 pub struct Checkout {
@@ -54,6 +57,10 @@ impl Checkout {
         let (root, cache) = (required("XTASK_CHECKOUT")?, caller.join(required("XTASK_CACHE")?));
         let target = caller.join(variable("CARGO_TARGET_DIR").unwrap_or_else(|| default_target(&root, &cache)));
         let x = Self { shell: Shell::new()?, root, cache, target, caller };
+        let path = x.var_os("PATH").unwrap_or_default();
+        if !env::split_paths(&path).any(|directory| directory == Path::new(SBIN)) {
+            x.set_var("PATH", env::join_paths(env::split_paths(&path).chain([SBIN.into()]))?);
+        }
         // What `setup` installed because the machine had nothing new enough comes first.
         x.at(&x.root).with_target(&x.target).with_path(x.tools().join("bin"))
     }

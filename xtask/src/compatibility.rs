@@ -15,10 +15,10 @@ use xshell::cmd;
 use crate::cargo::{self, Rocksdb};
 use crate::checkout::{Checkout, file_name};
 use crate::languages::rust;
-use crate::setup;
+use crate::{process, setup};
 
 /// The release that the next one has to work with.
-const LAST_RELEASE: &str = "fa5d64f0";
+const LAST_RELEASE: &str = "dea9cf16";
 
 /// The path in a variable, or else one in the cache directory.
 fn cached(x: &Checkout, variable: &str, default: &str) -> PathBuf {
@@ -112,20 +112,33 @@ pub fn upgrade(x: &Checkout) -> Result<()> {
     rust::nextest(&x.with("RELEASED_D_ENGINE", released), tests, "test(upgrade)")
 }
 
-/// Runs Kubernetes' storage tests, a kube-apiserver on three servers whose leaders are killed, and the Helm chart.
+/// Runs Kubernetes' storage tests, a kube-apiserver on three servers whose leaders are killed, the move from etcd and
+/// back, `d-engine-lead` and the Helm chart.
 pub fn kubernetes(x: &Checkout) -> Result<()> {
     let (etcd, binaries) = (newest_etcd(x)?, kubernetes_binaries(x)?);
     let tests = with_server_on_path(&x.with_path(&binaries)?)?.at("tests/external/kubernetes");
-    storage_tests(&tests, &binaries)?;
-    cmd!(tests, "go test -count=1 -v .").run()?;
-    let (module, etcdutl) = (x.at("tests/external/etcd"), binaries.join("etcdutl"));
-    cmd!(module, "go build -o {etcdutl} go.etcd.io/etcd/etcdutl/v3").run()?;
-    let cargo = cargo::prepare(x, Rocksdb::Prebuilt)?.with("ETCD", &etcd).with("ETCDUTL", &etcdutl);
-    cmd!(cargo, "cargo nextest run --workspace --test etcd files:: recovery::").run()?;
-    let with_etcd = tests.with_path(etcd.with_file_name(""))?.with_path(x.debug())?;
-    cmd!(with_etcd, "go test -count=1 -v ./swap").run()?;
-    setup::install_helm(x)?;
-    Ok(cmd!(tests, "go test -count=1 -timeout 1h -v ./helm").run()?)
+    process::run_all(&[
+        ("storage", &|| storage_tests(&tests, &binaries)),
+        ("apiserver", &|| Ok(cmd!(tests, "go test -count=1 -v .").run()?)),
+        ("files of etcd", &|| {
+            let (module, etcdutl) = (x.at("tests/external/etcd"), binaries.join("etcdutl"));
+            cmd!(module, "go build -o {etcdutl} go.etcd.io/etcd/etcdutl/v3").run()?;
+            let x = x.with("ETCD", &etcd).with("ETCDUTL", etcdutl);
+            rust::nextest(&x, ["--workspace", "--test=etcd"], "test(files::) | test(recovery::)")
+        }),
+        ("swap", &|| {
+            let with_etcd = tests.with_path(etcd.with_file_name(""))?.with_path(x.debug())?;
+            Ok(cmd!(with_etcd, "go test -count=1 -v ./swap").run()?)
+        }),
+        ("lead", &|| {
+            rust::build_binaries(x, &["d-engine-lead"])?;
+            rust::nextest(x, ["--workspace", "--test=lead"], rust::IN_KUBERNETES)
+        }),
+        ("chart", &|| {
+            setup::install_helm(x)?;
+            Ok(cmd!(tests, "go test -count=1 -timeout 1h -v ./helm").run()?)
+        }),
+    ])
 }
 
 /// Runs them in a copy of the module k8s.io/apiserver, in which they start d-engine instead of etcd.

@@ -75,6 +75,17 @@ pub fn wait_for<T>(what: &str, mut attempt: impl FnMut() -> Result<Option<T>>) -
     }
 }
 
+/// A part of a task, with the name by which its failure is reported.
+pub type Step<'a> = (&'a str, &'a dyn Fn() -> Result<()>);
+
+/// Runs every step, so that one that fails does not hide the results of the later ones.
+pub fn run_all(steps: &[Step]) -> Result<()> {
+    let failures: Vec<String> =
+        steps.iter().filter_map(|(name, step)| step().err().map(|error| format!("{name}: {error:#}"))).collect();
+    ensure!(failures.is_empty(), "{} of {} steps failed:\n{}", failures.len(), steps.len(), failures.join("\n"));
+    Ok(())
+}
+
 pub fn is_root() -> bool {
     rustix::process::geteuid().is_root()
 }
@@ -154,5 +165,16 @@ impl Drop for Background {
         }
         let _ = self.0.kill();
         let _ = self.0.wait();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use anyhow::bail;
+
+    #[test]
+    fn failed_step_hides_no_later_one() {
+        let result = super::run_all(&[("a", &|| bail!("first")), ("b", &|| Ok(())), ("c", &|| bail!("last"))]);
+        assert_eq!(result.unwrap_err().to_string(), "2 of 3 steps failed:\na: first\nc: last");
     }
 }

@@ -2,13 +2,14 @@
 
 use std::fs;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use xshell::cmd;
 
 use crate::cargo::{self, Rocksdb};
 use crate::checkout::Checkout;
 use crate::languages::{go, kotlin, node, python};
 use crate::process::CmdExt as _;
+use crate::suite::NotRun;
 
 const ADVISORY_DATABASE: &str = "https://github.com/RustSec/advisory-db";
 const XTASK: [&str; 2] = ["--manifest-path", "xtask/Cargo.toml"];
@@ -29,23 +30,23 @@ pub fn check_format(x: &Checkout) -> Result<()> {
     go::check_format(x)
 }
 
-/// The stage `dependencies`: licences, sources and security advisories.
+/// The stage `dependencies`: the licences and the sources of all crates.
 pub fn check_dependencies(x: &Checkout) -> Result<()> {
-    let deny = |checks: &[&str]| {
-        cmd!(x, "cargo deny --workspace check {checks...}").run()?;
-        // xtask shares deny.toml, and uses only some of the licences in it.
-        cmd!(x, "cargo deny {XTASK...} --workspace check --allow license-not-encountered")
-            .args(["--allow", "license-exception-not-encountered"])
-            .args(checks)
-            .run()
-    };
-    deny(&["licenses", "bans", "sources"])?;
-    if cmd!(x, "timeout 10 git ls-remote --quiet {ADVISORY_DATABASE} HEAD").succeeds() {
-        deny(&["advisories"])?;
-    } else {
-        println!("advisories: not checked (database unreachable)");
-    }
-    Ok(())
+    cargo_deny(x, &["licenses", "bans", "sources"])
+}
+
+/// The stage `advisories`: no crate has a known vulnerability.
+pub fn check_advisories(x: &Checkout) -> Result<()> {
+    let is_reachable = cmd!(x, "timeout 10 git ls-remote --quiet {ADVISORY_DATABASE} HEAD").succeeds();
+    ensure!(is_reachable, NotRun("the advisory database is unreachable"));
+    cargo_deny(x, &["advisories"])
+}
+
+fn cargo_deny(x: &Checkout, checks: &[&str]) -> Result<()> {
+    cmd!(x, "cargo deny --workspace check {checks...}").run()?;
+    // xtask shares deny.toml, and uses only some of the licences in it.
+    let unused = ["--allow", "license-not-encountered", "--allow", "license-exception-not-encountered"];
+    Ok(cmd!(x, "cargo deny {XTASK...} check {unused...} {checks...}").run()?)
 }
 
 /// Runs shellcheck on every shell script, except those that are recordings of a release.
@@ -61,7 +62,7 @@ pub fn lint_shell(x: &Checkout) -> Result<()> {
 
 pub fn lint_xtask(x: &Checkout) -> Result<()> {
     let x = for_xtask(x);
-    Ok(cmd!(x, "cargo clippy {XTASK...} --locked --workspace --all-targets -- -D warnings").run()?)
+    Ok(cmd!(x, "cargo clippy {XTASK...} --locked --all-targets -- -D warnings").run()?)
 }
 
 /// The stage `xtask`: the tests of this program.

@@ -53,7 +53,7 @@ fn each_target_asks_only_for_what_it_uses() {
         ("install", "clang g++ make"),
         ("demo", "clang g++ make maven"),
         ("check", "clang g++ make maven openssl procps python3-pip"),
-        ("test", "clang curl faketime g++ git make maven openssl procps python3-pip"),
+        ("test", "clang curl etcd-client faketime g++ git make maven openssl procps python3-pip"),
     ] {
         let steps = Command::new("make").args(["--dry-run", "--directory=..", target]).output().unwrap().stdout;
         let steps = String::from_utf8(steps).unwrap();

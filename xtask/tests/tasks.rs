@@ -226,9 +226,55 @@ fn run_continues_after_a_failure_and_ends_with_it() {
     let text = String::from_utf8_lossy(&output.stdout);
     let (_, summary) = text.split_once("in all").unwrap();
     assert!(!output.status.success());
-    for expected in ["disks: not run", "seed 7:", "format: Diff in lib.rs\n", "stages: 1 passed, 1 failed (format)\n"] {
+    let stages = "stages: 0 passed, 1 failed (format), 1 run in part (go_checker)\n";
+    for expected in ["disks: not run", "seed 7:", "format: Diff in lib.rs\n", stages] {
         assert!(summary.contains(expected), "{expected} is not in:\n{text}");
     }
+}
+
+#[test]
+fn stage_that_cannot_run_fails_the_run_unless_it_is_excused() {
+    let machine = Machine::new();
+    machine.program("git", "exit 1");
+    machine.program("rustup", "exit 1");
+    for (excuses, succeeds) in
+        [("", false), (" --excuse=targets", false), (" --excuse=targets --excuse=advisories", true)]
+    {
+        let output = machine.run(&format!("test dependencies advisories targets{excuses}"));
+        let text = String::from_utf8_lossy(&output.stdout);
+        assert!(text.contains("stages: 1 passed, 0 failed, 2 not run (advisories targets)\n"), "{text}");
+        assert_eq!(output.status.success(), succeeds, "{output:?}");
+    }
+}
+
+#[test]
+fn tests_find_only_the_programs_that_their_target_installs() {
+    let machine = Machine::new();
+    ["etcd", "etcdctl", "node"].into_iter().for_each(|name| machine.program(name, ""));
+    let list = "for name in etcd etcdctl go node sed; do command -v $name >/dev/null && printf '<%s>' $name; done";
+    // Like nextest, it starts a test with the configured runner.
+    let runner = r#"PATH=$(echo "$@" | sed -n "s/.*runner=\['env', 'PATH=\([^']*\)'\].*/\1/p")"#;
+    machine.program("cargo", &format!("{runner}\n{list}"));
+    machine.program("go", "");
+    for (stage, found) in [("quick_tests", "\n<sed>\n"), ("tests", "\n<etcdctl><sed>\n")] {
+        let output = machine.run(&format!("test --verbose {stage}"));
+        assert!(String::from_utf8_lossy(&output.stdout).contains(found), "{output:?}");
+    }
+    machine.write("checkout/target/debug/libd_engine_python.so", "");
+    machine.program("generate", &format!("{list}; exit 1"));
+    machine.write("checkout/python/pyproject.toml", "");
+    fs::rename(machine.at("bin/generate"), machine.at("checkout/python/generate")).unwrap();
+    let output = machine.run("test python");
+    assert!(String::from_utf8_lossy(&output.stdout).contains("\n<sed>xtask: "), "{output:?}");
+}
+
+#[test]
+fn demo_links_its_server_where_the_readme_looks_for_it() {
+    let machine = Machine::new();
+    machine.write("elsewhere/debug/d-engine", "the server");
+    fs::copy("/bin/true", machine.at("elsewhere/debug/d-engine-demo")).unwrap();
+    assert!(machine.xtask("demo").env("CARGO_TARGET_DIR", machine.at("elsewhere")).status().unwrap().success());
+    assert_eq!(fs::read_to_string(machine.at("checkout/target/bin/d-engine")).unwrap(), "the server");
 }
 
 #[test]
@@ -271,6 +317,7 @@ fn guard_of_a_model_must_be_marked_in_the_code() {
 /// A machine whose checkout is in git, and on which the stages that need only cargo pass.
 fn ci_machine() -> Machine {
     let machine = Machine::new();
+    machine.program("timeout", "case $* in *ls-remote*) exit 1 ;; esac");
     for program in ["go", "mvn", "npm", "rustup", "unshare", "swift"] {
         machine.program(program, "exit 1");
     }
@@ -308,12 +355,12 @@ fn only_ci_skips_a_stage_and_only_if_it_has_passed_with_the_same_inputs() {
     assert!(machine.run("test uniffi").status.success());
     let output = ci(&machine, 3600);
     assert!(output.contains("uniffi: not run: its inputs have not changed"), "{output}");
-    assert!(output.contains("Swift: not run: there is no compiler"), "{output}");
+    assert!(output.contains("swift: not run: there is no Swift compiler"), "{output}");
     assert_eq!(started(&ci(&machine, 3600), "uniffi swift"), "swift", "it had skipped its work");
 
     let all = String::from_utf8(machine.run("test --all").stdout).unwrap();
     assert_eq!(started(&all, "uniffi guard"), "uniffi guard");
-    assert!(!all.contains("Swift: not run") && !all.contains("left out"), "{all}");
+    assert!(!all.contains("left out"), "{all}");
 
     machine.write("checkout/kotlin/src/Client.kt", "changed");
     assert_eq!(started(&ci(&machine, 3600), "uniffi"), "uniffi");

@@ -1,7 +1,7 @@
 //! Real load balancers in front of a cluster, with the configurations that the documentation shows.
 
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use super::Cluster;
 use super::process::{Process, bound_to_this_thread};
@@ -43,9 +43,7 @@ impl Balancer {
 
         let name = if kind == BalancerKind::Haproxy { "haproxy" } else { "nginx" };
         let (mut text, file) = (configuration(name, address, cluster), cluster.directory().join("balancer.conf"));
-        // Debian's directory is not on the PATH of ordinary users.
-        let program = Some(Path::new("/usr/sbin").join(name)).filter(|path| path.exists());
-        let mut command = bound_to_this_thread(&program.unwrap_or_else(|| PathBuf::from(name)));
+        let mut command = bound_to_this_thread(Path::new(name));
         if kind == BalancerKind::Haproxy {
             text = format!("global\n maxconn 400\n{text}");
             command.args(["-db", "-f"]).arg(&file);

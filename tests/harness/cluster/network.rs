@@ -139,11 +139,8 @@ pub fn namespaces() -> Result<Vec<&'static str>, String> {
 /// A command that runs this program, without arguments, in namespaces of its own.
 fn again() -> Result<Command, String> {
     let exe = std::env::current_exe().map_err(|error| error.to_string())?;
-    // `tc` is not on the PATH of ordinary users.
-    let mut path = std::env::var_os("PATH").unwrap_or_default();
-    path.push(":/usr/sbin");
     let mut command = Command::new("unshare");
-    command.args(namespaces()?).arg("--").arg(exe).env(ENTERED, "1").env("PATH", path);
+    command.args(namespaces()?).arg("--").arg(exe).env(ENTERED, "1");
     Ok(command)
 }
 

@@ -74,8 +74,6 @@ impl Proxy {
         command.args(["--prefix", "services/web/", "--prefix", "config/web/"]);
         command.args(["--check", r#"haproxy -c -q -f "$D_ENGINE_FILE""#, "--reload", r#""$RELOAD""#]);
         command.env("RELOAD", example("reload")).env("HOST", address.ip().to_string());
-        // Debian's directory is not on the PATH of ordinary users.
-        command.env("PATH", format!("{}:/usr/sbin", std::env::var("PATH").unwrap()));
         Self { render: Process::start(command, &directory.join("render.log")), directory, address }
     }
 

@@ -109,7 +109,7 @@ fn the_example_of_patroni_does_what_its_readme_shows() {
     let status = Command::new("setpriv").args(["--reuid", "postgres", "true"]).status();
     if !status.is_ok_and(|status| status.success()) {
         // Bypasses the output capture of the test runner, since a test that was not run must be seen.
-        drop(writeln!(std::io::stderr(), "the example of Patroni is not run: this user may not become postgres"));
+        drop(writeln!(std::io::stderr(), "the example of Patroni: not run: this user may not become postgres"));
         return;
     }
     let directory = tempfile::tempdir().unwrap();

@@ -132,7 +132,7 @@ fn has_namespaces(x: &Checkout) -> bool {
 /// A command that runs its arguments with no network but a loopback interface. All that they start ends with them.
 fn isolated(x: &Checkout) -> Command {
     let user: &[&str] = if rustix::process::geteuid().is_root() { &[] } else { &["--user", "--map-root-user"] };
-    let script = r#"PATH="$PATH:/usr/sbin" ip link set lo up && exec "$@""#;
+    let script = r#"ip link set lo up && exec "$@""#;
     cmd!(x, "unshare {user...} --net --pid --fork --kill-child sh -c {script} sh").into()
 }
 

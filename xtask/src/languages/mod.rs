@@ -27,6 +27,7 @@ use xshell::cmd;
 use crate::cargo::{self, Rocksdb};
 use crate::checkout::{Checkout, code_blocks};
 use crate::process::{self, CmdExt as _};
+use crate::setup::{Isolated, Purpose};
 use crate::{conformance, pgo, platform, suite};
 
 /// The files that `write_licences` writes.
@@ -56,7 +57,22 @@ impl Language {
         };
         build_for_clients(x)?;
         suite::run(x, &suite::Options::for_stage(stage))?;
-        if drivers.is_empty() { Ok(()) } else { conformance::test_drivers(x, drivers) }
+        if drivers.is_empty() { Ok(()) } else { self.with_only_its_tools(x, |x| conformance::test_drivers(x, drivers)) }
+    }
+
+    /// Runs tests with only the programs that `make test-LANGUAGE` installs.
+    pub fn with_only_its_tools(self, x: &Checkout, test: impl FnOnce(&Checkout) -> Result<()>) -> Result<()> {
+        let purpose = match self {
+            Self::C => Purpose::C,
+            Self::Go => Purpose::Go,
+            Self::Kotlin => Purpose::Kotlin,
+            Self::Python => Purpose::Python,
+            Self::Node => Purpose::Node,
+            // In CI, this stage installs its compiler itself, which takes more tools than its tests may use.
+            Self::Swift => swift::require_compiler(x).map(|()| Purpose::Swift)?,
+        };
+        let programs = Isolated::new(x, purpose)?;
+        test(&x.with("PATH", programs.path()))
     }
 
     /// Compiles and runs the first program of the language's guide, with the library that its stage has built.

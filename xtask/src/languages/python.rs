@@ -13,6 +13,7 @@ use crate::checkout::Checkout;
 use crate::package::Release;
 use crate::process::CmdExt as _;
 use crate::setup::{install_free_threaded_python, virtual_environment};
+use crate::suite::NotRun;
 use crate::{pgo, platform};
 
 #[derive(Subcommand)]
@@ -72,13 +73,7 @@ pub fn test(x: &Checkout) -> Result<()> {
 
 /// The stage `python_free_threaded`: the tests with threads and forks, on a Python without the GIL.
 pub fn test_free_threaded(x: &Checkout) -> Result<()> {
-    let programs = match install_free_threaded_python(x) {
-        Ok(programs) => programs,
-        Err(error) => {
-            println!("python_free_threaded: not run: cannot install its Python: {error}");
-            return Ok(());
-        }
-    };
+    let programs = install_free_threaded_python(x).context(NotRun("cannot install a free-threaded Python"))?;
     let built = build_module_for(x, &programs.join("python"));
     // The other stages expect the module for the stable ABI, at the same path.
     super::build_test_libraries(x)?;

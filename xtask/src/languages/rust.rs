@@ -4,13 +4,14 @@ use std::env;
 use std::ffi::OsStr;
 use std::path::Path;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result, ensure};
 use xshell::cmd;
 
 use crate::cargo::{self, Rocksdb};
 use crate::checkout::Checkout;
 use crate::process::{self, CmdExt as _};
-use crate::suite::junit;
+use crate::setup::{Isolated, Purpose};
+use crate::suite::{NotRun, junit};
 use crate::{pgo, platform};
 
 /// With the tests on x86-64 Linux with glibc, these cover every system, architecture and C library.
@@ -45,9 +46,12 @@ const NEED_MORE: &str = "package(d-engine-tests) & (
 /// The tests of the stage `rustdoc`. They need cargo's lock on the build directory, and the whole machine.
 const RUSTDOC: &str = "package(d-engine-tests) & test(/^(api|doc_examples)::/)";
 
+/// The test that needs the binaries which `make kubernetes` builds.
+pub const IN_KUBERNETES: &str = "package(d-engine-tests) & test(the_five_uses_of_the_examples_work_in_a_real_cluster)";
+
 /// What `make demo` says before it compiles everything.
 const FIRST_BUILD: &str = "\
-The first build takes 5 to 15 minutes on two cores, and less on more. `make test` reuses it.
+The first build takes 5 to 20 minutes on two cores, and less on more. `make test` reuses it.
 The demo itself then runs for a few seconds.";
 
 /// A directory in memory, and the free space that tests need there.
@@ -88,17 +92,26 @@ pub fn lint(x: &Checkout) -> Result<()> {
 
 /// The stage `quick_tests`: the unit tests, among them the server's in-process clusters, and the client's tests.
 pub fn test_quickly(x: &Checkout) -> Result<()> {
-    nextest_sampled(x, core_targets(&["client"]), "all()")
+    let programs = Isolated::new(x, Purpose::Check)?;
+    nextest_sampled(x, core_targets(&["client"]).chain([only_on(&programs)]), "all()")
 }
 
 /// The stage `tests`.
 pub fn test(x: &Checkout) -> Result<()> {
-    nextest_sampled(x, test_targets(), &core_filter())
+    let programs = Isolated::new(x, Purpose::Test)?;
+    nextest_sampled(x, test_targets().chain([only_on(&programs)]), &core_filter())
 }
 
 /// The stage `exhaustive`: the tests of the stage `tests`, each with its whole range.
 pub fn test_exhaustively(x: &Checkout) -> Result<()> {
-    nextest(x, test_targets(), &core_filter())
+    let programs = Isolated::new(x, Purpose::Test)?;
+    nextest(x, test_targets().chain([only_on(&programs)]), &core_filter())
+}
+
+/// The argument of nextest that gives the tests only these programs. The build keeps the user's PATH, on which there may
+/// be a compiler cache or another linker.
+fn only_on(programs: &Isolated) -> String {
+    format!("--config=target.'cfg(all())'.runner=['env', 'PATH={}']", programs.path().display())
 }
 
 /// The stage `rustdoc`: runs the examples in the documentation, and compares the public API with the releases.
@@ -108,7 +121,7 @@ pub fn test_with_rustdoc(x: &Checkout) -> Result<()> {
 
 /// The stage `integrations`: every test in Rust that no other stage runs.
 pub fn test_integrations(x: &Checkout) -> Result<()> {
-    nextest(x, ["--workspace"], &format!("not (({}) | ({RUSTDOC}))", core_filter()))
+    nextest(x, ["--workspace"], &format!("not (({}) | ({RUSTDOC}) | ({IN_KUBERNETES}))", core_filter()))
 }
 
 /// The arguments of cargo that select the unit tests of the [`CORE`] libraries, and these test binaries.
@@ -170,7 +183,7 @@ fn run_nextest(
     if let Ok(xml) = x.read_binary_file(NEXTEST_REPORT) {
         match junit::describe(&String::from_utf8_lossy(&xml)) {
             Ok(description) => println!("{description}"),
-            Err(error) => println!("{NEXTEST_REPORT}: not checked for skipped tests: {error}"),
+            Err(error) => println!("the count of skipped tests: not run: {NEXTEST_REPORT}: {error}"),
         }
     }
     Ok(result?)
@@ -187,6 +200,7 @@ pub fn test_release(x: &Checkout) -> Result<()> {
 
 /// The stage `guard`: counts the instructions of the hot paths.
 pub fn guard(x: &Checkout, args: &[&str]) -> Result<()> {
+    ensure!(cfg!(all(target_arch = "x86_64", target_os = "linux")), NotRun("the counts are those of x86-64 Linux"));
     let (x, release) = (cargo::prepare(x, Rocksdb::Prebuilt)?, x.release());
     cmd!(x, "cargo build --release --package=d-engine-bench --bin=d-engine-guard").run()?;
     // It takes about two minutes.
@@ -203,10 +217,8 @@ pub fn check_targets(x: &Checkout, targets: &[String]) -> Result<()> {
         cmd!(x, "cargo check --package d-engine --no-default-features --features client").run()?;
         targets.extend(OTHER_PLATFORMS);
     }
-    if cmd!(x, "rustup target add").args(&targets).run().is_err() {
-        println!("targets: not run: rustup cannot get the standard library for them");
-        return Ok(());
-    }
+    let added = cmd!(x, "rustup target add").args(&targets).run();
+    added.context(NotRun("rustup cannot get the standard libraries of the other platforms"))?;
     for target in targets {
         // Windows has only the clients.
         let servers: &[&str] = if target.contains("-windows-") { &[] } else { &["cli", "lead"] };
@@ -248,6 +260,8 @@ pub fn demo(x: &Checkout) -> Result<()> {
         println!("{FIRST_BUILD}");
     }
     build_binaries(x, &["d-engine", "d-engine-demo", "d-engine-puppet"])?;
+    // The README puts this directory on the PATH, so it is in the checkout wherever the build directory is.
+    x.link(x.debug().join("d-engine"), "target/bin/d-engine")?;
     x.cmd(x.debug().join("d-engine-demo")).exec()
 }
 

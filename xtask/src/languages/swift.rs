@@ -7,7 +7,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result, ensure};
 use clap::Subcommand;
 use xshell::{Cmd, cmd};
 
@@ -16,7 +16,8 @@ use super::{Language, with_server};
 use crate::checkout::{Checkout, code_blocks};
 use crate::package::Release;
 use crate::process::{self, CmdExt as _};
-use crate::{Forwarded, conformance, debian, suite};
+use crate::suite::NotRun;
+use crate::{Forwarded, conformance, debian};
 
 /// Enters the Debian. Arguments: its root, the directories to share, `--`, and a command.
 const ENTER: &str = r#"
@@ -29,7 +30,7 @@ const ENTER: &str = r#"
         shift
     done
     shift
-    exec chroot "$root" env --chdir "$PWD" HOME=/root "$@""#;
+    exec chroot "$root" env --chdir "$PWD" HOME=/root PATH="$PATH:/usr/bin" "$@""#;
 
 #[derive(Subcommand)]
 pub enum Task {
@@ -101,14 +102,13 @@ pub fn build(x: &Checkout, args: &[String]) -> Result<()> {
     Ok(inside(x, cmd!(x, "swift build --build-tests --scratch-path {target}/swift {args...}"))?.run()?)
 }
 
-/// The stage `swift`. A machine that cannot get the compiler fails it only if it was asked for by name.
+/// Installs the compiler if it is missing, and tries to reach it.
+pub fn require_compiler(x: &Checkout) -> Result<()> {
+    command(x).and_then(|enter| Ok(enter.arg("true").run()?)).context(NotRun("there is no Swift compiler"))
+}
+
+/// The stage `swift`.
 pub fn test(x: &Checkout) -> Result<()> {
-    if x.setting(suite::MAY_SKIP).is_some()
-        && let Err(error) = command(x).and_then(|enter| Ok(enter.arg("true").run()?))
-    {
-        println!("Swift: not run: there is no compiler: {}", error.to_string().lines().next().unwrap_or_default());
-        return Ok(());
-    }
     let tested = &super::for_tests(x);
     build(tested, &[])?;
     check(tested)?;

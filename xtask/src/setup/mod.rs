@@ -3,6 +3,7 @@
 //! `scripts/install-packages` installs Debian's packages, which need root. Everything else goes into the cache
 //! directory, where it replaces none of the user's programs. Rust is already there: `scripts/xtask` installs it.
 
+mod isolation;
 mod toolchains;
 mod tools;
 
@@ -12,6 +13,7 @@ use std::process::Command;
 use anyhow::{Context as _, Result};
 use xshell::cmd;
 
+pub use self::isolation::Isolated;
 pub use self::toolchains::{
     JAVA_NEEDED, MAVEN_UNPACK, PYTHON_NEEDED, c23_compiler, install_free_threaded_python, install_helm,
     install_kubernetes, install_python, virtual_environment,
@@ -36,7 +38,7 @@ pub fn run(x: &Checkout, purposes: &[Purpose]) -> Result<()> {
         eprintln!("setup: continuing without Maven, so RocksDB is compiled instead of downloaded");
     }
     tools.into_iter().try_for_each(|tool| match tool {
-        Tool::Package(..) | Tool::RocksdbDownloader => Ok(()),
+        Tool::Package(..) | Tool::ProbedPackage(..) | Tool::RocksdbDownloader => Ok(()),
         Tool::Wheel { directory, package, program } => toolchains::install_wheel(x, directory, package, program),
         Tool::Environment { directory, requirements } => toolchains::install_environment(x, directory, requirements),
         Tool::C23 => c23_compiler(x).map(drop),
@@ -51,11 +53,8 @@ pub fn run(x: &Checkout, purposes: &[Purpose]) -> Result<()> {
 /// The Debian package that a tool is, or is installed with, if the machine lacks it.
 fn missing_package(x: &Checkout, tool: Tool) -> Option<&'static str> {
     match tool {
-        Tool::Package(name, probe) => {
-            // Servers are in /usr/sbin, which is not on the PATH of ordinary users.
-            let probe = format!("PATH=$PATH:/usr/sbin; {probe}");
-            (!cmd!(x, "/bin/sh -c {probe}").succeeds()).then_some(name)
-        }
+        Tool::Package(name, programs) => (!x.has(programs[0])).then_some(name),
+        Tool::ProbedPackage(name, _, probe) => (!cmd!(x, "/bin/sh -c {probe}").succeeds()).then_some(name),
         Tool::RocksdbDownloader if librocksdb::needs_download(x) => missing_package(x, MAVEN),
         Tool::Wheel { .. } => missing_package(x, PIP),
         Tool::Environment { .. } => missing_package(x, VENV),

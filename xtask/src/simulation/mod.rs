@@ -61,10 +61,8 @@ pub fn test_if_built(x: &Checkout) -> Result<()> {
     let sources = rule.split_whitespace().skip(1).map(|source| PathBuf::from(source.replace('\0', " ")));
     let modified = |path: &Path| path.metadata().and_then(|it| it.modified()).ok();
     let is_unchanged = |source: PathBuf| source.starts_with(&x.root) && modified(&source) <= modified(&built);
-    if rule.is_empty() || !sources.filter(|source| !source.starts_with(&x.target)).all(is_unchanged) {
-        println!("simulation: not run: it is not built from these sources; `scripts/xtask simulate` builds it");
-        return Ok(());
-    }
+    let is_current = !rule.is_empty() && sources.filter(|source| !source.starts_with(&x.target)).all(is_unchanged);
+    ensure!(is_current, suite::NotRun("it is not built from these sources; `scripts/xtask simulate` builds it"));
     Ok(x.cmd(built).args(["--from", &suite::seed(x), "--minutes", "0.2"]).run()?)
 }
 

@@ -11,7 +11,7 @@ use anyhow::{Context as _, Result};
 use super::passes::LastPass;
 use super::report::Outcome;
 use super::stages::{Set, Stage};
-use super::{MAY_SKIP, Options, has_no_build, schedule};
+use super::{Options, has_no_build, schedule};
 use crate::checkout::Checkout;
 
 /// The time limit, unless `LIMIT_MINUTES` sets another.
@@ -20,7 +20,6 @@ const LIMIT_MINUTES_DEFAULT: u16 = 90;
 const SPARE: Duration = Duration::from_mins(10);
 
 pub fn run(x: &Checkout, stages: &[&'static Stage], options: &Options) -> Result<Vec<Outcome>> {
-    let x = &x.with(MAY_SKIP, "1");
     let minutes = x.setting("LIMIT_MINUTES").map_or(Ok(LIMIT_MINUTES_DEFAULT), |minutes| minutes.trim().parse());
     let limit = Duration::from_mins(minutes.context("LIMIT_MINUTES must be a number of minutes")?.into());
     let end = Instant::now() + limit.saturating_sub(SPARE + Duration::from_secs(options.elapsed_seconds.into()));

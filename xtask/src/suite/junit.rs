@@ -4,7 +4,7 @@ use anyhow::Result;
 use roxmltree::{Document, Node};
 
 /// What a test prints, with the reason, if it cannot run on this machine. Rust has no other way to skip a running test.
-const NOT_RUN: &str = "not run: ";
+pub const NOT_RUN: &str = "not run: ";
 
 /// How many tests have passed, have failed and were skipped.
 pub type Counts = [usize; 3];

@@ -11,9 +11,10 @@ mod running;
 mod stages;
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 use clap::Args;
 use clap::builder::PossibleValuesParser;
 use xshell::cmd;
@@ -25,8 +26,15 @@ use self::stages::{BUILD, STAGES, Set, Stage, Start};
 use crate::checkout::Checkout;
 use crate::process::{self, Reported};
 
-/// Set in CI, where a stage that this machine cannot run says so instead of failing.
-pub const MAY_SKIP: &str = "XTASK_MAY_SKIP";
+/// The error of a stage that this machine cannot run, with the reason. Such a stage has neither passed nor failed.
+#[derive(Debug)]
+pub struct NotRun(pub &'static str);
+
+impl fmt::Display for NotRun {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.0)
+    }
+}
 
 /// What `make test` says at its end.
 const LEFT_OUT: &str = "\
@@ -56,11 +64,18 @@ pub struct Options {
     /// How much of the time limit of CI has passed
     #[arg(long, requires = "remaining", default_value_t = 0)]
     elapsed_seconds: u32,
+    /// Accepts that this machine cannot run a stage, or some of its tests
+    #[arg(long, value_name = "STAGE", value_parser = stage_names())]
+    excuse: Vec<String>,
     /// Also prints the output of stages that pass
     #[arg(long, short)]
     verbose: bool,
-    #[arg(value_parser = PossibleValuesParser::new(STAGES.iter().map(|stage| stage.name)))]
+    #[arg(value_parser = stage_names())]
     stages: Vec<String>,
+}
+
+fn stage_names() -> PossibleValuesParser {
+    PossibleValuesParser::new(STAGES.iter().map(|stage| stage.name))
 }
 
 impl Options {
@@ -72,11 +87,16 @@ impl Options {
         match stage.set {
             _ if !self.stages.is_empty() => self.stages.iter().any(|name| name == stage.name),
             Set::Check => self.check,
-            Set::Test => !self.remaining && !self.check,
+            Set::Test => !self.remaining && !self.check && !self.all,
             Set::Always | Set::OnChange(_) => self.all || self.remaining,
             Set::Full => self.all,
             Set::ByName => false,
         }
+    }
+
+    /// Whether the run fails unless this stage runs whole. `make check`, `make test` and CI only report what has not run.
+    fn requires(&self, stage: &str) -> bool {
+        (self.all || !self.stages.is_empty()) && !self.excuse.iter().any(|excused| excused == stage)
     }
 
     /// The command that runs the same stages.
@@ -116,7 +136,17 @@ pub fn run(x: &Checkout, options: &Options) -> Result<()> {
         println!("{LEFT_OUT}");
     }
     print!("{}", report::summary(&outcomes, &seed_line));
-    if outcomes.iter().any(Outcome::failed) { Err(Reported.into()) } else { Ok(()) }
+    if outcomes.iter().any(Outcome::failed) {
+        return Err(Reported.into());
+    }
+    let missing = outcomes.iter().filter(|outcome| !outcome.passed() && options.requires(&outcome.stage));
+    let missing: Vec<&str> = missing.map(|outcome| outcome.stage.as_str()).collect();
+    let excuse = match options.all {
+        true => format!("EXCUSED='{}'", missing.join(" ")),
+        false => format!("--excuse={}", missing.join(" --excuse=")),
+    };
+    ensure!(missing.is_empty(), "a required stage has not run, or only in part. To accept that, pass {excuse}");
+    Ok(())
 }
 
 /// Runs each of the stages as soon as it may start. Those that still run at the `end` are left out.
@@ -164,7 +194,11 @@ fn has_no_build(outcomes: &[Outcome]) -> bool {
 pub fn run_stage(x: &Checkout, name: &str) -> Result<()> {
     let stage = STAGES.iter().find(|stage| stage.name == name).with_context(|| format!("there is no stage {name}"))?;
     running::end_with_parent();
-    (stage.run)(x)
+    match (stage.run)(x) {
+        Err(error) if error.is::<NotRun>() => println!("{}", report::not_run(name, &format!("{error:#}"))),
+        result => result?,
+    }
+    Ok(())
 }
 
 /// Whether this is continuous integration.

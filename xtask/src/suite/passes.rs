@@ -33,7 +33,7 @@ impl LastPass {
     /// A stage that has failed, or could not do all its work, stays due.
     pub fn record(&self, x: &Checkout, outcome: &Outcome) -> Result<()> {
         match &self.inputs {
-            Some(inputs) if outcome.passed_in_full() => Ok(x.write_file(&self.file, inputs)?),
+            Some(inputs) if outcome.passed() => Ok(x.write_file(&self.file, inputs)?),
             _ => Ok(x.remove_path(&self.file)?),
         }
     }

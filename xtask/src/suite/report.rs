@@ -6,7 +6,7 @@ use std::path::Path;
 
 use anyhow::Result;
 
-use super::junit::{self, Counts};
+use super::junit::{self, Counts, NOT_RUN};
 
 /// The lines that the failures of all stages share.
 const FAILURE_LINES: usize = 20;
@@ -24,6 +24,36 @@ const FAILED_TEST: [(&str, usize); 7] = [
     ("thread '", 3),
     ("error[E", 1),
 ];
+
+/// The word for an outcome in the report.
+#[derive(Clone, Copy, PartialEq)]
+enum Verdict {
+    Passed,
+    Failed,
+    /// Nothing failed, but this machine cannot run some of the stage's tests.
+    RunInPart,
+    /// This machine cannot run the stage.
+    NotRun,
+    /// CI had no reason or no time to run it.
+    LeftOut,
+}
+
+impl Verdict {
+    fn name(self) -> &'static str {
+        match self {
+            Self::Passed => "passed",
+            Self::Failed => "failed",
+            Self::RunInPart => "run in part",
+            Self::NotRun => "not run",
+            Self::LeftOut => "left out",
+        }
+    }
+}
+
+/// The line that says why a whole stage has not run.
+pub fn not_run(stage: &str, reason: &str) -> String {
+    format!("{stage}: {NOT_RUN}{reason}")
+}
 
 /// How a stage ended.
 pub struct Outcome {
@@ -43,7 +73,7 @@ pub struct Outcome {
 impl Outcome {
     pub fn new(stage: &str, seconds: u64, passed: bool, output: &str) -> Self {
         let lines: Vec<&str> = output.lines().filter(|line| !line.trim().is_empty()).collect();
-        let notices = lines.iter().filter(|line| line.contains("not run:") || line.contains("not checked"));
+        let notices = lines.iter().filter(|line| line.contains(NOT_RUN));
         let notices = notices.map(|line| line.trim().to_owned()).collect();
         let counts = lines.iter().rev().find_map(|line| junit::parse_counts(line)).unwrap_or_default();
         let mut outcome = Self {
@@ -66,28 +96,34 @@ impl Outcome {
     }
 
     pub fn left_out(stage: &str, reason: &str) -> Self {
-        let notice = format!("{stage}: not run: {reason}; `scripts/xtask test {stage}` runs it");
+        let notice = not_run(stage, &format!("{reason}; `scripts/xtask test {stage}` runs it"));
         Self { seconds: None, ..Self::new(stage, 0, true, &notice) }
     }
 
-    pub fn has_run(&self) -> bool {
-        self.seconds.is_some()
+    fn verdict(&self) -> Verdict {
+        match self.seconds {
+            None => Verdict::LeftOut,
+            Some(_) if !self.ending.is_empty() => Verdict::Failed,
+            Some(_) if self.notices.is_empty() => Verdict::Passed,
+            Some(_) if self.notices.iter().any(|it| it.starts_with(&not_run(&self.stage, ""))) => Verdict::NotRun,
+            Some(_) => Verdict::RunInPart,
+        }
     }
 
     /// Whether the stage passed and skipped nothing.
-    pub fn passed_in_full(&self) -> bool {
-        !self.failed() && self.notices.is_empty()
+    pub fn passed(&self) -> bool {
+        self.verdict() == Verdict::Passed
     }
 
     pub fn failed(&self) -> bool {
-        !self.ending.is_empty()
+        self.verdict() == Verdict::Failed
     }
 
     /// The progress line.
     pub fn line(&self) -> String {
-        let Some(seconds) = self.seconds else { return format!("{:<16} left out", self.stage) };
-        let result = if self.failed() { "FAILED" } else { "passed" };
-        format!("{:<16} {result} {seconds:>5} s", self.stage)
+        let result = if self.failed() { "FAILED" } else { self.verdict().name() };
+        let time = self.seconds.map(|seconds| format!(" {seconds:>5} s")).unwrap_or_default();
+        format!("{:<16} {result}{time}", self.stage)
     }
 
     /// At most `count` lines on the failure: the failed tests, or else the end of the output.
@@ -141,14 +177,23 @@ pub fn summary(outcomes: &[Outcome], seed_line: &str) -> String {
         let digest = outcome.digest((FAILURE_LINES / failed.len()).max(1));
         lines.extend(digest.iter().map(|line| format!("{}: {line}", outcome.stage)));
     }
-    let names: Vec<&str> = failed.iter().map(|outcome| outcome.stage.as_str()).collect();
-    let names = if names.is_empty() { String::new() } else { format!(" ({})", names.join(" ")) };
-    let ran = outcomes.iter().filter(|outcome| outcome.has_run()).count();
-    let left_out = if ran == outcomes.len() { String::new() } else { format!(", {} left out", outcomes.len() - ran) };
-    lines.push(format!("stages: {} passed, {} failed{names}{left_out}", ran - failed.len(), failed.len()));
+    let verdicts = [Verdict::Passed, Verdict::Failed, Verdict::RunInPart, Verdict::NotRun, Verdict::LeftOut];
+    let tallies: Vec<String> = verdicts.into_iter().filter_map(|verdict| tally(outcomes, verdict)).collect();
+    lines.push(format!("stages: {}", tallies.join(", ")));
     let counts = std::array::from_fn(|kind| outcomes.iter().map(|outcome| outcome.counts[kind]).sum());
     lines.extend((counts != Counts::default()).then(|| junit::format_counts(counts)));
     lines.iter().flat_map(|line| line.chars().take(LINE_CHARACTERS).chain(['\n'])).collect()
+}
+
+/// How many stages have this verdict, with the names of those that need attention.
+fn tally(outcomes: &[Outcome], verdict: Verdict) -> Option<String> {
+    let names: Vec<&str> = outcomes.iter().filter(|it| it.verdict() == verdict).map(|it| it.stage.as_str()).collect();
+    let count = format!("{} {}", names.len(), verdict.name());
+    match verdict {
+        _ if names.is_empty() => matches!(verdict, Verdict::Passed | Verdict::Failed).then_some(count),
+        Verdict::Passed | Verdict::LeftOut => Some(count),
+        _ => Some(format!("{count} ({})", names.join(" "))),
+    }
 }
 
 pub fn save(path: &Path, outcomes: &[Outcome]) -> Result<()> {
@@ -174,7 +219,7 @@ mod tests {
         let noise = "noise\n".repeat(100);
         let many: String = (0..50).map(|n| format!("FAILED calls test_{n}: wrong value\n")).collect();
         let outcomes = [
-            Outcome::new("format", 1, true, "advisories: not checked (database unreachable)"),
+            Outcome::new("advisories", 1, true, "advisories: not run: the database is unreachable"),
             Outcome::new(
                 "tests",
                 1,
@@ -190,12 +235,13 @@ mod tests {
         let summary = summary(&load(file.path()), "seed 7");
         assert!(summary.lines().count() <= 25, "{summary}");
         for expected in [
-            "advisories: not checked",
+            "advisories: not run",
             "tests: FAILED calls test_0: wrong value\n",
             "tests: and 46 more: FAILED calls test_4; ",
             "go_client: --- FAIL: TestPut (1s) put_test.go:7: got 2",
             "faults: a write was lost\n",
-            "stages: 1 passed, 4 failed (tests go_client faults swift)\ntests: 7 passed, 50 failed, 1 skipped\n",
+            "stages: 0 passed, 4 failed (tests go_client faults swift), 1 not run (advisories)\n",
+            "\ntests: 7 passed, 50 failed, 1 skipped\n",
         ] {
             assert!(summary.contains(expected), "{expected} is not in:\n{summary}");
         }

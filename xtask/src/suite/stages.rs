@@ -6,18 +6,18 @@ use anyhow::Result;
 
 use crate::checkout::Checkout;
 use crate::compatibility::released_tests;
-use crate::languages::{self, c, go, kotlin, node, python, rust, swift};
+use crate::languages::{self, Language, c, go, kotlin, node, python, rust, swift};
 use crate::{adapters, compatibility, conformance, faults, fuzz, models, package, simulation, sources, vm};
 
 /// The paths that a stage tests or is made of, as git's pathspecs.
 pub type Inputs = &'static [&'static [&'static str]];
 
-/// Which command runs a stage. `make test-all` runs all sets but the first and the last.
+/// Which command runs a stage. `make test-all` runs all sets but the first two and the last.
 #[derive(Clone, Copy, PartialEq)]
 pub enum Set {
     /// `make check`. The other commands cover these stages with longer ones.
     Check,
-    /// `make test`, with which CI begins.
+    /// `make test`, with which CI begins. In `make test-all`, the stage `exhaustive` takes its place.
     Test,
     /// CI, however little time is left. With `make test`, these must take at most 32 minutes on two cores from empty
     /// caches, so that a machine that is 2.5 times slower still ends in time.
@@ -115,6 +115,7 @@ pub const STAGES: &[Stage] = &[
     alone("client_lint", Always, languages::lint),
     alone("tests", Test, rust::test),
     alone("dependencies", Always, sources::check_dependencies),
+    alone("advisories", Always, sources::check_advisories),
     alone("model_guards", Always, models::check_guards),
     alone("rustdoc", Always, rust::test_with_rustdoc),
     alone("go_checker", Always, go::test_checker),
@@ -127,17 +128,37 @@ pub const STAGES: &[Stage] = &[
     alone("models", OnChange(&[&["tests/models", "xtask/src/models.rs"]]), |x| models::run(x, &Default::default())),
     alone("xtask", OnChange(&[&["xtask", "scripts", "Cargo.toml"]]), sources::test_xtask),
     alone("uniffi", OnChange(&[COMMON, &["bindings/uniffi", "kotlin/src", "swift"]]), kotlin::check_generated),
-    Stage { name: "go_client", set: OnChange(&[COMMON, CLIENT, GO]), start: After(&[]), run: go::test },
-    Stage { name: "c_client", set: OnChange(&[COMMON, CLIENT, C]), start: After(&["go_client"]), run: c::test },
-    Stage { name: "python", set: OnChange(&[COMMON, CLIENT, PYTHON]), start: After(&[]), run: python::test },
-    Stage { name: "node", set: OnChange(&[COMMON, CLIENT, NODE]), start: After(&["python"]), run: node::test },
+    Stage {
+        name: "go_client",
+        set: OnChange(&[COMMON, CLIENT, GO]),
+        start: After(&[]),
+        run: |x| Language::Go.with_only_its_tools(x, go::test),
+    },
+    Stage {
+        name: "c_client",
+        set: OnChange(&[COMMON, CLIENT, C]),
+        start: After(&["go_client"]),
+        run: |x| Language::C.with_only_its_tools(x, c::test),
+    },
+    Stage {
+        name: "python",
+        set: OnChange(&[COMMON, CLIENT, PYTHON]),
+        start: After(&[]),
+        run: |x| Language::Python.with_only_its_tools(x, python::test),
+    },
+    Stage {
+        name: "node",
+        set: OnChange(&[COMMON, CLIENT, NODE]),
+        start: After(&["python"]),
+        run: |x| Language::Node.with_only_its_tools(x, node::test),
+    },
     Stage {
         name: "kotlin",
         set: OnChange(&[COMMON, CLIENT, KOTLIN]),
         start: After(&["python", "node"]),
-        run: kotlin::test,
+        run: |x| Language::Kotlin.with_only_its_tools(x, kotlin::test),
     },
-    alone("swift", OnChange(&[COMMON, CLIENT, SWIFT]), swift::test),
+    alone("swift", OnChange(&[COMMON, CLIENT, SWIFT]), |x| Language::Swift.with_only_its_tools(x, swift::test)),
     alone("adapters", OnChange(ADAPTERS), adapters::test),
     alone("exhaustive", Full, rust::test_exhaustively),
     alone("python_free_threaded", Full, python::test_free_threaded),

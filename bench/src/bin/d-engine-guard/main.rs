@@ -69,10 +69,6 @@ fn main() -> ExitCode {
         cluster::count();
         return ExitCode::SUCCESS;
     }
-    if !cfg!(all(target_arch = "x86_64", target_os = "linux")) {
-        println!("guard: not run: the numbers are those of Linux on x86_64");
-        return ExitCode::SUCCESS;
-    }
     let (tools, counts) = (callgrind::tools(), callgrind::run());
     let kept = std::fs::read_to_string(&arguments.kept)
         .unwrap_or_else(|error| panic!("{}: {error}; run this in the repository", arguments.kept.display()));
