@@ -73,7 +73,11 @@ func (p *controlPlane) swap(step, tool, binary string, flags ...string) {
 
 	after := p.objects()
 	for path, object := range before {
-		// The kube-apiserver updates some objects of its own when it starts.
+		// When it starts, the kube-apiserver deletes its identity Lease and creates a new one, on any store.
+		if object.Metadata.Labels["apiserver.kubernetes.io/identity"] == "kube-apiserver" {
+			continue
+		}
+		// It may update its other objects, which keep their UIDs.
 		isOurs := strings.Contains(path, "/swap/")
 		if found := after[path]; found.Metadata.UID != object.Metadata.UID || isOurs && fmt.Sprint(found) != fmt.Sprint(object) {
 			t.Errorf("%s: %s was %+v, and is %+v", step, path, object, found)
@@ -235,8 +239,11 @@ func (p *controlPlane) startAPIServer(more ...string) {
 }
 
 type object struct {
-	Metadata struct{ Name, Namespace, UID, ResourceVersion string }
-	Data     any
+	Metadata struct {
+		Name, Namespace, UID, ResourceVersion string
+		Labels                                map[string]string
+	}
+	Data any
 }
 
 // Creates an object, and returns its resource version.
