@@ -28,6 +28,6 @@ runs:
         go-version: stable
         cache: false
     # `make setup` installs the JDK and GCC with it, because those of Debian 12 are too old.
-    - uses: mamba-org/setup-micromamba@v2
+    - uses: mamba-org/setup-micromamba@v3
       with:
         init-shell: none
