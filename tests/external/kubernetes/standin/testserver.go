@@ -13,16 +13,15 @@ import (
 	"d-engine/tests/kubernetes/servers"
 )
 
-// NewTestConfig returns etcd's defaults. Changes that tests make to them do not concern d-engine.
-func NewTestConfig(testing.TB) *embed.Config { return embed.NewConfig() }
-
-// RunEtcd returns a client of a fresh server that ends with the test.
-func RunEtcd(t testing.TB, _ *embed.Config) *kubernetes.Client {
+// RunEtcd returns a client of a fresh server that ends with the test. Changes that tests make to etcd's configuration
+// do not concern d-engine.
+func RunEtcd(t testing.TB, _ ...func(*embed.Config)) *kubernetes.Client {
 	t.Helper()
 	client, err := kubernetes.New(clientv3.Config{Endpoints: servers.Start(t, 1).Endpoints})
 	if err != nil {
 		t.Fatal(err)
 	}
+	t.Cleanup(func() { _ = client.Close() })
 	// With these, the tests count calls.
 	recorder := storagetesting.NewKubernetesRecorder(client.Kubernetes)
 	client.KV = storagetesting.NewKVRecorder(client.KV, recorder)
