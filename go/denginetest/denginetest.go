@@ -224,7 +224,7 @@ func start(nodes int, options []Option) (*Cluster, error) {
 	if program == "" {
 		found, err := exec.LookPath("d-engine")
 		if err != nil {
-			return nil, errors.New("the d-engine binary is not on the PATH: run `make install` in a checkout, or set D_ENGINE_PROGRAM")
+			return nil, errors.New("the d-engine binary is not on the PATH: run `make demo` in a checkout and add its target/bin, or set D_ENGINE_PROGRAM")
 		}
 		program = found
 	}

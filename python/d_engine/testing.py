@@ -285,8 +285,8 @@ def _program() -> str:
     program = os.environ.get("D_ENGINE_PROGRAM") or installed or shutil.which("d-engine")
     if program is None:
         raise FileNotFoundError(
-            "the d-engine binary was not found: run `make install` in a checkout of d-engine and put the binary on "
-            "the PATH, or set D_ENGINE_PROGRAM to its path"
+            "the d-engine binary was not found: run `make demo` in a checkout of d-engine and put its target/bin on "
+            "the PATH, or set D_ENGINE_PROGRAM to the binary's path"
         )
     return program
 
