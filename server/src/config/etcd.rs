@@ -11,7 +11,7 @@ use super::validate::{Violation, check_range, first_key, reject};
 use crate::limits;
 
 /// The release of etcd whose API is served.
-pub(crate) const ETCD_VERSION: &str = "3.7.4";
+pub(crate) const ETCD_VERSION: &str = "3.7.5";
 
 /// The peer address of an etcd member for which none is configured.
 pub const ETCD_PEER_ADDRESS_DEFAULT: &str = "localhost:2380";
