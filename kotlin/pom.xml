@@ -383,5 +383,43 @@
         <finalName>d-engine</finalName>
       </build>
     </profile>
+    <!-- For xtask, which passes files from the whole repository in LINTED_FILES, separated by commas. -->
+    <profile>
+      <id>lint</id>
+      <build>
+        <plugins>
+          <plugin>
+            <groupId>com.github.gantsign.maven</groupId>
+            <artifactId>ktlint-maven-plugin</artifactId>
+            <configuration>
+              <!-- Only the root of scripts can be set. The extension still decides whether a file is parsed as one. -->
+              <includeSources>false</includeSources>
+              <includeTestSources>false</includeTestSources>
+              <scriptRoots>${project.basedir}/..</scriptRoots>
+              <scriptsIncludes>${env.LINTED_FILES}</scriptsIncludes>
+            </configuration>
+          </plugin>
+          <plugin>
+            <groupId>org.apache.maven.plugins</groupId>
+            <artifactId>maven-checkstyle-plugin</artifactId>
+            <version>3.6.0</version>
+            <configuration>
+              <configLocation>checkstyle.xml</configLocation>
+              <sourceDirectories>${project.basedir}/..</sourceDirectories>
+              <includes>${env.LINTED_FILES}</includes>
+              <includeResources>false</includeResources>
+              <includeTestResources>false</includeTestResources>
+            </configuration>
+            <dependencies>
+              <dependency>
+                <groupId>com.puppycrawl.tools</groupId>
+                <artifactId>checkstyle</artifactId>
+                <version>14.4.0</version>
+              </dependency>
+            </dependencies>
+          </plugin>
+        </plugins>
+      </build>
+    </profile>
   </profiles>
 </project>
