@@ -61,10 +61,10 @@ upgrade: setup-test setup-go setup-node setup-python ## Upgrades a cluster of th
 kubernetes: setup-test setup-faults ## Runs Kubernetes' storage tests and a kube-apiserver on d-engine
 	@$(XTASK) kubernetes
 
-fmt: setup-format ## Formats the sources in Rust, Go, Python, TypeScript and Kotlin
+fmt: setup-format ## Formats the sources in Rust, Go, Python, JavaScript, TypeScript and Kotlin
 	@$(XTASK) fmt
 
-lint: setup-lint ## Runs the linters and type checkers of all languages
+lint: setup-lint ## Runs the linters and type checkers, except Swift's, javac and the slow ones
 	@$(XTASK) test format build lint simulation_lint client_lint
 
 generate: setup-generate ## Regenerates the checked-in code and reference pages

@@ -4,11 +4,12 @@
 //! | --- | --- |
 //! | [`setup`] | Installs missing tools |
 //! | [`suite`] | `make test`: the table of stages, the scheduler and the report |
-//! | [`languages`] | One module per language: how its client is built, checked and packaged |
+//! | [`languages`] | One module per language: how its client is built, tested and packaged |
+//! | [`lint`] | The formatters, linters and type checkers, and which files they get |
 //! | [`conformance`], [`faults`], [`simulation`], [`models`], [`compatibility`], [`fuzz`] | The test suites that nextest does not run |
 //! | [`package`] | The server's packages, and a whole release |
 //! | [`vm`] | Tests of `deploy/` under systemd and a kubelet, in a virtual machine |
-//! | [`bench`](mod@bench), [`sources`] | Benchmarks; formatting, code generation and the documentation site |
+//! | [`bench`](mod@bench), [`sources`] | Benchmarks; code generation and the documentation site |
 //! | [`cargo`], [`librocksdb`] | Cargo with a cached RocksDB |
 //! | [`checkout`], [`process`], [`platform`], [`debian`] | What the other modules are made of |
 //!
@@ -25,6 +26,7 @@ mod faults;
 mod fuzz;
 mod languages;
 mod librocksdb;
+mod lint;
 mod models;
 mod package;
 mod pgo;
@@ -100,7 +102,7 @@ enum Task {
     /// Builds `d-engine-lead` and installs it below DESTDIR and the prefix
     InstallLead { prefix: PathBuf },
 
-    /// Formats the sources in Rust, Go, Python, TypeScript and Kotlin
+    /// Formats the sources in Rust, Go, Python, JavaScript, TypeScript and Kotlin
     Fmt,
     /// Regenerates the checked-in code and reference pages
     Generate,
@@ -226,7 +228,7 @@ fn run(x: &Checkout, task: Task) -> Result<()> {
         Task::Example { name, rest } => rust::example(x, &name, &rest.args),
         Task::Install { prefix } => rust::install(x, &prefix),
         Task::InstallLead { prefix } => rust::install_lead(x, &prefix),
-        Task::Fmt => sources::format(x),
+        Task::Fmt => lint::format(x),
         Task::Generate => sources::generate(x),
         Task::Docs => sources::docs(x),
         Task::Conformance(Forwarded { args }) => conformance::run(x, &args),

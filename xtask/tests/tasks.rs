@@ -221,13 +221,13 @@ fn run_continues_after_a_failure_and_ends_with_it() {
     let machine = Machine::new();
     machine.write("checkout/tests/linearizability/go.mod", "");
     machine.program("go", "echo 'disks: not run: needs root'");
-    machine.program("cargo", "echo 'Diff in lib.rs'; exit 1");
-    let output = machine.xtask("test format go_checker").env("SEED", "7").output().unwrap();
+    machine.program("cargo", "echo 'a licence is rejected'; exit 1");
+    let output = machine.xtask("test dependencies go_checker").env("SEED", "7").output().unwrap();
     let text = String::from_utf8_lossy(&output.stdout);
     let (_, summary) = text.split_once("in all").unwrap();
     assert!(!output.status.success());
-    let stages = "stages: 0 passed, 1 failed (format), 1 run in part (go_checker)\n";
-    for expected in ["disks: not run", "seed 7:", "format: Diff in lib.rs\n", stages] {
+    let stages = "stages: 0 passed, 1 failed (dependencies), 1 run in part (go_checker)\n";
+    for expected in ["disks: not run", "seed 7:", "dependencies: a licence is rejected\n", stages] {
         assert!(summary.contains(expected), "{expected} is not in:\n{text}");
     }
 }
@@ -285,7 +285,7 @@ fn stages_end_with_the_runner() {
         let pipe = machine.at("pipe");
         assert!(Command::new("mkfifo").arg(&pipe).status().unwrap().success());
         machine.program("cargo", &format!("exec >{pipe:?}; echo started; exec tail -f /dev/null"));
-        let mut runner = machine.xtask("test format").spawn().unwrap();
+        let mut runner = machine.xtask("test dependencies").spawn().unwrap();
         let mut stage = BufReader::new(fs::File::open(&pipe).unwrap());
         stage.read_line(&mut String::new()).unwrap();
         rustix::process::kill_process(rustix::process::Pid::from_child(&runner), signal).unwrap();

@@ -14,8 +14,6 @@ use crate::package::Release;
 use crate::platform;
 use crate::process::CmdExt as _;
 
-const STATICCHECK: &str = "honnef.co/go/tools/cmd/staticcheck@v0.8.2";
-
 /// The modules of the stage `go_client`.
 const CLIENT_MODULES: [&str; 5] =
     ["go", "go/denginecron", "examples/dns-go", "examples/partitions-go", "examples/web-go"];
@@ -76,22 +74,6 @@ pub fn library_directory(x: &Checkout) -> Result<PathBuf> {
     Ok(x.root.join("go/lib").join(name))
 }
 
-/// The directories of all Go modules.
-fn modules(x: &Checkout) -> Result<Vec<PathBuf>> {
-    let files = [x.glob(&x.root, "*/go.mod")?, x.glob(&x.root, "*/*/go.mod")?].concat();
-    Ok(files.iter().filter_map(|file| file.parent()).map(Path::to_owned).collect())
-}
-
-pub fn format(x: &Checkout) -> Result<()> {
-    Ok(cmd!(x, "gofmt -w").args(modules(x)?).run()?)
-}
-
-pub fn check_format(x: &Checkout) -> Result<()> {
-    let unformatted = cmd!(x, "gofmt -l").args(modules(x)?).read()?;
-    ensure!(unformatted.is_empty(), "not formatted; run `make fmt`:\n{unformatted}");
-    Ok(())
-}
-
 /// The stage `go_checker`: the tests of the linearizability checker.
 pub fn test_checker(x: &Checkout) -> Result<()> {
     let x = x.at("tests/linearizability");
@@ -126,27 +108,10 @@ pub fn prepare_training(x: &Checkout, library: &Path) -> Result<Vec<OsString>> {
     Ok(vec![program.into()])
 }
 
-pub fn lint(x: &Checkout) -> Result<()> {
-    prepare_tests(x)?;
-    CLIENT_MODULES.iter().try_for_each(|module| lint_module(&x.at(module), &["./..."]))?;
-    cmd!(x, "go -C tests/linearizability vet ./...").run()?;
-    cmd!(x, "go -C go vet ../tests/training/clients/train.go").run()?;
-    let work = tempfile::tempdir()?;
-    let program = work.path().join("greeting.go");
-    super::write_program(x, "go", &program)?;
-    Ok(cmd!(x, "go -C go vet {program}").run()?)
-}
-
 /// The stage `go_benchmarks`, which links the library of `go_client`. It compiles the clients of the other systems.
 pub fn test_benchmarks(x: &Checkout) -> Result<()> {
     let (x, packages) = (super::for_tests(x).at("bench/compare"), [".", "./internal/...", "./worker/..."]);
-    lint_module(&x, &packages)?;
     Ok(cmd!(x, "go test -vet=off {packages...}").run()?)
-}
-
-fn lint_module(x: &Checkout, packages: &[&str]) -> Result<()> {
-    cmd!(x, "go vet {packages...}").run()?;
-    Ok(cmd!(x, "go run {STATICCHECK} {packages...}").run()?)
 }
 
 pub fn run_program(x: &Checkout, work: &Path) -> Result<()> {

@@ -12,8 +12,8 @@ use super::c::GUIDES;
 use super::{Language, with_server};
 use crate::checkout::Checkout;
 use crate::package::{Release, central};
-use crate::platform;
-use crate::process::CmdExt as _;
+use crate::process::{self, CmdExt as _};
+use crate::{lint, platform};
 
 /// A JVM that does little work starts faster with only the first compiler and one thread for garbage collection.
 const QUICK_JVM: [&str; 2] = ["-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC"];
@@ -123,10 +123,6 @@ pub fn prepare_tests(x: &Checkout) -> Result<()> {
     maven_for_tests(x, &["process-test-classes"])
 }
 
-pub fn lint(x: &Checkout) -> Result<()> {
-    maven(x, &["ktlint:check"])
-}
-
 /// The stage `uniffi`: fails if the generated code through which Kotlin and Swift call the library is stale.
 pub fn check_generated(x: &Checkout) -> Result<()> {
     Ok(cmd!(x, "cargo test --quiet --manifest-path bindings/uniffi/generate/Cargo.toml").run()?)
@@ -136,9 +132,12 @@ pub fn check_generated(x: &Checkout) -> Result<()> {
 pub fn test(x: &Checkout) -> Result<()> {
     let x = &super::for_tests(x);
     maven_for_tests(x, &["package"])?;
-    Language::Kotlin.check_program(x)?;
-    check_guides(x)?;
-    check_module(x)
+    process::run_all(&[
+        ("javac's warnings", &|| lint::java(x, &test_class_path(x)?)),
+        ("the first program", &|| Language::Kotlin.check_program(x)),
+        ("the guides", &|| check_guides(x)),
+        ("the module", &|| check_module(x)),
+    ])
 }
 
 /// Runs every block of docs/guides/kotlin.md and java.md.
@@ -179,6 +178,11 @@ fn libraries(x: &Checkout) -> Result<OsString> {
     Ok(env::join_paths([vec![x.path(TESTED).join("classes")], x.glob(TESTED, "dependency/*.jar")?].concat())?)
 }
 
+/// The same class path, with the classes of the tests.
+fn test_class_path(x: &Checkout) -> Result<OsString> {
+    Ok(env::join_paths(["test-classes", "classes", "dependency/*"].map(|it| x.path(TESTED).join(it)))?)
+}
+
 /// The classes of the first program and of the Kotlin guide, which share one start of the compiler.
 fn programs(x: &Checkout) -> Result<PathBuf> {
     let inputs = ["docs/guides/kotlin.md", GUIDES, "kotlin/pom.xml", "kotlin/src/main"];
@@ -209,7 +213,7 @@ fn compile_programs(x: &Checkout, libraries: &OsStr, work: &Path) -> Result<()> 
 }
 
 pub fn write_driver(x: &Checkout) -> Result<()> {
-    let classes = env::join_paths(["test-classes", "classes", "dependency/*"].map(|it| x.path(TESTED).join(it)))?;
+    let classes = test_class_path(x)?;
     let [compiler, collector] = QUICK_JVM;
     for language in ["kotlin", "java"] {
         let (driver, main) = (x.debug().join(format!("d-engine-driver-{language}")), "dengine.conformance.DriverKt");

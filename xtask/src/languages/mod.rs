@@ -92,12 +92,6 @@ impl Language {
     }
 }
 
-/// The stage `client_lint`: the linters, format checks and type checkers of all clients but Swift's, which needs its
-/// compiler. It needs only the stage `build`, but must not run beside the stages of the clients.
-pub fn lint(x: &Checkout) -> Result<()> {
-    [go::lint, python::lint, node::lint, kotlin::lint].into_iter().try_for_each(|lint| lint(x))
-}
-
 /// A shell whose tests run the server of the stage `build`.
 pub fn for_tests(x: &Checkout) -> Checkout {
     x.with("D_ENGINE_PROGRAM", x.debug().join("d-engine"))

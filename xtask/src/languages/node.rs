@@ -13,15 +13,6 @@ use crate::package::Release;
 use crate::platform;
 use crate::process::CmdExt as _;
 
-/// What Biome formats and lints, relative to `node/`.
-const SOURCES: [&str; 5] = [
-    ".",
-    "../examples/service-discovery-typescript",
-    "../bench/languages/node",
-    "../bench/limiters/worker.mjs",
-    "../tests/training/clients/train.mjs",
-];
-
 /// The compiled tests, with a copy of the package of their own. `npm pack CHECKOUT/node` builds into `node/`, and
 /// must not replace the files of a running test.
 pub const TESTED: &str = "node/target";
@@ -92,9 +83,13 @@ pub fn prepare_training(x: &Checkout, library: &Path) -> Result<Vec<OsString>> {
     Ok(vec!["node".into(), project.join("train.mjs").into()])
 }
 
-/// Runs a development dependency in `node/`, after installing them if needed.
+/// Runs a development dependency in `node/`.
 fn tool(x: &Checkout, name: &str, args: &[&str]) -> Result<()> {
-    let x = x.at(x.root.join("node"));
+    Ok(tool_command(&x.at(x.root.join("node")), name)?.args(args).run()?)
+}
+
+/// The command of a development dependency, after installing them if needed. The shell must be in `node/`.
+pub fn tool_command<'a>(x: &'a Checkout, name: &str) -> Result<Cmd<'a>> {
     let installed = x.path("node_modules/.installed");
     // `npm ci` first deletes what another one has installed.
     let installing = x.lock("../target/npm.lock")?;
@@ -106,16 +101,7 @@ fn tool(x: &Checkout, name: &str, args: &[&str]) -> Result<()> {
         x.copy_file("package-lock.json", installed)?;
     }
     drop(installing);
-    Ok(x.cmd(x.path("node_modules/.bin").join(name)).args(args).run()?)
-}
-
-pub fn format(x: &Checkout) -> Result<()> {
-    tool(x, "biome", &[&["check", "--config-path", ".", "--write"][..], &SOURCES].concat())
-}
-
-pub fn lint(x: &Checkout) -> Result<()> {
-    tool(x, "biome", &[&["ci", "--config-path", ".", "--error-on-warnings"][..], &SOURCES].concat())?;
-    tool(x, "tsc", &["--noEmit"])
+    Ok(x.cmd(x.path("node_modules/.bin").join(name)))
 }
 
 /// Compiles the package with the addon of the stage `build`, the tests, the example and the programs of the guide.

@@ -56,11 +56,6 @@ pub fn tools(x: &Checkout) -> PathBuf {
     x.tools().join("python/bin")
 }
 
-pub fn format(x: &Checkout) -> Result<()> {
-    let (x, tools) = (x.at("python"), tools(x));
-    Ok(cmd!(x, "{tools}/ruff format --quiet . ../tests/external/adapters ../bench/languages").run()?)
-}
-
 /// The stage `python`.
 pub fn test(x: &Checkout) -> Result<()> {
     let x = &super::for_tests(x);
@@ -92,28 +87,6 @@ fn build_module_for(x: &Checkout, python: &Path) -> Result<()> {
     let program = "import sysconfig; print(sysconfig.get_config_var('EXT_SUFFIX'))";
     let suffix = cmd!(x, "{python} -c {program}").read()?;
     x.install(x.debug().join("libd_engine_python.so"), format!("python/d_engine/_native{suffix}"), 0o755)
-}
-
-pub fn lint(x: &Checkout) -> Result<()> {
-    prepare_tests(x)?;
-    let (x, tools) = (x.at("python"), tools(x));
-    cmd!(x, "{tools}/ruff format --check . ../tests/external/adapters ../bench/languages").run()?;
-    cmd!(x, "{tools}/ruff check . ../tests/external/adapters").run()?;
-    cmd!(x, "{tools}/ruff check --config pyproject.toml ../examples ../bench ../scripts/docs ../tests/training")
-        .run()?;
-    let users = &x.glob(&x.root, "examples/*-python/*.py")?;
-    cmd!(x, "{tools}/mypy").run()?;
-    cmd!(x, "{tools}/mypy ../bench/languages/python").run()?;
-    cmd!(x, "{tools}/mypy ../bench/limiters").run()?;
-    cmd!(x, "{tools}/mypy ../scripts/docs").run()?;
-    cmd!(x, "{tools}/mypy ../tests/training/clients").run()?;
-    cmd!(x, "{tools}/mypy tests/test_types.py {users...}").run()?;
-    cmd!(x, "{tools}/pyright --pythonpath {tools}/python d_engine tests/test_types.py {users...}").run()?;
-    x.set_var("PYTHONPATH", x.current_dir());
-    // The stub of the native module declares what the module has.
-    cmd!(x, "{tools}/stubtest d_engine._native --mypy-config-file pyproject.toml --allowlist tests/beyond_stub.txt")
-        .run()?;
-    Ok(())
 }
 
 pub fn run_program(x: &Checkout, work: &Path) -> Result<()> {

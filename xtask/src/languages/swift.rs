@@ -17,7 +17,7 @@ use crate::checkout::{Checkout, code_blocks};
 use crate::package::Release;
 use crate::process::{self, CmdExt as _};
 use crate::suite::NotRun;
-use crate::{Forwarded, conformance, debian};
+use crate::{Forwarded, conformance, debian, lint};
 
 /// Enters the Debian. Arguments: its root, the directories to share, `--`, and a command.
 const ENTER: &str = r#"
@@ -109,6 +109,10 @@ pub fn require_compiler(x: &Checkout) -> Result<()> {
 
 /// The stage `swift`.
 pub fn test(x: &Checkout) -> Result<()> {
+    process::run_all(&[("the linter", &|| lint::swift(x)), ("the tests", &|| run_tests(x))])
+}
+
+fn run_tests(x: &Checkout) -> Result<()> {
     let tested = &super::for_tests(x);
     build(tested, &[])?;
     check(tested)?;
@@ -117,14 +121,12 @@ pub fn test(x: &Checkout) -> Result<()> {
     conformance::test_drivers(x, &["swift"])
 }
 
-/// Runs the linter, the tests and the example.
+/// Checks the API, and runs the tests and the example.
 fn check(x: &Checkout) -> Result<()> {
     let x =
         &x.with("PKG_CONFIG_PATH", library(x).join("lib/pkgconfig")).with("LD_LIBRARY_PATH", library(x).join("lib"));
     let (directory, Checkout { root, target, .. }) = (super::shared_temp_dir()?, x);
     let work = directory.path();
-    let sources = ["Package.swift", "swift/Sources", "swift/Tests", "examples/keys-swift", "bench/languages/swift"];
-    inside(x, cmd!(x, "swift format lint --strict --recursive {sources...}"))?.run()?;
 
     let emit_symbols = cmd!(
         x,

@@ -117,6 +117,7 @@ pub const VENV: Tool = ProbedPackage("python3-venv", &[], "python3 -c 'import en
 
 const BUILDAH: Tool = Package("buildah", &["buildah"]);
 const BUSYBOX: Tool = Package("busybox-static", &["busybox"]);
+const CLANG_TIDY: Tool = Package("clang-tidy-22", &["clang-tidy-22"]);
 /// With the packages that it depends on. The compiler finds the assembler and the linker on the PATH.
 const COMPILER: Tool = Package("g++", &["c++", "ar", "as", "cc", "g++", "gcc", "ld", "nm", "objcopy", "strip"]);
 const DIG: Tool = Package("bind9-dnsutils", &["dig"]);
@@ -168,14 +169,14 @@ impl Purpose {
             Faults => (&[Demo], &[FAKETIME, IP, Tool::Go]),
             C => (&[Demo], &[OPENSSL, PYTHON, PKG_CONFIG, JANSSON, VALGRIND, Tool::C23]),
             Go => (&[Demo], &[OPENSSL, PYTHON, DIG, IP, Tool::Go]),
-            Kotlin => (&[Demo], &[OPENSSL, PYTHON, PS, Tool::Java]),
+            Kotlin => (&[Demo], &[GIT, OPENSSL, PYTHON, PS, Tool::Java]),
             Node => (&[Demo], &[OPENSSL, Tool::Node]),
             Python => (&[Demo, Postgres], &[OPENSSL, PYTHON_TOOLS]),
-            Swift => (&[Demo], &[OPENSSL, PYTHON, PKG_CONFIG, Tool::Swift]),
+            Swift => (&[Demo], &[GIT, OPENSSL, PYTHON, PKG_CONFIG, Tool::Swift]),
             Conformance => (&[Kotlin, Node], &[PKG_CONFIG, JANSSON, PYTHON_TOOLS, Tool::C23, Tool::Go]),
             Generate => (&[Demo], &[PYTHON]),
-            Format => (&[], &[PYTHON_TOOLS, Tool::Go, Tool::Java, Tool::Node]),
-            Lint => (&[Demo, Format], &[GIT, Package("shellcheck", &["shellcheck"])]),
+            Format => (&[], &[GIT, PYTHON_TOOLS, Tool::Go, Tool::Java, Tool::Node]),
+            Lint => (&[Demo, Format], &[CLANG_TIDY, PKG_CONFIG, JANSSON, Package("shellcheck", &["shellcheck"])]),
             Guard => (&[Demo], &[VALGRIND]),
             Postgres => (
                 &[],

@@ -6,8 +6,8 @@ use anyhow::Result;
 
 use crate::checkout::Checkout;
 use crate::compatibility::released_tests;
-use crate::languages::{self, Language, c, go, kotlin, node, python, rust, swift};
-use crate::{adapters, compatibility, conformance, faults, fuzz, models, package, simulation, sources, vm};
+use crate::languages::{Language, c, go, kotlin, node, python, rust, swift};
+use crate::{adapters, compatibility, conformance, faults, fuzz, lint, models, package, simulation, sources, vm};
 
 /// The paths that a stage tests or is made of, as git's pathspecs.
 pub type Inputs = &'static [&'static [&'static str]];
@@ -108,11 +108,11 @@ const ADAPTERS: Inputs = &[COMMON, CLIENT, GO, PYTHON, NODE, KOTLIN, &["*adapter
 pub const STAGES: &[Stage] = &[
     alone("quick_tests", Check, rust::test_quickly),
     alone("quick_simulation", Check, simulation::test_if_built),
-    alone("format", Always, sources::check_format),
+    alone("format", Always, lint::check_format),
     alone(BUILD, Always, rust::build),
-    alone("lint", Always, lint),
+    alone("lint", Always, lint::shell_and_rust),
     alone("simulation_lint", Always, simulation::lint),
-    alone("client_lint", Always, languages::lint),
+    alone("client_lint", Always, lint::other_languages),
     alone("tests", Test, rust::test),
     alone("dependencies", Always, sources::check_dependencies),
     alone("advisories", Always, sources::check_advisories),
@@ -160,6 +160,8 @@ pub const STAGES: &[Stage] = &[
     },
     alone("swift", OnChange(&[COMMON, CLIENT, SWIFT]), |x| Language::Swift.with_only_its_tools(x, swift::test)),
     alone("adapters", OnChange(ADAPTERS), adapters::test),
+    alone("slow_rust_lint", OnChange(&[lint::SLOW_WORKSPACES]), lint::slow_rust),
+    alone("slow_go_lint", OnChange(&[lint::SLOW_MODULES]), lint::slow_go),
     alone("exhaustive", Full, rust::test_exhaustively),
     alone("python_free_threaded", Full, python::test_free_threaded),
     alone("go_benchmarks", Full, go::test_benchmarks),
@@ -176,12 +178,6 @@ pub const STAGES: &[Stage] = &[
 
 const fn alone(name: &'static str, set: Set, run: fn(&Checkout) -> Result<()>) -> Stage {
     Stage { name, set, start: Alone, run }
-}
-
-fn lint(x: &Checkout) -> Result<()> {
-    sources::lint_shell(x)?;
-    rust::lint(x)?;
-    sources::lint_xtask(x)
 }
 
 #[cfg(test)]
