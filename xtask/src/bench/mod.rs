@@ -18,7 +18,7 @@ use crate::process::{self, CmdExt as _};
 use crate::setup::Purpose;
 
 /// Not in `bench/compare/go.mod`, where it could change the dependencies that etcd is built with.
-const NATS_SERVER: &str = "github.com/nats-io/nats-server/v2@v2.15.3";
+const NATS_SERVER: &str = "github.com/nats-io/nats-server/v2@v2.15.4";
 const REPORT: &str = "-report=bench/report.json";
 
 #[derive(Subcommand)]

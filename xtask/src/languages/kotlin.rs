@@ -23,7 +23,7 @@ const TESTED: &str = "kotlin/target/stage";
 
 /// The oldest supported line of Spring Boot, which replaces the versions of Kotlin's libraries with its own.
 const SPRING_BOOT: &str = "<parent><groupId>org.springframework.boot</groupId>\
-    <artifactId>spring-boot-starter-parent</artifactId><version>4.0.10</version></parent>";
+    <artifactId>spring-boot-starter-parent</artifactId><version>4.0.11</version></parent>";
 
 /// Puts and gets work with any coroutines. Watches and leader work fail with older ones than the client was built with.
 const WATCH_AND_LEAD: &str = r#"

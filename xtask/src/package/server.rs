@@ -13,7 +13,7 @@ use crate::cargo::{self, Rocksdb};
 use crate::checkout::Checkout;
 use crate::{languages, pgo, platform, setup};
 
-const NFPM: &str = "github.com/goreleaser/nfpm/v2/cmd/nfpm@v2.48.0";
+const NFPM: &str = "github.com/goreleaser/nfpm/v2/cmd/nfpm@v2.49.2";
 const WHEEL: &str = "wheel==0.48.0";
 
 pub struct Binary {

@@ -18,7 +18,7 @@ const MAVEN_VERSION: &str = "3.10.3";
 pub const MAVEN_UNPACK: &str = "org.apache.maven.plugins:maven-dependency-plugin:3.11.0:unpack";
 const NODE_NEEDED: &str = "26";
 pub const PYTHON_NEEDED: &str = "3.15";
-const MDBOOK_VERSION: &str = "0.5.2";
+const MDBOOK_VERSION: &str = "0.5.4";
 const HELM: &str = "helm.sh/helm/v4/cmd/helm@v4.3.3";
 const FREE_THREADED_PYTHON: &str = "python-freethreading=3.15 pytest";
 const KUBERNETES: &str = "kubernetes-server=1.34 kubernetes-client=1.34 kubernetes-helm=4 coredns";

@@ -177,7 +177,7 @@ impl Purpose {
             Generate => (&[Demo], &[PYTHON]),
             Format => (&[], &[GIT, PYTHON_TOOLS, Tool::Go, Tool::Java, Tool::Node]),
             Lint => (&[Demo, Format], &[CLANG_TIDY, PKG_CONFIG, JANSSON, Package("shellcheck", &["shellcheck"])]),
-            Guard => (&[Demo], &[VALGRIND]),
+            Guard => (&[Demo], &[OPENSSL, VALGRIND]),
             Postgres => (
                 &[],
                 &[ProbedPackage(
