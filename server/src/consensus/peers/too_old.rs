@@ -1,4 +1,4 @@
-//! Keeps nodes out of the cluster whose release is older than 0.8.0, the oldest that may run beside this one.
+//! Keeps nodes out of the cluster whose release is older than 0.9.0, the oldest that may run beside this one.
 //!
 //! Such a node has the same `PEER_PROTOCOL_VERSION`, and only its response to a hello gives it away. From that response
 //! on, this node rejects the process's requests, and sends only hellos to its address. The node then counts as down,
@@ -12,20 +12,19 @@ use parking_lot::Mutex;
 use tonic::Status;
 
 use super::repeated_warning::RateLimitedWarning;
+use crate::feature_level::FeatureLevel;
 
 /// Why a node is rejected, and the remedy. It follows the node's name. A node that was upgraded too early says this of
 /// every other member, and stopping one of those to upgrade it could cost the cluster its quorum.
-pub(crate) const TOO_OLD: &str = "it runs a release older than 0.8.0, and is rejected: if it is the only such node, \
-    upgrade it; otherwise first install 0.8.0 on every member, including those that have the new binary, or stop all \
+pub(crate) const TOO_OLD: &str = "it runs a release older than 0.9.0, and is rejected: if it is the only such node, \
+    upgrade it; otherwise first install 0.9.0 on every member, including those that have the new binary, or stop all \
     members and then start the new binary";
 
-/// Whether a response comes from a release older than 0.8.0. The peer service of every later release sets both fields
-/// in each response, whatever the node's state, and lists the node itself as `connected`.
-///
-/// A node of 0.6.0 or 0.7.0 that has a leader priority also sets both, and nothing else in its response differs. It is
-/// accepted: see `docs/operating/upgrading.md`.
+/// The feature level of 0.9.0. Simulated nodes advertise lower levels, so that a feature has a member to wait for.
+const OLDEST_LEVEL: FeatureLevel = if cfg!(simulation) { FeatureLevel::Base } else { FeatureLevel::History };
+
 pub(crate) fn is_too_old(hello: &v1::HelloResponse) -> bool {
-    hello.candidacy.is_none() || hello.connected.is_empty()
+    hello.feature_level < OLDEST_LEVEL.number()
 }
 
 fn too_old_status(id: u32) -> Status {

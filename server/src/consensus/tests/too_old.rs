@@ -1,5 +1,5 @@
-//! The rejection of nodes whose release is older than 0.8.0. Such a node is a real one behind a proxy, which removes
-//! from its hello responses what those releases lack.
+//! The rejection of nodes whose release is older than 0.9.0. Such a node is a real one behind a proxy, which lowers the
+//! feature level in its hello responses.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -27,7 +27,9 @@ async fn start_old(id: u32, members: &[v1::InitialMember], front: TcpListener) -
         async move {
             let mut hello = client.hello(v1::HelloRequest::decode(request.into_inner()).unwrap()).await?.into_inner();
             assert!(!is_too_old(&hello), "this release is never too old: {hello:?}");
-            hello.candidacy.take_if(|_| flag.load(Ordering::Relaxed));
+            if flag.load(Ordering::Relaxed) {
+                hello.feature_level = FeatureLevel::Counters.number();
+            }
             Ok::<_, Status>(Response::new(hello.encode_to_vec()))
         }
     });
@@ -47,9 +49,10 @@ async fn until_it_reports_the_old_node(node: &Node) {
 }
 
 #[test]
-fn a_leader_priority_does_not_hide_a_release_that_lists_no_connections() {
-    let candidacy = Some(v1::Candidacy { priority: 5, ..Default::default() });
-    assert!(is_too_old(&v1::HelloResponse { candidacy, ..Default::default() }));
+fn a_hello_below_level_6_is_too_old() {
+    let too_old =
+        [0, 5, 6, 7].map(|feature_level| is_too_old(&v1::HelloResponse { feature_level, ..Default::default() }));
+    assert_eq!(too_old, [true, true, false, false]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -59,6 +62,10 @@ async fn an_old_member_counts_as_down_until_it_is_upgraded() {
     let (old, is_old) = start_old(2, &members, second).await;
     let new = Node::start(1, &members, Arc::new(MemoryStorageEngine::default()), first).await;
     until_it_reports_the_old_node(&new).await;
+    let problem = new.consensus.membership_problem().unwrap();
+    for words in ["node 2", "install 0.9.0 on every member", "stop all members and then start the new binary"] {
+        assert!(problem.contains(words), "{problem}");
+    }
     assert_eq!(new.consensus.inner.local.cluster_id(), None, "no cluster is formed with it");
 
     is_old.store(false, Ordering::Relaxed);
