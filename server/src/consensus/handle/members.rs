@@ -121,14 +121,6 @@ impl Consensus {
         self.inner.feature_levels.check_members(&self.inner.peers, &self.membership(), level, timeout).await
     }
 
-    /// Whether every other member has reported that it puts an issue time into its login tokens.
-    pub(crate) fn all_members_date_tokens(&self) -> bool {
-        let (membership, levels) = (self.membership(), &self.inner.feature_levels);
-        membership.members.iter().all(|(id, (member, _))| {
-            *id == self.node_id() || !member.has_started() || levels.dates_tokens(id.get(), member.incarnation)
-        })
-    }
-
     pub(crate) async fn probe_member_with_hello(
         &self,
         id: NodeId,

@@ -4,8 +4,7 @@
 //!
 //! The levels are in a separate file, because a record in the log or the store would itself
 //! prevent a downgrade. Each line has a member's ID, its incarnation in hexadecimal, its level, and the word
-//! `dates-tokens` if all its login tokens have an issue time. A member without a readable line has to respond before a
-//! feature is used.
+//! `dates-tokens`. A member without a readable line has to respond before a feature is used.
 
 use std::collections::BTreeMap;
 use std::io::Read;
@@ -29,10 +28,11 @@ use crate::storage::{FileIoGate, durable_file};
 /// The maximum bytes to read from the file: enough for thousands of members.
 const FILE_BYTES_MAX: u64 = 256 << 10;
 
+/// Only 0.9.0 reads this word. After a downgrade without it, a node would accept login tokens that never expire.
 const DATES_TOKENS: &str = "dates-tokens";
 
-/// Each member's incarnation, its level and whether it dates its tokens, by its ID.
-type Entries = BTreeMap<u32, (u64, u32, bool)>;
+/// Each member's incarnation and level, by its ID.
+type Entries = BTreeMap<u32, (u64, u32)>;
 
 /// Why a feature level cannot be used yet. Of several errors, the smallest is reported, so the variant that a retry
 /// cannot resolve comes first.
@@ -70,7 +70,7 @@ impl PeerFeatureLevels {
 
     /// Records a member's response. Its level is lower than before if the member was downgraded.
     pub(crate) fn note_hello_response(&self, hello: &v1::HelloResponse) {
-        let entry = (hello.incarnation, hello.feature_level, hello.dates_tokens);
+        let entry = (hello.incarnation, hello.feature_level);
         if self.entries.lock().insert(hello.node_id, entry) != Some(entry) {
             self.has_unsaved_changes.store(true, Ordering::Release);
         }
@@ -78,7 +78,7 @@ impl PeerFeatureLevels {
 
     /// Whether a member supports a level, by its last response; `None` if this incarnation has never responded.
     fn supports(&self, id: u32, incarnation: u64, level: FeatureLevel) -> Option<bool> {
-        let (known_incarnation, reported_level, _) = *self.entries.lock().get(&id)?;
+        let (known_incarnation, reported_level) = *self.entries.lock().get(&id)?;
         (known_incarnation == incarnation).then_some(level.number() <= reported_level)
     }
 
@@ -110,10 +110,6 @@ impl PeerFeatureLevels {
             }
         });
         join_all(responses).await.into_iter().flatten().min().map_or(Ok(()), Err)
-    }
-
-    pub(crate) fn dates_tokens(&self, id: u32, incarnation: u64) -> bool {
-        self.entries.lock().get(&id).is_some_and(|&(known, _, dates_tokens)| known == incarnation && dates_tokens)
     }
 
     /// Writes the file, without former members, if a level has changed.
@@ -149,16 +145,14 @@ fn read(path: &Path) -> io::Result<Entries> {
         let id: u32 = words.next()?.parse().ok()?;
         let incarnation = u64::from_str_radix(words.next()?, 16).ok()?;
         let level: u32 = words.next()?.parse().ok()?;
-        Some((id, (incarnation, level, words.next() == Some(DATES_TOKENS))))
+        Some((id, (incarnation, level)))
     };
     Ok(String::from_utf8_lossy(&bytes).lines().filter_map(parse_line).collect())
 }
 
 fn write(path: &Path, entries: &Entries) -> io::Result<()> {
-    let lines = entries.iter().map(|(id, (incarnation, level, dates_tokens))| match dates_tokens {
-        true => format!("{id} {incarnation:016x} {level} {DATES_TOKENS}\n"),
-        false => format!("{id} {incarnation:016x} {level}\n"),
-    });
+    let lines =
+        entries.iter().map(|(id, (incarnation, level))| format!("{id} {incarnation:016x} {level} {DATES_TOKENS}\n"));
     durable_file::replace(path, &path.with_extension("new"), lines.collect::<String>())
 }
 
@@ -179,14 +173,14 @@ mod tests {
                 node_id: 2,
                 incarnation: 0xab,
                 feature_level,
-                dates_tokens: has_counters,
                 ..Default::default()
             });
             levels.save(&FileIoGate::default(), |_| true).await;
             let levels = load(directory.path()).await;
             assert_eq!(levels.supports(2, 0xab, FeatureLevel::Counters), Some(has_counters));
             assert_eq!(levels.supports(2, 0xcd, FeatureLevel::Counters), None, "a replacement may be older");
-            assert_eq!([0xab, 0xcd].map(|incarnation| levels.dates_tokens(2, incarnation)), [has_counters, false]);
+            let file = fs::read_to_string(directory.path().join(PEER_FEATURE_LEVELS_FILE)).unwrap();
+            assert_eq!(file, format!("2 00000000000000ab {feature_level} dates-tokens\n"), "as 0.9.0 reads it");
         }
     }
 

@@ -4,9 +4,6 @@
 //! This file checks only expiry; whether a token authenticates a user is checked elsewhere. Expiry is checked when a
 //! request or a stream begins. An open stream outlives its token: etcd's clients would otherwise lose their watches and
 //! leases.
-//!
-//! Members up to 0.8.0 issue tokens without an issue time. Those count as expired once no such member is left. Until
-//! then, a new login might only return the same token.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -80,26 +77,21 @@ impl Engine {
     /// Whether `text` is a token from a login with a password, and has expired. Counts as a use of the token.
     pub(crate) fn has_token_expired(&self, text: &str) -> bool {
         self.inner.password_auth.expiry.shortest_lifetime().is_some()
-            && Token::parse(text).is_some_and(|token| match token.issued_ms {
-                Some(issue_time) => !self.check_expiry_and_record_use(&token, issue_time),
-                None => self.consensus().all_members_date_tokens(),
-            })
+            && Token::parse(text).is_some_and(|token| !self.check_expiry_and_record_use(&token))
     }
 
     /// Counts a request on an open stream as a use of the caller's token. A token that has expired stays expired.
     pub(crate) fn record_token_use(&self) {
-        if let Some(token) = self.caller.as_ref().and_then(|caller| caller.token())
-            && let Some(issue_time) = token.issued_ms
-        {
-            self.check_expiry_and_record_use(token, issue_time);
+        if let Some(token) = self.caller.as_ref().and_then(|caller| caller.token()) {
+            self.check_expiry_and_record_use(token);
         }
     }
 
     /// Returns whether the token is still unexpired, and if so counts this as a use of the token.
-    fn check_expiry_and_record_use(&self, token: &Token, issue_time: u64) -> bool {
+    fn check_expiry_and_record_use(&self, token: &Token) -> bool {
         let (expiry, now) = (&self.inner.password_auth.expiry, milliseconds(unix_time()));
         let matches_password = || self.inner.kv.with_store(|store| token.matches_stored_password(store.auth_store()));
-        expiry.check_and_record_use((token.password_id, issue_time), now, matches_password)
+        expiry.check_and_record_use((token.password_id, token.issued_ms), now, matches_password)
     }
 }
 

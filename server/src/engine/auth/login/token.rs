@@ -11,9 +11,9 @@
 
 use std::sync::OnceLock;
 
+use aws_lc_rs::hmac::{self, HMAC_SHA256};
 use d_engine_proto::v1::StoredPassword;
 use data_encoding::HEXLOWER_PERMISSIVE;
-use ring::hmac::{self, HMAC_SHA256};
 
 use super::hash::TokenSecret;
 use crate::engine::auth::caller::sha256;
@@ -24,29 +24,26 @@ const PROVISIONAL_PREFIX: &str = "p";
 pub(in crate::engine) struct Token {
     /// The ID of the stored password for which the token was issued.
     pub(in crate::engine) password_id: u64,
-    /// The issue time, as Unix time in milliseconds; `None` in a token of a release up to 0.8.0.
-    pub(super) issued_ms: Option<u64>,
+    /// The issue time, as Unix time in milliseconds.
+    pub(super) issued_ms: u64,
     is_provisional: bool,
-    /// The token secret, which is masked if the token is provisional or has an issue time.
+    /// The masked token secret.
     secret: TokenSecret,
     /// The SHA-256 of the unmasked token secret. It is computed once for all requests of a stream.
     verifier: OnceLock<[u8; 32]>,
 }
 
 impl Token {
-    /// Parses `<password ID>[-<issue time>].<token secret in hexadecimal>`. A provisional token has the prefix `p`.
+    /// Parses `<password ID>-<issue time>.<token secret in hexadecimal>`. A provisional token has the prefix `p`.
     pub(in crate::engine) fn parse(text: &str) -> Option<Self> {
         let provisional = text.strip_prefix(PROVISIONAL_PREFIX);
         let (id_and_time, secret_hex) = provisional.unwrap_or(text).split_once('.')?;
         let secret: TokenSecret = HEXLOWER_PERMISSIVE.decode(secret_hex.as_bytes()).ok()?.try_into().ok()?;
-        let (password_id, issued_ms) = match id_and_time.split_once('-') {
-            Some((password_id, time)) => (password_id, Some(time.parse().ok()?)),
-            None => (id_and_time, None),
-        };
+        let (password_id, issued_ms) = id_and_time.split_once('-')?;
         let is_provisional = provisional.is_some();
         Some(Self {
             password_id: password_id.parse().ok()?,
-            issued_ms,
+            issued_ms: issued_ms.parse().ok()?,
             is_provisional,
             secret,
             verifier: OnceLock::new(),
@@ -62,10 +59,7 @@ impl Token {
 
     fn matches(&self, password: &StoredPassword) -> bool {
         // A password ID is never reused, so the mask is the same for every call that gets this far.
-        let verifier = || match self.is_provisional || self.issued_ms.is_some() {
-            true => sha256(&toggle_mask(&self.secret, password, self.is_provisional, self.issued_ms)),
-            false => sha256(&self.secret),
-        };
+        let verifier = || sha256(&toggle_mask(&self.secret, password, self.is_provisional, self.issued_ms));
         password.number == self.password_id && *password.verifier == *self.verifier.get_or_init(verifier)
     }
 
@@ -75,7 +69,7 @@ impl Token {
 }
 
 pub(super) fn issue(password: &StoredPassword, secret: &TokenSecret, is_provisional: bool, issued_ms: u64) -> String {
-    let masked = toggle_mask(secret, password, is_provisional, Some(issued_ms));
+    let masked = toggle_mask(secret, password, is_provisional, issued_ms);
     let digits = HEXLOWER_PERMISSIVE.encode(&masked);
     let prefix = if is_provisional { PROVISIONAL_PREFIX } else { "" };
     format!("{prefix}{}-{issued_ms}.{digits}", password.number)
@@ -83,17 +77,10 @@ pub(super) fn issue(password: &StoredPassword, secret: &TokenSecret, is_provisio
 
 /// Masks or unmasks a token secret with XOR. Each password has masks of its own, which only ever hide that password's
 /// one token secret, so a mask is never reused for different data.
-fn toggle_mask(
-    bytes: &TokenSecret,
-    password: &StoredPassword,
-    is_provisional: bool,
-    issued_ms: Option<u64>,
-) -> TokenSecret {
+fn toggle_mask(bytes: &TokenSecret, password: &StoredPassword, is_provisional: bool, issued_ms: u64) -> TokenSecret {
     let mut mask = hmac::Context::with_key(&hmac::Key::new(HMAC_SHA256, &password.verifier));
     mask.update(if is_provisional { "provisional token" } else { "expiring token" }.as_bytes());
-    if let Some(time) = issued_ms {
-        mask.update(&time.to_be_bytes());
-    }
+    mask.update(&issued_ms.to_be_bytes());
     let mask = mask.sign();
     std::array::from_fn(|index| bytes[index] ^ mask.as_ref()[index])
 }
@@ -113,15 +100,15 @@ mod tests {
         assert_eq!(valid_and_provisional(&provisional), Some((true, true)));
         assert_eq!(valid_and_provisional(&provisional[1..]), Some((false, false)));
         assert_eq!(valid_and_provisional(&issue(&password, &[8; 32], true, 50)), Some((false, true)));
-        assert_eq!(valid_and_provisional("p3.07"), None);
-        assert_eq!(valid_and_provisional(&format!("3.{}", "07".repeat(32))), Some((true, false)), "a token of 0.8.0");
+        assert_eq!(valid_and_provisional("p3-50.07"), None);
+        assert_eq!(valid_and_provisional(&format!("3.{}", "07".repeat(32))), None, "the bare token secret");
     }
 
     #[test]
     fn token_timestamp_cannot_be_changed_or_removed() {
         let secret = [7; 32];
         let password = StoredPassword { number: 3, verifier: sha256(&secret).to_vec().into(), ..Default::default() };
-        let matches = |text: &str| Token::parse(text).unwrap().matches(&password);
+        let matches = |text: &str| Token::parse(text).is_some_and(|token| token.matches(&password));
         let provisional = issue(&password, &secret, true, 50);
         assert!(!matches(&provisional[1..]));
         for token in [issue(&password, &secret, false, 50), provisional] {
