@@ -6177,10 +6177,10 @@ pub struct ForwardedCall {
     #[prost(string, tag = "6")]
     pub client: ::prost::alloc::string::String,
     /// Confirms that `author` is valid, and that the sender writes the request to its audit log. The leader rejects any
-    /// request without it but a `disk_report`. A leader of 0.8.0 would run some of them with all permissions.
+    /// request without it but a `disk_report`.
     #[prost(bool, tag = "10")]
     pub names_caller: bool,
-    #[prost(oneof = "forwarded_call::Call", tags = "1, 2, 3, 4, 7, 8, 9, 11")]
+    #[prost(oneof = "forwarded_call::Call", tags = "1, 2, 3, 4, 7, 9, 11")]
     pub call: ::core::option::Option<forwarded_call::Call>,
 }
 /// Nested message and enum types in `ForwardedCall`.
@@ -6201,9 +6201,6 @@ pub mod forwarded_call {
         Operation(super::Operation),
         #[prost(message, tag = "7")]
         DiskReport(super::DiskReport),
-        /// As `command`. Only members of 0.8.0 send it, for a command that contains an increment.
-        #[prost(bytes, tag = "8")]
-        CounterCommand(::prost::bytes::Bytes),
         /// The response is an empty `answered`.
         #[prost(message, tag = "9")]
         Placement(super::MemberPlacement),
@@ -6423,7 +6420,7 @@ pub struct HelloResponse {
     pub client_address: ::prost::alloc::string::String,
     #[prost(string, tag = "7")]
     pub application_address: ::prost::alloc::string::String,
-    /// Always set. A response without it is from a release older than 0.8.0, whose node is rejected.
+    /// Always set. 0.9.0 rejects a node whose response lacks it.
     #[prost(message, optional, tag = "40")]
     pub candidacy: ::core::option::Option<Candidacy>,
     /// The incarnation under which the answering node's membership knows the sender; 0: not a member.
@@ -6470,7 +6467,7 @@ pub struct HelloResponse {
     /// The last log entry that the responding node has applied. Always set, even if it is 0.
     #[prost(uint64, optional, tag = "31")]
     pub applied_index: ::core::option::Option<u64>,
-    /// The latest feature level that the responding node supports.
+    /// The latest feature level that the responding node supports. A node below level 6 is rejected.
     #[prost(uint32, tag = "32")]
     pub feature_level: u32,
     /// The responding node's wall clock, as Unix time in milliseconds.
@@ -6496,7 +6493,7 @@ pub struct HelloResponse {
     pub machine_version: u32,
     #[prost(enumeration = "SnapshotPhase", tag = "42")]
     pub snapshot_phase: i32,
-    /// Whether every login token of the responding node has an issue time, so that it can expire. False up to 0.8.0.
+    /// Always true. 0.9.0 accepts login tokens without an issue time until every member has set it.
     #[prost(bool, tag = "43")]
     pub dates_tokens: bool,
 }
@@ -6559,10 +6556,6 @@ pub struct AppendRequest {
     /// On a heartbeat over a slow link: asks the receiver to keep its promise for this many milliseconds longer.
     #[prost(uint64, tag = "7")]
     pub extension_ms: u64,
-    /// On the first request of an `Append` stream: the sender needs no response that only repeats the previous match.
-    /// Only a follower of 0.8.0 reads it: later ones always omit such responses.
-    #[prost(bool, tag = "8")]
-    pub omit_repeated_matches: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[doc(hidden)]

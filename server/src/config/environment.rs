@@ -13,7 +13,7 @@ pub const CONFIG_PATH_VARIABLE: &str = "CONFIG_PATH";
 /// Prefix of the environment variables that override keys: `D_ENGINE__CLUSTER__NODE_ID` is `cluster.node_id`.
 pub const ENVIRONMENT_PREFIX: &str = "D_ENGINE__";
 
-/// Sets `access.insecure`. 0.8.0 rejects that key but ignores this variable, so it can be set before an upgrade.
+/// Sets `access.insecure`.
 const INSECURE_VARIABLE: &str = "D_ENGINE_INSECURE";
 /// The container image sets it.
 const TRUST_SAME_HOST_VARIABLE: &str = "D_ENGINE__ACCESS__TRUST_SAME_HOST";

@@ -2,8 +2,7 @@
 //! so a new operation needs no change here.
 //!
 //! A follower forwards what needs the leader, because a generated stub follows no redirect. d-engine's clients turn
-//! that off with a header. Those of 0.8.0 send none, but they learn of a new leader on their control stream, and use
-//! the pipeline by default, in which an operation has to ask for forwarding.
+//! that off with a header. In the pipeline, an operation has to ask for forwarding.
 
 use std::future::ready;
 use std::sync::Arc;

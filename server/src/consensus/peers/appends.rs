@@ -173,7 +173,7 @@ where
             self.announced_commit.announce(request.leader_commit.as_ref());
             let request = append_to_wire(self.route.take(), request);
             // Sending cannot fail for lack of capacity, which was reserved. `responses` reports a closed stream.
-            let _ = sender.send_item(v1::AppendRequest { omit_repeated_matches: is_first, ..request });
+            let _ = sender.send_item(request);
         }
     }
 
@@ -332,7 +332,7 @@ mod tests {
         let (mut appends, mut peer) = open(request(0, 3));
         peer.requests.send(request(3, 3)).await.unwrap();
         assert!(poll!(appends.next()).is_pending());
-        assert!(peer.sent.try_recv().unwrap().omit_repeated_matches);
+        assert_eq!(peer.sent.try_recv().unwrap().entries.len(), 3);
         assert_eq!(peer.sent.try_recv().unwrap().entries, []);
         peer.matches(3).await;
         assert_eq!(appends.next().await.unwrap().unwrap(), Ok(Some(id(3))));

@@ -50,9 +50,8 @@ pub(crate) fn append_to_wire(route: Option<v1::Route>, request: AppendEntriesReq
         previous: request.prev_log_id.as_ref().map(log_id_to_wire),
         entries,
         committed: request.leader_commit.as_ref().map(log_id_to_wire),
-        // openraft does not know these three fields. The sender of the request sets them afterwards, if they apply.
+        // openraft does not know these two fields. The sender of the request sets them afterwards, if they apply.
         has_lost_quorum: false,
-        omit_repeated_matches: false,
         extension_ms: 0,
     }
 }
@@ -103,7 +102,7 @@ pub(super) fn append_result_from_wire(
 }
 
 /// The gRPC metadata key for the peer address that a candidate's own log records for it. The address is metadata
-/// because a member of 0.8.0 reads it only there.
+/// because a member of 0.9.0 reads it only there.
 pub(crate) const CANDIDATE_ADDRESS: &str = "d-engine-candidate-address-bin";
 
 pub(super) fn vote_request_to_wire(

@@ -62,7 +62,7 @@ impl Engine {
         author: Principal,
         deadline: Deadline,
     ) -> Result<Answer, EngineError> {
-        if let Call::Command(encoded) | Call::CounterCommand(encoded) = call {
+        if let Call::Command(encoded) = call {
             return self.commit_forwarded(flow, encoded, deadline).await.map(Answer::Reply);
         }
         // The sender may have permitted the request by a user's roles. If authentication has been disabled since, only
@@ -101,9 +101,7 @@ impl Engine {
 
     pub(super) async fn serve_locally(&self, call: Call, deadline: Deadline) -> Result<Answer, EngineError> {
         Ok(match call {
-            Call::Command(_) | Call::CounterCommand(_) => {
-                return Err(EngineError::internal("a write was not admitted"));
-            }
+            Call::Command(_) => return Err(EngineError::internal("a write was not admitted")),
             Call::DiskReport(report) => Answer::FullDisks(self.inner.headroom.record_follower_report(report)),
             Call::Placement(placement) => {
                 // A node that no longer leads may have stale permissions, so it redirects instead of denying.
