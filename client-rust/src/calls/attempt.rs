@@ -34,8 +34,7 @@ fn check_may_send(request: &impl Unary, connection: &Connection) -> Result<(), F
 
 impl Shared {
     /// Sends a request to one node, once, over the connection's pipeline if both sides support it. `now` is the start
-    /// of the attempt. A request that the node must forward always uses the pipeline, because members of 0.8.0 do
-    /// not forward unary calls. `late` is set if a response may still follow the failure.
+    /// of the attempt. `late` is set if a response may still follow the failure.
     pub(super) async fn attempt<R: Unary>(
         self: &Arc<Self>,
         target: Target<'_>,
@@ -45,7 +44,7 @@ impl Shared {
         observed: &ObservedAttempt<'_>,
         late: &mut Option<LateReply<R::Reply>>,
     ) -> Result<R::Reply, Failure> {
-        if !self.settings.pipelined && !target.forward {
+        if !self.settings.pipelined {
             return self.attempt_unary(target, request.clone(), deadline, observed.trace(), late).boxed().await;
         }
         let address = &target.route.address;

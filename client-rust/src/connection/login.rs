@@ -38,9 +38,6 @@ const LOGIN_TIMEOUT: Duration = Duration::from_secs(5);
 const REJECTED_FOR: Duration = Duration::from_secs(3);
 const REFRESH_PAUSE_MIN: Duration = Duration::from_millis(100);
 const REFRESH_PAUSE_MAX: Duration = Duration::from_secs(60);
-/// The assumed lifetime of a token that comes without one. Members up to 0.8.0 report none, but their tokens expire when
-/// the last member is upgraded: all clients that had kept one would log in together at the next failover.
-const UNREPORTED_TTL: Duration = Duration::from_mins(5);
 const COLON_HINT: &str = " (name:password is split only if no separate password or password file is set)";
 
 #[derive(Clone, Default)]
@@ -145,7 +142,7 @@ pub(crate) struct Login {
 
 struct Token {
     header: HeaderValue,
-    /// For how long every member accepts the token; `None` for the placeholder.
+    /// For how long every member accepts the token; `None` for the placeholder, and if it does not expire.
     ttl: Option<Duration>,
     is_provisional: bool,
 }
@@ -160,8 +157,8 @@ impl Token {
         let mut header = HeaderValue::try_from(answer.token)?;
         // Keeps the token out of `Debug`, and out of the tables with which HTTP/2 compresses headers.
         header.set_sensitive(true);
-        let ttl = if answer.ttl_ms > 0 { Duration::from_millis(answer.ttl_ms) } else { UNREPORTED_TTL };
-        Ok(Self { header, ttl: Some(ttl), is_provisional: answer.provisional })
+        let ttl = (answer.ttl_ms > 0).then(|| Duration::from_millis(answer.ttl_ms));
+        Ok(Self { header, ttl, is_provisional: answer.provisional })
     }
 }
 
@@ -400,7 +397,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn token_without_ttl_is_replaced_too_but_the_placeholder_is_not() {
+    async fn only_a_token_with_a_ttl_is_replaced() {
         let login = from_environment(Credentials::default(), &[("D_ENGINE_USER", "app:secret")]);
         let login = login.login().unwrap().unwrap();
         let tries_to_renew = async || {
@@ -409,13 +406,15 @@ mod tests {
                 has_tried.set(true);
                 Vec::new()
             });
-            tokio::time::timeout(UNREPORTED_TTL, renewing).await.unwrap_err();
+            tokio::time::timeout(Duration::from_hours(1), renewing).await.unwrap_err();
             has_tried.get()
         };
         assert!(!tries_to_renew().await);
-        let without_ttl = v1::LoginResponse { token: "3.07".to_owned(), ..Default::default() };
-        login.token.send_replace(Token::issued(without_ttl).unwrap());
-        assert!(tries_to_renew().await);
+        for ttl_ms in [0, 60_000] {
+            let response = v1::LoginResponse { token: "3-50.07".to_owned(), ttl_ms, ..Default::default() };
+            login.token.send_replace(Token::issued(response).unwrap());
+            assert_eq!(tries_to_renew().await, ttl_ms > 0);
+        }
     }
 
     #[test]

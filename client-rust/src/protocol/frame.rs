@@ -40,25 +40,12 @@ pub(crate) fn operation<R: Unary>(
 ) -> Vec<u8> {
     let trace_bytes = trace.map_or(0, |trace| message::encoded_len(TRACE, trace));
     let mut operation = Vec::with_capacity(bytes + OVERHEAD_BYTES + trace_bytes);
-    put_request(&mut operation, request);
+    message::encode(R::TAG, request, &mut operation);
     if let Some(trace) = trace {
         message::encode(TRACE, trace, &mut operation);
     }
     put_number(&mut operation, FORWARD, forward.into());
     operation
-}
-
-/// Appends a request to an operation.
-///
-/// A server of 0.8.0 closes the stream on a request that it does not know, and so fails every other operation in
-/// flight. The increment is its last request, so a later one follows a transaction with one empty operation. The last
-/// member of a `oneof` counts, so only a server that lacks the request sees the transaction, and rejects it.
-fn put_request<R: Unary>(operation: &mut Vec<u8>, request: &R) {
-    const THEN: u32 = 2;
-    if R::TAG > v1::IncrementRequest::TAG {
-        put_message(operation, v1::TxnRequest::TAG, |txn| put_message(txn, THEN, |_| ()));
-    }
-    message::encode(R::TAG, request, operation);
 }
 
 pub(crate) fn send(message: &mut Vec<u8>, operation: &[u8], id: u64, timeout_us: u64) {

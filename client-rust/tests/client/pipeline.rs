@@ -84,6 +84,15 @@ async fn a_client_told_to_uses_unary_calls() {
 }
 
 #[tokio::test]
+async fn a_request_that_must_be_forwarded_is_unary_too() {
+    let nodes = cluster(1);
+    let client = builder(&[&nodes[0]], TIMEOUT).pipelined(false).only_endpoints(true).build().unwrap();
+    client.put("k", "v").await.unwrap();
+    let script = nodes[0].script.lock();
+    assert_eq!((script.operations, script.puts, script.forward.as_deref()), (0, 1, None));
+}
+
+#[tokio::test]
 async fn unread_unary_answers_hold_up_no_other_call() {
     let nodes = cluster(1);
     let client = builder(&[&nodes[0]], TIMEOUT).pipelined(false).build().unwrap();
