@@ -64,9 +64,6 @@ pub(crate) struct OnceArgs {
     /// Delete the keys of a one-off job this long after its run; its time can then be won again
     #[arg(long, value_name = "DURATION", value_parser = parse_duration, conflicts_with = "every")]
     retention: Option<Duration>,
-    /// Has no effect: it is the only behaviour
-    #[arg(long = "strict", hide = true)]
-    _strict: bool,
     /// Print nothing if this time is running or has succeeded elsewhere
     #[arg(long, short)]
     quiet: bool,

@@ -107,7 +107,7 @@ pub(crate) async fn run(watch: WatchArgs, args: &ClientArgs) -> Result<(), Failu
 impl WatchArgs {
     fn range(&self, args: &ClientArgs) -> Result<KeyRange, Failure> {
         let decode = |text: &str| args.encoding.decode(text);
-        // The server accepts the empty key, and in 0.8.0 any key. Such a watch would wait forever.
+        // The server accepts the empty key. Such a watch would wait forever.
         let possible = |key: Vec<u8>| match check_key(&key) {
             Ok(()) => Ok(key),
             Err(problem) => Err(Failure::Usage(format!("cannot watch a key that can never exist: {problem}"))),

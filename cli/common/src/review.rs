@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use d_engine_client::{Client, Consistency, Error, ErrorKind, KeyChange, KeyRange, KeyValue, Revision};
+use d_engine_client::{Client, Consistency, Error, KeyChange, KeyRange, KeyValue, Revision};
 use d_engine_proto::limits;
 use futures_util::future::try_join_all;
 
@@ -208,18 +208,13 @@ impl Plan {
     async fn confirm_scope(&self, client: &Client, scope: &Scope, written: Revision) -> Result<(), ReviewError> {
         let history = client.history_range(scope.range()).after_revision(self.revision).revision(written);
         let mut pages = history.consistency(Consistency::Linearizable).pages();
-        loop {
-            let page = match pages.next().await {
-                Ok(Some(page)) => page,
-                Ok(None) => return Ok(()),
-                Err(error) if error.kind() == ErrorKind::Unsupported => return Ok(()),
-                Err(source) => return Err(ReviewError::Unconfirmed { written, source }),
-            };
+        while let Some(page) = pages.next().await.map_err(|source| ReviewError::Unconfirmed { written, source })? {
             let is_other = |change: &KeyChange| is_permanent(change) && !self.differences.contains_key(&change.key);
             if let Some(change) = page.changes.into_iter().find(is_other) {
                 return Err(ReviewError::Overlapped { written, change: Box::new(change) });
             }
         }
+        Ok(())
     }
 
     fn changes(&self, guard_puts: bool) -> Vec<Change> {
@@ -253,13 +248,7 @@ impl Plan {
         let history = client.history_range(scope.range()).after_revision(since);
         let mut pages = history.consistency(Consistency::Linearizable).pages();
         let mut begin = Revision(0);
-        loop {
-            let page = match pages.next().await {
-                Ok(Some(page)) => page,
-                Ok(None) => break,
-                Err(error) if error.kind() == ErrorKind::Unsupported && !needs_history => break,
-                Err(error) => return Err(error.into()),
-            };
+        while let Some(page) = pages.next().await? {
             if reviewed > page.header.revision {
                 return Err(ReviewError::FutureRevision { revision: reviewed, current: page.header.revision });
             }

@@ -54,7 +54,6 @@ fn a_failed_run_fails_its_retry_and_the_check() {
     assert_eq!(server.spawn(&once(NOON, "false")).code(), 1);
     let (code, message) = server.failure(&once(NOON, "true"));
     assert!(code == 3 && message.contains("already failed (exit code 1)"), "{code}: {message}");
-    assert_eq!(server.failure(&["once", "backup", "--at", NOON, "--strict", "--", "true"]).0, 3);
     assert_eq!(server.spawn(&check("1h")).code(), 5);
     for command in ["true", "false"] {
         assert_eq!(server.text(&once("2020-01-02T12:00:00Z", command)), "");
