@@ -64,20 +64,17 @@ async fn accepts_token(cluster: &Cluster, id: u32, token: &str) -> bool {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs the server of a release: make upgrade"]
-async fn tokens_of_the_release_work_until_all_members_are_upgraded() {
+async fn tokens_of_both_versions_work_on_every_member_through_an_upgrade_and_a_rollback() {
     let (mut cluster, root) = with_authentication().await;
-    let old = token(&cluster, 3, "root", "rootroot").await.unwrap();
-    for upgraded in 1..=2 {
-        restart_with(&mut cluster, upgraded, &d_engine()).await;
-        let new = token(&cluster, upgraded, "root", "rootroot").await.unwrap();
+    let mut tokens = vec![token(&cluster, 3, "root", "rootroot").await.unwrap()];
+    for (restarted, binary) in [(1, d_engine()), (2, d_engine()), (3, d_engine()), (1, released())] {
+        restart_with(&mut cluster, restarted, &binary).await;
+        tokens.push(token(&cluster, restarted, "root", "rootroot").await.unwrap());
         for id in 1..=3 {
-            assert!(accepts_token(&cluster, id, &old).await && accepts_token(&cluster, id, &new).await, "node {id}");
+            for (number, token) in tokens.iter().enumerate() {
+                assert!(accepts_token(&cluster, id, token).await, "token {number} on node {id}");
+            }
         }
-    }
-    restart_with(&mut cluster, 3, &d_engine()).await;
-    for id in 1..=3 {
-        let is_expired = || async { (!accepts_token(&cluster, id, &old).await).then_some(()) };
-        wait::until("the old token to expire", wait::TIMEOUT, is_expired).await;
     }
     root.check().await.unwrap();
 }
