@@ -3,18 +3,24 @@
 //! variants.
 
 pub mod pem;
-mod provider;
 mod trust;
 
 use std::fmt::Debug;
+use std::sync::LazyLock;
 
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::CertificateDer;
 use rustls::sign::CertifiedKey;
 use rustls::{CertificateError, Error, OtherError};
 
-pub use self::provider::CRYPTO_PROVIDER;
 pub use self::trust::{IssuerProblem, TrustStore, Usage};
+
+/// The algorithms of every TLS connection. It is rustls's default provider, named here because an application may have
+/// installed another one for its process.
+pub static CRYPTO_PROVIDER: LazyLock<CryptoProvider> = LazyLock::new(rustls::crypto::aws_lc_rs::default_provider);
+
+/// The types of keys that [`CRYPTO_PROVIDER`] signs and verifies with, for messages.
+pub const SUPPORTED_KEYS: &str = "RSA with 2048 to 8192 bits, P-256, P-384, P-521 or Ed25519";
 
 /// The error message of a client whose certificate a server has found on a revocation list.
 pub const CLIENT_CERTIFICATE_REVOKED: &str =
@@ -55,9 +61,8 @@ pub fn certified_key(
     let is_encrypted = String::from_utf8_lossy(key).contains("ENCRYPTED");
     let unusable = |reason: String| if is_encrypted { KeyProblem::Encrypted } else { KeyProblem::Unusable(reason) };
     let key = pem::private_key(key).map_err(|error| unusable(error.to_string()))?;
-    let key = provider.key_provider.load_private_key(key).map_err(|_| {
-        unusable("the private key is not supported: use RSA with 2048 to 4096 bits, P-256, P-384 or Ed25519".to_owned())
-    })?;
+    let key = provider.key_provider.load_private_key(key);
+    let key = key.map_err(|_| unusable(format!("the private key is not supported: use {SUPPORTED_KEYS}")))?;
     let paired = CertifiedKey::new(chain, key);
     let matches = |other: &CertificateDer<'static>| {
         CertifiedKey::new(vec![other.clone()], paired.key.clone()).keys_match().is_ok()

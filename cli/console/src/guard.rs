@@ -13,11 +13,11 @@ use std::fmt;
 use std::io;
 use std::sync::Arc;
 
+use aws_lc_rs::rand::{SystemRandom, generate};
 use axum::extract::{Request, State};
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Redirect, Response};
-use ring::rand::{SystemRandom, generate};
 
 const DENIED: &str = "Access denied. Open the full URL that `d-engine console` printed: it contains a secret, which \
                       changes each time the console starts.\n";

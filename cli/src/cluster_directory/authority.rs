@@ -6,7 +6,7 @@ use std::path::Path;
 use std::time::{Duration, SystemTime};
 
 use d_engine_common::text;
-use d_engine_common::tls::{self, TrustStore, Usage, pem};
+use d_engine_common::tls::{self, SUPPORTED_KEYS, TrustStore, Usage, pem};
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateRevocationListParams, DistinguishedName, DnType, DnValue,
     ExtendedKeyUsagePurpose, IsCa, Issuer, KeyIdMethod, KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256,
@@ -268,7 +268,7 @@ pub(super) fn public_key(certificate: &Certificate) -> &[u8] {
 /// The key in `key_file`, and its certificate in `file` that expires last.
 fn read_pair(file: &Path, key_file: &Path) -> Result<(Certificate, KeyPair), Failure> {
     let key = pem::private_key(read(key_file)?.as_bytes()).ok().and_then(|key| KeyPair::try_from(&key).ok());
-    let problem = "it contains no unencrypted private key in PKCS #8 for RSA, P-256, P-384 or Ed25519";
+    let problem = format!("it contains no unencrypted private key for {SUPPORTED_KEYS}");
     let key = key.ok_or_else(|| unusable(key_file, &problem))?;
     let own = read_certificates(file)?.into_iter().filter(|found| public_key(found) == key.public_key_raw());
     let certificate = own.max_by_key(|found| found.tbs_certificate().validity().not_after.to_unix_duration());

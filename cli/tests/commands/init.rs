@@ -276,7 +276,7 @@ fn a_renewal_names_what_is_unsupported_in_a_replaced_ca() {
     let directory = initialised();
     for (options, problem) in [
         ("P-256 -subj /DC=org/DC=example/CN=new", "repeats an attribute"),
-        ("P-521 -subj /CN=new", "for RSA, P-256, P-384 or Ed25519"),
+        ("P-224 -subj /CN=new", "P-256, P-384, P-521 or Ed25519"),
     ] {
         let request = "req -x509 -nodes -keyout ca/peer-ca.key -out ca/peer-ca.pem -newkey ec -pkeyopt";
         openssl(&directory, &format!("{request} ec_paramgen_curve:{options}")).unwrap();

@@ -4,11 +4,11 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+use aws_lc_rs::digest;
 use bytes::Bytes;
 use d_engine_proto::etcd::{self, permission::Type};
 use d_engine_proto::v1::{self, AccessMode, access_change::Change, stored_access::Record};
 use prost::Message;
-use ring::digest;
 
 use super::MigrationError;
 use super::bolt::BoltDb;

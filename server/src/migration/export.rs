@@ -9,9 +9,9 @@ use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::path::Path;
 
+use aws_lc_rs::digest::{Context, SHA256, SHA256_OUTPUT_LEN};
 use d_engine_proto::{Revision, etcd, v1};
 use prost::Message;
-use ring::digest::{Context, SHA256, SHA256_OUTPUT_LEN};
 
 use super::auth::EtcdAuth;
 use super::bolt::writer::{BoltWriter, PageLayout};

@@ -11,9 +11,9 @@
 
 use std::collections::BTreeMap;
 
+use aws_lc_rs::digest::{Context, SHA256};
 use d_engine_proto::{Revision, v1};
 use prost::Message;
-use ring::digest::{Context, SHA256};
 
 use super::MigrationError;
 use super::bolt::BoltDb;

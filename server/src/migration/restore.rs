@@ -14,10 +14,10 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use aws_lc_rs::rand::SystemRandom;
+use aws_lc_rs::{digest, hmac};
 use bytes::Buf;
 use d_engine_proto::{Epoch, LeaseId, NodeId, Revision, SessionId, limits};
-use ring::rand::SystemRandom;
-use ring::{digest, hmac};
 
 use super::large::LargeValues;
 use super::source::{EtcdData, EtcdLease, HistoryEvent, check_key_length, for_each_history_event};

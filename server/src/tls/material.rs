@@ -123,7 +123,7 @@ impl TlsMaterial {
             trusted_roots.extend(roots);
         }
         // Old etcd clients, such as Java 8 before 8u261, support only TLS 1.2. Allowing it is safe, because all cipher
-        // suites of the crypto provider, `ring`, have forward secrecy and authenticated encryption.
+        // suites of the crypto provider have forward secrecy and authenticated encryption.
         let builder = ServerConfig::builder_with_provider(Arc::clone(&provider))
             .with_protocol_versions(&versions)
             .map_err(|error| tls_error(CERT_FILE, &config.cert_file, error.to_string(), REMEDY_NEW_CERTIFICATES))?;

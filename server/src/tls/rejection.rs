@@ -16,7 +16,7 @@ use x509_cert::{Certificate, TbsCertificate, Version};
 
 use super::error::{REMEDY_RENEW_CA, describe_certificate_error};
 
-/// The sizes of an RSA modulus that `ring` verifies.
+/// The sizes of an RSA modulus that the crypto provider verifies.
 const RSA_BYTES: RangeInclusive<usize> = 256..=1024;
 /// Logged names are truncated, because an unauthenticated client controls them.
 const NAME_CHARACTERS_MAX: usize = 256;

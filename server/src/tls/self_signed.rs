@@ -51,8 +51,7 @@ impl SelfSignedCert {
     }
 }
 
-/// Whether etcd's auto-TLS has generated this certificate. Its key is on the curve P-521, for which d-engine's
-/// crypto provider can verify signatures, but cannot sign.
+/// Whether etcd's auto-TLS has generated this certificate. It expires, by default after a year.
 pub(super) fn is_generated_by_etcd(cert_file: &Path) -> bool {
     let chain = fs::read(cert_file).ok().and_then(|file| pem::certificates(&file).ok());
     let certificate = chain.and_then(|chain| Certificate::from_der(chain.first()?).ok());

@@ -14,7 +14,7 @@ pub fn root() -> &'static Path {
 }
 
 /// Cargo as it is called from a shell. Without the variables that it sets for tests: they would look like changes to
-/// build scripts such as that of `ring`, and nearly everything would be compiled again, now and at the next build.
+/// build scripts such as that of `aws-lc-sys`, and nearly everything would be compiled again, now and at the next build.
 #[must_use]
 pub fn cargo() -> Command {
     let mut cargo = Command::new(env!("CARGO"));

@@ -147,9 +147,8 @@ impl Pki {
     }
 }
 
-#[allow(deprecated, reason = "as in the server")]
 fn provider() -> Arc<CryptoProvider> {
-    Arc::new(rustls::crypto::ring::default_provider())
+    Arc::new(rustls::crypto::aws_lc_rs::default_provider())
 }
 
 /// A cluster that is not started yet, whose nodes have their certificates; `extra` follows in their configuration.

@@ -93,11 +93,13 @@ fn the_user_of_the_unit_is_one_that_the_guide_creates() {
 }
 
 #[test]
-fn cargo_install_is_shown_with_the_allocator_settings_of_the_checkout() {
-    const VARIABLE: &str = "JEMALLOC_SYS_WITH_MALLOC_CONF";
-    let config = read(".cargo/config.toml");
-    let value = config.lines().find_map(|line| line.strip_prefix(VARIABLE)).unwrap().trim_matches([' ', '=', '"']);
-    assert!(read("docs/getting-started/installation.md").contains(&format!("{VARIABLE}={value} cargo install")));
+fn cargo_install_is_shown_with_the_settings_of_the_checkout() {
+    let (config, page) = (read(".cargo/config.toml"), read("docs/getting-started/installation.md"));
+    let command = page.split("```").find(|block| block.contains("cargo install --locked")).unwrap();
+    for variable in ["JEMALLOC_SYS_WITH_MALLOC_CONF", "AWS_LC_SYS_NO_JITTER_ENTROPY", "AWS_LC_SYS_USE_SYSTEM"] {
+        let value = config.lines().find_map(|line| line.strip_prefix(variable)).unwrap().trim_matches([' ', '=', '"']);
+        assert!(command.contains(&format!("{variable}={value} ")), "{variable}");
+    }
 }
 
 /// The manual names every option of the agent and the proxy, and the unit uses only existing ones.

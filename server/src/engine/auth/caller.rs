@@ -3,8 +3,8 @@
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
+use aws_lc_rs::digest::{SHA256, digest};
 use d_engine_proto::{MUST_LOG_IN, WILL_LOG_IN};
-use ring::digest::{SHA256, digest};
 
 use super::jwt::{JwtRejection, JwtVerifier, VerifiedJwt, is_jwt};
 use super::login::Token;

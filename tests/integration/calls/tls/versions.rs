@@ -1,10 +1,10 @@
-//! TLS 1.2, for programs that have no newer version.
+//! The version of TLS and the key exchange that are negotiated, also with programs that have only older ones.
 
 use d_engine_client::open_channel;
 use d_engine_proto::etcd;
 use d_engine_proto::etcd::kv_client::KvClient;
 use rustls::version::{TLS12, TLS13};
-use rustls::{ProtocolVersion, ServerConfig};
+use rustls::{NamedGroup, ProtocolVersion, ServerConfig};
 use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
 
@@ -28,21 +28,45 @@ async fn an_old_client_is_let_in_by_its_certificate_and_a_new_one_speaks_the_new
     Through { connector, address: cluster.node(1).address }.connect().await.expect_err("it shows no certificate");
 }
 
+/// rustls ranks the groups itself, so an update can select a slower one. A fleet then loses its leases at a restart.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_server_and_the_client_choose_the_post_quantum_key_exchange() {
+    let (cluster, pki) = start(1, "").await;
+    let through = Through { connector: pki.connector(Some((&pki, "client"))), address: cluster.node(1).address };
+    let stream = through.connect().await.unwrap();
+    assert_eq!(stream.get_ref().1.negotiated_key_exchange_group().unwrap().name(), NamedGroup::X25519MLKEM768);
+
+    let (listener, acceptor) = server_of(DEFAULT_VERSIONS, &pki, cluster.node(1).address).await;
+    let _client = client(&[listener.local_addr().unwrap().to_string()], pki.trusting());
+    let stream = acceptor.accept(listener.accept().await.unwrap().0).await.unwrap();
+    assert_eq!(stream.get_ref().1.negotiated_key_exchange_group().unwrap().name(), NamedGroup::X25519MLKEM768);
+    assert_eq!(stream.get_ref().1.handshake_kind(), Some(rustls::HandshakeKind::Full), "without a further round trip");
+}
+
+/// A free port on the host of `node`, and that node's side of TLS with these versions.
+async fn server_of(
+    versions: &[&'static SupportedProtocolVersion],
+    pki: &Pki,
+    node: SocketAddr,
+) -> (TcpListener, TlsAcceptor) {
+    let key = PrivateKeyDer::from_pem_file(pki.path("n1.key")).unwrap();
+    let config = ServerConfig::builder_with_provider(provider()).with_protocol_versions(versions).unwrap();
+    let mut config = config.with_no_client_auth().with_single_cert(vec![pki.leaf("n1")], key).unwrap();
+    config.alpn_protocols = vec![b"h2".to_vec()];
+    (TcpListener::bind((node.ip(), 0)).await.unwrap(), TlsAcceptor::from(Arc::new(config)))
+}
+
 /// As `d-engine import` reads it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_etcd_that_speaks_only_tls_1_2_can_be_read() {
     let cluster = Cluster::start(1).await;
     let node = cluster.node(1).address;
     let pki = Pki::new(node.ip());
-    let key = PrivateKeyDer::from_pem_file(pki.path("n1.key")).unwrap();
-    let config = ServerConfig::builder_with_provider(provider()).with_protocol_versions(&[&TLS12]).unwrap();
-    let mut config = config.with_no_client_auth().with_single_cert(vec![pki.leaf("n1")], key).unwrap();
-    config.alpn_protocols = vec![b"h2".to_vec()];
-    let listener = TcpListener::bind((node.ip(), 0)).await.unwrap();
+    let (listener, acceptor) = server_of(&[&TLS12], &pki, node).await;
     let address = listener.local_addr().unwrap();
     let old = tokio::spawn(async move {
         let (tcp, _) = listener.accept().await.unwrap();
-        let mut client = TlsAcceptor::from(Arc::new(config)).accept(tcp).await.unwrap();
+        let mut client = acceptor.accept(tcp).await.unwrap();
         let mut server = TcpStream::connect(node).await.unwrap();
         let _ = tokio::io::copy_bidirectional(&mut client, &mut server).await;
     });

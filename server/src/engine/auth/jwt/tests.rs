@@ -131,10 +131,10 @@ fn a_certificate_verifies_tokens_whatever_algorithm_its_ca_uses() {
 fn tokens_without_a_public_key_signature_are_rejected() {
     let signer = Signer::new("ES256");
     let verifier = signer.jwt_verifier();
-    let hmac = ring::hmac::Key::new(ring::hmac::HMAC_SHA256, signer.public().as_bytes());
+    let hmac = aws_lc_rs::hmac::Key::new(aws_lc_rs::hmac::HMAC_SHA256, signer.public().as_bytes());
     for algorithm in ["none", "HS256"] {
         let message = message(&json!({ "alg": algorithm }), &claims());
-        let token = format!("{message}.{}", BASE64.encode(ring::hmac::sign(&hmac, message.as_bytes())));
+        let token = format!("{message}.{}", BASE64.encode(aws_lc_rs::hmac::sign(&hmac, message.as_bytes())));
         assert_eq!(check(&verifier, &token), Err(JwtRejection::Algorithm { found: format!("{algorithm:?}") }));
     }
     assert_eq!(check(&verifier, "a.b.c"), Err(JwtRejection::Malformed));

@@ -18,10 +18,10 @@
 
 use std::ops::RangeInclusive;
 
+use aws_lc_rs::rand::SystemRandom;
 use bcrypt::{HashParts, Version};
 use d_engine_proto::v1::{self, StoredPassword};
 use d_engine_proto::{ErrorCode, limits};
-use ring::rand::SystemRandom;
 
 use crate::engine::EngineError;
 use crate::engine::auth::caller::sha256;
@@ -146,7 +146,7 @@ fn legacy_secret(password: &str, cost: u32, salt: Salt) -> TokenSecret {
 }
 
 fn random_salt() -> Result<Salt, EngineError> {
-    let salt = ring::rand::generate::<Salt>(&SystemRandom::new());
+    let salt = aws_lc_rs::rand::generate::<Salt>(&SystemRandom::new());
     Ok(salt.map_err(|_| internal_error("the operating system provides no random numbers"))?.expose())
 }
 

@@ -10,11 +10,11 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use aws_lc_rs::hmac::{self, HMAC_SHA256};
+use aws_lc_rs::rand::SystemRandom;
 use d_engine_proto::limits;
 use d_engine_proto::v1::StoredPassword;
 use parking_lot::Mutex;
-use ring::hmac::{self, HMAC_SHA256};
-use ring::rand::SystemRandom;
 use tokio::sync::Semaphore;
 
 use super::hash::{self, TokenSecret};
