@@ -4,7 +4,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
+	"os"
 	"os/exec"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -94,7 +97,7 @@ func measureRegistry(t *trial, instances int, tls bool, label string) {
 
 // Measures the recovery from a failure that has just begun, and restarts the killed servers after the downtime.
 func (f fleet) observe(step string, downtime time.Duration, restart func()) {
-	began, pushed := time.Now(), make(chan struct{})
+	began, pushed, acceptedBefore := time.Now(), make(chan struct{}), acceptedConnections()
 	var took time.Duration
 	var uninformed int
 	go func() {
@@ -119,9 +122,10 @@ func (f fleet) observe(step string, downtime time.Duration, restart func()) {
 		// Until then, the key of an instance that has not returned may still exist.
 		watchCPU(max(took, downtime) + longestGrace)
 	}
-	label := f.label + ", " + step
+	label, accepted := f.label+", "+step, float64(acceptedConnections()-acceptedBefore)
 	f.recordLosses(step)
 	f.record(label+", until all have a new setting", report.Seconds, took.Seconds(), uninformed)
+	f.recordControl(label+", connections per instance", report.Count, math.Round(10*accepted/float64(f.size))/10, 0)
 	f.recordControl(label+", peak CPU of the servers", report.Cores, serversPeak, 0)
 	f.recordControl(label+", peak CPU of the instances", report.Cores, clientsPeak, 0)
 }
@@ -213,6 +217,23 @@ func (f fleet) serverMemory() (bytes int64) {
 		bytes += member.Process.Usage().Anonymous
 	}
 	return bytes
+}
+
+// Returns how many TCP connections this network namespace has accepted so far. That counts the same for every system,
+// and includes the few connections of the members and of the benchmark itself.
+func acceptedConnections() int {
+	text, err := os.ReadFile("/proc/net/snmp")
+	process.Check(err)
+	// A line with the names is followed by one with the values.
+	var rows [][]string
+	for line := range strings.Lines(string(text)) {
+		if strings.HasPrefix(line, "Tcp:") {
+			rows = append(rows, strings.Fields(line))
+		}
+	}
+	accepted, err := strconv.Atoi(rows[1][slices.Index(rows[0], "PassiveOpens")])
+	process.Check(err)
+	return accepted
 }
 
 // Divides the cores that this process may use into two lists for taskset.

@@ -513,7 +513,7 @@ pub(crate) const MONITORING_CONNECTIONS_MAX: usize = 64;
 /// slot.
 pub(crate) const MONITORING_CONNECTION_AGE_MAX: Duration = Duration::from_secs(60);
 
-/// How long a TLS handshake may take before the connection is closed.
+/// How long a client may delay its TLS handshake before the connection is closed. In whole seconds.
 pub(crate) const TLS_HANDSHAKE_TIME_MAX: Duration = Duration::from_secs(5);
 
 /// How long a rejected connection stays open, so that the client can read the TLS alert.

@@ -102,10 +102,16 @@ impl Shared {
             let routes = routes.clone();
             move || routes.clear()
         };
-        let shared = Arc::new(Self {
+        let may_be_balancer = |shared: Weak<Self>| {
+            move |address: &Address| {
+                shared.upgrade().is_some_and(|it| it.state.lock().topology.may_be_balancer(address))
+            }
+        };
+        let shared = Arc::new_cyclic(|shared| Self {
             claims: Claims::new(&tasks.closed),
             network: Arc::new(Network {
                 connections: Connections::new(connect_timeouts, security, login, tasks.clone(), on_discard)
+                    .with_balancers(may_be_balancer(shared.clone()))
                     .with_clear_text(settings.allows_clear_text)
                     .with_in_process(settings.in_process.clone()),
                 watches: WatchLinks::default(),

@@ -160,6 +160,8 @@ pub(crate) struct Connections {
     dialers: Mutex<BTreeMap<Address, Dialer>>,
     /// Called when a connection was dropped, before a new one can be made.
     on_discard: Box<dyn Fn() + Send + Sync>,
+    /// Whether the next connection to an address may lead to another member. It is called without any lock.
+    may_be_balancer: Arc<dyn Fn(&Address) -> bool + Send + Sync>,
 }
 
 #[derive(Default)]
@@ -188,7 +190,12 @@ impl Connections {
             slots,
             dialers,
             on_discard,
+            may_be_balancer: Arc::new(|_| true),
         }
+    }
+
+    pub(crate) fn with_balancers(self, may_be_balancer: impl Fn(&Address) -> bool + Send + Sync + 'static) -> Self {
+        Self { may_be_balancer: Arc::new(may_be_balancer), ..self }
     }
 
     pub(crate) fn with_in_process(self, in_process: Option<Arc<InProcessNode>>) -> Self {
@@ -282,16 +289,22 @@ impl Connections {
         let dialer = self.dialers.lock().entry(address.clone()).or_insert_with(new_dialer).clone();
         let (security, timeouts, tasks) = (self.security.clone(), self.timeouts, self.tasks.clone());
         let (address, login, allows_clear_text) = (address.clone(), self.login.clone(), self.allows_clear_text);
+        let may_be_balancer = Arc::clone(&self.may_be_balancer);
         self.spawn(async move {
             // Not part of the connect timeout: each caller waits as long as its own deadline allows.
             dialer.resolve().await.map_err(|error| Failure::NotSent(Cause::of(&error)))?;
-            let opened = race(timeouts, &overdue, |timeout, is_accepted| {
-                let (begun, tasks) = (Instant::now(), tasks.clone());
-                open(&address, dialer.clone(), security.clone(), timeout, is_accepted, |endpoint| {
-                    endpoint.executor(tasks)
-                })
-                .map_ok(move |opened| (opened, begun.elapsed()))
-            });
+            let opened = race(
+                timeouts,
+                &overdue,
+                || may_be_balancer(&address),
+                |timeout, is_accepted| {
+                    let (begun, tasks) = (Instant::now(), tasks.clone());
+                    open(&address, dialer.clone(), security.clone(), timeout, is_accepted, |endpoint| {
+                        endpoint.executor(tasks)
+                    })
+                    .map_ok(move |opened| (opened, begun.elapsed()))
+                },
+            );
 
             let ((channel, receive_counter, privacy), handshake) = opened.await.map_err(Failure::NotSent)?;
             let mut channel = AuthChannel::new(channel, privacy.is_exposed() && !allows_clear_text);

@@ -3,7 +3,8 @@
 //! A client that began again after each timeout would never get through a queue that is longer than the timeout. But
 //! waiting alone would delay a failover: the handshake may be lost in a partition, or a load balancer may have passed
 //! it to a hung member. So the first of several handshakes to succeed wins. Each handshake that the server has accepted
-//! adds to its load, and doubles the time until the next.
+//! adds to its load, and doubles the time until the next. A member that has accepted one is most likely just busy, and
+//! would put the next into the same queue. So it gets much longer than a load balancer.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -21,6 +22,9 @@ use crate::protocol::Cause;
 /// After this many `wait` periods, a further handshake is dropped unless the server has accepted its TCP connection. An
 /// unreachable host then takes few sockets.
 const UNACCEPTED_WAITS_MAX: u32 = 3;
+
+/// After this many `wait` periods, a member gets a second handshake beside the one that it has accepted.
+const MEMBER_WAITS: usize = 8;
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ConnectTimeouts {
@@ -48,6 +52,7 @@ pub(super) fn timed_out(after: Duration) -> Cause {
 pub(super) async fn race<T, F: Future<Output = Result<T, Cause>>>(
     timeouts: ConnectTimeouts,
     overdue: &Notify,
+    may_be_balancer: impl Fn() -> bool,
     open: impl Fn(Duration, Arc<AtomicBool>) -> F,
 ) -> Result<T, Cause> {
     if timeouts.handshake <= timeouts.wait || !guard!("slow-handshake") {
@@ -71,7 +76,9 @@ pub(super) async fn race<T, F: Future<Output = Result<T, Cause>>>(
         }
         reached!("client/slow-handshake");
         overdue.notify_waiters();
-        if flags.iter().filter(|flag| flag.load(Ordering::Relaxed)).count() <= 1 + waits.ilog2() as usize {
+        let accepted = flags.iter().filter(|flag| flag.load(Ordering::Relaxed)).count();
+        let waits_until_second = if may_be_balancer() { 1 } else { MEMBER_WAITS };
+        if accepted == 0 || waits >= waits_until_second << (accepted - 1) {
             let is_accepted = Arc::<AtomicBool>::default();
             flags.push(Arc::clone(&is_accepted));
             let mut opening = Box::pin(open(timeouts.handshake, Arc::clone(&is_accepted)));
@@ -102,20 +109,25 @@ mod tests {
 
     use super::*;
 
-    async fn starts(is_accepted: bool) -> Vec<u64> {
+    async fn starts(is_accepted: bool, may_be_balancer: bool) -> Vec<u64> {
         let (begun, starts) = (Instant::now(), Mutex::new(Vec::new()));
         let open = |_, flag: Arc<AtomicBool>| {
             flag.store(is_accepted, Ordering::Relaxed);
             starts.lock().push(begun.elapsed().as_secs());
             std::future::pending::<Result<(), Cause>>()
         };
-        timeout(Duration::from_millis(9500), race(ConnectTimeouts::DEFAULT, &Notify::new(), open)).await.unwrap_err();
+        let overdue = Notify::new();
+        let racing = race(ConnectTimeouts::DEFAULT, &overdue, || may_be_balancer, open);
+        timeout(Duration::from_millis(9500), racing).await.unwrap_err();
         starts.into_inner()
     }
 
     #[tokio::test(start_paused = true)]
     async fn busy_server_gets_few_handshakes_and_an_unreachable_one_is_tried_every_second() {
-        assert_eq!(starts(true).await, [0, 1, 2, 4, 8]);
-        assert_eq!(starts(false).await, Vec::from_iter(0..10));
+        assert_eq!(starts(true, false).await, [0, 8]);
+        assert_eq!(starts(true, true).await, [0, 1, 2, 4, 8]);
+        for may_be_balancer in [false, true] {
+            assert_eq!(starts(false, may_be_balancer).await, Vec::from_iter(0..10));
+        }
     }
 }

@@ -61,6 +61,20 @@ async fn hung_handshake_does_not_block_its_address() {
     client(&[&node], 2 * SECOND).put("k", "v").await.unwrap();
 }
 
+/// Every client of a fleet would otherwise put further handshakes into the queue of a busy node.
+#[tokio::test]
+async fn busy_member_gets_one_handshake() {
+    virtual_time::start();
+    let (busy, connections) = distant_node(Duration::ZERO, |_| 5 * SECOND).await;
+    let nodes = [busy, FakeNode::start(2)];
+    introduce(&nodes);
+    elect(&nodes, 1, 2);
+    let client = client(&[&nodes[1]], 10 * SECOND);
+    client.put("k", "v").await.unwrap();
+    client.status(&nodes[0].address).await.unwrap();
+    assert_eq!(*connections.borrow(), 1);
+}
+
 #[tokio::test]
 async fn request_may_take_most_of_its_timeout() {
     virtual_time::start();

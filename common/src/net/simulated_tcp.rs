@@ -108,6 +108,11 @@ impl TcpStream {
     pub async fn peek(&self, _buffer: &mut [u8]) -> io::Result<usize> {
         Err(io::ErrorKind::Unsupported.into())
     }
+
+    /// Always fails, as [`peek`](Self::peek) does.
+    pub async fn ready(&self, _interest: tokio::io::Interest) -> io::Result<tokio::io::Ready> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
 }
 
 impl AsyncRead for TcpStream {

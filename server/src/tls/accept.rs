@@ -3,13 +3,15 @@
 use std::collections::HashMap;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
+use std::pin::pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use d_engine_common::net::TcpStream;
 use d_engine_common::tls;
 use parking_lot::Mutex;
 use rustls::pki_types::CertificateDer;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncReadExt, AsyncWriteExt, Interest, Ready};
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 use tokio_util::either::Either;
@@ -47,12 +49,11 @@ impl Tls {
             let acceptor = TlsAcceptor::from(Arc::clone(&material.server));
             acceptor.accept(tcp).into_fallible().await.map(|stream| Some(Either::Left(Box::new(stream))))
         };
-        let (outcome, presented_leaf) =
-            capture_client_certificate(tokio::time::timeout(TLS_HANDSHAKE_TIME_MAX, handshake)).await;
+        let (outcome, presented_leaf) = capture_client_certificate(within_clients_time(handshake)).await;
         match outcome {
-            // Closed without data, like a load balancer's health check. This does not count as a rejection.
-            Ok(Ok(None)) => None,
-            Ok(Ok(Some(Either::Left(stream)))) => {
+            // Like a load balancer's health check, or a client that has given up. This does not count as a rejection.
+            Some(Ok(None)) => None,
+            Some(Ok(Some(Either::Left(stream)))) => {
                 let presented_chain = stream.get_ref().1.peer_certificates();
                 let identity = match &self.options.peer_port {
                     Some(peer_rules) => Some(
@@ -64,19 +65,19 @@ impl Tls {
                 let stream = RevocableStream::new(stream, chain, self.revocation_lists.as_ref());
                 Some((Either::Left(stream), identity.map(Arc::new)))
             }
-            Ok(Ok(Some(Either::Right(tcp)))) => {
+            Some(Ok(Some(Either::Right(tcp)))) => {
                 let what = "accepted a connection without TLS, because tls.allow_plain is true";
                 if self.is_within_log_rate_limit(from, what) {
                     tracing::info!(from = from.map(tracing::field::display), "{what}");
                 }
                 Some((Either::Right(tcp), None))
             }
-            Ok(Err((error, tcp))) => {
+            Some(Err((error, tcp))) => {
                 self.record_rejection(from, &describe_handshake_error(&error, presented_leaf.as_ref()));
                 close_after_alert(tcp).await;
                 None
             }
-            Err(_) => {
+            None => {
                 self.record_rejection(from, &format!("no TLS handshake within {TLS_HANDSHAKE_TIME_MAX:?}"));
                 None
             }
@@ -182,8 +183,22 @@ impl Tls {
     }
 }
 
+/// Waits [`TLS_HANDSHAKE_TIME_MAX`] for the client, one second at a time. However long this node's own queue or a pause
+/// delays the handshake, that uses up only one of these seconds. Otherwise a busy node would end the handshakes that
+/// it has just computed, and their clients would start over.
+async fn within_clients_time<T>(handshake: impl Future<Output = T>) -> Option<T> {
+    let mut handshake = pin!(handshake);
+    for _ in 0..TLS_HANDSHAKE_TIME_MAX.as_secs() {
+        if let Ok(outcome) = tokio::time::timeout(Duration::from_secs(1), &mut handshake).await {
+            return Some(outcome);
+        }
+    }
+    None
+}
+
+#[derive(Debug, PartialEq)]
 enum FirstByte {
-    /// The client closed the connection before it sent anything.
+    /// The client has closed the connection, before it sent anything or before its TLS handshake was answered.
     Closed,
     Tls,
     /// Such as HTTP, which begins with a letter.
@@ -196,8 +211,10 @@ impl FirstByte {
         let mut first = [0];
         match tcp.peek(&mut first).await {
             Ok(0) | Err(_) => Self::Closed,
-            Ok(_) if first == [HANDSHAKE] => Self::Tls,
-            Ok(_) => Self::PlainText,
+            Ok(_) if first != [HANDSHAKE] => Self::PlainText,
+            // Such a client cannot finish the handshake, so the key exchange and the signature would be wasted.
+            Ok(_) if tcp.ready(Interest::READABLE).await.is_ok_and(Ready::is_read_closed) => Self::Closed,
+            Ok(_) => Self::Tls,
         }
     }
 }
@@ -239,4 +256,47 @@ async fn close_after_alert(mut tcp: TcpStream) {
         Ok::<_, io::Error>(())
     };
     let _ = tokio::time::timeout(TLS_ALERT_TIME_MAX, drain).await;
+}
+
+#[cfg(test)]
+mod tests {
+    use d_engine_common::net::TcpListener;
+    use futures_util::FutureExt as _;
+    use tokio::time::{Instant, advance};
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn only_the_clients_delay_uses_up_the_time_of_a_handshake() {
+        let begun = Instant::now();
+        assert_eq!(within_clients_time(std::future::pending::<()>()).await, None);
+        assert_eq!(begun.elapsed(), TLS_HANDSHAKE_TIME_MAX);
+
+        let (finish, finished) = tokio::sync::oneshot::channel();
+        let mut handshake = pin!(within_clients_time(finished));
+        assert!((&mut handshake).now_or_never().is_none());
+        advance(10 * TLS_HANDSHAKE_TIME_MAX).await;
+        assert!((&mut handshake).now_or_never().is_none(), "the client has had no time to respond");
+        finish.send(()).unwrap();
+        assert_eq!(handshake.await, Some(Ok(())));
+    }
+
+    #[tokio::test]
+    async fn handshake_of_a_client_that_has_left_is_not_begun() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        for (sent, has_left, expected) in
+            [(0x16, false, FirstByte::Tls), (0x16, true, FirstByte::Closed), (b'G', true, FirstByte::PlainText)]
+        {
+            let mut client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+            let (mut accepted, _) = listener.accept().await.unwrap();
+            client.write_all(&[sent]).await.unwrap();
+            if has_left {
+                client.shutdown().await.unwrap();
+                while !accepted.ready(Interest::READABLE).await.unwrap().is_read_closed() {
+                    tokio::task::yield_now().await;
+                }
+            }
+            assert_eq!(FirstByte::of(&mut accepted).await, expected);
+        }
+    }
 }
