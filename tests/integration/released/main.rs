@@ -14,6 +14,7 @@ mod counters;
 mod etcd_mode;
 mod folder;
 mod history;
+mod journal;
 mod names;
 mod passwords;
 mod peers;
@@ -22,6 +23,7 @@ mod replay;
 mod rpc;
 mod schema;
 mod stored;
+mod tls;
 mod upgrade;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -38,6 +40,7 @@ async fn record() {
     configuration::record(&release);
     programs::record(&release);
     stored::record(&release).await;
+    journal::record(&release).await;
     etcd_mode::record(&release).await;
     clients::record(&release).await;
     peers::record(&release).await;

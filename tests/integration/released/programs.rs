@@ -42,7 +42,9 @@ fn examples(source: &str) -> Vec<(usize, bool, String)> {
         let code = lines.by_ref().map(|(_, line)| uncommented(line)).take_while(|line| !line.starts_with("```"));
         let code: Vec<&str> =
             code.map(|line| line.strip_prefix("# ").unwrap_or(if line == "#" { "" } else { line })).collect();
-        if ["", "no_run"].contains(&kind) {
+        // The block that runs the functions of the Rust guide is no example, and needs a file that another test writes.
+        let runs_the_guide = code.iter().any(|line| line.contains("RUST_GUIDE_FUNCTIONS"));
+        if ["", "no_run"].contains(&kind) && !runs_the_guide {
             let code = code.join("\n").replace(
                 "include!(concat!(env!(\"CARGO_MANIFEST_DIR\"), \"/tests/support/example.rs\"));",
                 "use super::run;",

@@ -1,5 +1,6 @@
 //! What a release stored opens whole: a data directory of each log engine, and a backup.
 
+use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
@@ -14,7 +15,7 @@ use super::folder::{Release, run, same_text};
 use super::upgrade::etcd_client;
 
 const ENGINES: [&str; 2] = ["RocksDB", "Segments"];
-const CENTURY: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
+pub(crate) const CENTURY: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
 const CONTENTS: &str = "store/contents.txt";
 const BACKUP: &str = "store/backup.snapshot";
 const RESTORED: &str = "store/restored.txt";
@@ -93,13 +94,18 @@ pub(crate) async fn write_as_etcd(cluster: &Cluster) {
 
 /// What a node shows that was made of the backup.
 async fn restored(release: &Release) -> String {
-    let mut cluster = Cluster::prepare(Shape { nodes: 1, ..Shape::default() }).await;
+    describe(restore(&release.path(BACKUP), Shape { nodes: 1, ..Shape::default() }).await.node(1)).await
+}
+
+/// Starts a cluster of one node from a backup.
+pub(crate) async fn restore(backup: &Path, shape: Shape) -> Cluster {
+    let mut cluster = Cluster::prepare(shape).await;
     let node = cluster.node(1);
     let mut restore = Command::new(d_engine());
-    restore.args(["snapshot", "restore"]).arg(release.path(BACKUP)).arg("--data-dir").arg(node.data());
+    restore.args(["snapshot", "restore"]).arg(backup).arg("--data-dir").arg(node.data());
     run(restore.args(["--node-id", "1", "--address", &node.address.to_string()]));
     cluster.start_all().await;
-    describe(cluster.node(1)).await
+    cluster
 }
 
 /// Starts a node on a recorded directory, has it go on, be killed and come back, and lets another one join, which needs

@@ -21,7 +21,7 @@ macro_rules! release {
     };
 }
 
-pub(crate) const RELEASES: [Release; 8] = [
+pub(crate) const RELEASES: [Release; 9] = [
     release!("f600031"),
     release!("dd2df5d3"),
     release!("c2d6f1e9"),
@@ -30,6 +30,7 @@ pub(crate) const RELEASES: [Release; 8] = [
     release!("4c327bcb"),
     release!("28c08c4a"),
     release!("fa5d64f0"),
+    release!("dea9cf16"),
 ];
 
 impl Release {

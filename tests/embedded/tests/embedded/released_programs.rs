@@ -29,7 +29,7 @@ impl<E: std::fmt::Debug> Ended for Result<(), E> {
 #[allow(unused, unreachable_pub, clippy::all, clippy::pedantic, reason = "kept as they were")]
 mod released {
     use super::{Ended, run};
-    include!("../../../released/fa5d64f0/programs.rs");
+    include!("../../../released/dea9cf16/programs.rs");
 }
 
 #[test]

@@ -1,53 +1,5 @@
 // Examples of a release's documentation, kept as they were.
 
-// src/client_api.rs:28
-pub mod src_client_api_28 {
-use d_engine::prelude::*;
-
-/// Counts how often it was called; the same code in both modes.
-// Upgrade step: `ClientApi` is gone.
-async fn count(client: &Client) -> Result<u64, Error> {
-    loop {
-        let before = client.get("calls").await?.into_value();
-        let calls = before.as_deref().map_or(0, |text| String::from_utf8_lossy(text).parse().unwrap_or(0));
-        if client.compare_and_swap("calls", before, (calls + 1).to_string()).await?.succeeded {
-            return Ok(calls + 1);
-        }
-    }
-}
-
-#[tokio::main(flavor = "current_thread")]
-pub async fn main() -> Result<(), Box<dyn std::error::Error>> {
-let directory = tempfile::tempdir()?;
-let file = directory.path().join("node.toml");
-std::fs::write(&file, format!("[cluster]\ndb_root_dir = {:?}", directory.path().join("db")))?;
-let engine = EmbeddedEngine::start_with(&file).await?;
-engine.wait_ready(std::time::Duration::from_secs(5)).await?;
-assert_eq!(count(&engine.connect().await?).await?, 1);
-assert_eq!(count(&engine.connect().await?).await?, 2);
-engine.stop().await?;
-Ok(()) }
-}
-
-// src/client_api.rs:186
-pub mod src_client_api_186 {
-pub fn main() {
-use d_engine::prelude::*;
-use std::time::Duration;
-
-/// Retries through elections, and returns an error that does not pass.
-// Upgrade step: `ClientApi` is gone.
-async fn save(client: &Client) -> Result<(), Error> {
-    loop {
-        match client.put("limit", "10").await {
-            Err(error) if error.is_retryable() => tokio::time::sleep(Duration::from_millis(100)).await,
-            done => return done.map(drop),
-        }
-    }
-}
-}
-}
-
 // src/connect.rs:25
 pub mod src_connect_25 {
 use d_engine::prelude::*;
@@ -63,13 +15,13 @@ let guard = client.lock("locks/report").acquire().await?;
 client.put("report", "done").await?;
 guard.release().await?;
 
-client.close_within(Duration::from_secs(5)).await;
+client.close().await;
 engine.stop().await?;
 Ok(()) }
 }
 
-// src/lib.rs:17
-pub mod src_lib_17 {
+// src/lib.rs:16
+pub mod src_lib_16 {
 use d_engine::prelude::*;
 use std::time::Duration;
 
@@ -80,7 +32,7 @@ let file = directory.path().join("node.toml");
 std::fs::write(&file, format!("[cluster]\ndb_root_dir = {:?}", directory.path().join("db")))?;
 let engine = EmbeddedEngine::start_with(&file).await?;
 /*
-let engine = EmbeddedEngine::start().await?;
+let engine = EmbeddedEngine::start_in("./db").await?;
 */
 engine.wait_ready(Duration::from_secs(5)).await?;
 
@@ -97,8 +49,8 @@ engine.stop().await?;
 Ok(()) }
 }
 
-// src/lib.rs:50
-pub mod src_lib_50 {
+// src/lib.rs:49
+pub mod src_lib_49 {
 use d_engine::prelude::*;
 
 #[tokio::main(flavor = "current_thread")]
@@ -111,8 +63,8 @@ assert!(found.is_some());
 Ok(()) }
 }
 
-// client-rust/src/client/handle.rs:82
-pub mod client_rust_src_client_handle_82 {
+// client-rust/src/client/handle.rs:90
+pub mod client_rust_src_client_handle_90 {
 use super::run;
 pub fn main() { run(async |client| {
 let tenant = client.namespace("tenants/7/");
@@ -121,8 +73,8 @@ assert_eq!(client.get("tenants/7/greeting").await?.into_value().as_deref(), Some
 Ok(()) }) }
 }
 
-// client-rust/src/client/handle.rs:106
-pub mod client_rust_src_client_handle_106 {
+// client-rust/src/client/handle.rs:114
+pub mod client_rust_src_client_handle_114 {
 use super::run;
 pub fn main() { run(async |client| {
 use d_engine_client::{CancellationToken, ErrorKind, Outcome};
@@ -138,29 +90,27 @@ match client.cancelled_by(token).put("greeting", "hello").await {
 Ok(()) }) }
 }
 
-// client-rust/src/client/handle.rs:138
-pub mod client_rust_src_client_handle_138 {
+// client-rust/src/client/handle.rs:146
+pub mod client_rust_src_client_handle_146 {
 use super::run;
 pub fn main() { run(async |client| {
 use d_engine_client::KeyRange;
 use std::time::Duration;
 
-let services = client.within(Duration::from_secs(3)).range(KeyRange::prefix("services/")).all().await?;
-assert!(services.is_empty());
+let services = client.within(Duration::from_secs(3)).range(KeyRange::prefix("services/")).await?;
+assert!(services.kvs.is_empty());
 Ok(()) }) }
 }
 
-// client-rust/src/client/handle.rs:193
-pub mod client_rust_src_client_handle_193 {
+// client-rust/src/client/handle.rs:174
+pub mod client_rust_src_client_handle_174 {
 use super::run;
-pub fn main() { run(async |client| {
-use d_engine_client::ErrorKind;
-use std::time::Duration;
+pub fn main() { run(async |_| {
+use d_engine_client::{Client, ErrorKind};
 
-// Upgrade step: `close` is graceful.
-let client = d_engine_client::Client::builder().environment().connect().await?;
+let client = Client::builder().environment().connect().await?;
 client.put("greeting", "hello").await?;
-assert!(client.close_within(Duration::from_secs(10)).await, "no call was in flight");
+assert!(client.close().await, "no request was in flight");
 assert_eq!(client.get("greeting").await.unwrap_err().kind(), ErrorKind::Closed);
 Ok(()) }) }
 }
@@ -184,8 +134,8 @@ client.put("greeting", "hello").await?;
 Ok(()) }) }
 }
 
-// client-rust/src/connection/tls.rs:30
-pub mod client_rust_src_connection_tls_30 {
+// client-rust/src/connection/tls.rs:31
+pub mod client_rust_src_connection_tls_31 {
 pub fn main() {
 async fn example() -> Result<(), d_engine_client::Error> {
 use d_engine_client::{Client, TlsOptions};
@@ -197,8 +147,8 @@ Ok(())
 }
 }
 
-// client-rust/src/lease/keeper.rs:281
-pub mod client_rust_src_lease_keeper_281 {
+// client-rust/src/lease/keeper.rs:278
+pub mod client_rust_src_lease_keeper_278 {
 use super::run;
 pub fn main() { run(async |client| {
 use std::time::Duration;
@@ -209,8 +159,8 @@ assert!(keeper.is_alive());
 Ok(()) }) }
 }
 
-// client-rust/src/lease/keeper.rs:300
-pub mod client_rust_src_lease_keeper_300 {
+// client-rust/src/lease/keeper.rs:297
+pub mod client_rust_src_lease_keeper_297 {
 use super::run;
 pub fn main() { run(async |client| {
 use std::time::Duration;
@@ -224,8 +174,8 @@ tokio::select! {
 Ok(()) }) }
 }
 
-// client-rust/src/lease/requests.rs:295
-pub mod client_rust_src_lease_requests_295 {
+// client-rust/src/lease/requests.rs:294
+pub mod client_rust_src_lease_requests_294 {
 use super::run;
 pub fn main() { run(async |client| {
 use std::time::Duration;
@@ -236,8 +186,8 @@ assert_eq!(client.get("services/api/node1").await?.kv.and_then(|kv| kv.lease), S
 Ok(()) }) }
 }
 
-// client-rust/src/lease/requests.rs:315
-pub mod client_rust_src_lease_requests_315 {
+// client-rust/src/lease/requests.rs:314
+pub mod client_rust_src_lease_requests_314 {
 use super::run;
 pub fn main() { run(async |client| {
 use std::time::Duration;
@@ -247,8 +197,8 @@ assert_eq!(client.revoke_lease(lease).await?.deleted, 1);
 Ok(()) }) }
 }
 
-// client-rust/src/lease/requests.rs:334
-pub mod client_rust_src_lease_requests_334 {
+// client-rust/src/lease/requests.rs:333
+pub mod client_rust_src_lease_requests_333 {
 use super::run;
 pub fn main() { run(async |client| {
 use std::time::Duration;
@@ -257,8 +207,8 @@ assert_eq!(client.renew_lease(lease).await?.ttl, Duration::from_secs(10));
 Ok(()) }) }
 }
 
-// client-rust/src/lease/requests.rs:351
-pub mod client_rust_src_lease_requests_351 {
+// client-rust/src/lease/requests.rs:350
+pub mod client_rust_src_lease_requests_350 {
 use super::run;
 pub fn main() { run(async |client| {
 use std::time::Duration;
@@ -268,8 +218,8 @@ assert!(left <= Duration::from_secs(10));
 Ok(()) }) }
 }
 
-// client-rust/src/lease/requests.rs:370
-pub mod client_rust_src_lease_requests_370 {
+// client-rust/src/lease/requests.rs:369
+pub mod client_rust_src_lease_requests_369 {
 use super::run;
 pub fn main() { run(async |client| {
 use std::time::Duration;
@@ -306,8 +256,8 @@ let _: d_engine_client::ClientBuilder = builder;
 }
 }
 
-// client-rust/src/observe/observer.rs:23
-pub mod client_rust_src_observe_observer_23 {
+// client-rust/src/observe/observer.rs:20
+pub mod client_rust_src_observe_observer_20 {
 pub fn main() {
 use d_engine_client::{Attempt, Call, End, Observer};
 
@@ -324,8 +274,8 @@ let _: d_engine_client::ClientBuilder = d_engine_client::Client::builder().obser
 }
 }
 
-// client-rust/src/recipes/candidate.rs:127
-pub mod client_rust_src_recipes_candidate_127 {
+// client-rust/src/recipes/candidate.rs:143
+pub mod client_rust_src_recipes_candidate_143 {
 use super::run;
 pub fn main() { run(async |client| {
 use d_engine_client::{Op, Txn};
@@ -338,8 +288,8 @@ assert!(migration.await?.is_some());
 Ok(()) }) }
 }
 
-// client-rust/src/recipes/election.rs:166
-pub mod client_rust_src_recipes_election_166 {
+// client-rust/src/recipes/election.rs:158
+pub mod client_rust_src_recipes_election_158 {
 use super::run;
 pub fn main() { run(async |client| {
 use d_engine_client::{Op, Txn};
@@ -350,8 +300,8 @@ assert!(client.txn(write).await?.succeeded);
 Ok(()) }) }
 }
 
-// client-rust/src/recipes/election.rs:344
-pub mod client_rust_src_recipes_election_344 {
+// client-rust/src/recipes/election.rs:340
+pub mod client_rust_src_recipes_election_340 {
 use super::run;
 pub fn main() { run(async |client| {
 let election = client.election("elections/scheduler");
@@ -366,21 +316,20 @@ while let Some(leader) = leaders.next().await {
 Ok(()) }) }
 }
 
-// client-rust/src/recipes/fencing.rs:18
-pub mod client_rust_src_recipes_fencing_18 {
+// client-rust/src/recipes/fencing.rs:22
+pub mod client_rust_src_recipes_fencing_22 {
 pub fn main() {
 use d_engine_client::{Epoch, FencingToken, Revision};
 
 let earlier = FencingToken { epoch: Epoch(1), revision: Revision(9) };
-let later: FencingToken = "1.10".parse().unwrap();
+let later: FencingToken = "10".parse().unwrap();
 assert!(earlier < later);
-// Upgrade step: A fencing token prints as one integer.
 assert_eq!(earlier.to_string(), "9");
 }
 }
 
-// client-rust/src/recipes/lock.rs:139
-pub mod client_rust_src_recipes_lock_139 {
+// client-rust/src/recipes/lock.rs:120
+pub mod client_rust_src_recipes_lock_120 {
 use super::run;
 pub fn main() { run(async |client| {
 let guard = client.lock("jobs/nightly").label("backup").acquire().await?;
@@ -390,8 +339,8 @@ assert!(status.holders[0].description.ends_with(b"(backup)"));
 Ok(()) }) }
 }
 
-// client-rust/src/recipes/lock.rs:253
-pub mod client_rust_src_recipes_lock_253 {
+// client-rust/src/recipes/lock.rs:234
+pub mod client_rust_src_recipes_lock_234 {
 use super::run;
 pub fn main() { run(async |client| {
 use d_engine_client::{Op, Txn};
@@ -402,8 +351,8 @@ assert!(client.txn(write).await?.succeeded);
 Ok(()) }) }
 }
 
-// client-rust/src/recipes/lock.rs:344
-pub mod client_rust_src_recipes_lock_344 {
+// client-rust/src/recipes/lock.rs:325
+pub mod client_rust_src_recipes_lock_325 {
 use super::run;
 pub fn main() { run(async |client| {
 async fn write_to_the_shared_disk(_: d_engine_client::FencingToken) {}
@@ -415,42 +364,74 @@ match guard.while_held(write_to_the_shared_disk(guard.token())).await {
 Ok(()) }) }
 }
 
-// client-rust/src/recipes/lock.rs:376
-pub mod client_rust_src_recipes_lock_376 {
+// client-rust/src/recipes/lock.rs:357
+pub mod client_rust_src_recipes_lock_357 {
 use super::run;
 pub fn main() { run(async |client| {
+use d_engine_client::ErrorKind;
+
 let uploads = client.semaphore("locks/uploads", 2);
 let first = uploads.clone().acquire().await?;
 let _second = uploads.clone().acquire().await?;
-// Upgrade step: `lockNow` replaces `tryLock`.
-assert_eq!(uploads.clone().acquire_now().await.unwrap_err().kind(), d_engine_client::ErrorKind::Locked);
+assert!(uploads.clone().acquire_now().await.is_err_and(|error| error.kind() == ErrorKind::Locked));
 first.release().await?;
 let _third = uploads.acquire_now().await?;
 Ok(()) }) }
 }
 
-// client-rust/src/recipes/once.rs:472
-pub mod client_rust_src_recipes_once_472 {
+// client-rust/src/recipes/once.rs:462
+pub mod client_rust_src_recipes_once_462 {
 use super::run;
 pub fn main() { run(async |client| {
-async fn send_report(_: d_engine_client::FencingToken) -> Result<(), String> { Ok(()) }
+async fn send_report(_: d_engine_client::FencingToken) -> Result<(), d_engine_client::Error> { Ok(()) }
 let midnight = std::time::UNIX_EPOCH + std::time::Duration::from_secs(1_767_225_600);
 use d_engine_client::OnceResult;
 
 match client.once("report", midnight).claim().await? {
-    OnceResult::Won(run) => run.finish(send_report(run.token()).await).await?,
+    OnceResult::Won(run) => run.execute(send_report(run.token())).await?,
     OnceResult::Skipped { reason, record } => println!("{}: {}", reason.name(), record.holder),
 }
 Ok(()) }) }
 }
 
-// client-rust/src/recipes/registration/handle.rs:267
-pub mod client_rust_src_recipes_registration_handle_267 {
+// client-rust/src/recipes/registration/handle.rs:271
+pub mod client_rust_src_recipes_registration_handle_271 {
 use super::run;
 pub fn main() { run(async |client| {
 let registration = client.register("services/api/node1", "10.0.0.1:8080").await?;
 assert!(client.get("services/api/node1").await?.into_value().is_some());
 registration.close().await?;
+Ok(()) }) }
+}
+
+// client-rust/src/recipes/update.rs:104
+pub mod client_rust_src_recipes_update_104 {
+use super::run;
+pub fn main() { run(async |client| {
+use d_engine_client::Change;
+
+client.put("admins", "alice").await?;
+let updated = client.update("admins", |admins| match admins {
+    Some(admins) => Change::put([&admins.value[..], b",bob"].concat()),
+    None => Change::put("bob"),
+});
+assert_eq!(updated.await?.kv.map(|kv| kv.value).as_deref(), Some(&b"alice,bob"[..]));
+Ok(()) }) }
+}
+
+// client-rust/src/recipes/update.rs:131
+pub mod client_rust_src_recipes_update_131 {
+use super::run;
+pub fn main() { run(async |client| {
+use d_engine_client::Change;
+
+client.put("limit", "many").await?;
+let doubled = client.try_update("limit", |kv| -> Result<_, Box<dyn std::error::Error + Send + Sync>> {
+    let Some(kv) = kv else { return Ok(Change::Keep) };
+    let limit: u32 = str::from_utf8(&kv.value)?.parse()?;
+    Ok(Change::put((2 * limit).to_string()))
+});
+assert!(doubled.await.is_err());
 Ok(()) }) }
 }
 
@@ -488,8 +469,8 @@ for member in client.members().await?.members {
 Ok(()) }) }
 }
 
-// client-rust/src/requests/counter.rs:107
-pub mod client_rust_src_requests_counter_107 {
+// client-rust/src/requests/counter.rs:59
+pub mod client_rust_src_requests_counter_59 {
 use super::run;
 pub fn main() { run(async |client| {
 use d_engine_client::ErrorKind;
@@ -499,6 +480,32 @@ assert_eq!(client.increment("seats", -1).min(0).await?.value, 2);
 let sold_out = client.increment("seats", -5).min(0).await.unwrap_err();
 assert_eq!(sold_out.kind(), ErrorKind::OutOfBounds);
 assert_eq!(client.get("seats").await?.into_value().as_deref(), Some(&b"2"[..]));
+Ok(()) }) }
+}
+
+// client-rust/src/requests/history.rs:173
+pub mod client_rust_src_requests_history_173 {
+use super::run;
+pub fn main() { run(async |client| {
+client.put("config/workers", "4").await?;
+client.delete("config/workers").await?;
+let history = client.history("config/workers").await?;
+let deletion = &history.changes[0];
+assert_eq!(deletion.kv, None);
+assert_eq!(deletion.previous.as_ref().unwrap().value, "4");
+println!("complete after revision {}", history.begin.revision);
+Ok(()) }) }
+}
+
+// client-rust/src/requests/history_rules.rs:74
+pub mod client_rust_src_requests_history_rules_74 {
+use super::run;
+pub fn main() { run(async |client| {
+use std::time::Duration;
+
+client.keep_history("config/", Duration::from_secs(90 * 24 * 3600)).await?;
+client.put("config/workers", "4").await?;
+assert!(client.history("config/workers").await?.changes[0].time.is_some());
 Ok(()) }) }
 }
 
@@ -601,8 +608,24 @@ assert_eq!(error.kind(), ErrorKind::FailedPrecondition, "there is no such member
 Ok(()) }) }
 }
 
-// client-rust/src/requests/range.rs:196
-pub mod client_rust_src_requests_range_196 {
+// client-rust/src/requests/range.rs:118
+pub mod client_rust_src_requests_range_118 {
+use super::run;
+pub fn main() { run(async |client| {
+use d_engine_client::KeyRange;
+
+for user in ["a", "b", "c"] {
+    client.put(format!("users/{user}"), "active").await?;
+}
+let users = || client.range(KeyRange::prefix("users/")).limit(2);
+let first = users().page(None).await?;
+let second = users().page(first.cursor.as_deref()).await?;
+assert_eq!((first.kvs.len(), second.kvs.len(), second.cursor), (2, 1, None));
+Ok(()) }) }
+}
+
+// client-rust/src/requests/range.rs:227
+pub mod client_rust_src_requests_range_227 {
 use super::run;
 pub fn main() { run(async |client| {
 use d_engine_client::KeyRange;
@@ -610,16 +633,13 @@ use d_engine_client::KeyRange;
 for host in ["a", "b", "c"] {
     client.put(format!("services/{host}"), "up").await?;
 }
-let page = client.range(KeyRange::prefix("services/")).limit(2).await?;
-assert_eq!(page.kvs.len(), 2);
-assert!(page.rest.is_some());
-let all = client.range(KeyRange::prefix("services/")).all().await?;
-assert_eq!(all.len(), 3);
+assert_eq!(client.range(KeyRange::prefix("services/")).await?.kvs.len(), 3);
+assert_eq!(client.range(KeyRange::prefix("services/")).limit(2).await?.kvs.len(), 2);
 Ok(()) }) }
 }
 
-// client-rust/src/requests/raw.rs:116
-pub mod client_rust_src_requests_raw_116 {
+// client-rust/src/requests/raw.rs:150
+pub mod client_rust_src_requests_raw_150 {
 use super::run;
 pub fn main() { run(async |client| {
 use d_engine_proto::v1::{PutRequest, answer::Reply, operation::Request};
@@ -630,8 +650,8 @@ assert!(answer.header.is_some());
 Ok(()) }) }
 }
 
-// client-rust/src/requests/read.rs:208
-pub mod client_rust_src_requests_read_208 {
+// client-rust/src/requests/read.rs:211
+pub mod client_rust_src_requests_read_211 {
 use super::run;
 pub fn main() { run(async |client| {
 use d_engine_client::Consistency;
@@ -643,8 +663,8 @@ assert_eq!(client.get("nothing").await?.into_value(), None);
 Ok(()) }) }
 }
 
-// client-rust/src/requests/read.rs:231
-pub mod client_rust_src_requests_read_231 {
+// client-rust/src/requests/read.rs:234
+pub mod client_rust_src_requests_read_234 {
 use super::run;
 pub fn main() { run(async |client| {
 client.put("a", "1").await?;
@@ -656,8 +676,18 @@ assert_eq!(existing.iter().map(|kv| &kv.key[..]).collect::<Vec<_>>(), [b"a", b"c
 Ok(()) }) }
 }
 
-// client-rust/src/requests/txn.rs:225
-pub mod client_rust_src_requests_txn_225 {
+// client-rust/src/requests/readiness.rs:88
+pub mod client_rust_src_requests_readiness_88 {
+use super::run;
+pub fn main() { run(async |client| {
+let readiness = client.readiness().await;
+let (status, body) = if readiness.ready { (200, "ready".to_owned()) } else { (503, readiness.reason) };
+println!("{status} {body}");
+Ok(()) }) }
+}
+
+// client-rust/src/requests/txn.rs:242
+pub mod client_rust_src_requests_txn_242 {
 use super::run;
 pub fn main() { run(async |client| {
 use d_engine_client::{Compare, Op, Txn};
@@ -671,8 +701,8 @@ assert!(!client.txn(claim).await?.succeeded);
 Ok(()) }) }
 }
 
-// client-rust/src/requests/txn.rs:400
-pub mod client_rust_src_requests_txn_400 {
+// client-rust/src/requests/txn.rs:451
+pub mod client_rust_src_requests_txn_451 {
 use super::run;
 pub fn main() { run(async |client| {
 use d_engine_client::{Op, Txn};
@@ -684,8 +714,8 @@ assert!(kvs.iter().all(|kv| kv.mod_revision == revision));
 Ok(()) }) }
 }
 
-// client-rust/src/requests/write.rs:290
-pub mod client_rust_src_requests_write_290 {
+// client-rust/src/requests/write.rs:302
+pub mod client_rust_src_requests_write_302 {
 use super::run;
 pub fn main() { run(async |client| {
 let first = client.put("greeting", "hello").await?;
@@ -695,23 +725,8 @@ assert_eq!(second.previous.map(|kv| kv.value).as_deref(), Some(&b"hello"[..]));
 Ok(()) }) }
 }
 
-// client-rust/src/requests/write.rs:310
-pub mod client_rust_src_requests_write_310 {
-use super::run;
-pub fn main() { run(async |client| {
-use std::time::Duration;
-
-// Upgrade step: Redundant client methods are gone.
-client.put("cache/front-page", "<html>").ttl(Duration::from_millis(200)).await?;
-let mut watch = client.watch("cache/front-page").await?;
-while client.get("cache/front-page").await?.into_value().is_some() {
-    watch.next().await;
-}
-Ok(()) }) }
-}
-
-// client-rust/src/requests/write.rs:333
-pub mod client_rust_src_requests_write_333 {
+// client-rust/src/requests/write.rs:324
+pub mod client_rust_src_requests_write_324 {
 use super::run;
 pub fn main() { run(async |client| {
 client.put("greeting", "hello").await?;
@@ -720,8 +735,8 @@ assert!(!client.delete("greeting").await?.deleted);
 Ok(()) }) }
 }
 
-// client-rust/src/requests/write.rs:352
-pub mod client_rust_src_requests_write_352 {
+// client-rust/src/requests/write.rs:343
+pub mod client_rust_src_requests_write_343 {
 use super::run;
 pub fn main() { run(async |client| {
 use d_engine_client::KeyRange;
@@ -732,8 +747,8 @@ assert_eq!(client.delete_range(KeyRange::prefix("jobs/")).await?.deleted, 2);
 Ok(()) }) }
 }
 
-// client-rust/src/requests/write.rs:374
-pub mod client_rust_src_requests_write_374 {
+// client-rust/src/requests/write.rs:366
+pub mod client_rust_src_requests_write_366 {
 use super::run;
 pub fn main() { run(async |client| {
 let created = client.compare_and_swap("counter", None::<&[u8]>, "1").await?;
@@ -748,8 +763,8 @@ assert_eq!(claim().await?.current.map(|kv| kv.value).as_deref(), Some(&b"me"[..]
 Ok(()) }) }
 }
 
-// client-rust/src/types/kv.rs:111
-pub mod client_rust_src_types_kv_111 {
+// client-rust/src/types/kv.rs:123
+pub mod client_rust_src_types_kv_123 {
 use super::run;
 pub fn main() { run(async |client| {
 use d_engine_client::KeyRange;
@@ -757,13 +772,26 @@ use d_engine_client::KeyRange;
 client.put("limits", "10").await?;
 client.put("limits/cpu", "2").await?;
 let limits = client.cache(KeyRange::key("limits")).await?;
-// Upgrade step: Every read of a cache can fail.
 assert_eq!(limits.len()?, 1);
 Ok(()) }) }
 }
 
-// client-rust/src/watch/cache.rs:599
-pub mod client_rust_src_watch_cache_599 {
+// client-rust/src/watch/cache.rs:77
+pub mod client_rust_src_watch_cache_77 {
+use super::run;
+pub fn main() { run(async |client| {
+let settings = client.cache_prefix("settings/").lazy();
+match settings.get("settings/theme") {
+    Ok(theme) => println!("the theme is {theme:?}"),
+    Err(error) => println!("not ready: {error}"),
+}
+settings.loaded().await?;
+assert!(settings.is_empty()?);
+Ok(()) }) }
+}
+
+// client-rust/src/watch/cache.rs:436
+pub mod client_rust_src_watch_cache_436 {
 use super::run;
 pub fn main() { run(async |client| {
 use d_engine_client::KeyRange;
@@ -771,13 +799,12 @@ use d_engine_client::KeyRange;
 let services = client.cache(KeyRange::prefix("services/")).await?;
 let written = client.put("services/a", "10.0.0.1:80").await?.header.revision;
 services.wait_for(written).await?;
-// Upgrade step: Every read of a cache can fail.
 assert!(services.get("services/a")?.is_some());
 Ok(()) }) }
 }
 
-// client-rust/src/watch/cache.rs:619
-pub mod client_rust_src_watch_cache_619 {
+// client-rust/src/watch/cache.rs:456
+pub mod client_rust_src_watch_cache_456 {
 use super::run;
 pub fn main() { run(async |client| {
 let services = client.cache_prefix("services/").await?;
@@ -789,23 +816,8 @@ if let Some(change) = changes.next().await {
 Ok(()) }) }
 }
 
-// client-rust/src/watch/lazy_cache.rs:12
-pub mod client_rust_src_watch_lazy_cache_12 {
-use super::run;
-pub fn main() { run(async |client| {
-let settings = client.cache_prefix("settings/").lazy();
-// Upgrade step: Every read of a cache can fail.
-match settings.get("settings/theme") {
-    Ok(theme) => println!("the theme is {theme:?}"),
-    Err(error) => println!("not ready: {error}"),
-}
-settings.loaded().await?;
-assert!(settings.is_empty()?);
-Ok(()) }) }
-}
-
-// client-rust/src/watch/snapshot.rs:133
-pub mod client_rust_src_watch_snapshot_133 {
+// client-rust/src/watch/snapshot.rs:127
+pub mod client_rust_src_watch_snapshot_127 {
 use super::run;
 pub fn main() { run(async |client| {
 use d_engine_client::KeyRange;
@@ -822,8 +834,8 @@ while let Some(update) = services.watch.next().await {
 Ok(()) }) }
 }
 
-// client-rust/src/watch/stream.rs:500
-pub mod client_rust_src_watch_stream_500 {
+// client-rust/src/watch/stream.rs:262
+pub mod client_rust_src_watch_stream_262 {
 use super::run;
 pub fn main() { run(async |client| {
 use d_engine_client::WatchEvent;
@@ -842,8 +854,8 @@ client.delete("greeting").await?;
 Ok(()) }) }
 }
 
-// client-rust/src/watch/stream.rs:529
-pub mod client_rust_src_watch_stream_529 {
+// client-rust/src/watch/stream.rs:291
+pub mod client_rust_src_watch_stream_291 {
 use super::run;
 pub fn main() { run(async |client| {
 let revision = client.put("services/api", "10.0.0.1:8080").await?.header.revision;
@@ -853,8 +865,8 @@ assert_eq!(update.events[0].key(), &b"services/api"[..]);
 Ok(()) }) }
 }
 
-// client-rust/src/watch/stream.rs:547
-pub mod client_rust_src_watch_stream_547 {
+// client-rust/src/watch/stream.rs:309
+pub mod client_rust_src_watch_stream_309 {
 use super::run;
 pub fn main() { run(async |client| {
 use d_engine_client::KeyRange;
@@ -865,8 +877,8 @@ assert_eq!(watch.next().await.expect("a watch goes on by itself")?.revision, rev
 Ok(()) }) }
 }
 
-// server/src/embedded/client.rs:376
-pub mod server_src_embedded_client_376 {
+// server/src/embedded/client.rs:366
+pub mod server_src_embedded_client_366 {
 use d_engine_server::embedded::{EmbeddedEngine, WatchEvent, WatchRequest};
 use std::collections::BTreeMap;
 
@@ -892,8 +904,8 @@ engine.stop().await?;
 Ok(()) }
 }
 
-// server/src/embedded/engine.rs:48
-pub mod server_src_embedded_engine_48 {
+// server/src/embedded/engine.rs:33
+pub mod server_src_embedded_engine_33 {
 use d_engine_server::embedded::EmbeddedEngine;
 use std::time::Duration;
 
@@ -916,41 +928,8 @@ engine.stop().await?;
 Ok(()) }
 }
 
-// server/src/embedded/engine.rs:109
-pub mod server_src_embedded_engine_109 {
-use d_engine_server::embedded::EmbeddedEngine;
-use std::time::Duration;
-
-#[tokio::main(flavor = "current_thread")]
-pub async fn main() -> Result<(), Box<dyn std::error::Error>> {
-let directory = tempfile::tempdir()?;
-let engine = EmbeddedEngine::start_in(directory.path()).await?;
-engine.wait_ready(Duration::from_secs(5)).await?;
-engine.client().put("greeting", "hello").await?;
-engine.stop().await?;
-Ok(()) }
-}
-
-// server/src/embedded/engine.rs:145
-pub mod server_src_embedded_engine_145 {
-use d_engine_server::config::RaftNodeConfig;
-use d_engine_server::embedded::EmbeddedEngine;
-
-#[tokio::main(flavor = "current_thread")]
-pub async fn main() -> Result<(), Box<dyn std::error::Error>> {
-let directory = tempfile::tempdir()?;
-let (node_id, data_dir) = (7, directory.path());
-let mut config = RaftNodeConfig::new()?;
-config.cluster.node_id = node_id;
-config.cluster.db_root_dir = data_dir.join("engine");
-let engine = EmbeddedEngine::start_configured(config).await?;
-assert_eq!(engine.node_id(), node_id);
-engine.stop().await?;
-Ok(()) }
-}
-
-// server/src/embedded/engine.rs:354
-pub mod server_src_embedded_engine_354 {
+// server/src/embedded/engine.rs:129
+pub mod server_src_embedded_engine_129 {
 use d_engine_server::embedded::EmbeddedEngine;
 #[tokio::main(flavor = "current_thread")]
 pub async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -965,8 +944,8 @@ assert!([200, 503].contains(&status) && !text.is_empty() && engine.problem().is_
 Ok(()) }
 }
 
-// server/src/embedded/engine.rs:452
-pub mod server_src_embedded_engine_452 {
+// server/src/embedded/engine.rs:226
+pub mod server_src_embedded_engine_226 {
 use d_engine_server::embedded::EmbeddedEngine;
 #[tokio::main(flavor = "current_thread")]
 pub async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -982,8 +961,8 @@ engine.stop().await?;
 Ok(()) }
 }
 
-// server/src/embedded/engine.rs:489
-pub mod server_src_embedded_engine_489 {
+// server/src/embedded/engine.rs:263
+pub mod server_src_embedded_engine_263 {
 use d_engine_proto::NodeId;
 use d_engine_server::consensus::MemberChange;
 
@@ -1002,8 +981,8 @@ engine.stop().await?;
 Ok(()) }
 }
 
-// server/src/embedded/engine.rs:541
-pub mod server_src_embedded_engine_541 {
+// server/src/embedded/engine.rs:315
+pub mod server_src_embedded_engine_315 {
 use d_engine_server::embedded::EmbeddedEngine;
 #[tokio::main(flavor = "current_thread")]
 pub async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -1018,8 +997,8 @@ engine.stop().await?;
 Ok(()) }
 }
 
-// server/src/embedded/engine.rs:588
-pub mod server_src_embedded_engine_588 {
+// server/src/embedded/engine.rs:362
+pub mod server_src_embedded_engine_362 {
 use d_engine_server::embedded::EmbeddedEngine;
 async fn serve_requests() {}
 #[tokio::main(flavor = "current_thread")]
@@ -1044,8 +1023,8 @@ assert!(!LocalClientError::Stopped.is_retryable());
 }
 }
 
-// server/src/embedded/replica.rs:35
-pub mod server_src_embedded_replica_35 {
+// server/src/embedded/replica.rs:28
+pub mod server_src_embedded_replica_28 {
 use d_engine_server::config::RaftNodeConfig;
 use d_engine_server::embedded::Replica;
 use d_engine_server::state_machine::{Context, Machine};
@@ -1073,6 +1052,39 @@ let replica = Replica::start(RaftNodeConfig::dev(directory.path()), Counter::def
 assert_eq!(replica.execute(5).await?, 5);
 assert_eq!(replica.read(|counter| counter.total).await?, 5);
 replica.engine().stop().await?;
+Ok(()) }
+}
+
+// server/src/embedded/start.rs:37
+pub mod server_src_embedded_start_37 {
+use d_engine_server::embedded::EmbeddedEngine;
+use std::time::Duration;
+
+#[tokio::main(flavor = "current_thread")]
+pub async fn main() -> Result<(), Box<dyn std::error::Error>> {
+let directory = tempfile::tempdir()?;
+let engine = EmbeddedEngine::start_in(directory.path()).await?;
+engine.wait_ready(Duration::from_secs(5)).await?;
+engine.client().put("greeting", "hello").await?;
+engine.stop().await?;
+Ok(()) }
+}
+
+// server/src/embedded/start.rs:73
+pub mod server_src_embedded_start_73 {
+use d_engine_server::config::RaftNodeConfig;
+use d_engine_server::embedded::EmbeddedEngine;
+
+#[tokio::main(flavor = "current_thread")]
+pub async fn main() -> Result<(), Box<dyn std::error::Error>> {
+let directory = tempfile::tempdir()?;
+let (node_id, data_dir) = (7, directory.path());
+let mut config = RaftNodeConfig::new()?;
+config.cluster.node_id = node_id;
+config.cluster.db_root_dir = data_dir.join("engine");
+let engine = EmbeddedEngine::start_configured(config).await?;
+assert_eq!(engine.node_id(), node_id);
+engine.stop().await?;
 Ok(()) }
 }
 
@@ -1125,40 +1137,42 @@ Ok(()) }
 }
 
 pub const ALL: &[(&str, fn())] = &[
-    ("src_client_api_28", || assert!(Ended::well(src_client_api_28::main()))),
-    ("src_client_api_186", || assert!(Ended::well(src_client_api_186::main()))),
     ("src_connect_25", || assert!(Ended::well(src_connect_25::main()))),
-    ("src_lib_17", || assert!(Ended::well(src_lib_17::main()))),
-    ("src_lib_50", || assert!(Ended::well(src_lib_50::main()))),
-    ("client_rust_src_client_handle_82", || assert!(Ended::well(client_rust_src_client_handle_82::main()))),
-    ("client_rust_src_client_handle_106", || assert!(Ended::well(client_rust_src_client_handle_106::main()))),
-    ("client_rust_src_client_handle_138", || assert!(Ended::well(client_rust_src_client_handle_138::main()))),
-    ("client_rust_src_client_handle_193", || assert!(Ended::well(client_rust_src_client_handle_193::main()))),
+    ("src_lib_16", || assert!(Ended::well(src_lib_16::main()))),
+    ("src_lib_49", || assert!(Ended::well(src_lib_49::main()))),
+    ("client_rust_src_client_handle_90", || assert!(Ended::well(client_rust_src_client_handle_90::main()))),
+    ("client_rust_src_client_handle_114", || assert!(Ended::well(client_rust_src_client_handle_114::main()))),
+    ("client_rust_src_client_handle_146", || assert!(Ended::well(client_rust_src_client_handle_146::main()))),
+    ("client_rust_src_client_handle_174", || assert!(Ended::well(client_rust_src_client_handle_174::main()))),
     ("client_rust_src_client_options_35", || assert!(Ended::well(client_rust_src_client_options_35::main()))),
-    ("client_rust_src_lease_keeper_281", || assert!(Ended::well(client_rust_src_lease_keeper_281::main()))),
-    ("client_rust_src_lease_keeper_300", || assert!(Ended::well(client_rust_src_lease_keeper_300::main()))),
-    ("client_rust_src_lease_requests_295", || assert!(Ended::well(client_rust_src_lease_requests_295::main()))),
-    ("client_rust_src_lease_requests_315", || assert!(Ended::well(client_rust_src_lease_requests_315::main()))),
-    ("client_rust_src_lease_requests_334", || assert!(Ended::well(client_rust_src_lease_requests_334::main()))),
-    ("client_rust_src_lease_requests_351", || assert!(Ended::well(client_rust_src_lease_requests_351::main()))),
-    ("client_rust_src_lease_requests_370", || assert!(Ended::well(client_rust_src_lease_requests_370::main()))),
+    ("client_rust_src_lease_keeper_278", || assert!(Ended::well(client_rust_src_lease_keeper_278::main()))),
+    ("client_rust_src_lease_keeper_297", || assert!(Ended::well(client_rust_src_lease_keeper_297::main()))),
+    ("client_rust_src_lease_requests_294", || assert!(Ended::well(client_rust_src_lease_requests_294::main()))),
+    ("client_rust_src_lease_requests_314", || assert!(Ended::well(client_rust_src_lease_requests_314::main()))),
+    ("client_rust_src_lease_requests_333", || assert!(Ended::well(client_rust_src_lease_requests_333::main()))),
+    ("client_rust_src_lease_requests_350", || assert!(Ended::well(client_rust_src_lease_requests_350::main()))),
+    ("client_rust_src_lease_requests_369", || assert!(Ended::well(client_rust_src_lease_requests_369::main()))),
     ("client_rust_src_lib_5", || assert!(Ended::well(client_rust_src_lib_5::main()))),
     ("client_rust_src_observe_metrics_18", || assert!(Ended::well(client_rust_src_observe_metrics_18::main()))),
-    ("client_rust_src_observe_observer_23", || assert!(Ended::well(client_rust_src_observe_observer_23::main()))),
-    ("client_rust_src_recipes_candidate_127", || assert!(Ended::well(client_rust_src_recipes_candidate_127::main()))),
-    ("client_rust_src_recipes_election_166", || assert!(Ended::well(client_rust_src_recipes_election_166::main()))),
-    ("client_rust_src_recipes_election_344", || assert!(Ended::well(client_rust_src_recipes_election_344::main()))),
-    ("client_rust_src_recipes_fencing_18", || assert!(Ended::well(client_rust_src_recipes_fencing_18::main()))),
-    ("client_rust_src_recipes_lock_139", || assert!(Ended::well(client_rust_src_recipes_lock_139::main()))),
-    ("client_rust_src_recipes_lock_253", || assert!(Ended::well(client_rust_src_recipes_lock_253::main()))),
-    ("client_rust_src_recipes_lock_344", || assert!(Ended::well(client_rust_src_recipes_lock_344::main()))),
-    ("client_rust_src_recipes_lock_376", || assert!(Ended::well(client_rust_src_recipes_lock_376::main()))),
-    ("client_rust_src_recipes_once_472", || assert!(Ended::well(client_rust_src_recipes_once_472::main()))),
-    ("client_rust_src_recipes_registration_handle_267", || assert!(Ended::well(client_rust_src_recipes_registration_handle_267::main()))),
+    ("client_rust_src_observe_observer_20", || assert!(Ended::well(client_rust_src_observe_observer_20::main()))),
+    ("client_rust_src_recipes_candidate_143", || assert!(Ended::well(client_rust_src_recipes_candidate_143::main()))),
+    ("client_rust_src_recipes_election_158", || assert!(Ended::well(client_rust_src_recipes_election_158::main()))),
+    ("client_rust_src_recipes_election_340", || assert!(Ended::well(client_rust_src_recipes_election_340::main()))),
+    ("client_rust_src_recipes_fencing_22", || assert!(Ended::well(client_rust_src_recipes_fencing_22::main()))),
+    ("client_rust_src_recipes_lock_120", || assert!(Ended::well(client_rust_src_recipes_lock_120::main()))),
+    ("client_rust_src_recipes_lock_234", || assert!(Ended::well(client_rust_src_recipes_lock_234::main()))),
+    ("client_rust_src_recipes_lock_325", || assert!(Ended::well(client_rust_src_recipes_lock_325::main()))),
+    ("client_rust_src_recipes_lock_357", || assert!(Ended::well(client_rust_src_recipes_lock_357::main()))),
+    ("client_rust_src_recipes_once_462", || assert!(Ended::well(client_rust_src_recipes_once_462::main()))),
+    ("client_rust_src_recipes_registration_handle_271", || assert!(Ended::well(client_rust_src_recipes_registration_handle_271::main()))),
+    ("client_rust_src_recipes_update_104", || assert!(Ended::well(client_rust_src_recipes_update_104::main()))),
+    ("client_rust_src_recipes_update_131", || assert!(Ended::well(client_rust_src_recipes_update_131::main()))),
     ("client_rust_src_requests_access_15", || assert!(Ended::well(client_rust_src_requests_access_15::main()))),
     ("client_rust_src_requests_cluster_12", || assert!(Ended::well(client_rust_src_requests_cluster_12::main()))),
     ("client_rust_src_requests_cluster_32", || assert!(Ended::well(client_rust_src_requests_cluster_32::main()))),
-    ("client_rust_src_requests_counter_107", || assert!(Ended::well(client_rust_src_requests_counter_107::main()))),
+    ("client_rust_src_requests_counter_59", || assert!(Ended::well(client_rust_src_requests_counter_59::main()))),
+    ("client_rust_src_requests_history_173", || assert!(Ended::well(client_rust_src_requests_history_173::main()))),
+    ("client_rust_src_requests_history_rules_74", || assert!(Ended::well(client_rust_src_requests_history_rules_74::main()))),
     ("client_rust_src_requests_maintenance_40", || assert!(Ended::well(client_rust_src_requests_maintenance_40::main()))),
     ("client_rust_src_requests_maintenance_59", || assert!(Ended::well(client_rust_src_requests_maintenance_59::main()))),
     ("client_rust_src_requests_maintenance_83", || assert!(Ended::well(client_rust_src_requests_maintenance_83::main()))),
@@ -1168,36 +1182,37 @@ pub const ALL: &[(&str, fn())] = &[
     ("client_rust_src_requests_membership_134", || assert!(Ended::well(client_rust_src_requests_membership_134::main()))),
     ("client_rust_src_requests_membership_154", || assert!(Ended::well(client_rust_src_requests_membership_154::main()))),
     ("client_rust_src_requests_membership_173", || assert!(Ended::well(client_rust_src_requests_membership_173::main()))),
-    ("client_rust_src_requests_range_196", || assert!(Ended::well(client_rust_src_requests_range_196::main()))),
-    ("client_rust_src_requests_raw_116", || assert!(Ended::well(client_rust_src_requests_raw_116::main()))),
-    ("client_rust_src_requests_read_208", || assert!(Ended::well(client_rust_src_requests_read_208::main()))),
-    ("client_rust_src_requests_read_231", || assert!(Ended::well(client_rust_src_requests_read_231::main()))),
-    ("client_rust_src_requests_txn_225", || assert!(Ended::well(client_rust_src_requests_txn_225::main()))),
-    ("client_rust_src_requests_txn_400", || assert!(Ended::well(client_rust_src_requests_txn_400::main()))),
-    ("client_rust_src_requests_write_290", || assert!(Ended::well(client_rust_src_requests_write_290::main()))),
-    ("client_rust_src_requests_write_310", || assert!(Ended::well(client_rust_src_requests_write_310::main()))),
-    ("client_rust_src_requests_write_333", || assert!(Ended::well(client_rust_src_requests_write_333::main()))),
-    ("client_rust_src_requests_write_352", || assert!(Ended::well(client_rust_src_requests_write_352::main()))),
-    ("client_rust_src_requests_write_374", || assert!(Ended::well(client_rust_src_requests_write_374::main()))),
-    ("client_rust_src_types_kv_111", || assert!(Ended::well(client_rust_src_types_kv_111::main()))),
-    ("client_rust_src_watch_cache_599", || assert!(Ended::well(client_rust_src_watch_cache_599::main()))),
-    ("client_rust_src_watch_cache_619", || assert!(Ended::well(client_rust_src_watch_cache_619::main()))),
-    ("client_rust_src_watch_lazy_cache_12", || assert!(Ended::well(client_rust_src_watch_lazy_cache_12::main()))),
-    ("client_rust_src_watch_snapshot_133", || assert!(Ended::well(client_rust_src_watch_snapshot_133::main()))),
-    ("client_rust_src_watch_stream_500", || assert!(Ended::well(client_rust_src_watch_stream_500::main()))),
-    ("client_rust_src_watch_stream_529", || assert!(Ended::well(client_rust_src_watch_stream_529::main()))),
-    ("client_rust_src_watch_stream_547", || assert!(Ended::well(client_rust_src_watch_stream_547::main()))),
-    ("server_src_embedded_client_376", || assert!(Ended::well(server_src_embedded_client_376::main()))),
-    ("server_src_embedded_engine_48", || assert!(Ended::well(server_src_embedded_engine_48::main()))),
-    ("server_src_embedded_engine_109", || assert!(Ended::well(server_src_embedded_engine_109::main()))),
-    ("server_src_embedded_engine_145", || assert!(Ended::well(server_src_embedded_engine_145::main()))),
-    ("server_src_embedded_engine_354", || assert!(Ended::well(server_src_embedded_engine_354::main()))),
-    ("server_src_embedded_engine_452", || assert!(Ended::well(server_src_embedded_engine_452::main()))),
-    ("server_src_embedded_engine_489", || assert!(Ended::well(server_src_embedded_engine_489::main()))),
-    ("server_src_embedded_engine_541", || assert!(Ended::well(server_src_embedded_engine_541::main()))),
-    ("server_src_embedded_engine_588", || assert!(Ended::well(server_src_embedded_engine_588::main()))),
+    ("client_rust_src_requests_range_118", || assert!(Ended::well(client_rust_src_requests_range_118::main()))),
+    ("client_rust_src_requests_range_227", || assert!(Ended::well(client_rust_src_requests_range_227::main()))),
+    ("client_rust_src_requests_raw_150", || assert!(Ended::well(client_rust_src_requests_raw_150::main()))),
+    ("client_rust_src_requests_read_211", || assert!(Ended::well(client_rust_src_requests_read_211::main()))),
+    ("client_rust_src_requests_read_234", || assert!(Ended::well(client_rust_src_requests_read_234::main()))),
+    ("client_rust_src_requests_readiness_88", || assert!(Ended::well(client_rust_src_requests_readiness_88::main()))),
+    ("client_rust_src_requests_txn_242", || assert!(Ended::well(client_rust_src_requests_txn_242::main()))),
+    ("client_rust_src_requests_txn_451", || assert!(Ended::well(client_rust_src_requests_txn_451::main()))),
+    ("client_rust_src_requests_write_302", || assert!(Ended::well(client_rust_src_requests_write_302::main()))),
+    ("client_rust_src_requests_write_324", || assert!(Ended::well(client_rust_src_requests_write_324::main()))),
+    ("client_rust_src_requests_write_343", || assert!(Ended::well(client_rust_src_requests_write_343::main()))),
+    ("client_rust_src_requests_write_366", || assert!(Ended::well(client_rust_src_requests_write_366::main()))),
+    ("client_rust_src_types_kv_123", || assert!(Ended::well(client_rust_src_types_kv_123::main()))),
+    ("client_rust_src_watch_cache_77", || assert!(Ended::well(client_rust_src_watch_cache_77::main()))),
+    ("client_rust_src_watch_cache_436", || assert!(Ended::well(client_rust_src_watch_cache_436::main()))),
+    ("client_rust_src_watch_cache_456", || assert!(Ended::well(client_rust_src_watch_cache_456::main()))),
+    ("client_rust_src_watch_snapshot_127", || assert!(Ended::well(client_rust_src_watch_snapshot_127::main()))),
+    ("client_rust_src_watch_stream_262", || assert!(Ended::well(client_rust_src_watch_stream_262::main()))),
+    ("client_rust_src_watch_stream_291", || assert!(Ended::well(client_rust_src_watch_stream_291::main()))),
+    ("client_rust_src_watch_stream_309", || assert!(Ended::well(client_rust_src_watch_stream_309::main()))),
+    ("server_src_embedded_client_366", || assert!(Ended::well(server_src_embedded_client_366::main()))),
+    ("server_src_embedded_engine_33", || assert!(Ended::well(server_src_embedded_engine_33::main()))),
+    ("server_src_embedded_engine_129", || assert!(Ended::well(server_src_embedded_engine_129::main()))),
+    ("server_src_embedded_engine_226", || assert!(Ended::well(server_src_embedded_engine_226::main()))),
+    ("server_src_embedded_engine_263", || assert!(Ended::well(server_src_embedded_engine_263::main()))),
+    ("server_src_embedded_engine_315", || assert!(Ended::well(server_src_embedded_engine_315::main()))),
+    ("server_src_embedded_engine_362", || assert!(Ended::well(server_src_embedded_engine_362::main()))),
     ("server_src_embedded_error_115", || assert!(Ended::well(server_src_embedded_error_115::main()))),
-    ("server_src_embedded_replica_35", || assert!(Ended::well(server_src_embedded_replica_35::main()))),
+    ("server_src_embedded_replica_28", || assert!(Ended::well(server_src_embedded_replica_28::main()))),
+    ("server_src_embedded_start_37", || assert!(Ended::well(server_src_embedded_start_37::main()))),
+    ("server_src_embedded_start_73", || assert!(Ended::well(server_src_embedded_start_73::main()))),
     ("server_src_lib_3", || assert!(Ended::well(server_src_lib_3::main()))),
     ("server_src_node_builder_52", || assert!(Ended::well(server_src_node_builder_52::main()))),
 ];
