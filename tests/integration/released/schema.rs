@@ -10,7 +10,7 @@ use super::folder::{lists, promised};
 
 const LIST: &str = "protocol.txt";
 /// What differs between two runs of one and the same program.
-const OF_THE_MOMENT: [&str; 19] = [
+const OF_THE_MOMENT: [&str; 20] = [
     ".remaining_ms",
     ".uptime_ms",
     ".unix_time_ms",
@@ -35,6 +35,7 @@ const OF_THE_MOMENT: [&str; 19] = [
     ".HelloResponse.has_fast_quorum",
     // A member's current health and progress.
     ".HelloResponse.candidacy",
+    ".HelloResponse.snapshot_phase",
 ];
 
 #[derive(Clone, Debug)]
