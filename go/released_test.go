@@ -12,6 +12,9 @@ import (
 	"testing"
 )
 
+// Read before TestMain unsets the D_ENGINE_* variables, among them the one with which a release is recorded.
+var originalEnvironment = os.Environ()
+
 // Programs that were written for a release compile with this version: every exported declaration is there as it was.
 func TestEverythingReleasedIsThere(t *testing.T) {
 	var today []string
@@ -32,6 +35,7 @@ func TestEverythingReleasedIsThere(t *testing.T) {
 		}
 	}
 	check := exec.Command("../tests/released/check", "go.txt")
+	check.Env = originalEnvironment
 	// The compiler names the results of a function that returns from a loop over an iterator.
 	check.Stdin = strings.NewReader(regexp.MustCompile(`#rv\d+ `).ReplaceAllString(strings.Join(today, "\n"), ""))
 	if said, err := check.CombinedOutput(); err != nil {

@@ -133,7 +133,8 @@ const PS: Tool = Package("procps", &["ps", "kill", "pgrep", "pkill", "sysctl"]);
 /// Among other things, it collects the licences that go into each client's library.
 const PYTHON: Tool = Package("python3", &["python3"]);
 const PYTHON_TOOLS: Tool = Environment { directory: "python", requirements: "python/tests/requirements.txt" };
-const VALGRIND: Tool = Package("valgrind", &["valgrind"]);
+/// Debian's is a script, which looks for the second program beside itself.
+const VALGRIND: Tool = Package("valgrind", &["valgrind", "valgrind.bin"]);
 
 impl Purpose {
     /// The tools, possibly with repetitions.
@@ -171,7 +172,7 @@ impl Purpose {
             Go => (&[Demo], &[OPENSSL, PYTHON, DIG, IP, Tool::Go]),
             Kotlin => (&[Demo], &[GIT, OPENSSL, PYTHON, PS, Tool::Java]),
             Node => (&[Demo], &[OPENSSL, Tool::Node]),
-            Python => (&[Demo, Postgres], &[OPENSSL, PYTHON_TOOLS]),
+            Python => (&[Demo, Postgres], &[OPENSSL, PS, PYTHON_TOOLS]),
             Swift => (&[Demo], &[GIT, OPENSSL, PYTHON, PKG_CONFIG, Tool::Swift]),
             Conformance => (&[Kotlin, Node], &[PKG_CONFIG, JANSSON, PYTHON_TOOLS, Tool::C23, Tool::Go]),
             Generate => (&[Demo], &[PYTHON]),
