@@ -4,7 +4,7 @@
 //! waiting alone would delay a failover: the handshake may be lost in a partition, or a load balancer may have passed
 //! it to a hung member. So the first of several handshakes to succeed wins. Each handshake that the server has accepted
 //! adds to its load, and doubles the time until the next. A member that has accepted one is most likely just busy, and
-//! would put the next into the same queue. So it gets much longer than a load balancer.
+//! would put the next into the same queue. So it gets longer than a load balancer.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -23,8 +23,9 @@ use crate::protocol::Cause;
 /// unreachable host then takes few sockets.
 const UNACCEPTED_WAITS_MAX: u32 = 3;
 
-/// After this many `wait` periods, a member gets a second handshake beside the one that it has accepted.
-const MEMBER_WAITS: usize = 8;
+/// After this many `wait` periods, a member gets a second handshake beside the one that it has accepted. A proxy in
+/// front of a member may accept a connection and then lose it, and a lease with the default TTL must outlast this delay.
+const MEMBER_WAITS: usize = 3;
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ConnectTimeouts {
@@ -124,7 +125,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn busy_server_gets_few_handshakes_and_an_unreachable_one_is_tried_every_second() {
-        assert_eq!(starts(true, false).await, [0, 8]);
+        assert_eq!(starts(true, false).await, [0, 3, 6]);
         assert_eq!(starts(true, true).await, [0, 1, 2, 4, 8]);
         for may_be_balancer in [false, true] {
             assert_eq!(starts(false, may_be_balancer).await, Vec::from_iter(0..10));

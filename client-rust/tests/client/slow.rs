@@ -61,18 +61,30 @@ async fn hung_handshake_does_not_block_its_address() {
     client(&[&node], 2 * SECOND).put("k", "v").await.unwrap();
 }
 
+/// Connects, within the default timeout, to a follower that the client knows as a member. Returns how many connections
+/// that took.
+async fn connections_to_member(setup: fn(u32) -> Duration) -> u32 {
+    virtual_time::start();
+    let (follower, connections) = distant_node(Duration::ZERO, setup).await;
+    let nodes = [follower, FakeNode::start(2)];
+    introduce(&nodes);
+    elect(&nodes, 1, 2);
+    let client = client(&[&nodes[1]], 5 * SECOND);
+    client.put("k", "v").await.unwrap();
+    client.status(&nodes[0].address).await.unwrap();
+    *connections.borrow()
+}
+
 /// Every client of a fleet would otherwise put further handshakes into the queue of a busy node.
 #[tokio::test]
 async fn busy_member_gets_one_handshake() {
-    virtual_time::start();
-    let (busy, connections) = distant_node(Duration::ZERO, |_| 5 * SECOND).await;
-    let nodes = [busy, FakeNode::start(2)];
-    introduce(&nodes);
-    elect(&nodes, 1, 2);
-    let client = client(&[&nodes[1]], 10 * SECOND);
-    client.put("k", "v").await.unwrap();
-    client.status(&nodes[0].address).await.unwrap();
-    assert_eq!(*connections.borrow(), 1);
+    assert_eq!(connections_to_member(|_| 5 * SECOND / 2).await, 1);
+}
+
+/// As behind a sidecar that has accepted the first connection while the member was down.
+#[tokio::test]
+async fn lost_handshake_with_a_member_is_replaced_within_the_default_timeout() {
+    assert_eq!(connections_to_member(|number| if number == 1 { TIMEOUT } else { Duration::ZERO }).await, 2);
 }
 
 #[tokio::test]
