@@ -17,7 +17,7 @@ use x509_cert::{Certificate, TbsCertificate, Version};
 use super::error::{REMEDY_RENEW_CA, describe_certificate_error};
 
 /// The sizes of an RSA modulus that the crypto provider verifies.
-const RSA_BYTES: RangeInclusive<usize> = 256..=1024;
+const RSA_BITS: RangeInclusive<usize> = 2048..=8192;
 /// Logged names are truncated, because an unauthenticated client controls them.
 const NAME_CHARACTERS_MAX: usize = 256;
 
@@ -85,8 +85,9 @@ fn explain_unsupported(leaf: &TbsCertificate) -> Option<(String, &'static str)> 
     let algorithm = Any::encode_from(&key.algorithm).ok()?;
     if algorithm.value() == &*alg_id::RSA_ENCRYPTION {
         let modulus_and_exponent = Vec::<UintRef<'_>>::from_der(key.subject_public_key.raw_bytes()).ok()?;
-        let bytes = modulus_and_exponent.first()?.as_bytes().len();
-        return (!RSA_BYTES.contains(&bytes)).then(|| (format!("its RSA key has {} bits", 8 * bytes), REMEDY_NEW_KEY));
+        let modulus = modulus_and_exponent.first()?.as_bytes();
+        let bits = 8 * modulus.len() - modulus.first()?.leading_zeros() as usize;
+        return (!RSA_BITS.contains(&bits)).then(|| (format!("its RSA key has {bits} bits"), REMEDY_NEW_KEY));
     }
     let verifiers = CRYPTO_PROVIDER.signature_verification_algorithms.all;
     let is_known = verifiers.iter().any(|verifier| algorithm.value() == &*verifier.public_key_alg_id());

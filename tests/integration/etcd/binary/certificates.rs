@@ -99,7 +99,7 @@ async fn check_config_and_the_handshake_agree_on_client_certificates() {
     let mut members = Members::with_ca("https", P521);
     members.issue("p521", P521, CLIENT);
     members.issue("rsa", "rsa:2048", CLIENT);
-    members.issue("weak", "rsa:1024", CLIENT);
+    members.issue("weak", "rsa:2047", CLIENT);
     members.issue("authority", P256, "basicConstraints=CA:TRUE");
     members.issue("revoked", P256, CLIENT);
     members.revoke("revoked");
@@ -122,7 +122,7 @@ async fn check_config_and_the_handshake_agree_on_client_certificates() {
         members.accepts(2371, name).await;
     }
     for (name, reason) in [
-        ("weak", "its RSA key has 1024 bits; issue"),
+        ("weak", "its RSA key has 2047 bits; issue"),
         ("authority", "it is a CA certificate"),
         ("revoked", "it or its issuer is revoked"),
         ("stranger", "its issuer `CN=stranger` is not trusted"),
