@@ -53,7 +53,7 @@ test-%: setup-% ## Tests one client: c, go, kotlin (with Java), node, python or 
 	@$(XTASK) test-client $*
 
 test-all: setup-all ## Runs every stage of CI, and the long ones; EXCUSED="stages that cannot run here"
-	@$(XTASK) test --all $(addprefix --excuse=,$(EXCUSED))
+	@$(XTASK) test --all
 
 upgrade: setup-test setup-go setup-node setup-python ## Upgrades a cluster of the last release, and runs that release's tests
 	@$(XTASK) test --verbose upgrade released_tests

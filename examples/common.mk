@@ -5,8 +5,10 @@ CACHE_DIR := $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/d-engine
 DEBUG_DIR := $(or $(CARGO_TARGET_DIR),../../target)/debug
 BINARIES ?= $(DEBUG_DIR)
 # The tools that `scripts/xtask setup` installs, such as Go, come first. Debian has haproxy in /usr/sbin, which is not in the
-# PATH of ordinary users.
+# PATH of ordinary users. In the project's tests, xtask has chosen the programs already.
+ifndef XTASK_CHECKOUT
 export PATH := $(CACHE_DIR)/tools/bin:$(PATH):/usr/sbin
+endif
 
 # The PROGRAMS that cargo builds. Programs that BINARIES or a variable of their own names elsewhere are used as they
 # are. So are all programs in a copy of an example, which has no sources: that is how the tests run examples.

@@ -237,10 +237,8 @@ fn stage_that_cannot_run_fails_the_run_unless_it_is_excused() {
     let machine = Machine::new();
     machine.program("git", "exit 1");
     machine.program("rustup", "exit 1");
-    for (excuses, succeeds) in
-        [("", false), (" --excuse=targets", false), (" --excuse=targets --excuse=advisories", true)]
-    {
-        let output = machine.run(&format!("test dependencies advisories targets{excuses}"));
+    for (excused, succeeds) in [("", false), ("targets", false), ("targets advisories", true)] {
+        let output = machine.xtask("test dependencies advisories targets").env("EXCUSED", excused).output().unwrap();
         let text = String::from_utf8_lossy(&output.stdout);
         assert!(text.contains("stages: 1 passed, 0 failed, 2 not run (advisories targets)\n"), "{text}");
         assert_eq!(output.status.success(), succeeds, "{output:?}");

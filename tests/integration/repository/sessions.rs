@@ -132,7 +132,7 @@ fn the_example_of_an_active_replica_behind_haproxy_does_what_its_readme_shows() 
     let example = directory.path().join("lead-haproxy");
     copy("lead-haproxy", &example);
     // Debian has haproxy in /usr/sbin, where the shells of ordinary users do not look.
-    let ordinary = r#"PATH=$(echo "$PATH" | tr : '\n' | grep -v '/sbin$' | paste -sd :)"#;
+    let ordinary = r#"unset XTASK_CHECKOUT; PATH=$(echo "$PATH" | tr : '\n' | grep -v '/sbin$' | paste -sd :)"#;
     is_true_after(ordinary, "examples/lead-haproxy/README.md", &example);
     assert!(!example.join("data").exists() && !example.join("logs").exists(), "`make clean` left something");
 }

@@ -111,7 +111,8 @@ pub fn prepare_training(x: &Checkout, library: &Path) -> Result<Vec<OsString>> {
 /// The stage `go_benchmarks`, which links the library of `go_client`. It compiles the clients of the other systems.
 pub fn test_benchmarks(x: &Checkout) -> Result<()> {
     let (x, packages) = (super::for_tests(x).at("bench/compare"), [".", "./internal/...", "./worker/..."]);
-    Ok(cmd!(x, "go test -vet=off {packages...}").run()?)
+    // Only with -v does Go print why a test has not run.
+    Ok(cmd!(x, "go test -vet=off -v {packages...}").run()?)
 }
 
 pub fn run_program(x: &Checkout, work: &Path) -> Result<()> {

@@ -64,18 +64,11 @@ pub struct Options {
     /// How much of the time limit of CI has passed
     #[arg(long, requires = "remaining", default_value_t = 0)]
     elapsed_seconds: u32,
-    /// Accepts that this machine cannot run a stage, or some of its tests
-    #[arg(long, value_name = "STAGE", value_parser = stage_names())]
-    excuse: Vec<String>,
     /// Also prints the output of stages that pass
     #[arg(long, short)]
     verbose: bool,
-    #[arg(value_parser = stage_names())]
+    #[arg(value_parser = PossibleValuesParser::new(STAGES.iter().map(|stage| stage.name)))]
     stages: Vec<String>,
-}
-
-fn stage_names() -> PossibleValuesParser {
-    PossibleValuesParser::new(STAGES.iter().map(|stage| stage.name))
 }
 
 impl Options {
@@ -94,9 +87,9 @@ impl Options {
         }
     }
 
-    /// Whether the run fails unless this stage runs whole. `make check`, `make test` and CI only report what has not run.
-    fn requires(&self, stage: &str) -> bool {
-        (self.all || !self.stages.is_empty()) && !self.excuse.iter().any(|excused| excused == stage)
+    /// Whether the run fails unless its stages run whole. `make check`, `make test` and CI only report what has not run.
+    fn requires_every_stage(&self) -> bool {
+        self.all || !self.stages.is_empty()
     }
 
     /// The command that runs the same stages.
@@ -139,13 +132,18 @@ pub fn run(x: &Checkout, options: &Options) -> Result<()> {
     if outcomes.iter().any(Outcome::failed) {
         return Err(Reported.into());
     }
-    let missing = outcomes.iter().filter(|outcome| !outcome.passed() && options.requires(&outcome.stage));
-    let missing: Vec<&str> = missing.map(|outcome| outcome.stage.as_str()).collect();
-    let excuse = match options.all {
-        true => format!("EXCUSED='{}'", missing.join(" ")),
-        false => format!("--excuse={}", missing.join(" --excuse=")),
-    };
-    ensure!(missing.is_empty(), "a required stage has not run, or only in part. To accept that, pass {excuse}");
+    if options.requires_every_stage() { require_whole_runs(x, &outcomes) } else { Ok(()) }
+}
+
+/// Fails if a stage has not run, or only in part, unless the variable EXCUSED names it.
+fn require_whole_runs(x: &Checkout, outcomes: &[Outcome]) -> Result<()> {
+    let excused = x.setting("EXCUSED").unwrap_or_default();
+    let incomplete: Vec<&str> = outcomes.iter().filter(|it| !it.passed()).map(|it| it.stage.as_str()).collect();
+    ensure!(
+        incomplete.iter().all(|stage| excused.split([' ', ',']).any(|name| name == *stage)),
+        "a stage has not run, or only in part. To accept that, set EXCUSED='{}'",
+        incomplete.join(" ")
+    );
     Ok(())
 }
 

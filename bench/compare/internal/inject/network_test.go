@@ -14,7 +14,7 @@ import (
 func testNetwork(t *testing.T, hosts int) *Network {
 	network, err := NewNetwork(hosts)
 	if errors.Is(err, syscall.EPERM) || errors.Is(err, syscall.EACCES) || errors.Is(err, syscall.ENOENT) {
-		t.Skip(err)
+		t.Skip("not run:", err)
 	} else if err != nil {
 		t.Fatal(err)
 	}
