@@ -93,12 +93,14 @@ fn the_user_of_the_unit_is_one_that_the_guide_creates() {
 }
 
 #[test]
-fn cargo_install_is_shown_with_the_settings_of_the_checkout() {
+fn builds_without_the_checkout_get_its_settings() {
     let (config, page) = (read(".cargo/config.toml"), read("docs/getting-started/installation.md"));
     let command = page.split("```").find(|block| block.contains("cargo install --locked")).unwrap();
     for variable in ["JEMALLOC_SYS_WITH_MALLOC_CONF", "AWS_LC_SYS_NO_JITTER_ENTROPY", "AWS_LC_SYS_USE_SYSTEM"] {
         let value = config.lines().find_map(|line| line.strip_prefix(variable)).unwrap().trim_matches([' ', '=', '"']);
         assert!(command.contains(&format!("{variable}={value} ")), "{variable}");
+        let is_in_source_distribution = read("python/pyproject.toml").contains(&format!("env.{variable}='{value}'"));
+        assert_eq!(is_in_source_distribution, variable.starts_with("AWS_LC"), "{variable}");
     }
 }
 
