@@ -22,6 +22,8 @@
 //! | `… of a user` | the same | the same, with users switched on: each call is checked |
 //! | `three nodes, …: forwarded etcd put` | a put of etcd's API that a follower receives | the request in the socket, the response in the socket; with the tasks of all nodes, but without the client and the disk threads |
 //! | `… outside a history rule` | the same | the same, while a history rule exists for other keys |
+//! | `mutual TLS, both ends: connect` | a connection with P-256 certificates | the client's options, the server's first bytes of HTTP/2 |
+//! | `mutual TLS, both ends, …: eventual get` | one of 64 calls that begin together | the call, its answer; with the client and the node |
 //!
 //! The allocator is the C library's: the server's own, jemalloc, maintains its thread caches by the clock, and two runs
 //! with it differed by 2.5 % on a short path. `gungraun`, the harness made for this, is not used: it keeps its numbers
@@ -39,6 +41,7 @@ mod data;
 mod kept;
 mod node;
 mod store;
+mod tls;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -67,6 +70,7 @@ fn main() -> ExitCode {
         store::count();
         node::count();
         cluster::count();
+        tls::count();
         return ExitCode::SUCCESS;
     }
     let (tools, counts) = (callgrind::tools(), callgrind::run());

@@ -219,14 +219,14 @@ async fn switch_users_on(client: &Client) {
     }
 }
 
-fn get_all(runtime: &Runtime, client: &Client, keys: &[Bytes], consistency: Consistency) {
+pub(crate) fn get_all(runtime: &Runtime, client: &Client, keys: &[Bytes], consistency: Consistency) {
     let get = |key| client.get(key).consistency(consistency).timeout(DEFAULT_TIMEOUT).into_future();
     for answer in runtime.block_on(async { join_all(keys.iter().map(get)).await }) {
         assert!(black_box(answer.expect("it is answered")).into_value().is_some());
     }
 }
 
-fn put_all(runtime: &Runtime, client: &Client, keys: &[Bytes], value: &Bytes) {
+pub(crate) fn put_all(runtime: &Runtime, client: &Client, keys: &[Bytes], value: &Bytes) {
     let put = |key| client.put(key, value).timeout(DEFAULT_TIMEOUT).into_future();
     for answer in runtime.block_on(async { join_all(keys.iter().map(put)).await }) {
         black_box(answer.expect("it is written"));
