@@ -117,19 +117,19 @@ pub(crate) const STAMP_CLOCK_WAIT_MAX: Duration = Duration::from_secs(2);
 pub(crate) const STAMP_CLOCK_PAUSE: Duration = Duration::from_millis(20);
 
 /// Spans of one history rule, which bounds the memory of the journal's summary. Members must agree on it.
-pub(crate) const HISTORY_SPANS_MAX: usize = 256;
+pub(crate) const JOURNAL_SPANS_MAX: usize = 256;
 
-/// Gaps that restores have left in the history. Beyond it, the oldest two become one.
-pub(crate) const HISTORY_GAPS_MAX: usize = 64;
+/// Gaps that restores have left in the journal. Beyond it, the oldest two become one.
+pub(crate) const JOURNAL_GAPS_MAX: usize = 64;
 
 /// Encoded bytes of the erasures that still hide kept changes. Members must agree on it.
-pub(crate) const HISTORY_ERASURES_BYTES_MAX: usize = 256 << 10;
+pub(crate) const JOURNAL_ERASURES_BYTES_MAX: usize = 256 << 10;
 
 /// How often the leader checks whether kept changes have expired.
-pub(crate) const HISTORY_CLOCK_CHECK_PAUSE: Duration = Duration::from_secs(1);
+pub(crate) const JOURNAL_CLOCK_CHECK_PAUSE: Duration = Duration::from_secs(1);
 
 /// Milliseconds of store time after which the leader logs the wall clock again, while there are history rules.
-pub(crate) const HISTORY_CLOCK_PAUSE_MAX_MS: u64 = 60_000;
+pub(crate) const JOURNAL_CLOCK_PAUSE_MAX_MS: u64 = 60_000;
 
 /// The longest time that the audit log's thread sleeps while no line arrives.
 pub(crate) const AUDIT_CHECK_PAUSE: Duration = Duration::from_secs(60);
@@ -254,26 +254,26 @@ pub(crate) const KEEP_ALIVES_PER_STREAM_MAX: usize = 1024;
 pub(crate) const KEEP_ALIVES_TOGETHER_MAX: usize = 256;
 
 /// Default of `raft.state_machine.history.retention_ms`: ten minutes.
-pub(crate) const HISTORY_RETENTION_MS_DEFAULT: u64 = 600_000;
+pub(crate) const VERSION_RETENTION_MS_DEFAULT: u64 = 600_000;
 
 /// Shortest non-zero `raft.state_machine.history.retention_ms`: a shorter retention would compact constantly.
-pub(crate) const HISTORY_RETENTION_MS_MIN: u64 = 1000;
+pub(crate) const VERSION_RETENTION_MS_MIN: u64 = 1000;
 
 /// Longest `raft.state_machine.history.retention_ms`: a year.
-pub(crate) const HISTORY_RETENTION_MS_MAX: u64 = 31_536_000_000;
+pub(crate) const VERSION_RETENTION_MS_MAX: u64 = 31_536_000_000;
 
-/// Automatic compactions per retention period. History outlives the retention by at most one such interval.
+/// Automatic compactions per retention period. Versions outlive the retention by at most one such interval.
 pub(crate) const COMPACTIONS_PER_RETENTION: u32 = 10;
 
 /// Shortest interval between two automatic compactions.
 pub(crate) const COMPACTION_PAUSE_MIN: Duration = Duration::from_secs(1);
 
 /// Shortest interval between two samples of the current revision and its time.
-pub(crate) const HISTORY_SAMPLE_PAUSE: Duration = Duration::from_millis(200);
+pub(crate) const REVISION_SAMPLE_PAUSE: Duration = Duration::from_millis(200);
 
 /// Samples of the revision and its time that are kept, of about 16 bytes each. If there are more, the older ones are
 /// thinned out.
-pub(crate) const HISTORY_SAMPLES_MAX: usize = 4096;
+pub(crate) const REVISION_SAMPLES_MAX: usize = 4096;
 
 /// Default of `raft.backpressure.max_pending_bytes`: the total bytes of proposals in flight.
 pub(crate) const PENDING_BYTES_DEFAULT: usize = 64 << 20;
@@ -493,10 +493,10 @@ pub(crate) const WATCH_FRAME_BYTES_MAX: usize = 1 << 20;
 /// Bytes of changes that a lagging watch scans in one step.
 pub(crate) const WATCH_CHUNK_BYTES: usize = 256 << 10;
 
-/// Watches of a node that read the history on disk at the same time.
+/// Watches of a node that read versions from disk at the same time.
 pub(crate) const WATCH_READERS_MAX: usize = 8;
 
-/// Watches of one stream that concurrently read the history on disk, or still hold the events that they read.
+/// Watches of one stream that concurrently read versions from disk, or still hold the events that they read.
 pub(crate) const WATCH_READS_PER_STREAM_MAX: usize = 2;
 
 /// How often an idle watch gets a progress notification (bookmark) with the current revision.
@@ -650,8 +650,8 @@ const _: () = {
     assert!(KEEP_ALIVES_TOGETHER_MAX <= RENEWALS_PER_COMMAND_MAX);
     assert!(RENEWALS_PER_COMMAND_MAX * 11 < REQUEST_BYTES_MAX);
     assert!(LEASE_REVIEW_LEAD.as_millis() < LEASE_REVIEW_SPAN.as_millis());
-    assert!(HISTORY_RETENTION_MS_MIN <= HISTORY_RETENTION_MS_DEFAULT);
-    assert!(HISTORY_RETENTION_MS_DEFAULT <= HISTORY_RETENTION_MS_MAX);
+    assert!(VERSION_RETENTION_MS_MIN <= VERSION_RETENTION_MS_DEFAULT);
+    assert!(VERSION_RETENTION_MS_DEFAULT <= VERSION_RETENTION_MS_MAX);
     // Storage and outgoing peer connections have file descriptors left when the ports are full.
     assert!(2 * (MONITORING_CONNECTIONS_MAX + MEMBER_CONNECTIONS_RESERVED + PEER_CONNECTIONS_MAX) < FILES_RESERVED);
     assert!(TLS_RELOAD_INTERVAL_MS_MIN <= TLS_RELOAD_INTERVAL_MS_DEFAULT);

@@ -22,7 +22,7 @@ use crate::consensus::{
     newest_intact_snapshot, record_recovery_source, replay, replay_onto_snapshot,
 };
 use crate::state_machine::kv::{
-    KvStateMachine, SNAPSHOT_HISTORY_DIRECTORY, StoreImporter, is_clock_ahead, revision_at,
+    KvStateMachine, SNAPSHOT_VERSIONS_DIRECTORY, StoreImporter, is_clock_ahead, revision_at,
 };
 use crate::state_machine::{StateMachine, is_custom_state_machine};
 use crate::storage::layout::{
@@ -162,12 +162,12 @@ pub fn force_recover(survivor: &Path, node: &NewNode) -> Result<Restored, Backup
         let staging = node.data_directory.join(STAGING_DIRECTORY);
         let copy = WorkingCopy::copy_log(survivor, &staging)?.and_copy_state()?;
         // Without an owner file and a history, the data may belong to a custom state machine. Two checks detect that.
-        let may_be_custom = owner.is_none() && !versions::is_history_directory(state_dir);
+        let may_be_custom = owner.is_none() && !versions::is_versions_directory(state_dir);
         // First check: every snapshot of the key-value store has a subdirectory with the history.
         let newer_than = None;
         if may_be_custom
             && newest_intact_snapshot(&snapshots_dir, newer_than)?
-                .is_some_and(|saved| !saved.join(SNAPSHOT_HISTORY_DIRECTORY).exists())
+                .is_some_and(|saved| !saved.join(SNAPSHOT_VERSIONS_DIRECTORY).exists())
         {
             return Err(custom_machine_error(""));
         }
@@ -205,7 +205,7 @@ fn replay_survivor(
     let newer_snapshot = newest_intact_snapshot(snapshots_dir, applied)?;
     if let Some(newer_snapshot) = &newer_snapshot {
         reached!("restore/survivor-snapshot");
-        versions::install(state_dir, &newer_snapshot.join(SNAPSHOT_HISTORY_DIRECTORY))?;
+        versions::install(state_dir, &newer_snapshot.join(SNAPSHOT_VERSIONS_DIRECTORY))?;
     }
     let kv = KvStateMachine::open(state_dir)?;
     // The state comes from a snapshot if one was installed above, or if the survivor crashed while it installed one.

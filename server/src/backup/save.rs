@@ -16,7 +16,7 @@ use crate::refusal::inode_shortage;
 use crate::state_machine::kv::{KvStateMachine, Store};
 use crate::state_machine::{StateMachine, StoreTime};
 use crate::storage::disk_space;
-use crate::storage::space::{HistoryUsage, SpaceBudget};
+use crate::storage::space::{SpaceBudget, VersionsUsage};
 use crate::storage::versions::{CheckpointReader, CorruptionFlag, verify_checkpoint};
 use crate::storage::{LogPosition, StorageError, file_checksum};
 
@@ -79,18 +79,18 @@ impl Backup {
     /// Copies the state of `kv` into the new directory `into`, on the same file system. Takes as long as a flush, or
     /// after an erasure as a defragmentation; the store can be used meanwhile.
     pub(crate) fn begin(kv: &KvStateMachine, into: &Path, origin: Origin) -> Result<Self, BackupError> {
-        let history = kv.history();
+        let versions = kv.versions();
         // The copy shares the store's files, so erased values must have left them.
-        history.wait_purged();
+        versions.wait_purged();
         // The counts in the manifest are approximate: the checkpoint may include a few later entries.
         let store_for_counts = kv.current();
-        check_space(history.path(), history.usage())?;
-        let (directory, source) = (into.to_owned(), history.path().to_owned());
-        let (store, corruption) = (kv.weak_store_handle(), history.corruption_flag());
+        check_space(versions.path(), versions.usage())?;
+        let (directory, source) = (into.to_owned(), versions.path().to_owned());
+        let (store, corruption) = (kv.weak_store_handle(), versions.corruption_flag());
         // Built before the checkpoint, so that `Drop` removes the copy if a step below fails.
         let mut backup =
             Self { directory, source, store, corruption, manifest: v1::ArchiveManifest::default(), custom: None };
-        let state = history.checkpoint(into)?;
+        let state = versions.checkpoint(into)?;
         let mut files = list_files(into, "").map_err(io_error("list", into))?;
         // Excludes RocksDB's info log and lock file.
         files.retain(|file| file.name != "LOG" && !file.name.starts_with("LOG.") && file.name != "LOCK");
@@ -190,17 +190,17 @@ impl Drop for Backup {
 }
 
 /// Checks that the disk has space: a backup begins with a flush of the history, and a failed flush stops the node.
-fn check_space(history: &Path, usage: HistoryUsage) -> Result<(), BackupError> {
+fn check_space(versions: &Path, usage: VersionsUsage) -> Result<(), BackupError> {
     // A file system that reports a size of 0 cannot be checked.
-    let disk = disk_space(history).ok().filter(|disk| disk.size_bytes > 0);
+    let disk = disk_space(versions).ok().filter(|disk| disk.size_bytes > 0);
     let was_full = false;
     let full_disk = disk.filter(|disk| !SpaceBudget::for_disk(disk, usage, was_full).can_flush);
     let shortage =
         full_disk.map(|disk| format!("the node's disk has only {} bytes free: free some space", disk.free_bytes));
-    let Some(shortage) = shortage.or_else(|| inode_shortage(history)) else { return Ok(()) };
+    let Some(shortage) = shortage.or_else(|| inode_shortage(versions)) else { return Ok(()) };
     let error =
         io::Error::new(io::ErrorKind::StorageFull, format!("{shortage}, or take the backup from another member"));
-    Err(io_error("back up", history)(error))
+    Err(io_error("back up", versions)(error))
 }
 
 /// Removes the copy that a killed process has left behind. Its hard links keep files on the disk that the store has

@@ -75,7 +75,7 @@ pub struct StateMachineConfig {
 
 impl Default for StateMachineConfig {
     fn default() -> Self {
-        let history_retention = Duration::from_millis(limits::HISTORY_RETENTION_MS_DEFAULT);
+        let history_retention = Duration::from_millis(limits::VERSION_RETENTION_MS_DEFAULT);
         let check_interval = Duration::from_millis(limits::CHECK_INTERVAL_MS_DEFAULT);
         Self { lease_enabled: true, history_retention, retained_revisions: 0, check_interval }
     }
@@ -318,7 +318,7 @@ fn check_bounds(config: &RaftNodeConfig) -> Result<(), Violation> {
     }
     let retention = milliseconds(config.raft.state_machine.history_retention);
     if retention != 0 {
-        let valid = limits::HISTORY_RETENTION_MS_MIN..=limits::HISTORY_RETENTION_MS_MAX;
+        let valid = limits::VERSION_RETENTION_MS_MIN..=limits::VERSION_RETENTION_MS_MAX;
         let or_keep = ", or 0 to keep history until it is compacted";
         check_range_ms("raft.state_machine.history.retention_ms", retention, valid, or_keep)?;
     }

@@ -106,7 +106,7 @@ pub(crate) struct EngineConfig {
     /// Whether leases, and keys with a TTL, may be created through this node.
     pub(crate) leases_enabled: bool,
     /// How long past revisions are kept, in store time; `None`: until a client compacts them.
-    pub(crate) history_retention: Option<Duration>,
+    pub(crate) version_retention: Option<Duration>,
     /// How often the leader runs a consistency check of the members' states; `None`: only on request.
     pub(crate) check_interval: Option<Duration>,
     /// Directories whose size is part of the status. If a consistency check finds that this node's state has diverged
@@ -198,13 +198,13 @@ impl Engine {
             let expirer = Expirer::start(consensus.clone(), kv.clone(), lessor.clone(), &mut tasks);
             let renewal_queue = RenewalQueue::start(engine.clone(), metrics.clone(), fatal_error, &mut tasks);
             let revision_times = RevisionTimes::start(kv.clone(), fatal_error, &mut tasks);
-            if let Some(retention) = config.history_retention {
+            if let Some(retention) = config.version_retention {
                 let (consensus, kv, revision_times) = (consensus.clone(), kv.clone(), revision_times.clone());
                 let retained_revisions = config.retained_revisions;
                 let compactor = Compactor { consensus, kv, revision_times, retention, retained_revisions };
                 tasks.spawn(fatal_error.guard("history compaction", compactor.run()));
             }
-            let ticking = write::stamps::tick_history_clock(consensus.clone(), kv.clone());
+            let ticking = write::stamps::tick_journal_clock(consensus.clone(), kv.clone());
             tasks.spawn(fatal_error.guard("the clock of the history", ticking));
             let weak_kv = Arc::downgrade(&kv);
             // Unsent responses may keep overwritten values alive, so the pools track how much was overwritten.

@@ -520,7 +520,7 @@ async fn compaction_by_age_removes_only_what_is_older() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn history_is_compacted_by_itself_on_every_node() {
-    let config = EngineConfig { history_retention: Some(Duration::from_secs(1)), ..config() };
+    let config = EngineConfig { version_retention: Some(Duration::from_secs(1)), ..config() };
     let cluster = Cluster::start_with(3, &config).await;
     let (leader, _) = cluster.roles().await;
     for key in ["a", "b", "c"] {

@@ -53,9 +53,9 @@ pub(crate) struct ScrapeGauges {
     /// Keys that were deleted since the node started.
     pub(crate) deletes: u64,
     /// The size of the changes that history rules keep, its limit, and the bytes that were dropped at that limit.
-    pub(crate) history_bytes: u64,
-    pub(crate) history_bytes_max: u64,
-    pub(crate) history_evicted_bytes: u64,
+    pub(crate) journal_bytes: u64,
+    pub(crate) journal_bytes_max: u64,
+    pub(crate) journal_evicted_bytes: u64,
 }
 
 impl Metrics {
@@ -142,9 +142,9 @@ impl Metrics {
         self.keys.set(saturating(gauges.keys));
         self.store_bytes.set(saturating(gauges.store_bytes));
         self.store_max_bytes.set(saturating(gauges.store_bytes_max));
-        self.history_bytes.set(saturating(gauges.history_bytes));
-        self.history_max_bytes.set(saturating(gauges.history_bytes_max));
-        self.history_evicted_bytes.inner().store(gauges.history_evicted_bytes, Ordering::Relaxed);
+        self.history_bytes.set(saturating(gauges.journal_bytes));
+        self.history_max_bytes.set(saturating(gauges.journal_bytes_max));
+        self.history_evicted_bytes.inner().store(gauges.journal_evicted_bytes, Ordering::Relaxed);
         self.leases.set(saturating(gauges.leases));
         self.sessions.set(saturating(gauges.sessions));
         // The state machine counts expiries itself, because it has no access to the metrics.

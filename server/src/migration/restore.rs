@@ -20,7 +20,7 @@ use bytes::Buf;
 use d_engine_proto::{Epoch, LeaseId, NodeId, Revision, SessionId, limits};
 
 use super::large::LargeValues;
-use super::source::{EtcdData, EtcdLease, HistoryEvent, check_key_length, for_each_history_event};
+use super::source::{EtcdData, EtcdLease, VersionEvent, check_key_length, for_each_version_event};
 use super::{MigrationError, Pass, Progress};
 use crate::backup::{RevisionJump, create_data_directory, io_error};
 use crate::clock::unix_time;
@@ -145,8 +145,8 @@ impl EtcdData {
         let (renumbered, last_lease) = self.lease_ids();
         let lease_id = |id: i64| renumbered.get(&id).copied().unwrap_or(LeaseId(id.cast_unsigned()));
         let mut large_values = LargeValues::default();
-        for_each_history_event(&self.bolt, Pass::Restore, progress, |revision, event| match event {
-            HistoryEvent::Put(kv) => {
+        for_each_version_event(&self.bolt, Pass::Restore, progress, |revision, event| match event {
+            VersionEvent::Put(kv) => {
                 check_key_length(&self.bolt, &kv.key)?;
                 large_values.record(&kv.key, kv.value.len());
                 // A current key whose lease does not exist never expires in etcd, so it is restored without a lease.
@@ -159,7 +159,7 @@ impl EtcdData {
                 };
                 Ok(importer.put(KeyVersion::new(&kv.key, &kv.value, metadata))?)
             }
-            HistoryEvent::Delete(key) => {
+            VersionEvent::Delete(key) => {
                 check_key_length(&self.bolt, &key)?;
                 large_values.record(&key, 0);
                 Ok(importer.delete(&key, revision)?)

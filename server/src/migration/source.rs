@@ -126,7 +126,7 @@ pub(super) struct EtcdLease {
     pub(super) of_one_key: bool,
 }
 
-pub(super) enum HistoryEvent {
+pub(super) enum VersionEvent {
     Put(etcd::KeyValue),
     Delete(Bytes),
 }
@@ -179,15 +179,15 @@ impl EtcdData {
         // The current keys. The value is the key's revision if its lease does not exist, and `None` otherwise.
         let mut current: HashMap<Box<[u8]>, Option<i64>> = HashMap::new();
         let mut last_revision = Revision(0);
-        for_each_history_event(&bolt, Pass::Validation, progress, |revision, event| {
+        for_each_version_event(&bolt, Pass::Validation, progress, |revision, event| {
             last_revision = revision;
             summary.changes += 1;
             match event {
-                HistoryEvent::Put(kv) => {
+                VersionEvent::Put(kv) => {
                     let is_orphan = kv.lease != 0 && !leases.contains_key(&kv.lease);
                     current.insert(kv.key[..].into(), is_orphan.then_some(kv.mod_revision));
                 }
-                HistoryEvent::Delete(key) => drop(current.remove(&key[..])),
+                VersionEvent::Delete(key) => drop(current.remove(&key[..])),
             }
             Ok(())
         })?;
@@ -236,11 +236,11 @@ impl EtcdData {
     }
 }
 
-pub(super) fn for_each_history_event(
+pub(super) fn for_each_version_event(
     bolt: &BoltDb,
     pass: Pass,
     progress: Progress<'_>,
-    mut visit: impl FnMut(Revision, HistoryEvent) -> Result<(), MigrationError>,
+    mut visit: impl FnMut(Revision, VersionEvent) -> Result<(), MigrationError>,
 ) -> Result<(), MigrationError> {
     let mut reported_bytes = 0;
     bolt.for_each("key", |position, value, read_bytes| {
@@ -268,7 +268,7 @@ pub(super) fn for_each_history_event(
         }
         visit(
             Revision(revision.unsigned_abs()),
-            if is_deletion { HistoryEvent::Delete(kv.key) } else { HistoryEvent::Put(kv) },
+            if is_deletion { VersionEvent::Delete(kv.key) } else { VersionEvent::Put(kv) },
         )
     })
 }

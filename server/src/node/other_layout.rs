@@ -13,7 +13,7 @@ use crate::state_machine::is_custom_state_machine;
 use crate::storage::layout::{BACKUP_STAGING_DIRECTORY, SNAPSHOT_DIRECTORY, STATE_DIRECTORY};
 use crate::storage::log_engine::open_log;
 use crate::storage::owner_file::SnapshotOwner;
-use crate::storage::versions::{VersionStore, is_history_directory};
+use crate::storage::versions::{VersionStore, is_versions_directory};
 use crate::storage::{StorageEngine, StorageError, StorageState, is_log_directory};
 
 /// Fails if the data directory `root` has data that the given log and state machine would ignore. Also fails if a
@@ -77,7 +77,7 @@ pub(super) fn find_unopened_data(root: &Path, skipped: impl Fn(&Path) -> bool) -
 fn has_unopened_data(path: &Path) -> bool {
     let has_data = if is_log_directory(path) {
         open_log(None, path).and_then(|log| log.state()).map(|state| has_cluster_id(&state))
-    } else if is_history_directory(path) {
+    } else if is_versions_directory(path) {
         // A store has data if it has applied an entry.
         VersionStore::open(path).map(|store| store.recovered().position.is_some())
     } else {

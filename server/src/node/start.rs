@@ -449,7 +449,7 @@ fn engine_config(config: &RaftNodeConfig) -> EngineConfig {
         },
         watches_enabled: config.raft.watch.enabled,
         leases_enabled: config.raft.state_machine.lease_enabled,
-        history_retention: Some(config.raft.state_machine.history_retention).filter(|time| !time.is_zero()),
+        version_retention: Some(config.raft.state_machine.history_retention).filter(|time| !time.is_zero()),
         check_interval: Some(config.raft.state_machine.check_interval).filter(|time| !time.is_zero()),
         data_directories: vec![config.cluster.db_root_dir.clone()],
         request_bytes_max: config.etcd.request_bytes_max,

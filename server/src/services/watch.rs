@@ -26,7 +26,7 @@ use super::error::{add_details_to_tonic_error, detailed_status, to_status};
 use super::small_buffers::SmallBuffers;
 use crate::engine::{Engine, EngineError};
 use crate::limits::{CLIENT_MESSAGE_BYTES_MAX, WATCHES_PER_STREAM_MAX};
-use crate::watch::{Delivery, HistoryReadLimit, Update, Watch, WatchError, check_key_limit};
+use crate::watch::{Delivery, Update, VersionReadLimit, Watch, WatchError, check_key_limit};
 
 /// The IDs of all watches of a stream (up to 10 bytes each) and the largest event together fit in the 4 MiB that
 /// generated gRPC clients accept. An event may hold a key twice, with its new value and with its previous value.
@@ -134,7 +134,7 @@ struct WatchStream {
     /// The response to a request, which had to wait for `merge_candidate` to be sent. It is sent before any other.
     queued_response: Option<EncodedResponse>,
     /// Limits how many watches of this stream read the history on disk at once.
-    history_read_limit: HistoryReadLimit,
+    version_read_limit: VersionReadLimit,
     terminated: Pin<Box<dyn Future<Output = EngineError> + Send>>,
     /// Resolves when the caller may have lost the permission for some of the watches.
     permissions_changed: Pin<Box<dyn Future<Output = ()> + Send>>,
@@ -154,7 +154,7 @@ impl WatchStream {
                 },
             }
         });
-        let (group_by_id, groups, history_read_limit) = (HashMap::new(), SelectAll::new(), HistoryReadLimit::default());
+        let (group_by_id, groups, version_read_limit) = (HashMap::new(), SelectAll::new(), VersionReadLimit::default());
         let (is_input_open, merge_candidate, queued_response, has_ended) = (true, None, None, false);
         let permissions_changed = Box::pin(engine.permissions_changed());
         Ok(Self {
@@ -165,7 +165,7 @@ impl WatchStream {
             groups,
             merge_candidate,
             queued_response,
-            history_read_limit,
+            version_read_limit,
             terminated,
             permissions_changed,
             has_ended,
@@ -204,7 +204,7 @@ impl WatchStream {
             return Err(WatchError::TooMany { max: WATCHES_PER_STREAM_MAX, limit }.into());
         }
         check_key_limit(create)?;
-        let watch = self.engine.watch_in(create, &self.history_read_limit)?;
+        let watch = self.engine.watch_in(create, &self.version_read_limit)?;
         let header = self.engine.header(watch.applied());
         let is_stale = !self.engine.consensus().is_replica_fresh();
         let created = v1::WatchCreated { header, from_revision: watch.from().get(), is_stale };

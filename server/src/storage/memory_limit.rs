@@ -194,7 +194,7 @@ impl MemoryUsage {
 
     /// Whether a watch has enough memory to read past changes from disk. Half of the reserve is kept for deletions, and
     /// watches may use the other half. More is kept if deleting all keys, which takes `deletion_bytes`, needs more.
-    pub(crate) fn can_read_history(self, deletion_bytes: u64) -> bool {
+    pub(crate) fn can_read_versions(self, deletion_bytes: u64) -> bool {
         self.free_bytes() >= deletion_bytes.max(self.reserve_bytes() / 2)
     }
 

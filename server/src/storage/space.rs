@@ -23,7 +23,7 @@ const RESERVE_BYTES_MAX: u64 = 256 << 20;
 const SST_COMPACTION_BYTES_MAX: u64 = 2 << 30;
 
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct HistoryUsage {
+pub(crate) struct VersionsUsage {
     pub(crate) table_bytes: u64,
     /// Bytes that are in memory and still to be written.
     pub(crate) unwritten_bytes: u64,
@@ -33,7 +33,7 @@ pub(crate) struct HistoryUsage {
     pub(crate) deletion_bytes: u64,
 }
 
-impl HistoryUsage {
+impl VersionsUsage {
     /// Includes the space needed to delete `count` keys of this total length. Each key is written four times: to the
     /// history's index of changes, as a tombstone, and after an MVCC compaction in the two deletion markers that remove
     /// its version and that tombstone.
@@ -67,30 +67,30 @@ pub(crate) struct SpaceBudget {
 impl SpaceBudget {
     /// Computes the budget of a disk. A disk that `was_full` stays full until it has some headroom, so that the alarm
     /// does not flap.
-    pub(crate) fn for_disk(disk: &DiskSpace, history: HistoryUsage, was_full: bool) -> Self {
+    pub(crate) fn for_disk(disk: &DiskSpace, versions: VersionsUsage, was_full: bool) -> Self {
         let reserve = reserve_bytes(disk);
-        let compaction_bytes = history.bytes().min(SST_COMPACTION_BYTES_MAX);
+        let compaction_bytes = versions.bytes().min(SST_COMPACTION_BYTES_MAX);
         // The space that the next flush and the next SST compaction still need. Their temporary files are already on
         // the disk.
-        let pending_bytes = (history.unwritten_bytes + compaction_bytes).saturating_sub(history.temporary_bytes);
+        let pending_bytes = (versions.unwritten_bytes + compaction_bytes).saturating_sub(versions.temporary_bytes);
         let available = disk.free_bytes.saturating_sub(pending_bytes);
         let reclaim_bytes_min = reserve / 16;
         // The size of an SST compaction after clients have deleted all keys. RocksDB may compact before the deleted
         // versions are removed. It then rewrites all of them, with their tombstones and index entries (half of
         // `deletion_bytes`). The old tables are not freed, because the last Raft snapshot still has hard links to them.
-        let later_compaction_bytes = (history.bytes() + history.deletion_bytes / 2).min(SST_COMPACTION_BYTES_MAX);
+        let later_compaction_bytes = (versions.bytes() + versions.deletion_bytes / 2).min(SST_COMPACTION_BYTES_MAX);
         // Besides the reserve, keep space for deleting all keys, and for the amount by which that enlarges the SST
         // compaction: `available` already excludes `compaction_bytes`. The drawing at the top omits both amounts.
         let headroom =
-            available.saturating_sub(reserve + history.deletion_bytes + later_compaction_bytes - compaction_bytes);
+            available.saturating_sub(reserve + versions.deletion_bytes + later_compaction_bytes - compaction_bytes);
         // Reclaiming takes longer with a large history, so it has to begin earlier.
-        let margin = reserve.max(history.bytes() / 4);
+        let margin = reserve.max(versions.bytes() / 4);
         Self {
             free_bytes: disk.free_bytes,
             headroom_bytes: if was_full && headroom < reclaim_bytes_min { 0 } else { headroom },
             spare_bytes: available.saturating_sub(reserve / 2),
             is_low: headroom < margin,
-            can_flush: disk.free_bytes > history.unwritten_bytes + reclaim_bytes_min,
+            can_flush: disk.free_bytes > versions.unwritten_bytes + reclaim_bytes_min,
             reclaim_bytes_min,
         }
     }
@@ -112,8 +112,8 @@ impl SpaceBudget {
 
     /// The minimum amount of garbage that justifies a defragmentation, which rewrites the whole history. Garbage is
     /// deleted data that still takes space in the tables.
-    pub(crate) fn garbage_bytes_min(self, history: HistoryUsage) -> u64 {
-        if self.is_full() { self.reclaim_bytes_min } else { self.reclaim_bytes_min.max(history.table_bytes / 8) }
+    pub(crate) fn garbage_bytes_min(self, versions: VersionsUsage) -> u64 {
+        if self.is_full() { self.reclaim_bytes_min } else { self.reclaim_bytes_min.max(versions.table_bytes / 8) }
     }
 }
 
@@ -137,12 +137,12 @@ mod tests {
     const MIB: u64 = 1 << 20;
 
     /// `size` and `free` are in MiB.
-    fn budget_for(size: u64, free: u64, history: HistoryUsage, was_full: bool) -> SpaceBudget {
-        SpaceBudget::for_disk(&DiskSpace { size_bytes: size * MIB, free_bytes: free * MIB }, history, was_full)
+    fn budget_for(size: u64, free: u64, versions: VersionsUsage, was_full: bool) -> SpaceBudget {
+        SpaceBudget::for_disk(&DiskSpace { size_bytes: size * MIB, free_bytes: free * MIB }, versions, was_full)
     }
 
-    fn tables(mebibytes: u64) -> HistoryUsage {
-        HistoryUsage { table_bytes: mebibytes * MIB, ..HistoryUsage::default() }
+    fn tables(mebibytes: u64) -> VersionsUsage {
+        VersionsUsage { table_bytes: mebibytes * MIB, ..VersionsUsage::default() }
     }
 
     #[test]
@@ -164,10 +164,10 @@ mod tests {
 
     #[test]
     fn history_flush_and_sst_compaction_do_not_change_headroom() {
-        let unwritten = HistoryUsage { unwritten_bytes: 30 * MIB, ..tables(20) };
-        let compacting = HistoryUsage { temporary_bytes: 40 * MIB, ..tables(50) };
-        for (free, history) in [(230, unwritten), (200, tables(50)), (160, compacting)] {
-            assert_eq!(budget_for(400, free, history, false).headroom_bytes, 50 * MIB, "{history:?}");
+        let unwritten = VersionsUsage { unwritten_bytes: 30 * MIB, ..tables(20) };
+        let compacting = VersionsUsage { temporary_bytes: 40 * MIB, ..tables(50) };
+        for (free, versions) in [(230, unwritten), (200, tables(50)), (160, compacting)] {
+            assert_eq!(budget_for(400, free, versions, false).headroom_bytes, 50 * MIB, "{versions:?}");
         }
     }
 

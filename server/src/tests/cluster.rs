@@ -69,7 +69,7 @@ pub(crate) fn engine_config() -> EngineConfig {
         read_policy: ReadPolicy { default: v1::Consistency::Linearizable, allow_client_override: true },
         watches_enabled: true,
         leases_enabled: true,
-        history_retention: None,
+        version_retention: None,
         check_interval: None,
         data_directories: Vec::new(),
         request_bytes_max: crate::limits::REQUEST_BYTES_MAX,

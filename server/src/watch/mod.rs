@@ -36,7 +36,7 @@ use std::sync::Arc;
 use d_engine_proto::{ErrorCode, Revision};
 
 pub(crate) use blocking::block_in_place_if_many;
-pub use catch_up::HistoryReadLimit;
+pub use catch_up::VersionReadLimit;
 pub use delivery::Delivery;
 pub(crate) use filter::check_key_limit;
 pub use registry::{RegistrySettings, WatchRegistry};

@@ -18,7 +18,7 @@ use tokio::time::MissedTickBehavior;
 
 use super::WatchError;
 use super::blocking::{CHANGES_AT_ONCE_MAX, block_in_place_if_many};
-use super::catch_up::HistoryReadLimit;
+use super::catch_up::VersionReadLimit;
 use super::delivery::Delivery;
 use super::filter::WatchFilter;
 use super::group::{Group, WatchId};
@@ -78,7 +78,7 @@ pub(super) struct RegistryShared {
     pub(super) settings: RegistrySettings,
     pub(super) metrics: Arc<Metrics>,
     /// Limits how many watches read the history on disk at the same time.
-    pub(super) history_readers: Arc<Semaphore>,
+    pub(super) version_readers: Arc<Semaphore>,
     state: Mutex<RegistryState>,
     /// A copy of `state.dispatched` that is read without the lock, and updated only after the deliveries are added:
     /// once a revision is visible here, the windows hold everything up to it.
@@ -134,7 +134,7 @@ impl WatchRegistry {
             kv,
             settings,
             metrics,
-            history_readers: Arc::new(Semaphore::new(limits::WATCH_READERS_MAX)),
+            version_readers: Arc::new(Semaphore::new(limits::WATCH_READERS_MAX)),
             state: Mutex::new(state),
             dispatched: AtomicU64::new(dispatched.get()),
             bookmark_round: AtomicU64::new(0),
@@ -146,11 +146,11 @@ impl WatchRegistry {
         Self { shared }
     }
 
-    /// Begins a watch. The watches of one consumer share one `HistoryReadLimit`.
+    /// Begins a watch. The watches of one consumer share one `VersionReadLimit`.
     ///
     /// # Errors
     /// [`WatchError`], if the request is invalid, starts at a compacted revision, or exceeds the limit on watches.
-    pub fn watch(&self, create: &v1::WatchCreate, history_read_limit: &HistoryReadLimit) -> Result<Watch, WatchError> {
+    pub fn watch(&self, create: &v1::WatchCreate, version_read_limit: &VersionReadLimit) -> Result<Watch, WatchError> {
         let filter = WatchFilter::from_request(create)?;
         if self.shared.is_stopping() {
             return Err(WatchError::Stopping);
@@ -171,7 +171,7 @@ impl WatchRegistry {
         })?;
         let (group, id) = self.shared.join(filter)?;
         self.shared.metrics.watch_opened();
-        Ok(Watch::new(Arc::clone(&self.shared), group, id, applied, from, cursor, history_read_limit.clone()))
+        Ok(Watch::new(Arc::clone(&self.shared), group, id, applied, from, cursor, version_read_limit.clone()))
     }
 
     /// Ends all watches with [`WatchError::Stopping`], and rejects new ones.

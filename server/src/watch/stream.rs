@@ -19,7 +19,7 @@ use d_engine_proto::Revision;
 
 use super::WatchError;
 use super::blocking::CHANGES_AT_ONCE_MAX;
-use super::catch_up::{self, CatchUpChunk, HistoryReadLimit, PendingChunk};
+use super::catch_up::{self, CatchUpChunk, PendingChunk, VersionReadLimit};
 use super::delivery::Delivery;
 use super::group::{Group, WatchId, WindowLookup};
 use super::registry::RegistryShared;
@@ -40,7 +40,7 @@ pub struct Watch {
     id: WatchId,
     /// The number of watches that this one represents: itself, and those that `join` merged into it.
     merged_watches: usize,
-    history_read_limit: HistoryReadLimit,
+    version_read_limit: VersionReadLimit,
     applied: Revision,
     from: Revision,
     /// Every matching event from `from` up to this revision was delivered.
@@ -73,7 +73,7 @@ impl Watch {
         applied: Revision,
         from: Revision,
         cursor: Revision,
-        history_read_limit: HistoryReadLimit,
+        version_read_limit: VersionReadLimit,
     ) -> Self {
         let bookmark_round = registry.bookmark_round();
         let (merged_watches, last_reported, state) = (1, Revision(from.get().saturating_sub(1)), State::Starting);
@@ -82,7 +82,7 @@ impl Watch {
             group,
             id,
             merged_watches,
-            history_read_limit,
+            version_read_limit,
             applied,
             from,
             cursor,
@@ -234,7 +234,7 @@ impl Watch {
                 &self.group,
                 self.cursor,
                 entries,
-                &self.history_read_limit,
+                &self.version_read_limit,
             ));
             return Poll::Ready(None);
         };

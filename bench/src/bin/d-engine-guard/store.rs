@@ -11,7 +11,7 @@ use d_engine::server::metrics::Metrics;
 use d_engine::server::state_machine::kv::KvStateMachine;
 use d_engine::server::state_machine::{CommittedEntry, EntryContent, StateMachine, StoreTime};
 use d_engine::server::storage::LogPosition;
-use d_engine::server::watch::{HistoryReadLimit, RegistrySettings, Update, WatchRegistry};
+use d_engine::server::watch::{RegistrySettings, Update, VersionReadLimit, WatchRegistry};
 use d_engine_proto::v1::change_history_request::Change;
 use d_engine_proto::v1::command::Command;
 use d_engine_proto::v1::command_reply::Reply;
@@ -146,7 +146,7 @@ fn count_fan_out(kv: &Arc<KvStateMachine>, mut log: Log) {
     let create = v1::WatchCreate { range: Some(range), ..v1::WatchCreate::default() };
     let taken = Arc::new(Semaphore::new(0));
     for _ in 0..WATCHERS {
-        let mut watch = registry.watch(&create, &HistoryReadLimit::default()).expect("a watch");
+        let mut watch = registry.watch(&create, &VersionReadLimit::default()).expect("a watch");
         let taken = taken.clone();
         runtime.spawn(async move {
             while let Some(update) = watch.next().await {

@@ -41,14 +41,14 @@ fn apply(kv: &KvStateMachine, indexes: std::ops::RangeInclusive<u64>) {
 /// The store's current state and its whole history.
 fn contents(kv: &KvStateMachine) -> Vec<String> {
     kv.flush().unwrap();
-    let history = kv.history();
-    let mut cursor = history.scan(&[], None, Revision(u64::MAX), ScanOrder::Ascending);
+    let versions = kv.versions();
+    let mut cursor = versions.scan(&[], None, Revision(u64::MAX), ScanOrder::Ascending);
     let mut found = vec![format!("{:?}", kv.current().state())];
     while let Some(version) = cursor.advance().unwrap() {
         found.push(format!("{:?} {}", version, version.value().len()));
     }
     let last = kv.current().revision();
-    let (changes, _) = history.changes(b"", None, Revision(1), last, true, usize::MAX).unwrap();
+    let (changes, _) = versions.changes(b"", None, Revision(1), last, true, usize::MAX).unwrap();
     found.extend(changes.iter().map(|change| format!("{change:?}")));
     found
 }
@@ -313,7 +313,7 @@ fn a_state_machine_closes_once_the_history_that_a_snapshot_replaced_is_read_no_m
     let disk = Disk::new();
     let opened = disk.open();
     let kv = &opened.kv;
-    let replaced = kv.history();
+    let replaced = kv.versions();
     deliver(&snapshot, &opened, &disk.log).unwrap();
     std::thread::scope(|scope| {
         scope.spawn(|| {
@@ -498,7 +498,7 @@ fn corruption_under_a_valid_manifest_is_not_sent_received_or_restored() {
     assert!(is_found_corrupt(&snapshot));
     sender.snapshots.build(&sender.kv).unwrap_err();
     assert!(sender.snapshots.is_state_corrupt());
-    sender.kv.history().changes(b"", None, Revision(1), Revision(6), true, usize::MAX).unwrap_err();
+    sender.kv.versions().changes(b"", None, Revision(1), Revision(6), true, usize::MAX).unwrap_err();
     assert!(sender.kv.corruption().is_set(), "a watch notes it too");
 }
 
@@ -591,7 +591,7 @@ fn a_snapshot_that_holds_freed_space_is_replaced_without_a_new_entry() {
     apply(&kv, 1..=5);
     let (position, id) = snapshots.build(&kv).unwrap().map(|old| (old.position(), old.manifest.id())).unwrap();
     // Rewrites the tables that the snapshot links.
-    kv.history().reclaim(0).blocking_recv().unwrap().unwrap();
+    kv.versions().reclaim(0).blocking_recv().unwrap().unwrap();
     let new = snapshots.build(&kv).unwrap().unwrap();
     assert!(new.position() == position && new.manifest.id() != id);
     assert_eq!((new.stale_bytes(), disk.snapshots_there()), (0, 1));

@@ -17,7 +17,7 @@ use tokio::task::JoinSet;
 
 use crate::clock::milliseconds;
 use crate::consensus::{Consensus, FatalError};
-use crate::limits::{COMPACTION_PAUSE_MIN, COMPACTIONS_PER_RETENTION, HISTORY_SAMPLE_PAUSE, HISTORY_SAMPLES_MAX};
+use crate::limits::{COMPACTION_PAUSE_MIN, COMPACTIONS_PER_RETENTION, REVISION_SAMPLE_PAUSE, REVISION_SAMPLES_MAX};
 use crate::state_machine::StoreTime;
 use crate::state_machine::kv::{KvStateMachine, Principal, Store};
 
@@ -54,7 +54,7 @@ impl RevisionTimes {
         tasks.spawn(fatal_error.guard("revision time sampling", async move {
             while revision_changes.changed().await.is_ok() {
                 sampler.take_sample(&kv);
-                tokio::time::sleep(HISTORY_SAMPLE_PAUSE).await;
+                tokio::time::sleep(REVISION_SAMPLE_PAUSE).await;
             }
         }));
         revision_times
@@ -90,7 +90,7 @@ impl Samples {
         if self.0.back().is_some_and(|last| last.revision >= sample.revision) {
             return;
         }
-        if self.0.len() >= HISTORY_SAMPLES_MAX {
+        if self.0.len() >= REVISION_SAMPLES_MAX {
             self.thin(sample.time);
         }
         self.0.push_back(sample);
@@ -110,7 +110,7 @@ impl Samples {
                 self.0.push_back(sample);
             }
         }
-        if self.0.len() >= HISTORY_SAMPLES_MAX {
+        if self.0.len() >= REVISION_SAMPLES_MAX {
             // Store time advanced more slowly than samples were taken: keep every other one.
             let mut keep = false;
             self.0.retain(|_| {
@@ -203,10 +203,10 @@ mod tests {
     #[test]
     fn thinning_bounds_samples_and_never_yields_too_new_a_revision() {
         let mut samples = Samples::default();
-        let count = 20 * HISTORY_SAMPLES_MAX as u64;
+        let count = 20 * REVISION_SAMPLES_MAX as u64;
         for second in 1..=count {
             samples.add(sample(second, second));
-            assert!(samples.0.len() <= HISTORY_SAMPLES_MAX);
+            assert!(samples.0.len() <= REVISION_SAMPLES_MAX);
         }
         for second in (1..=count).step_by(97) {
             let found = current_at(&samples, second).unwrap();

@@ -43,7 +43,7 @@ impl Engine {
         let store = kv.current();
         let (read_method_names, write_method_names) = read_and_write_methods();
         let load = v1::NodeLoad {
-            history_retention_ms: config.history_retention.map_or(0, milliseconds),
+            history_retention_ms: config.version_retention.map_or(0, milliseconds),
             alarms: self.alarms(),
             feature_level: self.feature_level().number(),
             supported_feature_level: FeatureLevel::advertised().number(),
@@ -114,9 +114,9 @@ impl Engine {
             sessions: store.session_count(),
             expired: self.inner.kv.expired(),
             is_learner: self.inner.consensus.role() == Role::Learner,
-            history_bytes: store.history_bytes(),
-            history_bytes_max: store.history_bytes_max(),
-            history_evicted_bytes: store.history_evicted_bytes(),
+            journal_bytes: store.journal_bytes(),
+            journal_bytes_max: store.journal_bytes_max(),
+            journal_evicted_bytes: store.journal_evicted_bytes(),
             puts,
             deletes,
             ..self.inner.consensus.scrape_gauges()

@@ -40,7 +40,7 @@ use crate::metrics::Metrics;
 use crate::state_machine::kv::{KeyAccess, KvStateMachine, any_key_access};
 use crate::storage::layout::LOG_DIRECTORY;
 use crate::storage::memory_limit::MemoryLimit;
-use crate::storage::space::{HistoryUsage, SpaceBudget};
+use crate::storage::space::{SpaceBudget, VersionsUsage};
 use crate::storage::{DiskSpace, disk_space};
 use budget::WriteBudget;
 pub(super) use memory::MEMORY_FULL;
@@ -86,24 +86,27 @@ struct Measurement {
     /// The headroom, and whether it is low or used up. With several disks, the worst of their values.
     space: SpaceBudget,
     /// The disk space that the history takes.
-    history: HistoryUsage,
+    versions: VersionsUsage,
     /// Whether the disk that holds the history is low. A smaller history does not help any other disk.
-    is_history_low: bool,
+    is_versions_disk_low: bool,
 }
 
 impl Measurement {
     /// Combines the disks of a node, each with whether it holds the history. Returns `None` if there is no disk.
     /// `was_full` is the previous result: a full disk needs some extra headroom to recover, so the alarm does not flap.
-    fn of(disks: impl Iterator<Item = (DiskSpace, bool)>, history: HistoryUsage, was_full: bool) -> Option<Self> {
-        let each = disks.map(|(disk, holds_history)| {
-            let space =
-                SpaceBudget::for_disk(&disk, if holds_history { history } else { HistoryUsage::default() }, was_full);
-            Self { space, history, is_history_low: holds_history && space.is_low }
+    fn of(disks: impl Iterator<Item = (DiskSpace, bool)>, versions: VersionsUsage, was_full: bool) -> Option<Self> {
+        let each = disks.map(|(disk, holds_versions)| {
+            let space = SpaceBudget::for_disk(
+                &disk,
+                if holds_versions { versions } else { VersionsUsage::default() },
+                was_full,
+            );
+            Self { space, versions, is_versions_disk_low: holds_versions && space.is_low }
         });
         each.reduce(|one, other| Self {
             space: one.space.worst_of(other.space),
-            history,
-            is_history_low: one.is_history_low || other.is_history_low,
+            versions,
+            is_versions_disk_low: one.is_versions_disk_low || other.is_versions_disk_low,
         })
     }
 }
@@ -123,7 +126,7 @@ impl Headroom {
             revision_times,
             metrics,
             directories: directories.collect(),
-            may_compact: config.history_retention.is_some(),
+            may_compact: config.version_retention.is_some(),
             budget: WriteBudget::default(),
             store_capacity: AtomicU64::new(u64::MAX),
             peak_store_bytes: AtomicU64::new(0),
@@ -211,28 +214,28 @@ impl Headroom {
         #[cfg(simulation)]
         if let Some(host) = crate::work::SIMULATION_HOOKS.get() {
             let disk = DiskSpace { size_bytes: 64 << 30, free_bytes: (host.free_disk_bytes)()? };
-            return Measurement::of([(disk, true)].into_iter(), HistoryUsage::default(), was_full);
+            return Measurement::of([(disk, true)].into_iter(), VersionsUsage::default(), was_full);
         }
         let (kv, mut directories) = (self.kv.clone(), self.directories.clone());
         let (sender, receiver) = oneshot::channel();
         let measure = move || {
             let Some(kv) = kv.upgrade() else { return };
             let (key_count, key_bytes) = kv.with_store(|store| (store.key_count(), store.key_bytes()));
-            let history_handle = kv.history();
+            let version_store = kv.versions();
             drop(kv);
             // The history's disk usage, including the space that the tombstones for deleting every key would need.
-            let history = history_handle.usage().with_deletion_cost(key_count, key_bytes);
-            let history_path = history_handle.path().to_owned();
+            let versions = version_store.usage().with_deletion_cost(key_count, key_bytes);
+            let versions_path = version_store.path().to_owned();
             // Release the handle before the disk is accessed: it would keep open a history that a snapshot has
             // replaced.
-            drop(history_handle);
-            let history_device = device_id(&history_path);
-            directories.push(history_path);
+            drop(version_store);
+            let versions_device = device_id(&versions_path);
+            directories.push(versions_path);
             let disks = directories.iter().filter_map(|directory| {
                 let disk = disk_space(directory).ok().filter(|disk| disk.size_bytes > 0)?;
-                Some((disk, history_device.is_none() || device_id(directory) == history_device))
+                Some((disk, versions_device.is_none() || device_id(directory) == versions_device))
             });
-            let _ = sender.send(Measurement::of(disks, history, was_full));
+            let _ = sender.send(Measurement::of(disks, versions, was_full));
         };
         // The closure does not run if the node has closed its files by the time the thread starts.
         let measure = self.consensus.file_io_gate().unless_closed(measure);
@@ -242,12 +245,12 @@ impl Headroom {
         receiver.await.ok()?
     }
 
-    fn disk_report(&self, Measurement { space, history, is_history_low }: Measurement) -> DiskReport {
+    fn disk_report(&self, Measurement { space, versions, is_versions_disk_low }: Measurement) -> DiskReport {
         // Ask for a compaction only if the history is large enough to matter. If other files fill the disk, watchers
         // would lose their history for nothing.
         let store_bytes = self.kv.upgrade().map_or(u64::MAX, |kv| kv.bytes());
-        let is_history_large = history.bytes().saturating_sub(store_bytes) >= space.reclaim_bytes_min;
-        let should_ask_to_compact = self.may_compact && is_history_low && is_history_large;
+        let are_versions_large = versions.bytes().saturating_sub(store_bytes) >= space.reclaim_bytes_min;
+        let should_ask_to_compact = self.may_compact && is_versions_disk_low && are_versions_large;
         let reclaimed = self.reclaimed_revision.borrow().filter(|_| should_ask_to_compact);
         DiskReport {
             node: self.consensus.node_id().get(),
@@ -315,13 +318,13 @@ mod tests {
 
     #[test]
     fn history_size_does_not_count_against_separate_log_volume() {
-        let history = HistoryUsage { table_bytes: 10 * GIB, ..HistoryUsage::default() };
+        let versions = VersionsUsage { table_bytes: 10 * GIB, ..VersionsUsage::default() };
         // Returns whether the node is full, whether any disk is low on space, and whether the history's disk is low.
-        let state = |log_free, history_free| {
+        let state = |log_free, versions_free| {
             let log = DiskSpace { size_bytes: 2 * GIB, free_bytes: log_free };
-            let disks = [(log, false), (DiskSpace { size_bytes: 100 * GIB, free_bytes: history_free }, true)];
-            let measurement = Measurement::of(disks.into_iter(), history, false).unwrap();
-            (measurement.space.is_full(), measurement.space.is_low, measurement.is_history_low)
+            let disks = [(log, false), (DiskSpace { size_bytes: 100 * GIB, free_bytes: versions_free }, true)];
+            let measurement = Measurement::of(disks.into_iter(), versions, false).unwrap();
+            (measurement.space.is_full(), measurement.space.is_low, measurement.is_versions_disk_low)
         };
         assert_eq!(state(GIB, 50 * GIB), (false, false, false));
         assert_eq!(state(GIB / 8, 50 * GIB), (true, true, false));

@@ -18,7 +18,7 @@ use crate::storage::StorageError;
 /// Pause after an attempt to reclaim space has failed.
 const RECLAIM_RETRY_PAUSE: Duration = Duration::from_secs(10);
 /// The history that an early compaction keeps unless a disk is full: paged lists and resumed watches need it.
-const RECENT_HISTORY: Duration = Duration::from_secs(5);
+const RECENT_VERSIONS: Duration = Duration::from_secs(5);
 
 impl Headroom {
     /// While the disk is low, purges the log and frees the space of compacted revisions.
@@ -30,7 +30,8 @@ impl Headroom {
             // Every way to reclaim space begins with a flush of the history, which needs some space itself.
             let low =
                 measurements.borrow().filter(|measurement| measurement.space.is_low && measurement.space.can_flush);
-            let (Some(Measurement { space, history, is_history_low }), Some(kv)) = (low, self.kv.upgrade()) else {
+            let (Some(Measurement { space, versions, is_versions_disk_low }), Some(kv)) = (low, self.kv.upgrade())
+            else {
                 self.reclaimed_revision.send_replace(None);
                 attempted = None;
                 continue;
@@ -43,12 +44,12 @@ impl Headroom {
             // A merge rewrites the whole history, so it is repeated only after a failure, or if the compacted revision
             // or whether the disk is full has changed.
             let is_merge_due = attempted != attempt || retry_at.is_some_and(|at| Moment::now() >= at);
-            if result.is_ok() && is_history_low && is_merge_due {
+            if result.is_ok() && is_versions_disk_low && is_merge_due {
                 (attempted, retry_at) = (attempt, None);
                 // The cost of a merge grows with the history, so a merge has its own threshold: besides
                 // `reclaim_bytes_min`, it must free an eighth of the tables' size, unless the disk is full.
-                let merge_gain_bytes_min = space.garbage_bytes_min(history);
-                if let Err(error) = self.reclaim_history(merge_gain_bytes_min).await {
+                let merge_gain_bytes_min = space.garbage_bytes_min(versions);
+                if let Err(error) = self.reclaim_versions(merge_gain_bytes_min).await {
                     tracing::warn!(%error, "cannot free the disk space of compacted revisions");
                     retry_at = Some(Moment::now() + RECLAIM_RETRY_PAUSE);
                 }
@@ -59,7 +60,7 @@ impl Headroom {
             match result {
                 // Record the revision as reclaimed even if the merge failed for lack of space. That asks for another
                 // compaction, after which the merge needs less space.
-                Ok(()) => self.reclaimed_revision.send_modify(|slot| *slot = is_history_low.then_some(compacted)),
+                Ok(()) => self.reclaimed_revision.send_modify(|slot| *slot = is_versions_disk_low.then_some(compacted)),
                 Err(error) => {
                     tracing::warn!(%error, "cannot reclaim disk space");
                     tokio::time::sleep(RECLAIM_RETRY_PAUSE).await;
@@ -71,8 +72,8 @@ impl Headroom {
 
     /// Merges the history's tables, if that frees at least `bytes_min` of compacted revisions. The old tables keep
     /// their space for as long as the last snapshot has hard links to them.
-    async fn reclaim_history(&self, bytes_min: u64) -> Result<(), EngineError> {
-        let completion = self.kv.upgrade().ok_or(EngineError::Stopped)?.history().reclaim(bytes_min);
+    async fn reclaim_versions(&self, bytes_min: u64) -> Result<(), EngineError> {
+        let completion = self.kv.upgrade().ok_or(EngineError::Stopped)?.versions().reclaim(bytes_min);
         let result: Result<(), StorageError> = completion.await.map_err(|_| EngineError::Stopped)?;
         result.map_err(|error| EngineError::Storage(Arc::new(error)))
     }
@@ -103,9 +104,9 @@ impl Headroom {
                 continue;
             }
             let recent =
-                self.consensus.store_time().and_then(|now| self.revision_times.revision_before(now, RECENT_HISTORY));
+                self.consensus.store_time().and_then(|now| self.revision_times.revision_before(now, RECENT_VERSIONS));
             // `limit` is the revision up to which this compaction may go: any if the disk is full, and otherwise one
-            // that is `RECENT_HISTORY` old. If no revision is known to be that old, the limit of 0 compacts nothing.
+            // that is `RECENT_VERSIONS` old. If no revision is known to be that old, the limit of 0 compacts nothing.
             let limit = if report::is_full(&request) { revision } else { recent.map_or(0, Revision::get) };
             // `oldest` is the oldest revision that the compaction retains.
             let (oldest, compact) = match halfway(compacted, revision, limit) {
@@ -153,7 +154,7 @@ impl Engine {
             return Err(EngineError::out_of_space(headroom.disk_alarm().unwrap_or_default()));
         }
         // Reclaims the space however little it is.
-        headroom.reclaim_history(0).await?;
+        headroom.reclaim_versions(0).await?;
         headroom.reclaim_log(0).await
     }
 }

@@ -258,7 +258,7 @@ impl Pipeline {
                 let tag = self.insert(id, PendingOperation::new(deadline, telemetry, bytes, stage));
                 self.reads.park(tag, deadline, wait);
             }
-            reads::ReadAttempt::NeedsHistory => {
+            reads::ReadAttempt::NeedsVersions => {
                 self.queue_call(id, telemetry, SlowPathCall::HistoricalRead(query.into_owned()), bytes, deadline);
             }
         }
@@ -342,7 +342,7 @@ impl Pipeline {
                     }
                 }
                 reads::ReadAttempt::Blocked(wait) => self.reads.park(tag, *deadline, wait),
-                reads::ReadAttempt::NeedsHistory => {
+                reads::ReadAttempt::NeedsVersions => {
                     if let Some(PendingOperation { stage, .. }) = self.table.find_mut(tag)
                         && let Stage::Read(query) = mem::take(stage)
                     {

@@ -43,7 +43,7 @@ pub(super) enum Wait {
 pub(super) enum ReadAttempt {
     Done(Result<ReadResult, EngineError>),
     Blocked(Wait),
-    NeedsHistory,
+    NeedsVersions,
 }
 
 /// Whether the leader lease allows a read without waiting.
@@ -164,7 +164,7 @@ impl Reads {
                 ReadAttempt::Done(found)
             }
             ReadAction::Wait(blocker) => ReadAttempt::Blocked(Wait::Store(blocker, read_time)),
-            ReadAction::ReadHistory => ReadAttempt::NeedsHistory,
+            ReadAction::ReadVersions => ReadAttempt::NeedsVersions,
             // Fail at once, so that the client asks another member.
             ReadAction::NotJoined => ReadAttempt::Done(Err(engine.not_joined_error())),
         }

@@ -200,7 +200,7 @@ impl Engine {
             let store = self.inner.kv.current();
             match next_read_action(&store, options, read_time) {
                 ReadAction::Wait(blocker) => self.wait_for(blocker, deadline).await?,
-                ReadAction::ReadHistory => {
+                ReadAction::ReadVersions => {
                     self.check_has_joined(&store)?;
                     // The requested revision may have been ahead of `store`, and be the current one by now. Then the
                     // loop checks the current store again.

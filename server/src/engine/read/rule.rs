@@ -21,7 +21,7 @@ pub(in crate::engine) enum ReadAction {
     /// Check the store again once the blocker is gone.
     Wait(ReadBlocker),
     /// Serve the read from the MVCC history, because it asks for a revision other than the current one.
-    ReadHistory,
+    ReadVersions,
     /// This node has not received the cluster's data yet: its store is empty because it has applied nothing.
     NotJoined,
 }
@@ -45,7 +45,7 @@ pub(in crate::engine) fn next_read_action(store: &Store, options: v1::ReadOption
     }
     // A `revision` of 0 requests the current revision.
     if options.revision != 0 && Revision(options.revision) != store.revision() {
-        return ReadAction::ReadHistory;
+        return ReadAction::ReadVersions;
     }
     match read_time {
         Some(now) if is_due(store.due(), now) => ReadAction::Wait(ReadBlocker::Expiry(now)),
@@ -92,6 +92,6 @@ mod tests {
         assert_eq!(next(1, 1, Some(at(999))), ReadAction::Serve);
         assert_eq!(next(0, 0, Some(at(1000))), ReadAction::Wait(ReadBlocker::Expiry(at(1000))));
         assert_eq!(next(2, 1, Some(at(1000))), ReadAction::Wait(ReadBlocker::Revision(Revision(2))));
-        assert_eq!(next(0, 2, Some(at(1000))), ReadAction::ReadHistory);
+        assert_eq!(next(0, 2, Some(at(1000))), ReadAction::ReadVersions);
     }
 }

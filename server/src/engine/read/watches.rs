@@ -9,7 +9,7 @@ use futures_util::future::OptionFuture;
 use crate::engine::read::rule::has_applied_nothing;
 use crate::engine::{Engine, EngineError};
 use crate::limits::WATCH_WITHOUT_LEADER_MAX;
-use crate::watch::{HistoryReadLimit, Watch, WatchError, check_key_limit};
+use crate::watch::{VersionReadLimit, Watch, WatchError, check_key_limit};
 
 const METHOD: &str = "Watch/Watch";
 
@@ -21,16 +21,16 @@ impl Engine {
     /// and on a member without data, which does not know the current revision.
     pub(crate) fn watch(&self, create: &v1::WatchCreate) -> Result<Watch, EngineError> {
         check_key_limit(create)?;
-        let history_read_limit = HistoryReadLimit::default();
-        self.watch_in(create, &history_read_limit)
+        let version_read_limit = VersionReadLimit::default();
+        self.watch_in(create, &version_read_limit)
     }
 
-    /// As [`watch`](Self::watch), for a consumer of many watches. These share `history_read_limit`. The etcd API
+    /// As [`watch`](Self::watch), for a consumer of many watches. These share `version_read_limit`. The etcd API
     /// uses it too, so it accepts keys of any length.
     pub(crate) fn watch_in(
         &self,
         create: &v1::WatchCreate,
-        history_read_limit: &HistoryReadLimit,
+        version_read_limit: &VersionReadLimit,
     ) -> Result<Watch, EngineError> {
         let registry = self.watches().ok_or(WatchError::Disabled)?;
         if self.consensus().cluster_id().is_none() {
@@ -45,7 +45,7 @@ impl Engine {
         self.authorize_watch(create.range.as_ref())?;
         let keys = v1::Selection { range: create.range.clone(), ..v1::Selection::default() };
         self.audit_permission_check(METHOD, Some(&keys), Ok(()));
-        Ok(registry.watch(create, history_read_limit)?)
+        Ok(registry.watch(create, version_read_limit)?)
     }
 
     /// Denies a watch for which the caller has no permission, or no longer has it, and writes the denial to the audit

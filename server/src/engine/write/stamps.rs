@@ -12,7 +12,7 @@ use crate::clock::milliseconds;
 use crate::consensus::{Consensus, Role};
 use crate::engine::{Deadline, Engine};
 use crate::limits::{
-    HISTORY_CLOCK_CHECK_PAUSE, HISTORY_CLOCK_PAUSE_MAX_MS, STAMP_AUTHOR_BYTES_MAX, STAMP_CLOCK_PAUSE,
+    JOURNAL_CLOCK_CHECK_PAUSE, JOURNAL_CLOCK_PAUSE_MAX_MS, STAMP_AUTHOR_BYTES_MAX, STAMP_CLOCK_PAUSE,
     STAMP_CLOCK_WAIT_MAX,
 };
 use crate::state_machine::kv::{KvStateMachine, Store};
@@ -68,7 +68,7 @@ fn merge_stamp(command: &[u8], stamp: v1::Stamp) -> Bytes {
 
 /// While this node leads and there are history rules, proposes a stamped tick at the start of its term, when kept
 /// changes expire, and periodically. Expiries of keys have no stamp, and take their time from the last one.
-pub(in crate::engine) async fn tick_history_clock(consensus: Consensus, kv: Arc<KvStateMachine>) {
+pub(in crate::engine) async fn tick_journal_clock(consensus: Consensus, kv: Arc<KvStateMachine>) {
     let mut is_leading = consensus.leading_changes();
     // The term and the store time of the last tick.
     let mut last_tick = None;
@@ -78,8 +78,8 @@ pub(in crate::engine) async fn tick_history_clock(consensus: Consensus, kv: Arc<
         {
             let (term, now_ms) = (consensus.term(), milliseconds(now.0));
             let is_recent =
-                |(tick_term, tick_ms): (_, u64)| tick_term == term && now_ms < tick_ms + HISTORY_CLOCK_PAUSE_MAX_MS;
-            let has_expired = kv.with_store(Store::next_history_expiry_ms).is_some_and(|at| at <= now_ms);
+                |(tick_term, tick_ms): (_, u64)| tick_term == term && now_ms < tick_ms + JOURNAL_CLOCK_PAUSE_MAX_MS;
+            let has_expired = kv.with_store(Store::next_journal_expiry_ms).is_some_and(|at| at <= now_ms);
             if has_expired || !last_tick.is_some_and(is_recent) {
                 let stamp = Some(v1::Stamp { time_unix_ms, author: String::new() });
                 let tick = v1::Command { stamp, ..Command::Tick(v1::Tick {}).into() };
@@ -87,7 +87,7 @@ pub(in crate::engine) async fn tick_history_clock(consensus: Consensus, kv: Arc<
             }
         }
         tokio::select! {
-            () = tokio::time::sleep(HISTORY_CLOCK_CHECK_PAUSE) => {}
+            () = tokio::time::sleep(JOURNAL_CLOCK_CHECK_PAUSE) => {}
             _ = is_leading.changed() => {}
         }
     }

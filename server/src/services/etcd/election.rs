@@ -26,7 +26,7 @@ use super::translate::to_etcd_key_value;
 use super::{EtcdService, RequestContext, to_etcd_header};
 use crate::engine::{Engine, EngineError};
 use crate::services::RpcResult;
-use crate::watch::{HistoryReadLimit, Update, Watch};
+use crate::watch::{Update, VersionReadLimit, Watch};
 
 #[tonic::async_trait]
 impl Election for EtcdService {
@@ -127,9 +127,9 @@ async fn observe(engine: &Engine, name: &[u8], responses: &ResponseSender) -> Re
             Some(leader) => single_key_range(&leader.key),
             None => Some(queue_key_range(name)),
         };
-        let history_read_limit = HistoryReadLimit::default();
+        let version_read_limit = VersionReadLimit::default();
         let watch =
-            engine.watch_in(&v1::WatchCreate { range, from_revision, ..Default::default() }, &history_read_limit)?;
+            engine.watch_in(&v1::WatchCreate { range, from_revision, ..Default::default() }, &version_read_limit)?;
         // Ends when the leader may have changed, and returns whether the client has disconnected.
         let follow_leader = async {
             match leader {

@@ -16,7 +16,7 @@ use super::RequestContext;
 use super::error::{LEASE_NOT_FOUND, STOPPED, etcd_status, to_status};
 use crate::engine::{Deadline, Engine, EngineError};
 use crate::limits::CALL_TIMEOUT_DEFAULT;
-use crate::watch::{HistoryReadLimit, Update};
+use crate::watch::{Update, VersionReadLimit};
 
 /// The TTL of the lease that is granted to a caller without one. That lease is never renewed.
 const LEASE_TTL_MS: u64 = 60_000;
@@ -222,8 +222,8 @@ impl RequestContext {
             no_puts: true,
             ..v1::WatchCreate::default()
         };
-        let history_read_limit = HistoryReadLimit::default();
-        let mut watch = match self.engine.watch_in(&create, &history_read_limit) {
+        let version_read_limit = VersionReadLimit::default();
+        let mut watch = match self.engine.watch_in(&create, &version_read_limit) {
             Ok(watch) => watch,
             // `from_revision` has been compacted meanwhile.
             Err(EngineError::Refused(_)) => return Ok(()),

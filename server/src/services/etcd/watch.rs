@@ -32,7 +32,7 @@ use crate::engine::{Engine, EngineError};
 use crate::limits::WATCHES_PER_STREAM_MAX;
 use crate::services::pipeline::grpc_response;
 use crate::state_machine::kv::KvError;
-use crate::watch::{Delivery, HistoryReadLimit, Update, Watch, WatchError};
+use crate::watch::{Delivery, Update, VersionReadLimit, Watch, WatchError};
 use encoder::{PendingResponse, ResponseEncoder};
 
 /// The watch ID in a response that applies to all watches of the stream, or that rejects a new watch.
@@ -99,7 +99,7 @@ struct WatchStream {
     progress_backoff: Duration,
     /// Triggers the periodic progress notifications, which are sent even without events.
     progress_ticker: Interval,
-    history_read_limit: HistoryReadLimit,
+    version_read_limit: VersionReadLimit,
     /// Resolves with the error that ends the stream.
     terminated: Pin<Box<dyn Future<Output = Status> + Send>>,
     permissions_changed: Pin<Box<dyn Future<Output = ()> + Send>>,
@@ -154,7 +154,7 @@ impl WatchStream {
             progress_timer: None,
             progress_backoff: PROGRESS_BACKOFF_MIN,
             progress_ticker,
-            history_read_limit: HistoryReadLimit::default(),
+            version_read_limit: VersionReadLimit::default(),
             terminated,
             ended: false,
         })
@@ -224,7 +224,7 @@ impl WatchStream {
         } else if no_puts && no_deletes {
             Ok(None)
         } else {
-            self.engine.watch_in(&watch_request, &self.history_read_limit).map(Some)
+            self.engine.watch_in(&watch_request, &self.version_read_limit).map(Some)
         };
         let created = |revision| etcd::WatchResponse { created: true, ..self.response_for(id, revision) };
         match started {

@@ -243,7 +243,7 @@ impl Store {
             user = self.session_user(author);
         }
         // A put with a stamp does not take this path.
-        if self.keeps_history_of(put.key) {
+        if self.keeps_journal_of(put.key) {
             return self.encode_reply(Err(HistoryError::NotStamped.into()), buffer);
         }
         let response = self.apply_exactly_once(session_request, user, buffer, |store, buffer| {

@@ -139,7 +139,7 @@ impl Store {
                 Revision(counter_after_restore(self.state.revision.get(), backup_epoch, clock_revision))
                     .max(revision_min);
         }
-        self.add_history_gap(backup_revision, unix_time);
+        self.add_journal_gap(backup_revision, unix_time);
         if guard!("restore-compaction") {
             self.state.compacted = self.state.revision;
         }

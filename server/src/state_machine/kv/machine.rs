@@ -35,13 +35,13 @@ use super::store::Store;
 use crate::state_machine::{AppliedState, CommittedEntry, StateMachine, StoreTime, name};
 use crate::storage::memory_limit::{LoadMemoryGuard, MemoryLimit};
 use crate::storage::versions::{
-    Change, CorruptionFlag, RecordKey, StoreState, Submission, VersionStore, is_history_directory, read_summary,
+    Change, CorruptionFlag, RecordKey, StoreState, Submission, VersionStore, is_versions_directory, read_summary,
     verify_checkpoint,
 };
 use crate::storage::{LogPosition, StorageError};
 use crate::trace;
 
-pub(crate) const SNAPSHOT_HISTORY_DIRECTORY: &str = "versions";
+pub(crate) const SNAPSHOT_VERSIONS_DIRECTORY: &str = "versions";
 const CLOSE_POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// The built-in key-value state machine.
@@ -162,7 +162,7 @@ impl KvStateMachine {
         let _applying = self.applying.lock();
         let submission = change(&mut self.current.write());
         let state = submission.state.clone();
-        self.submit_to_history(submission)?;
+        self.submit_versions(submission)?;
         Ok(state)
     }
 
@@ -180,7 +180,7 @@ impl KvStateMachine {
             // Take the history's handle only after the store. If a snapshot is installed in between, the opposite order
             // would pair the new store with the replaced history, which lacks the new store's changes.
             let (versions, change_cache, current) =
-                (self.history(), Arc::clone(&self.change_cache), Arc::clone(&self.current));
+                (self.versions(), Arc::clone(&self.change_cache), Arc::clone(&self.current));
             Ok(ReadPoint::Past(PastRevision { revision, newer_store: store, change_cache, versions, current }))
         }
     }
@@ -224,9 +224,9 @@ impl KvStateMachine {
 
     /// Measures the free memory, and returns whether a watch may read more of a large revision from the history. Enough
     /// memory must remain to delete all keys.
-    pub(crate) fn has_memory_for_history(&self) -> bool {
+    pub(crate) fn has_memory_for_versions(&self) -> bool {
         let deletion_bytes = self.with_store(Store::memory_to_delete_all_keys);
-        self.memory.measure().iter().all(|usage| usage.can_read_history(deletion_bytes))
+        self.memory.measure().iter().all(|usage| usage.can_read_versions(deletion_bytes))
     }
 
     #[cfg(test)]
@@ -239,7 +239,7 @@ impl KvStateMachine {
 
     /// The history on disk, which lags behind the store. Do not keep it, because installing a snapshot replaces it.
     #[must_use]
-    pub(crate) fn history(&self) -> Arc<VersionStore> {
+    pub(crate) fn versions(&self) -> Arc<VersionStore> {
         self.versions.load_full()
     }
 
@@ -248,7 +248,7 @@ impl KvStateMachine {
         self.replaced_bytes.load(Ordering::Relaxed)
     }
 
-    fn submit_to_history(&self, submission: Submission) -> Result<(), StorageError> {
+    fn submit_versions(&self, submission: Submission) -> Result<(), StorageError> {
         let versions = self.versions.load();
         versions.submit(submission)?;
         self.replaced_bytes.store(versions.replaced_bytes(), Ordering::Relaxed);
@@ -429,7 +429,7 @@ impl StateMachine for KvStateMachine {
         });
         self.puts.fetch_add(puts, Ordering::Relaxed);
         self.deletes.fetch_add(deletes, Ordering::Relaxed);
-        self.submit_to_history(Submission { changes, records, kept, state })?;
+        self.submit_versions(Submission { changes, records, kept, state })?;
         if has_erased {
             self.versions.load().purge_erased();
         }
@@ -469,14 +469,14 @@ impl StateMachine for KvStateMachine {
     }
 
     fn save(&self, directory: &Path) -> Result<AppliedState, StorageError> {
-        Ok(applied_state(self.history().checkpoint(&directory.join(SNAPSHOT_HISTORY_DIRECTORY))?))
+        Ok(applied_state(self.versions().checkpoint(&directory.join(SNAPSHOT_VERSIONS_DIRECTORY))?))
     }
 
     /// Reads are served from the old store until the new one is loaded, so both are in memory for a while.
     fn restore(&self, directory: &Path) -> Result<(), StorageError> {
         let _applying = self.applying.lock();
         let load = |copy: &VersionStore| load_store(copy, MemoryLimit::OFF);
-        let (versions, store) = VersionStore::install(&self.path, &directory.join(SNAPSHOT_HISTORY_DIRECTORY), load)?;
+        let (versions, store) = VersionStore::install(&self.path, &directory.join(SNAPSHOT_VERSIONS_DIRECTORY), load)?;
         *self.corruption.lock() = versions.corruption_flag();
         let (revision, next_deadline, bytes, auth_state) =
             (store.revision(), store.due(), store.bytes(), store.auth_store().mode_and_revision());
@@ -502,8 +502,8 @@ impl StateMachine for KvStateMachine {
 /// Verifies every record that [`KvStateMachine::save`] wrote to `directory`, also if an application's state machine
 /// wraps the key-value store. The snapshot of any other state machine passes unchecked. Blocks.
 pub(crate) fn verify_snapshot(directory: &Path) -> Result<(), StorageError> {
-    let history = directory.join(SNAPSHOT_HISTORY_DIRECTORY);
-    if is_history_directory(&history) { verify_checkpoint(&history, &history) } else { Ok(()) }
+    let versions = directory.join(SNAPSHOT_VERSIONS_DIRECTORY);
+    if is_versions_directory(&versions) { verify_checkpoint(&versions, &versions) } else { Ok(()) }
 }
 
 /// The applied state and the authentication mode of the store in the directory `path`, which stays unchanged. `None` if

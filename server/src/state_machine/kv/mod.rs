@@ -67,7 +67,7 @@ pub(crate) use key_access::{AccessesKeys, KeyAccess, KeyOrRange, any_key_access,
 pub(crate) use leases::LeaseView;
 pub(crate) use level::required_feature_level;
 pub use machine::KvStateMachine;
-pub(crate) use machine::{ReadPoint, SNAPSHOT_HISTORY_DIRECTORY, read_without_opening, verify_snapshot};
+pub(crate) use machine::{ReadPoint, SNAPSHOT_VERSIONS_DIRECTORY, read_without_opening, verify_snapshot};
 pub(crate) use page::RangePage;
 pub(crate) use past::{PastRevision, PastStore};
 pub(super) use session_table::SessionTable;

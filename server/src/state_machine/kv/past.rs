@@ -61,7 +61,7 @@ impl PastRevision {
     pub(crate) fn wait(self, timeout: Duration) -> Result<PastStore, ReadError> {
         let not_cancellable = None;
         let past = self.into_memory_only_store().allow_disk_reads(timeout, not_cancellable.clone());
-        past.wait_for_history(past.revision())?;
+        past.wait_for_versions(past.revision())?;
         // A read may also have to wait for later changes to be written. Allow it at least the default timeout of a
         // request, even if `timeout` is short.
         Ok(past.allow_disk_reads(timeout.max(crate::limits::CALL_TIMEOUT_DEFAULT), not_cancellable))
@@ -228,7 +228,7 @@ impl PastStore {
             let cache_start = self.past.change_cache.start_revision();
             let were_evicted = visited_through < cache_start;
             let until = if were_evicted { cache_start.min(last) } else { last };
-            self.wait_for_history(until)?.for_each_index_entry(visited_through.next()..=until, |entry| {
+            self.wait_for_versions(until)?.for_each_index_entry(visited_through.next()..=until, |entry| {
                 self.check_cancelled()?;
                 visit(entry.key, entry.deletes, entry.prev_revision.map(Replaced::OnDisk))
             })?;
@@ -248,16 +248,16 @@ impl PastStore {
             }
             next = self.past.change_cache.previous_version_of(&version);
         }
-        Ok(self.wait_for_history(self.revision())?.get(key, self.revision())?)
+        Ok(self.wait_for_versions(self.revision())?.get(key, self.revision())?)
     }
 
     fn load(&self, key: &[u8], put_at: Revision) -> Result<KeyVersion, ReadError> {
         self.check_cancelled()?;
-        Ok(self.wait_for_history(put_at)?.version(key, put_at)?)
+        Ok(self.wait_for_versions(put_at)?.version(key, put_at)?)
     }
 
     /// Waits until revision `needed` is written, and returns the history.
-    fn wait_for_history(&self, needed: Revision) -> Result<&VersionStore, ReadError> {
+    fn wait_for_versions(&self, needed: Revision) -> Result<&VersionStore, ReadError> {
         let written = self.past.versions.wait_written(needed, self.timeout.ok_or(ReadError::GivenUp)?)?;
         if written < needed {
             return Err(ReadError::NotWritten { requested: needed, written });
@@ -266,8 +266,8 @@ impl PastStore {
     }
 
     pub(super) fn scan(&self, interval: &KeyInterval) -> Result<Cursor<'_>, ReadError> {
-        let history = self.wait_for_history(self.revision())?;
-        Ok(history.scan(&interval.start, interval.end.as_deref(), self.revision(), ScanOrder::Ascending))
+        let versions = self.wait_for_versions(self.revision())?;
+        Ok(versions.scan(&interval.start, interval.end.as_deref(), self.revision(), ScanOrder::Ascending))
     }
 
     pub(super) fn next_scanned_version(&self, cursor: &mut Cursor<'_>) -> Result<Option<KeyVersion>, ReadError> {

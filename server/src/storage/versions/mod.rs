@@ -46,4 +46,4 @@ pub use submission::{Record, RecordKey, RecordValue, StoreState, Submission};
 pub(crate) use summary::read_summary;
 #[cfg(test)]
 pub(crate) use tests::corrupt_first_kept_change;
-pub(crate) use verification::{is_history_directory, verify_checkpoint};
+pub(crate) use verification::{is_versions_directory, verify_checkpoint};

@@ -35,7 +35,7 @@ pub(super) fn write_state(state: &StoreState, sink: &mut impl BatchSink) -> Resu
     if state.uses_counters {
         sink.put(INCREMENT_USED_KEY, &encode_record(INCREMENT_USED_KEY, &[]))?;
     }
-    if state.uses_history {
+    if state.uses_journal {
         sink.put(journal::SUMMARY_KEY, &journal::encode_summary(state.journal.as_deref()))?;
     }
     Ok(())
@@ -65,7 +65,7 @@ pub(super) fn read_state(rocks: &DB, path: &Path) -> Result<StoreState, StorageE
     let summary = summary.map_err(|error| corrupt("record of history rules", error.to_string()))?;
     Ok(StoreState {
         epoch,
-        uses_history: summary.is_some(),
+        uses_journal: summary.is_some(),
         journal: summary.flatten(),
         uses_etcd_commands: auth_ever_changed.is_some(),
         uses_auth: auth_ever_changed == Some(true),

@@ -17,7 +17,7 @@ use super::encoding::IndexEntry;
 use super::history::{self, ChangesPage, ChangesQuery};
 use super::write_behind::{BufferLimits, WriteBehind};
 use super::{CorruptionFlag, Cursor, KeyVersion, RecordKey, ScanOrder, StoreState, Submission, generations, loader};
-use crate::storage::space::HistoryUsage;
+use crate::storage::space::VersionsUsage;
 use crate::storage::{LogPosition, StorageError, descriptors};
 
 /// The MVCC history on disk. Dropping it without [`flush`](Self::flush) loses the unwritten changes, as a crash would.
@@ -269,7 +269,7 @@ impl VersionStore {
         self.open.as_ref().map_or(0, |open| open.write_behind.replaced_bytes())
     }
 
-    pub(crate) fn usage(&self) -> HistoryUsage {
+    pub(crate) fn usage(&self) -> VersionsUsage {
         self.open.as_ref().map(|open| open.write_behind.usage()).unwrap_or_default()
     }
 

@@ -83,7 +83,7 @@ pub struct StoreState {
     /// Whether an `Increment` command was ever applied. If so, every member can apply increments.
     pub uses_counters: bool,
     /// Whether a change of the history rules was ever in the log. If so, every member supports them.
-    pub uses_history: bool,
+    pub uses_journal: bool,
     /// The history rules, and the summary of the changes that they keep; `None` before the first change of them.
     pub journal: Option<Arc<v1::StoredJournal>>,
 }
@@ -92,7 +92,7 @@ impl StoreState {
     /// The highest feature level that was [recorded](Self::raise_feature_level).
     pub(crate) fn feature_level(&self) -> FeatureLevel {
         match self {
-            Self { uses_history: true, .. } => FeatureLevel::History,
+            Self { uses_journal: true, .. } => FeatureLevel::History,
             Self { uses_counters: true, .. } => FeatureLevel::Counters,
             Self { uses_auth: true, .. } => FeatureLevel::Users,
             Self { uses_etcd_commands: true, .. } => FeatureLevel::Etcd,
@@ -108,7 +108,7 @@ impl StoreState {
             // `Bcrypt` needs no flag of its own: the store derives that level from its users' password hashes.
             FeatureLevel::Users | FeatureLevel::Bcrypt => (self.uses_etcd_commands, self.uses_auth) = (true, true),
             FeatureLevel::Counters => self.uses_counters = true,
-            FeatureLevel::History => self.uses_history = true,
+            FeatureLevel::History => self.uses_journal = true,
         }
     }
 }

@@ -9,14 +9,14 @@ use std::path::Path;
 use d_engine_proto::Revision;
 use rocksdb::ReadOptions;
 
-use super::database::{HISTORY_FORMAT, open_error, open_read_only};
+use super::database::{VERSIONS_FORMAT, open_error, open_read_only};
 use super::encoding::{self, INDEX_END_KEY, RECORD_KEY_RANGES};
 use super::journal;
 use crate::storage::{StorageError, descriptors, directory};
 
 /// Whether `path` is a history directory in a format that this version reads. Does blocking I/O.
-pub(crate) fn is_history_directory(path: &Path) -> bool {
-    directory::has_readable_format(path, HISTORY_FORMAT)
+pub(crate) fn is_versions_directory(path: &Path) -> bool {
+    directory::has_readable_format(path, VERSIONS_FORMAT)
 }
 
 /// Reads all of `copy`, a checkpoint of the history in `source`, which errors name. Blocks, and changes no file.

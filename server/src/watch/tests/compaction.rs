@@ -14,7 +14,7 @@ use super::validator::Validator;
 use super::{seeded, within};
 use crate::state_machine::kv::KvError;
 use crate::storage::LogPosition;
-use crate::watch::{HistoryReadLimit, RegistrySettings, Update, WatchError};
+use crate::watch::{RegistrySettings, Update, VersionReadLimit, WatchError};
 
 fn compact(revision: Revision) -> Command {
     Command::Compact(v1::CompactRequest { target: Some(Target::Revision(revision.get())) })
@@ -35,7 +35,7 @@ async fn a_watch_that_a_compaction_overtakes_is_complete_or_told_where_to_begin(
                 loop {
                     let oldest = kv.upgrade().unwrap().current().compacted().max(Revision(1));
                     let mut validator = Validator::new(random_watch(&mut random), oldest);
-                    let mut watch = match registry.watch(&validator.resume(), &HistoryReadLimit::default()) {
+                    let mut watch = match registry.watch(&validator.resume(), &VersionReadLimit::default()) {
                         Ok(watch) => watch,
                         Err(error) => {
                             assert_eq!(error.code(), ErrorCode::Compacted);
@@ -97,7 +97,7 @@ async fn a_start_that_is_compacted_is_refused_with_the_oldest_revision_left() {
     fixture.apply(vec![compact(Revision(3))]);
     let watch = |from_revision| {
         let create = v1::WatchCreate { from_revision, ..super::fixture::watch(b"a", b"b") };
-        fixture.registry.watch(&create, &HistoryReadLimit::default()).map(drop)
+        fixture.registry.watch(&create, &VersionReadLimit::default()).map(drop)
     };
     watch(3).unwrap();
     let rejected = watch(2).unwrap_err();
@@ -114,7 +114,7 @@ async fn a_watch_of_one_key_that_did_not_change_goes_on_without_the_history() {
         fixture.apply(vec![super::fixture::put("other", number.to_string())]);
     }
     let create = v1::WatchCreate { from_revision: 2, ..super::fixture::watch(b"k", b"k\0") };
-    let mut watch = fixture.registry.watch(&create, &HistoryReadLimit::default()).unwrap();
+    let mut watch = fixture.registry.watch(&create, &VersionReadLimit::default()).unwrap();
     fixture.apply(vec![compact(Revision(90))]);
     let update = within(watch.next()).await.unwrap().unwrap();
     assert!(matches!(update, Update::Bookmark(Revision(100))), "{update:?}");
@@ -130,7 +130,7 @@ async fn a_watch_of_one_key_that_did_not_change_goes_on_without_the_history() {
     fixture.apply(vec![compact(Revision(103))]);
     let begin = |from_revision, key: &'static [u8], end: &'static [u8]| {
         let create = v1::WatchCreate { from_revision, ..super::fixture::watch(key, end) };
-        fixture.registry.watch(&create, &HistoryReadLimit::default())
+        fixture.registry.watch(&create, &VersionReadLimit::default())
     };
     let mut watch = begin(102, b"k", b"k\0").expect("it is as it was then");
     assert_eq!(watch.from(), Revision(102));
@@ -150,7 +150,7 @@ async fn a_large_deletion_that_is_still_in_memory_reaches_a_watch_whatever_was_c
     for key in 0..KEYS {
         fixture.apply(vec![super::fixture::put(format!("k{key:02}"), "")]);
     }
-    let mut watch = fixture.registry.watch(&super::fixture::watch(b"k", b"l"), &HistoryReadLimit::default()).unwrap();
+    let mut watch = fixture.registry.watch(&super::fixture::watch(b"k", b"l"), &VersionReadLimit::default()).unwrap();
     for _ in 0..5 {
         fixture.apply(vec![super::fixture::put("other", "")]);
     }
@@ -173,7 +173,7 @@ async fn a_watch_from_before_a_restore_is_refused_though_its_key_is_older_still(
     let position = LogPosition { term: Term(1), index: LogIndex(2) };
     fixture.kv.begin_epoch(Duration::ZERO, Revision(0), position, Bytes::new()).unwrap();
     let create = v1::WatchCreate { from_revision: 3, ..super::fixture::watch(b"k", b"k\0") };
-    let rejected = fixture.registry.watch(&create, &HistoryReadLimit::default()).map(drop).unwrap_err();
+    let rejected = fixture.registry.watch(&create, &VersionReadLimit::default()).map(drop).unwrap_err();
     assert_eq!(rejected.code(), ErrorCode::Compacted);
 }
 
@@ -187,7 +187,7 @@ async fn a_watch_from_the_previous_restore_is_refused_a_minute_later() {
         |seconds| fixture.kv.begin_epoch(Duration::from_secs(seconds), Revision(0), position, Bytes::new()).unwrap();
     let (earlier, later) = (restore_at(1_800_000_000).revision, restore_at(1_800_000_060).revision);
     let create = v1::WatchCreate { from_revision: earlier.get() + 5, ..super::fixture::watch(b"k", b"k\0") };
-    let rejected = fixture.registry.watch(&create, &HistoryReadLimit::default()).map(drop).unwrap_err();
+    let rejected = fixture.registry.watch(&create, &VersionReadLimit::default()).map(drop).unwrap_err();
     assert_eq!(rejected.code(), ErrorCode::Compacted);
     assert!(fixture.kv.current().is_revision_after_last_restore(later.next()));
 }

@@ -11,14 +11,14 @@ use super::fixture::{Fixture, random_commands, random_watch, tiny};
 use super::validator::Validator;
 use super::{seeded, within};
 use crate::storage::versions::Change;
-use crate::watch::{HistoryReadLimit, Update, Watch, WatchRegistry};
+use crate::watch::{Update, VersionReadLimit, Watch, WatchRegistry};
 
 const ENTRIES: usize = 600;
 const WATCHERS: usize = 48;
 
 struct Watcher {
     registry: WatchRegistry,
-    history_read_limit: HistoryReadLimit,
+    version_read_limit: VersionReadLimit,
     all_changes: Arc<RwLock<Vec<Change>>>,
     revisions: watch::Receiver<Revision>,
     /// The last revision of the test, once known.
@@ -31,7 +31,7 @@ impl Watcher {
     async fn run(mut self) {
         loop {
             let create = self.begin();
-            let watch = self.registry.watch(&create, &self.history_read_limit).unwrap();
+            let watch = self.registry.watch(&create, &self.version_read_limit).unwrap();
             let validator = Validator::new(create, watch.from());
             self.follow(watch, validator).await;
             if self.last.borrow().is_some() && self.random.bool() {
@@ -60,7 +60,7 @@ impl Watcher {
                 return;
             }
             if self.random.u32(..10) == 0 {
-                watch = self.registry.watch(&validator.resume(), &self.history_read_limit).unwrap();
+                watch = self.registry.watch(&validator.resume(), &self.version_read_limit).unwrap();
             }
             if self.random.u32(..6) == 0 {
                 self.dawdle().await;
@@ -97,12 +97,12 @@ async fn every_watch_gets_everything_once_and_in_order_however_slow_it_is_and_wh
     let mut random = seeded();
     let mut fixture = Fixture::new(tiny(), 6 << 10);
     let (over, last) = watch::channel(None);
-    let history_read_limits: Vec<HistoryReadLimit> = (0..WATCHERS / 4).map(|_| HistoryReadLimit::default()).collect();
+    let version_read_limits: Vec<VersionReadLimit> = (0..WATCHERS / 4).map(|_| VersionReadLimit::default()).collect();
     let watchers: Vec<_> = (0..WATCHERS)
         .map(|number| {
             let watcher = Watcher {
                 registry: fixture.registry.clone(),
-                history_read_limit: history_read_limits[number % history_read_limits.len()].clone(),
+                version_read_limit: version_read_limits[number % version_read_limits.len()].clone(),
                 all_changes: fixture.all_changes.clone(),
                 revisions: fixture.kv.revisions(),
                 last: last.clone(),
@@ -140,7 +140,7 @@ async fn the_only_watch_gets_everything_from_where_it_begins() {
         let last = fixture.revision().get();
         let from_revision = [0, last, last + 1][random.usize(..3)];
         let create = v1::WatchCreate { range: Some(v1::KeyRange::default()), from_revision, ..Default::default() };
-        let mut watch = fixture.registry.watch(&create, &HistoryReadLimit::default()).unwrap();
+        let mut watch = fixture.registry.watch(&create, &VersionReadLimit::default()).unwrap();
         let mut validator = Validator::new(create, watch.from());
         fixture.apply(vec![super::fixture::put("zz", "")]);
         while validator.through() < fixture.revision() {

@@ -4,13 +4,13 @@ use d_engine_proto::{ErrorCode, Revision, v1};
 
 use super::fixture::{Fixture, put, tiny, watch};
 use super::{until, within};
-use crate::watch::{HistoryReadLimit, RegistrySettings, Update, WatchError};
+use crate::watch::{RegistrySettings, Update, VersionReadLimit, WatchError};
 
 #[tokio::test]
 async fn a_watch_that_makes_no_sense_is_refused_by_name() {
     let fixture = Fixture::new(tiny(), 1 << 20);
     let rejected = |create: v1::WatchCreate| {
-        let error = fixture.registry.watch(&create, &HistoryReadLimit::default()).map(drop).unwrap_err();
+        let error = fixture.registry.watch(&create, &VersionReadLimit::default()).map(drop).unwrap_err();
         (error.code(), error.to_string())
     };
     for (create, said) in [
@@ -29,7 +29,7 @@ async fn a_watch_that_makes_no_sense_is_refused_by_name() {
 #[tokio::test]
 async fn a_watch_too_many_is_refused_until_another_one_ends() {
     let fixture = Fixture::new(RegistrySettings { watches_max: 2, ..tiny() }, 1 << 20);
-    let create = || fixture.registry.watch(&watch(b"a", b"b"), &HistoryReadLimit::default());
+    let create = || fixture.registry.watch(&watch(b"a", b"b"), &VersionReadLimit::default());
     let (_first, second) = (create().unwrap(), create().unwrap());
     let rejected = create().map(drop).unwrap_err();
     assert_eq!(rejected.code(), ErrorCode::ResourceExhausted);
@@ -42,7 +42,7 @@ async fn a_watch_too_many_is_refused_until_another_one_ends() {
 async fn a_watch_from_the_future_is_silent_until_then() {
     let mut fixture = Fixture::new(tiny(), 1 << 20);
     let create = v1::WatchCreate { from_revision: 4, ..watch(b"", b"") };
-    let mut watch = fixture.registry.watch(&create, &HistoryReadLimit::default()).unwrap();
+    let mut watch = fixture.registry.watch(&create, &VersionReadLimit::default()).unwrap();
     assert_eq!((watch.applied(), watch.from()), (Revision(0), Revision(4)));
     // The fourth revision shares its entry with the third.
     fixture.apply(vec![put("a", "1"), put("b", "2")]);
@@ -54,7 +54,7 @@ async fn a_watch_from_the_future_is_silent_until_then() {
 #[tokio::test]
 async fn a_registry_that_stops_ends_every_watch() {
     let fixture = Fixture::new(tiny(), 1 << 20);
-    let mut waiting = fixture.registry.watch(&watch(b"a", b"b"), &HistoryReadLimit::default()).unwrap();
+    let mut waiting = fixture.registry.watch(&watch(b"a", b"b"), &VersionReadLimit::default()).unwrap();
     let stopped = tokio::spawn(fixture.registry.stopped());
     let ended = tokio::spawn(async move { (waiting.next().await, waiting.next().await.is_none()) });
     tokio::task::yield_now().await;
@@ -62,7 +62,7 @@ async fn a_registry_that_stops_ends_every_watch() {
     let (last, silent) = within(ended).await.unwrap();
     assert!(matches!(last, Some(Err(WatchError::Stopping))) && silent);
     within(stopped).await.unwrap();
-    let rejected = fixture.registry.watch(&watch(b"a", b"b"), &HistoryReadLimit::default()).map(drop);
+    let rejected = fixture.registry.watch(&watch(b"a", b"b"), &VersionReadLimit::default()).map(drop);
     assert!(matches!(rejected, Err(WatchError::Stopping)));
     assert_eq!(fixture.registry.size().0, 0);
 }

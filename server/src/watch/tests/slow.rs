@@ -10,7 +10,7 @@ use tokio::sync::oneshot;
 use super::fixture::{Fixture, put, tiny, watch};
 use super::validator::Validator;
 use super::within;
-use crate::watch::{HistoryReadLimit, RegistrySettings, Update, Watch};
+use crate::watch::{RegistrySettings, Update, VersionReadLimit, Watch};
 
 const FAST: usize = 10_000;
 
@@ -27,12 +27,12 @@ async fn one_slow_watch_among_ten_thousand_fast_ones_delays_no_other_and_loses_n
     let bytes_max = settings.window_bytes_max;
     let mut fixture = Fixture::new(settings, 8 << 10);
     let create = watch(b"k", b"l");
-    let mut slow = fixture.registry.watch(&create, &HistoryReadLimit::default()).unwrap();
+    let mut slow = fixture.registry.watch(&create, &VersionReadLimit::default()).unwrap();
     assert!(fixture.registry.size().1 <= bytes_max);
     let mut fast: Vec<_> = (0..FAST)
         .map(|_| {
             (
-                fixture.registry.watch(&create, &HistoryReadLimit::default()).unwrap(),
+                fixture.registry.watch(&create, &VersionReadLimit::default()).unwrap(),
                 Validator::new(create.clone(), Revision(1)),
             )
         })
@@ -63,7 +63,7 @@ async fn previous_values_are_kept_only_for_watches_that_ask_for_them() {
     let mut fixture = Fixture::new(RegistrySettings { window_bytes_max: 1 << 20, ..tiny() }, 1 << 20);
     let watches = [false, true].map(|previous| {
         let create = v1::WatchCreate { no_puts: true, previous, ..watch(b"k", b"l") };
-        (previous, fixture.registry.watch(&create, &HistoryReadLimit::default()).unwrap())
+        (previous, fixture.registry.watch(&create, &VersionReadLimit::default()).unwrap())
     });
     fixture.apply(vec![put("k", "v")]);
     fixture.apply(vec![Command::Delete(v1::DeleteRequest { key: "k".into(), ..Default::default() })]);
@@ -82,7 +82,7 @@ async fn equal_watches_share_one_delivery_and_its_encoding() {
     let mut fixture = Fixture::new(RegistrySettings { window_bytes_max: 1 << 20, ..tiny() }, 1 << 20);
     let create = watch(b"k", b"l");
     let mut watches: Vec<_> =
-        (0..3).map(|_| fixture.registry.watch(&create, &HistoryReadLimit::default()).unwrap()).collect();
+        (0..3).map(|_| fixture.registry.watch(&create, &VersionReadLimit::default()).unwrap()).collect();
     fixture.apply(vec![put("k", "v")]);
     let mut frames = Vec::new();
     for watch in &mut watches {
@@ -98,9 +98,9 @@ async fn equal_watches_share_one_delivery_and_its_encoding() {
 async fn watches_begin_and_end_while_very_many_changes_are_given_out() {
     let mut fixture = Fixture::new(RegistrySettings { window_bytes_max: 1 << 20, ..tiny() }, 1 << 20);
     let create = watch(b"k", b"l");
-    let waiting = fixture.registry.watch(&create, &HistoryReadLimit::default()).unwrap();
+    let waiting = fixture.registry.watch(&create, &VersionReadLimit::default()).unwrap();
     let group = fixture.registry.groups().remove(0);
-    let other = fixture.registry.watch(&watch(b"x", b"y"), &HistoryReadLimit::default()).unwrap();
+    let other = fixture.registry.watch(&watch(b"x", b"y"), &VersionReadLimit::default()).unwrap();
     let (release, held) = sync_channel::<()>(1);
     let (locked, is_locked) = oneshot::channel();
     std::thread::spawn(move || {
@@ -122,7 +122,7 @@ async fn watches_begin_and_end_while_very_many_changes_are_given_out() {
 
     drop(other);
     let late = v1::WatchCreate { from_revision: 5, ..watch(b"k3", b"k8") };
-    let begun = fixture.registry.watch(&late, &HistoryReadLimit::default()).unwrap();
+    let begun = fixture.registry.watch(&late, &VersionReadLimit::default()).unwrap();
     assert_eq!(fixture.registry.size().0, 2);
     drop(release);
     fixture.apply(vec![put("k4", "w")]);

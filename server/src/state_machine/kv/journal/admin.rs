@@ -1,4 +1,4 @@
-//! Validates and applies the changes that an administrator makes to the history.
+//! Validates and applies the changes that an administrator makes to the rules and the journal.
 
 use std::sync::Arc;
 
@@ -8,7 +8,7 @@ use d_engine_proto::{ErrorCode, limits};
 use prost::Message;
 
 use super::{advance_clock, contains, enforce_limit, forget_finished_erasures};
-use crate::limits::HISTORY_ERASURES_BYTES_MAX;
+use crate::limits::JOURNAL_ERASURES_BYTES_MAX;
 use crate::state_machine::kv::error::KvError;
 use crate::state_machine::kv::store::Store;
 use crate::state_machine::kv::validation::{require_field, validate_key, validate_range_bounds};
@@ -78,7 +78,7 @@ impl Store {
         stamp_unix_ms: u64,
         changes: &mut Vec<Change>,
     ) -> Result<v1::ChangeHistoryResponse, HistoryError> {
-        let (store_ms, revision, limit_bytes) = (self.store_ms(), self.revision(), self.history_bytes_max());
+        let (store_ms, revision, limit_bytes) = (self.store_ms(), self.revision(), self.journal_bytes_max());
         let mut summary = match self.state.journal.as_deref() {
             Some(summary) if !summary.rules.is_empty() => summary.clone(),
             _ => v1::StoredJournal { limit_bytes, stamp_unix_ms, stamp_store_ms: store_ms, ..Default::default() },
@@ -106,7 +106,7 @@ impl Store {
                 summary.erasures.retain(|older| !older.range.as_ref().is_some_and(|older| contains(&range, older)));
                 summary.erasures.push(erasure);
                 forget_finished_erasures(&mut summary);
-                if summary.erasures.iter().map(Message::encoded_len).sum::<usize>() > HISTORY_ERASURES_BYTES_MAX {
+                if summary.erasures.iter().map(Message::encoded_len).sum::<usize>() > JOURNAL_ERASURES_BYTES_MAX {
                     return Err(HistoryError::TooManyErasures);
                 }
                 response.remaining_keys = self.keys.count(&range.into()) as u64;

@@ -17,7 +17,7 @@ use siphasher::sip::SipHasher13;
 
 use super::key_access::{KeyAccess, KeyOrRange, any_key_access};
 use super::store::Store;
-use crate::limits::{HISTORY_GAPS_MAX, HISTORY_SPANS_MAX};
+use crate::limits::{JOURNAL_GAPS_MAX, JOURNAL_SPANS_MAX};
 use crate::storage::versions::{Change, KeptChange, Origin, split_by_revision};
 pub use admin::HistoryError;
 pub(super) use admin::validate_change;
@@ -32,26 +32,26 @@ impl Store {
         self.state.journal.as_ref().map_or(&[], |summary| &summary.rules)
     }
 
-    pub(crate) fn history_bytes(&self) -> u64 {
+    pub(crate) fn journal_bytes(&self) -> u64 {
         kept_bytes(self.history_rules())
     }
 
-    pub(crate) fn history_bytes_max(&self) -> u64 {
+    pub(crate) fn journal_bytes_max(&self) -> u64 {
         self.state.journal.as_ref().map_or(defaults::HISTORY_BYTES, |summary| summary.limit_bytes)
     }
 
     /// The bytes that were dropped at the size limit since there are rules.
-    pub(crate) fn history_evicted_bytes(&self) -> u64 {
+    pub(crate) fn journal_evicted_bytes(&self) -> u64 {
         self.state.journal.as_ref().map_or(0, |summary| summary.evicted_bytes)
     }
 
     /// The store time, in milliseconds, at which the next kept changes expire.
-    pub(crate) fn next_history_expiry_ms(&self) -> Option<u64> {
+    pub(crate) fn next_journal_expiry_ms(&self) -> Option<u64> {
         self.history_rules().iter().filter_map(next_expiry_ms).min()
     }
 
     #[inline]
-    pub(super) fn keeps_history_of(&self, key: &[u8]) -> bool {
+    pub(super) fn keeps_journal_of(&self, key: &[u8]) -> bool {
         // Most keys differ in their first byte, and `starts_with` calls `memcmp`, which costs 2 % of applying a put.
         let covers =
             |prefix: &[u8]| prefix.first().is_none_or(|first| key.first() == Some(first) && key.starts_with(prefix));
@@ -71,7 +71,7 @@ impl Store {
             command => any_key_access(command, |access| match access {
                 KeyAccess::Put { key, .. }
                 | KeyAccess::Increment { key, .. }
-                | KeyAccess::Delete(KeyOrRange::One(key)) => self.keeps_history_of(key),
+                | KeyAccess::Delete(KeyOrRange::One(key)) => self.keeps_journal_of(key),
                 KeyAccess::Delete(KeyOrRange::Range(range)) => {
                     rules.iter().any(|rule| overlap(&range_of_prefix(&rule.prefix), range))
                 }
@@ -100,7 +100,7 @@ impl Store {
 
     /// Adds those of `changes` that a rule covers to `kept`. `author` is `None` for an expiry.
     pub(super) fn keep_changes(&mut self, changes: &[Change], author: Option<&str>, kept: &mut Vec<KeptChange>) {
-        if self.history_rules().is_empty() || !changes.iter().any(|change| self.keeps_history_of(change.key())) {
+        if self.history_rules().is_empty() || !changes.iter().any(|change| self.keeps_journal_of(change.key())) {
             return;
         }
         let store_ms = self.store_ms();
@@ -149,7 +149,7 @@ impl Store {
     }
 
     /// Records that a restore at this Unix time has raised the revision from `backup` to the current one.
-    pub(super) fn add_history_gap(&mut self, backup: Revision, unix_time: Duration) {
+    pub(super) fn add_journal_gap(&mut self, backup: Revision, unix_time: Duration) {
         if self.history_rules().is_empty() {
             return;
         }
@@ -163,7 +163,7 @@ impl Store {
         };
         let gaps = &mut summary.gaps;
         gaps.push(gap);
-        if gaps.len() > HISTORY_GAPS_MAX {
+        if gaps.len() > JOURNAL_GAPS_MAX {
             let v1::HistoryGap { after_revision, after_unix_ms, .. } = gaps.remove(0);
             gaps[0] = v1::HistoryGap { after_revision, after_unix_ms, ..gaps[0] };
         }
@@ -192,7 +192,7 @@ fn hash_change(hasher: &mut SipHasher13, change: &Change) {
 
 /// Appends the span of one revision, or extends the rule's last span by it.
 fn add_span(rule: &mut v1::StoredRule, new: v1::StoredSpan, limit_bytes: u64) {
-    let is_full = rule.spans.len() >= HISTORY_SPANS_MAX;
+    let is_full = rule.spans.len() >= JOURNAL_SPANS_MAX;
     let fits = |last: &v1::StoredSpan| {
         last.bytes + new.bytes <= limit_bytes / SPANS_PER_LIMIT
             && new.last_store_ms.saturating_sub(last.first_store_ms) <= rule.retention_ms / SPANS_PER_LIMIT

@@ -88,7 +88,7 @@ impl KvStateMachine {
         newest: Revision,
         timeout: Duration,
     ) -> Result<v1::HistoryResponse, ReadError> {
-        let versions = self.history();
+        let versions = self.versions();
         let written = versions.wait_written(newest, timeout)?;
         if written < newest {
             return Err(ReadError::NotWritten { requested: newest, written });
@@ -108,7 +108,7 @@ impl Store {
             retention_ms: rule.retention_ms,
             begin: self.kept_begin(&range_of_prefix(&rule.prefix)),
         });
-        let (size_bytes, limit_bytes) = (self.history_bytes(), self.history_bytes_max());
+        let (size_bytes, limit_bytes) = (self.journal_bytes(), self.journal_bytes_max());
         v1::ShowHistoryResponse { header: None, rules: rules.collect(), size_bytes, limit_bytes }
     }
 

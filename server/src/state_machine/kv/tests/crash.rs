@@ -77,7 +77,7 @@ fn a_change_of_permissions_becomes_durable_without_further_writes() {
     let commands = [Command::Put(put(b"key", b"value")), Command::Access(change)].map(v1::Command::from);
     machine.apply(&entry(1, &commands)).unwrap();
     // A read of the history moves the entry to a memtable, which the passing of time alone does not flush.
-    machine.history().wait_written(Revision(1), timeout).unwrap();
+    machine.versions().wait_written(Revision(1), timeout).unwrap();
     let deadline = Instant::now() + timeout;
     while machine.durable().is_none() {
         assert!(Instant::now() < deadline, "a crash would bring back the old permissions");

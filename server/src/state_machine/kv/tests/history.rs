@@ -12,7 +12,7 @@ use fastrand::Rng;
 use super::replay::check_answers;
 use super::*;
 use crate::backup::{Backup, Origin};
-use crate::limits::HISTORY_GAPS_MAX;
+use crate::limits::JOURNAL_GAPS_MAX;
 use crate::seed::seed;
 use crate::state_machine::StateMachine;
 use crate::state_machine::kv::{HistoryQuery, KvStateMachine, verify_snapshot};
@@ -175,11 +175,11 @@ fn retention_ignores_the_wall_clock_and_the_longest_one_wins() {
     let mut store = Store::default();
     let write = stamped(Command::Put(put(b"config/db/a", b"1")));
     apply_at(&mut store, 0, &[admin(keep(b"config/", 1000)), admin(keep(b"config/db/", 5000)), write]);
-    let (both, mut tick) = (store.history_bytes(), stamped(Command::Tick(v1::Tick {})));
+    let (both, mut tick) = (store.journal_bytes(), stamped(Command::Tick(v1::Tick {})));
     tick.stamp.as_mut().unwrap().time_unix_ms = 10 * NOON_MS;
     for (store_ms, bytes) in [(999, both), (1000, both / 2), (4999, both / 2), (5000, 0)] {
         apply_at(&mut store, store_ms, std::slice::from_ref(&tick));
-        assert_eq!(store.history_bytes(), bytes, "at {store_ms} ms");
+        assert_eq!(store.journal_bytes(), bytes, "at {store_ms} ms");
     }
 }
 
@@ -192,15 +192,15 @@ fn size_limit_drops_the_oldest_changes_from_the_disk() {
     for revision in 1..=600 {
         let compact = v1::CompactRequest { target: Some(v1::compact_request::Target::Revision(revision)) };
         run(&machine, &[stamped(Command::Put(put(b"a", &[7; 2000]))), Command::Compact(compact).into()]);
-        assert!(machine.current().history_bytes() <= LIMIT);
+        assert!(machine.current().journal_bytes() <= LIMIT);
     }
     run(&machine, &[stamped(Command::Put(put(b"b", &vec![7; 200_000])))]);
     let (changes, begin) = read_all(&machine, b"a", b"b");
     assert!(changes.len() >= 30, "a change above the limit drops nothing of other rules");
     assert_eq!(begin.revision, 600 - changes.len() as u64);
-    assert!(machine.current().history_evicted_bytes() > 2_000_000);
-    machine.history().reclaim(0).blocking_recv().unwrap().unwrap();
-    assert!(machine.history().usage().table_bytes < 200_000 + 2 * LIMIT);
+    assert!(machine.current().journal_evicted_bytes() > 2_000_000);
+    machine.versions().reclaim(0).blocking_recv().unwrap().unwrap();
+    assert!(machine.versions().usage().table_bytes < 200_000 + 2 * LIMIT);
 }
 
 #[test]
@@ -221,7 +221,7 @@ fn erased_value_leaves_the_history_and_the_files() {
     let directory = tempfile::tempdir().unwrap();
     let machine = open(directory.path());
     let is_on_disk = || {
-        machine.history().reclaim(0).blocking_recv().unwrap().unwrap();
+        machine.versions().reclaim(0).blocking_recv().unwrap().unwrap();
         let files = std::fs::read_dir(directory.path()).unwrap();
         let mut contents = files.filter_map(|file| std::fs::read(file.unwrap().path()).ok());
         contents.any(|content| content.windows(7).any(|bytes| bytes == b"hunter2"))
@@ -290,7 +290,7 @@ fn every_restore_leaves_a_gap_that_survives_a_restart() {
     let machine = open(directory.path());
     run(&machine, &[admin(keep(b"c/", 1_000_000)), stamped(Command::Put(put(b"c/a", b"1")))]);
     let mut restored = Vec::new();
-    for hours in 1..=HISTORY_GAPS_MAX as u64 + 1 {
+    for hours in 1..=JOURNAL_GAPS_MAX as u64 + 1 {
         let time = Duration::from_millis(NOON_MS + hours * 3_600_000);
         restored.push(machine.begin_epoch(time, Revision(0), position(1), Bytes::new()).unwrap().revision.get());
     }

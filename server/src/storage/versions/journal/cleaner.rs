@@ -45,7 +45,7 @@ pub(in crate::storage::versions) struct JournalGarbage {
 
 impl JournalCleaner {
     pub(in crate::storage::versions) fn new(at_open: &StoreState) -> Self {
-        let slots = (0..).take_while(|slot| at_open.uses_history && u64::from(*slot) < limits::HISTORY_RULES_MAX);
+        let slots = (0..).take_while(|slot| at_open.uses_journal && u64::from(*slot) < limits::HISTORY_RULES_MAX);
         let expired = slots.map(|slot| (slot, Sweep::from_start(slot))).collect();
         let mut cleaner = Self { summary: None, expired, erased_through: 0, erasing: Vec::new() };
         cleaner.note_written(at_open, &[]);

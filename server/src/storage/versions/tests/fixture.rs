@@ -21,7 +21,7 @@ fn final_state() -> StoreState {
         uses_etcd_commands: false,
         uses_auth: false,
         uses_counters: false,
-        uses_history: false,
+        uses_journal: false,
         journal: None,
     }
 }

@@ -13,7 +13,7 @@ use tokio::sync::oneshot;
 
 use super::{Progress, Shared, WriteBehind};
 use crate::storage::StorageError;
-use crate::storage::space::{HistoryUsage, defrag_budget_bytes};
+use crate::storage::space::{VersionsUsage, defrag_budget_bytes};
 use crate::storage::{disk_bytes, disk_space};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
@@ -89,7 +89,7 @@ impl WriteBehind {
         });
     }
 
-    pub(in super::super) fn usage(&self) -> HistoryUsage {
+    pub(in super::super) fn usage(&self) -> VersionsUsage {
         let database = &self.shared.database;
         // Data moves from the writer's buffers (`pending_bytes`) to tables, directly or through a memtable. The sizes
         // are read in that order, so data that moves meanwhile counts twice instead of not at all.
@@ -97,7 +97,7 @@ impl WriteBehind {
         let unwritten_bytes = pending_bytes + database.memtable_bytes();
         let table_bytes = database.table_bytes();
         let temporary_bytes = disk_bytes(database.path()).saturating_sub(table_bytes);
-        HistoryUsage { table_bytes, unwritten_bytes, temporary_bytes, deletion_bytes: 0 }
+        VersionsUsage { table_bytes, unwritten_bytes, temporary_bytes, deletion_bytes: 0 }
     }
 }
 
@@ -252,27 +252,27 @@ mod tests {
     #[test]
     fn defragmentation_needs_disk_space_only_for_live_records() {
         let directory = tempfile::tempdir().unwrap();
-        let history = with_garbage(&directory);
-        assert!(history.usage().table_bytes > 4 * MIB);
-        let mut progress = history.shared.progress.lock();
-        assert!(history.shared.check_space(&mut progress, MIB / 2).is_err());
-        assert!(history.shared.check_space(&mut progress, 2 * MIB).is_ok());
+        let versions = with_garbage(&directory);
+        assert!(versions.usage().table_bytes > 4 * MIB);
+        let mut progress = versions.shared.progress.lock();
+        assert!(versions.shared.check_space(&mut progress, MIB / 2).is_err());
+        assert!(versions.shared.check_space(&mut progress, 2 * MIB).is_ok());
         // The counter includes garbage that RocksDB's own compactions freed long ago.
         progress.defrag.garbage_bytes = 4 * MIB;
-        assert!(history.shared.check_space(&mut progress, MIB / 2).is_err());
+        assert!(versions.shared.check_space(&mut progress, MIB / 2).is_err());
     }
 
     #[test]
     fn reclaim_reports_corrupt_table_without_blocking_writes() {
         let directory = tempfile::tempdir().unwrap();
-        let history = with_garbage(&directory);
+        let versions = with_garbage(&directory);
         let files = fs::read_dir(directory.path()).unwrap().map(|file| file.unwrap().path());
         let tables = files.filter(|path| path.extension().is_some_and(|extension| extension == "sst"));
         let table = tables.max_by_key(|path| path.metadata().unwrap().len()).unwrap();
         File::options().write(true).open(table).unwrap().write_all_at(b"bit rot", MIB).unwrap();
 
-        assert!(matches!(history.reclaim(0).blocking_recv().unwrap(), Err(StorageError::Corrupt { .. })));
-        let (database, mut batch) = (&history.shared.database, WriteBatch::default());
+        assert!(matches!(versions.reclaim(0).blocking_recv().unwrap(), Err(StorageError::Corrupt { .. })));
+        let (database, mut batch) = (&versions.shared.database, WriteBatch::default());
         assert!(database.corruption.is_set());
         batch.put(b"\xfflater", b"");
         database.write(batch).unwrap();
@@ -296,24 +296,24 @@ mod tests {
         let (database, mut state) = Database::open(directory.path()).unwrap();
         state.compacted = state.compacted.next();
         let limits = BufferLimits { table_bytes: 1 << 20, ..BufferLimits::default() };
-        let history = WriteBehind::start(Arc::new(database), &state, limits).unwrap();
-        let mut progress = history.shared.progress.lock();
-        history.shared.progressed.wait_while(&mut progress, |progress| progress.defrag.is_gc_pending);
+        let versions = WriteBehind::start(Arc::new(database), &state, limits).unwrap();
+        let mut progress = versions.shared.progress.lock();
+        versions.shared.progressed.wait_while(&mut progress, |progress| progress.defrag.is_gc_pending);
         let has_begun = !progress.defrag.has_old_garbage;
-        assert!(has_begun || history.shared.is_worth_defragmenting(&mut progress));
+        assert!(has_begun || versions.shared.is_worth_defragmenting(&mut progress));
     }
 
     #[test]
     fn the_first_reclaim_after_a_restart_frees_the_garbage_of_earlier_compactions() {
         let directory = tempfile::tempdir().unwrap();
-        let history = with_garbage(&directory);
+        let versions = with_garbage(&directory);
         let reclaim = || {
-            history.reclaim(MIB).blocking_recv().unwrap().unwrap();
-            history.usage().table_bytes / MIB
+            versions.reclaim(MIB).blocking_recv().unwrap().unwrap();
+            versions.usage().table_bytes / MIB
         };
         assert_eq!(reclaim(), 4, "nothing was compacted");
         // Simulates the restart of a compacted history whose garbage is estimated at 0 bytes.
-        history.shared.progress.lock().defrag = DefragState { is_gc_pending: false, ..DefragState::new(true, 0) };
+        versions.shared.progress.lock().defrag = DefragState { is_gc_pending: false, ..DefragState::new(true, 0) };
         assert_eq!(reclaim(), 1);
     }
 }
