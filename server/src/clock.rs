@@ -5,7 +5,7 @@ use std::time::Duration;
 pub(crate) use d_engine_common::clock::Moment;
 
 /// The wall clock, as the time since 1970. It can jump, so elections and leases must not be timed by it. It is used:
-/// - for displayed dates, such as that of a backup, and to limit the rate of a log message;
+/// - for displayed dates, such as that of a backup;
 /// - to expire login tokens and JWTs;
 /// - to tell which of two restores from a backup is the later one;
 /// - for clients to check their own clocks against the cluster's.

@@ -7,9 +7,13 @@
 //!
 //! In names, a *call* is a request, and a *pause* is an interval or a backoff.
 
+mod log_rate;
+
 use std::time::Duration;
 
 use d_engine_proto::limits as protocol;
+
+pub(crate) use log_rate::LogRateLimit;
 
 /// Bytes of an encoded request, its keys and values included.
 #[expect(clippy::cast_possible_truncation, reason = "asserted below")]
@@ -376,6 +380,10 @@ pub(crate) const SLOW_CALL_LOG_PAUSE: Duration = Duration::from_secs(10);
 
 /// Shortest interval between two log lines of a warning that every retry, or every request from a peer, would repeat.
 pub(crate) const REPEATED_WARNING_LOG_PAUSE: Duration = Duration::from_secs(60);
+
+/// Shortest interval between two log lines about one kind of denial. It is enough to find all denied clients over time,
+/// and no client can flood the log.
+pub(crate) const DENIAL_LOG_PAUSE: Duration = Duration::from_secs(1);
 
 /// Operations in flight on one pipeline. At this limit, the server stops reading the stream.
 pub(crate) const PIPELINE_OPERATIONS_MAX: usize = 16_384;

@@ -56,7 +56,7 @@ pub(crate) use pipeline::{GRPC_ENVELOPE_BYTES, Pipeline, ResponseBatch, Response
 pub(crate) use read::responses::{MemoryPermit, ResponseMemory, ResponsePools, SMALL_RESPONSE_BYTES_MAX};
 
 use crate::consensus::{Consensus, FatalError, LeaderInfo, StartError};
-use crate::limits::RANGES_AT_ONCE_MAX;
+use crate::limits::{DENIAL_LOG_PAUSE, LogRateLimit, RANGES_AT_ONCE_MAX};
 use crate::metrics::Metrics;
 use crate::state_machine::kv::{KvStateMachine, Store};
 use crate::tls::OwnCertificates;
@@ -162,8 +162,8 @@ struct Inner {
     consistency_checker: ConsistencyChecker,
     backups: Backups,
     password_auth: PasswordAuth,
-    /// The Unix second at which the authentication dry run last logged a request.
-    dry_run_logged_at: AtomicU64,
+    /// For the requests that the authentication dry run logs.
+    dry_run_log_limit: LogRateLimit,
     /// Unset: there is no audit log.
     audit_log: OnceLock<AuditLog>,
     /// Unset if JWT authentication is disabled.
@@ -249,7 +249,7 @@ impl Engine {
                 consistency_checker,
                 backups,
                 password_auth,
-                dry_run_logged_at: AtomicU64::new(0),
+                dry_run_log_limit: LogRateLimit::new(DENIAL_LOG_PAUSE),
                 audit_log: OnceLock::new(),
                 jwt_verifier: OnceLock::new(),
                 certificates: OnceLock::new(),

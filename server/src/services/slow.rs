@@ -3,17 +3,14 @@
 //! While a disk is slow, every write is slow. So each method logs at most one line per period, with the number of
 //! suppressed lines. Other slow methods, such as the read of a huge range, still get their own line.
 
-use std::collections::BTreeMap;
 use std::iter::once;
-use std::mem;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use d_engine_common::text;
-use parking_lot::Mutex;
 use tracing::field::display;
 
 use super::methods::LONG_RUNNING_METHODS;
-use crate::limits::SLOW_CALL_LOG_PAUSE;
+use crate::limits::{LogRateLimit, SLOW_CALL_LOG_PAUSE};
 use crate::tls::ConnectionInfo;
 
 /// The methods besides [`LONG_RUNNING_METHODS`] that take long by design.
@@ -33,11 +30,8 @@ const EXPECTED_SLOW: [&str; 13] = [
     "v3lockpb.Lock/Lock",
 ];
 
-/// For each method, when it may next log a line, and how many slow requests were suppressed since its last line.
-type RateLimits = BTreeMap<&'static str, (Instant, u64)>;
-
-/// Shared by all nodes of a process, like the log itself.
-static RATE_LIMITS: Mutex<RateLimits> = Mutex::new(RateLimits::new());
+/// By method. Shared by all nodes of a process, like the log itself.
+static LIMIT: LogRateLimit<&str> = LogRateLimit::new(SLOW_CALL_LOG_PAUSE);
 
 /// Requests to one method with the same result, each of which took [`SLOW_CALL`](crate::limits::SLOW_CALL) or longer.
 pub(super) struct SlowRequests {
@@ -57,7 +51,8 @@ impl SlowRequests {
         if LONG_RUNNING_METHODS.contains(&method) || EXPECTED_SLOW.contains(&method) {
             return;
         }
-        let Some(left_out) = check_rate_limit(&mut RATE_LIMITS.lock(), method, count, Instant::now()) else { return };
+        // The logged request itself is not left out.
+        let Some(left_out) = LIMIT.count(method, count).map(|count| count.saturating_sub(1)) else { return };
         let from = caller.and_then(|caller| caller.address).map(display);
         let identity = caller.and_then(|caller| caller.identity.as_deref());
         // Names the client by its certificate's subject, or by the first alternative name if the subject is empty.
@@ -68,33 +63,10 @@ impl SlowRequests {
     }
 }
 
-/// Counts `count` slow requests to a method. If a line may be logged now, returns how many other requests were
-/// suppressed.
-fn check_rate_limit(rate_limits: &mut RateLimits, method: &'static str, count: u64, now: Instant) -> Option<u64> {
-    let (next_line_at, suppressed) = rate_limits.entry(method).or_insert((now, 0));
-    *suppressed += count;
-    if now < *next_line_at {
-        return None;
-    }
-    *next_line_at = now + SLOW_CALL_LOG_PAUSE;
-    // The logged request itself is not suppressed.
-    Some(mem::take(suppressed).saturating_sub(1))
-}
-
 #[cfg(test)]
 mod tests {
     use super::super::methods::{ETCD_METHODS, METHODS};
     use super::*;
-
-    #[test]
-    fn slow_request_log_is_rate_limited_per_method() {
-        let (mut rate_limits, now) = (RateLimits::new(), Instant::now());
-        // `Some(n)`: log a line, which reports `n` suppressed requests. `None`: log nothing.
-        assert_eq!(check_rate_limit(&mut rate_limits, "Kv/Put", 3, now), Some(2));
-        assert_eq!(check_rate_limit(&mut rate_limits, "Kv/Put", 5, now), None);
-        assert_eq!(check_rate_limit(&mut rate_limits, "Kv/Range", 1, now), Some(0));
-        assert_eq!(check_rate_limit(&mut rate_limits, "Kv/Put", 1, now + SLOW_CALL_LOG_PAUSE), Some(5));
-    }
 
     #[test]
     fn expected_slow_methods_exist() {

@@ -6,12 +6,11 @@
 
 use std::fmt;
 use std::net::IpAddr;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use d_engine_common::net::{TcpStream, is_same_host};
 
-use crate::clock::unix_time;
 use crate::config::RaftNodeConfig;
+use crate::limits::{DENIAL_LOG_PAUSE, LogRateLimit};
 
 pub(crate) const SECURE_OR_INSECURE: &str = "secure the cluster with TLS and credentials, which `d-engine init` \
      creates, or start every node with --insecure (access.insecure, D_ENGINE_INSECURE=true) to serve all hosts without \
@@ -76,11 +75,10 @@ impl Exposure {
 }
 
 impl HostDenial {
-    /// Logs the denial, unless one was logged in this second: any host can cause denials.
+    /// Logs the denial, unless another was just logged: any host can cause denials.
     pub(crate) fn log(self, from: Option<IpAddr>) {
-        static LOGGED_AT: AtomicU64 = AtomicU64::new(0);
-        let now = unix_time().as_secs();
-        if LOGGED_AT.swap(now, Ordering::Relaxed) != now {
+        static LIMIT: LogRateLimit = LogRateLimit::new(DENIAL_LOG_PAUSE);
+        if LIMIT.should_log() {
             tracing::warn!(from = from.map(tracing::field::display), "denied a request: {self}");
         }
     }

@@ -9,8 +9,8 @@ use openraft::async_runtime::watch::WatchReceiver;
 use super::bootstrap::{CLONE_FOUND, may_return_to_former_address, membership_records_addresses};
 use super::manager::MembershipTask;
 use crate::config::EtcdMemberInfo;
-use crate::consensus::peers::RateLimitedWarning;
 use crate::consensus::types::Member;
+use crate::limits::LogRateLimit;
 
 /// The advice for a member that has moved while the cluster has no leader that could record the new address.
 pub(crate) const MOVE_WITHOUT_QUORUM: &str = "start the other members; or, only if the process at the old address is \
@@ -45,7 +45,7 @@ impl MembershipTask {
     pub(super) async fn verify_announcement(
         &self,
         announced: Announcement,
-        warning: &RateLimitedWarning,
+        warning: &LogRateLimit,
     ) -> Option<Announcement> {
         let recorded =
             self.raft.metrics().borrow_watched().membership_config.membership().get_node(&announced.id).cloned();

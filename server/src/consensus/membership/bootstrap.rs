@@ -37,8 +37,9 @@ use crate::config::consensus::Timings;
 use crate::consensus::election::{Leadership, Role};
 use crate::consensus::failure::{MembershipRefused, StopRecord};
 use crate::consensus::log::{Log, Raft};
-use crate::consensus::peers::{LocalIdentity, Peers, RateLimitedWarning};
+use crate::consensus::peers::{LocalIdentity, Peers};
 use crate::consensus::types::{Member, StoredMembership};
+use crate::limits::LogRateLimit;
 use crate::storage::FileIoGate;
 
 const HELLO_PERIOD: Duration = Duration::from_millis(100);
@@ -79,7 +80,7 @@ pub(crate) struct Bootstrap {
     pub(crate) stop_record: StopRecord,
     /// This node's peer address in the membership, while this process responds there and not at its configured address.
     pub(crate) retained_peer_address: Mutex<Option<String>>,
-    pub(crate) address_warning: RateLimitedWarning,
+    pub(crate) address_warning: LogRateLimit,
     pub(crate) self_replacement: Arc<SelfReplacement>,
     pub(crate) waiting_reason: Mutex<Option<String>>,
 }
@@ -129,7 +130,7 @@ impl Bootstrap {
         let mut period = HELLO_PERIOD;
         let mut stage = HandshakeStage::Starting;
         let mut has_met_cluster = false;
-        let missing_warning = RateLimitedWarning::default();
+        let missing_warning = LogRateLimit::default();
         loop {
             let Some(local_membership) = self.local_membership(&raft).await else { return Ok(()) };
             if local_membership.is_member && local_membership.may_self_replace {

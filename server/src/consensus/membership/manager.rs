@@ -35,10 +35,10 @@ use crate::consensus::cluster::ClusterView;
 use crate::consensus::election::{DiskRollbackTracker, Failover, Leadership, LeadershipTransfer};
 use crate::consensus::failure::FatalError;
 use crate::consensus::log::Raft;
-use crate::consensus::peers::{Peers, RateLimitedWarning};
+use crate::consensus::peers::Peers;
 use crate::consensus::requests::Forwarding;
 use crate::consensus::types::{Member, watch_server_state};
-use crate::limits::MEMBER_CHANGES_WAITING_MAX;
+use crate::limits::{LogRateLimit, MEMBER_CHANGES_WAITING_MAX};
 use crate::metrics::{ChangeOutcome, Metrics};
 use crate::state_machine::StateMachine;
 
@@ -176,7 +176,7 @@ impl MembershipTask {
         // The queued announcements were checked against at least this version of the state machine.
         let mut checked_version = 0;
         let mut successors = ReplacementQueue::default();
-        let announcement_warning = RateLimitedWarning::default();
+        let announcement_warning = LogRateLimit::default();
         // The task of the current change. It returns false if the next automatic change should back off.
         let mut in_progress: Option<tokio::task::JoinHandle<bool>> = None;
         let mut backoff_until = Instant::now();

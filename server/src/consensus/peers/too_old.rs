@@ -11,8 +11,8 @@ use d_engine_proto::v1;
 use parking_lot::Mutex;
 use tonic::Status;
 
-use super::repeated_warning::RateLimitedWarning;
 use crate::feature_level::FeatureLevel;
+use crate::limits::LogRateLimit;
 
 /// Why a node is rejected, and the remedy. It follows the node's name. A node that was upgraded too early says this of
 /// every other member, and stopping one of those to upgrade it could cost the cluster its quorum.
@@ -42,7 +42,7 @@ pub(crate) struct TooOldNodes(Mutex<BTreeMap<String, TooOldNode>>);
 struct TooOldNode {
     id: u32,
     process: u64,
-    warning: RateLimitedWarning,
+    warning: LogRateLimit,
 }
 
 impl TooOldNodes {

@@ -25,7 +25,7 @@ use tokio::time::Instant;
 use super::flow::ProposalFlow;
 use super::proposal::{EntryBudget, Proposal, ProposalLoad};
 use super::window::{FlowControlWindow, WINDOW_COST_MIN};
-use crate::limits::{ENTRIES_IN_FLIGHT_MAX, SLOW_CALL_LOG_PAUSE};
+use crate::limits::{ENTRIES_IN_FLIGHT_MAX, LogRateLimit, SLOW_CALL_LOG_PAUSE};
 
 /// A flow with at most this cost pending is light: about 30 small puts. Also the most that a heavy flow may take in one
 /// *turn*: each time that it is chosen to add commands to an entry.
@@ -81,7 +81,7 @@ pub(super) struct Queue {
     in_flight: InFlight,
     /// Until when the log counts as shared between light and heavy flows, which lowers the target queueing delay.
     shared_until: Option<Instant>,
-    backlog_logged_at: Option<Instant>,
+    backlog_log_limit: LogRateLimit,
 }
 
 struct Backlog {
@@ -130,7 +130,7 @@ impl InFlight {
 
 impl Queue {
     pub(super) fn new(bytes_max: usize) -> Self {
-        Self { bytes_max, ..Self::default() }
+        Self { bytes_max, backlog_log_limit: LogRateLimit::new(SLOW_CALL_LOG_PAUSE), ..Self::default() }
     }
 
     pub(super) fn bytes(&self) -> usize {
@@ -262,11 +262,7 @@ impl Queue {
         if !backlog.proposals.is_empty() {
             self.arrivals += 1;
             self.turns.insert((backlog.virtual_finish_time(), self.arrivals), flow);
-            let now = reservation.created_at;
-            if now >= backlog.since + BACKLOG_TIME_LOGGED
-                && self.backlog_logged_at.is_none_or(|backlog_logged_at| now >= backlog_logged_at + SLOW_CALL_LOG_PAUSE)
-            {
-                self.backlog_logged_at = Some(now);
+            if reservation.created_at >= backlog.since + BACKLOG_TIME_LOGGED && self.backlog_log_limit.should_log() {
                 tracing::info!(
                     client = %flow,
                     "a client sends more writes than the cluster can commit at once; they are queued, and other \

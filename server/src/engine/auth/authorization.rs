@@ -18,7 +18,6 @@
 
 use std::future::ready;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use d_engine_common::guard;
 use d_engine_proto::LeaseId;
@@ -27,7 +26,6 @@ use d_engine_proto::v1::{self, AccessMode, operation::Request};
 use tokio::time::Instant;
 
 use super::caller::Caller;
-use crate::clock::unix_time;
 use crate::engine::operation::keys_of;
 use crate::engine::{Deadline, Engine, EngineError};
 use crate::limits::CALL_TIMEOUT_DEFAULT;
@@ -140,9 +138,7 @@ impl Engine {
         match (author, file_decision) {
             (Err(denied), None) if is_dry_run => {
                 self.inner.metrics.count_dry_run_denial();
-                // One line per second is enough to find all such clients over time, and cannot flood the log.
-                let now = unix_time().as_secs();
-                if self.inner.dry_run_logged_at.swap(now, Ordering::Relaxed) != now {
+                if self.inner.dry_run_log_limit.should_log() {
                     let (address, by) = (caller.address(), caller.name_and_auth_method(store.auth_store()).1);
                     tracing::warn!(?address, by, reason = %denied, "dry run: this request will be denied once authentication is enabled");
                 }

@@ -11,7 +11,8 @@ use crate::consensus::failure::{MembershipRefused, StopReason};
 use crate::consensus::membership::handshake::{
     HandshakeStage, HelloOutcome, HelloResponses, HelloResult, HelloRound, LocalMembership,
 };
-use crate::consensus::peers::{Peers, RateLimitedWarning, TOO_OLD, is_too_old};
+use crate::consensus::peers::{Peers, TOO_OLD, is_too_old};
+use crate::limits::LogRateLimit;
 use crate::state_machine::are_state_machines_compatible;
 
 impl Bootstrap {
@@ -198,7 +199,7 @@ impl Bootstrap {
 fn process_response(
     round: &HelloRound<'_>,
     peers: &Peers,
-    address_warning: &RateLimitedWarning,
+    address_warning: &LogRateLimit,
     id: u32,
     address: &str,
     hello: &v1::HelloResponse,

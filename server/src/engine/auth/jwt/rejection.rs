@@ -1,17 +1,9 @@
 //! Why a JWT is rejected. Operators see the reason in the log and the audit log; the client does not.
 
-use std::collections::HashMap;
 use std::mem::{Discriminant, discriminant};
 use std::net::IpAddr;
-use std::sync::LazyLock;
-use std::time::Duration;
 
-use parking_lot::Mutex;
-
-use crate::clock::Moment;
-
-/// The shortest time between two log lines with the same kind of reason.
-const LOG_INTERVAL_MIN: Duration = Duration::from_secs(1);
+use crate::limits::{DENIAL_LOG_PAUSE, LogRateLimit};
 
 /// Why a JWT is rejected. No message contains the token or its signature.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -60,13 +52,9 @@ impl JwtRejection {
     /// one kind hides no other.
     pub(in crate::engine) fn log(&self, address: Option<IpAddr>) {
         // The rate limit is global, because all nodes in a process share the log that it protects.
-        static LOGGED_AT: LazyLock<Mutex<HashMap<Discriminant<JwtRejection>, Moment>>> = LazyLock::new(Mutex::default);
-        let (now, mut logged_at) = (Moment::now(), LOGGED_AT.lock());
-        if logged_at.get(&discriminant(self)).is_some_and(|last| now.since(*last) < LOG_INTERVAL_MIN) {
-            return;
+        static LIMIT: LogRateLimit<Discriminant<JwtRejection>> = LogRateLimit::new(DENIAL_LOG_PAUSE);
+        if LIMIT.should_log_about(discriminant(self)) {
+            tracing::warn!(address = address.map(tracing::field::display), reason = %self, "rejected a JWT");
         }
-        logged_at.insert(discriminant(self), now);
-        drop(logged_at);
-        tracing::warn!(address = address.map(tracing::field::display), reason = %self, "rejected a JWT");
     }
 }
