@@ -1,15 +1,13 @@
 //! Incoming connections: the handshake, the identity of the caller, and the log of rejections.
 
-use std::collections::HashMap;
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use d_engine_common::net::TcpStream;
 use d_engine_common::tls;
-use parking_lot::Mutex;
 use rustls::pki_types::CertificateDer;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, Interest, Ready};
 use tokio_rustls::TlsAcceptor;
@@ -17,18 +15,14 @@ use tokio_rustls::server::TlsStream;
 use tokio_util::either::Either;
 
 use super::material::TlsMaterial;
-use super::peer_port::PeerCertRules;
+use super::port::{Callers, PeerPort};
 use super::rejection::{CertificateRejection, capture_client_certificate};
 use super::stream::RevocableStream;
 use super::{CertificateIdentity, ConnectionInfo, Tls};
-use crate::clock::Moment;
 use crate::config::ClientIdentity;
-use crate::limits::{TLS_ALERT_TIME_MAX, TLS_HANDSHAKE_TIME_MAX, TLS_LOG_LINES_MAX, TLS_LOG_PAUSE};
+use crate::limits::{TLS_ALERT_TIME_MAX, TLS_HANDSHAKE_TIME_MAX};
 
 pub(crate) type MaybeTlsStream = Either<RevocableStream<Box<TlsStream<TcpStream>>>, TcpStream>;
-
-/// When each message was last logged, by client address and text. Entries expire after [`TLS_LOG_PAUSE`].
-pub(super) type RecentLogLines = Mutex<HashMap<(Option<IpAddr>, String), Moment>>;
 
 impl Tls {
     /// Performs the TLS handshake on an accepted connection within [`TLS_HANDSHAKE_TIME_MAX`], or rejects the
@@ -43,7 +37,7 @@ impl Tls {
         let handshake = async {
             match FirstByte::of(&mut tcp).await {
                 FirstByte::Closed => return Ok(None),
-                FirstByte::PlainText if self.config.allow_plain => return Ok(Some(Either::Right(tcp))),
+                FirstByte::PlainText if self.port.allows_plain() => return Ok(Some(Either::Right(tcp))),
                 FirstByte::PlainText | FirstByte::Tls => {}
             }
             let acceptor = TlsAcceptor::from(Arc::clone(&material.server));
@@ -55,11 +49,12 @@ impl Tls {
             Some(Ok(None)) => None,
             Some(Ok(Some(Either::Left(stream)))) => {
                 let presented_chain = stream.get_ref().1.peer_certificates();
-                let identity = match &self.options.peer_port {
-                    Some(peer_rules) => Some(
-                        self.identify_peer(&material, peer_rules, presented_chain.unwrap_or_default(), from).await?,
-                    ),
-                    None => presented_chain.and_then(|chain| self.restrict_names(material.identify(chain)?)),
+                let identity = match &self.port.callers {
+                    Callers::Peers(port) => {
+                        Some(self.identify_peer(&material, port, presented_chain.unwrap_or_default(), from).await?)
+                    }
+                    Callers::Clients(port) => presented_chain
+                        .and_then(|chain| restrict_names(material.identify(chain)?, port.client_identity)),
                 };
                 let chain = presented_chain.unwrap_or_default().to_vec();
                 let stream = RevocableStream::new(stream, chain, self.revocation_lists.as_ref());
@@ -67,7 +62,7 @@ impl Tls {
             }
             Some(Ok(Some(Either::Right(tcp)))) => {
                 let what = "accepted a connection without TLS, because tls.allow_plain is true";
-                if self.is_within_log_rate_limit(from, what) {
+                if self.log_limit.should_log_about((from.map(|from| from.ip()), what.to_owned())) {
                     tracing::info!(from = from.map(tracing::field::display), "{what}");
                 }
                 Some((Either::Right(tcp), None))
@@ -86,31 +81,18 @@ impl Tls {
 
     /// Whether the other end of an accepted connection has presented a certificate that this port has verified.
     pub(crate) fn has_verified_certificate(&self, stream: &TlsStream<TcpStream>) -> bool {
-        let accepts_any_peer = self.options.peer_port.is_some() && self.config.self_signed;
-        !accepts_any_peer && stream.get_ref().1.peer_certificates().is_some()
-    }
-
-    /// Removes the names that `tls.client_identity` excludes from a client's identity. A peer keeps all its names.
-    /// `None`: with this setting, certificates do not identify clients.
-    fn restrict_names(&self, identity: CertificateIdentity) -> Option<CertificateIdentity> {
-        match self.config.client_identity {
-            _ if identity.is_peer => Some(identity),
-            ClientIdentity::AllNames => Some(identity),
-            ClientIdentity::CommonName => Some(CertificateIdentity { alt_names: Vec::new(), ..identity }),
-            ClientIdentity::None => None,
-        }
+        !self.port.accepts_any_peer() && stream.get_ref().1.peer_certificates().is_some()
     }
 
     /// Authenticates a member that has connected to the peer port. Logs any other caller, and returns `None` for it.
     async fn identify_peer(
         &self,
         material: &TlsMaterial,
-        peer_rules: &PeerCertRules,
+        PeerPort { rules, client_key_pair }: &PeerPort,
         chain: &[CertificateDer<'_>],
         from: Option<SocketAddr>,
     ) -> Option<CertificateIdentity> {
-        // Self-signed certificates only encrypt and prove no identity, so every caller counts as a peer.
-        if self.config.self_signed {
+        if self.port.accepts_any_peer() {
             return Some(CertificateIdentity { is_peer: true, ..CertificateIdentity::default() });
         }
         let leaf = chain.first()?;
@@ -118,11 +100,11 @@ impl Tls {
         let checked = async {
             // The handshake has checked the CA, but that CA may also issue client certificates. So a peer's certificate
             // must also be valid for a server, unless members connect with a separate client certificate.
-            match peer_rules.client_cert_file {
-                Some(_) => peer_rules.check_allowed_names(leaf)?,
+            match client_key_pair {
+                Some(_) => rules.check_allowed_names(leaf)?,
                 None => material.check_peer_chain(chain)?,
             }
-            let source_check = peer_rules.check_source_address(leaf, from, self.members_by_ip.get());
+            let source_check = rules.check_source_address(leaf, from, self.members_by_ip.get());
             let result = tokio::time::timeout(TLS_HANDSHAKE_TIME_MAX, source_check).await;
             result.unwrap_or_else(|_| Err("DNS did not resolve its names in time".to_owned()))
         };
@@ -146,7 +128,7 @@ impl Tls {
             return Ok(());
         }
         let presented = identity.map_or_else(|| "no certificate".to_owned(), |identity| identity.to_string());
-        let needed = match &self.config.peer_name {
+        let needed = match self.port.peer_name() {
             Some(name) => format!("a certificate for the name {name} from a CA in tls.peer_ca_file"),
             None => "tls.peer_ca_file and tls.peer_name, which are not set on this node".to_owned(),
         };
@@ -157,29 +139,27 @@ impl Tls {
 
     fn record_rejection(&self, from: Option<SocketAddr>, problem: &str) {
         self.metrics.tls_refused();
-        if self.is_within_log_rate_limit(from, problem) {
+        if self.log_limit.should_log_about((from.map(|from| from.ip()), problem.to_owned())) {
             let from = from.map_or_else(|| "unknown".to_owned(), |from| from.to_string());
-            let port = if self.options.peer_port.is_some() { "peer" } else { "client" };
+            let port = if self.port.is_only_for_peers() { "peer" } else { "client" };
             // `peer_name` is set only on a port that clients and peers share, where the caller may be either. Any other
             // port uses etcd's wording, which operators search for.
-            match self.config.peer_name {
+            match self.port.peer_name() {
                 Some(_) => tracing::warn!(from, problem, "rejected a connection or peer request"),
                 None => tracing::warn!(from, problem, "rejected connection on {port} endpoint"),
             }
         }
     }
+}
 
-    /// Rate-limits log lines by address and text. Clients retry constantly, and one client's lines must not suppress
-    /// another's. Returns whether the line may be logged now, and if so, records it as logged.
-    pub(super) fn is_within_log_rate_limit(&self, from: Option<SocketAddr>, what: &str) -> bool {
-        let (now, mut recent) = (Moment::now(), self.recent_log_lines.lock());
-        recent.retain(|_, logged| now.since(*logged) < TLS_LOG_PAUSE);
-        let line = (from.map(|from| from.ip()), what.to_owned());
-        let is_within_log_rate_limit = recent.len() < TLS_LOG_LINES_MAX && !recent.contains_key(&line);
-        if is_within_log_rate_limit {
-            recent.insert(line, now);
-        }
-        is_within_log_rate_limit
+/// Removes the names that `tls.client_identity` excludes from a client's identity. A peer keeps all its names.
+/// `None`: with this setting, certificates do not identify clients.
+fn restrict_names(identity: CertificateIdentity, setting: ClientIdentity) -> Option<CertificateIdentity> {
+    match setting {
+        _ if identity.is_peer => Some(identity),
+        ClientIdentity::AllNames => Some(identity),
+        ClientIdentity::CommonName => Some(CertificateIdentity { alt_names: Vec::new(), ..identity }),
+        ClientIdentity::None => None,
     }
 }
 

@@ -16,7 +16,7 @@ use tokio::sync::watch;
 use super::connection::ConnectionInfo;
 use super::error::TlsError;
 use super::identity::CertificateIdentity;
-use crate::config::{TlsConfig, parse_toml};
+use crate::config::parse_toml;
 use crate::metrics::Metrics;
 use crate::state_machine::kv::{KeyOrRange, KeyPermission, RequiredPermission};
 
@@ -52,10 +52,9 @@ pub(crate) struct AccessFilePermissions {
 }
 
 impl AccessFile {
-    pub(crate) fn load(config: &TlsConfig) -> Result<Option<Arc<Self>>, TlsError> {
-        let Some(path) = config.access_file.clone() else { return Ok(None) };
-        let current = ArcSwap::from_pointee(read(&path)?);
-        Ok(Some(Arc::new(Self { path, current, changes: watch::Sender::new(()), last_failure: Mutex::default() })))
+    pub(crate) fn load(path: &Path) -> Result<Arc<Self>, TlsError> {
+        let (path, current) = (path.to_owned(), ArcSwap::from_pointee(read(path)?));
+        Ok(Arc::new(Self { path, current, changes: watch::Sender::new(()), last_failure: Mutex::default() }))
     }
 
     /// Makes the next [`reload`](Self::reload) log its error, even if the same error was logged before.
@@ -91,12 +90,7 @@ impl AccessFile {
 }
 
 fn read(path: &Path) -> Result<Acl, TlsError> {
-    let invalid = |problem: String, remedy: &'static str| TlsError {
-        key: "tls.access_file",
-        path: path.to_owned(),
-        problem,
-        remedy,
-    };
+    let invalid = |problem: String, remedy| TlsError::new("tls.access_file", path.to_owned(), problem.into(), remedy);
     let read_remedy = "name a TOML file that this user can read";
     let bytes = std::fs::read(path).map_err(|error| invalid(format!("cannot be read: {error}"), read_remedy))?;
     let content = text::decode(&bytes).map_err(|error| invalid(error.to_string(), read_remedy))?;
@@ -200,7 +194,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("access.toml");
         std::fs::write(&path, text).unwrap();
-        let file = AccessFile::load(&TlsConfig { access_file: Some(path), ..TlsConfig::default() })?.unwrap();
+        let file = AccessFile::load(&path)?;
         let identity = CertificateIdentity {
             subject: format!("CN={common_name}"),
             common_name: Some(common_name.to_owned()),

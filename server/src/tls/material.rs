@@ -1,7 +1,7 @@
 //! Loads a port's certificates, keys and CAs, and validates them together. A certificate without its key, or one that
 //! peers would reject, is never used.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 
 use d_engine_common::text;
@@ -20,20 +20,19 @@ use x509_cert::Certificate;
 use x509_cert::der::Decode;
 use x509_cert::time::{Time, Validity};
 
-use super::PortOptions;
 use super::error::{
-    CERT_FILE, CLIENT_CA_FILE, CRL_FILE, KEY_FILE, PEER_CA_FILE, PEER_CLIENT_CERT_FILE, REMEDY_MATCHING_KEY,
-    REMEDY_NEW_CERTIFICATES, REMEDY_RENEW_CA, REMEDY_RENEW_OR_FIX_CLOCK, REMEDY_VALID_CRL, TlsError,
-    describe_certificate_error, tls_error,
+    Problem, REMEDY_NEW_CERTIFICATES, REMEDY_RENEW_CA, REMEDY_RENEW_OR_FIX_CLOCK, REMEDY_VALID_CRL, TlsError,
+    describe_certificate_error,
 };
 use super::expiry::ChainExpiry;
-use super::files::{LoadPurpose, TlsFileContents, read, warn_if_key_is_readable};
+use super::files::{KeyPairContents, LoadPurpose, TlsFileContents, warn_if_key_is_readable};
 use super::identity::CertificateIdentity;
 use super::peer_port::PeerCertRules;
+use super::port::{Callers, ClientPort, KeyPairFiles, PeerPort, Port, TlsFile};
 use super::rejection::CertificateRejection;
 use super::revocation::{RevocationLists, Verifier};
 use super::self_signed::AcceptAnyServer;
-use crate::config::{ClientAuth, TlsConfig};
+use crate::config::ClientAuth;
 
 /// A port's validated certificates, and the rustls configurations built from them.
 pub(super) struct TlsMaterial {
@@ -46,7 +45,7 @@ pub(super) struct TlsMaterial {
     validity: Validity,
     /// The earliest expiry among this port's certificates and their CAs, as [`TlsFileContents::earliest_expiry`]
     /// returns it.
-    pub(super) earliest_expiry: (ChainExpiry, Option<&'static str>),
+    pub(super) earliest_expiry: (ChainExpiry, &'static str),
     /// A probable misconfiguration that does not prevent the files from being used.
     pub(super) warning: Option<TlsError>,
 }
@@ -69,21 +68,15 @@ pub(super) enum PeerAuth {
 
 impl TlsMaterial {
     /// Reads the files, and checks them. With `LoadPurpose::Serve`, this may also save a new self-signed certificate.
-    pub(super) fn read(config: &TlsConfig, options: &PortOptions, purpose: LoadPurpose) -> Result<Self, TlsError> {
-        let contents = TlsFileContents::read_or_generate(config, options, purpose);
-        contents
-            .and_then(|contents| Self::build(contents, config, options))
-            .map_err(|error| error.with_setting_names_of_port(options))
+    pub(super) fn read(port: &Port, purpose: LoadPurpose) -> Result<Self, TlsError> {
+        Self::build(TlsFileContents::read_or_generate(port, purpose)?, port)
     }
 
-    pub(super) fn build(
-        contents: TlsFileContents,
-        config: &TlsConfig,
-        options: &PortOptions,
-    ) -> Result<Self, TlsError> {
+    pub(super) fn build(contents: TlsFileContents, port: &Port) -> Result<Self, TlsError> {
+        let cert_file = &port.key_pair.certificate;
         let mut provider = CRYPTO_PROVIDER.clone();
         let mut versions = vec![&TLS13, &TLS12];
-        if let Some(allowed) = &config.tls12_cipher_suites {
+        if let Some(allowed) = &port.tls12_cipher_suites {
             provider.cipher_suites.retain(|suite| {
                 suite.tls13().is_some() || allowed.iter().any(|name| suite.suite().as_str() == Some(name))
             });
@@ -93,26 +86,26 @@ impl TlsMaterial {
             }
         }
         let provider = Arc::new(provider);
-        let cert_and_key = certified_key(&contents.certificate, &contents.key, config, &provider)?;
-        let lists = revocation_lists(contents.crl.as_deref(), config)?;
-        let validity = validity(&cert_and_key, config)?;
-        let client_roots = contents.client_ca.as_deref().map(|pem| roots(pem, CLIENT_CA_FILE, &config.client_ca_file));
+        let cert_and_key = certified_key(&contents.key_pair, &port.key_pair, &provider)?;
+        let lists = contents.crl.as_ref().zip(port.crl.as_ref()).map(|(crl, file)| revocation_lists(crl, file));
+        let lists = Arc::new(lists.transpose()?.unwrap_or_default());
+        let validity = validity(&cert_and_key, cert_file)?;
+        let client_roots = contents.client_ca.as_ref().zip(port.client_ca()).map(|(pem, file)| roots(pem, file));
         let client_roots = client_roots.transpose()?;
         // The cases are: a separate peer port with a CA, a shared port, a self-signed peer port, and a port without
         // peers.
-        let peer_tls = match (&contents.peer_ca, &config.peer_name, &options.peer_port) {
-            (Some(pem), _, Some(peer_rules)) => {
-                let roots = roots(pem, PEER_CA_FILE, &config.peer_ca_file)?;
-                Some((peer_port_tls(&roots, peer_rules, &cert_and_key, &contents, config, &lists, &provider)?, roots))
+        let peer_tls = match (contents.peer_ca.as_ref().zip(port.peer_ca.as_ref()), &port.callers) {
+            (Some((pem, file)), Callers::Peers(peer_port)) => {
+                let roots = roots(pem, file)?;
+                Some((peer_port_tls(&roots, peer_port, &cert_and_key, &contents, cert_file, &lists, &provider)?, roots))
             }
-            (Some(pem), Some(name), None) => {
-                let roots = roots(pem, PEER_CA_FILE, &config.peer_ca_file)?;
-                Some((shared_port_peer_tls(&roots, name, &cert_and_key, config, &lists, &provider)?, roots))
+            (Some((pem, file)), Callers::Clients(ClientPort { peer_name: Some(name), .. })) => {
+                let roots = roots(pem, file)?;
+                Some((shared_port_peer_tls(&roots, name, &cert_and_key, cert_file, &lists, &provider)?, roots))
             }
-            (None, _, Some(_)) if config.self_signed => {
-                let outgoing = client_config(Arc::new(AcceptAnyServer), &cert_and_key, &provider).map_err(|error| {
-                    tls_error(CERT_FILE, &config.cert_file, error.to_string(), REMEDY_NEW_CERTIFICATES)
-                })?;
+            (None, _) if port.accepts_any_peer() => {
+                let outgoing = client_config(Arc::new(AcceptAnyServer), &cert_and_key, &provider)
+                    .map_err(|error| cert_file.error(error.to_string(), REMEDY_NEW_CERTIFICATES))?;
                 Some((PeerTls { outgoing, peer_auth: PeerAuth::None }, TrustStore::default()))
             }
             _ => None,
@@ -126,9 +119,9 @@ impl TlsMaterial {
         // suites of the crypto provider have forward secrecy and authenticated encryption.
         let builder = ServerConfig::builder_with_provider(Arc::clone(&provider))
             .with_protocol_versions(&versions)
-            .map_err(|error| tls_error(CERT_FILE, &config.cert_file, error.to_string(), REMEDY_NEW_CERTIFICATES))?;
+            .map_err(|error| cert_file.error(error.to_string(), REMEDY_NEW_CERTIFICATES))?;
         let verifier = (!trusted_roots.is_empty())
-            .then(|| -> Arc<dyn ClientCertVerifier> { Verifier::new(&trusted_roots, &lists, config.client_auth()) });
+            .then(|| -> Arc<dyn ClientCertVerifier> { Verifier::new(&trusted_roots, &lists, port.client_auth()) });
         let builder = match &verifier {
             Some(verifier) => builder.with_client_cert_verifier(Arc::clone(verifier)),
             None => builder.with_no_client_auth(),
@@ -139,14 +132,14 @@ impl TlsMaterial {
         server.session_storage = Arc::new(NoServerSessionStorage {});
         server.send_tls13_tickets = 0;
         let peer_tls = peer_tls.map(|(peer_tls, _)| peer_tls);
-        let warning = untrusted_crl_warning(&lists, &contents, config, options);
-        let earliest_expiry =
-            contents.earliest_expiry().unwrap_or((ChainExpiry { time: validity.not_after, ca: None }, None));
+        let warning = port.crl.as_ref().and_then(|file| untrusted_crl_warning(&lists, &contents, file));
+        let own_expiry = (ChainExpiry { time: validity.not_after, ca: None }, cert_file.setting);
+        let earliest_expiry = contents.earliest_expiry(port).unwrap_or(own_expiry);
         Ok(Self { contents, server: Arc::new(server), verifier, peer_tls, lists, validity, earliest_expiry, warning })
     }
 
-    pub(super) fn log_warnings(&self, config: &TlsConfig, options: &PortOptions) {
-        warn_if_key_is_readable(config, options);
+    pub(super) fn log_warnings(&self, port: &Port) {
+        warn_if_key_is_readable(&port.key_pair.key);
         if let Some(warning) = &self.warning {
             tracing::warn!("{warning}");
         }
@@ -155,14 +148,14 @@ impl TlsMaterial {
     /// Rejects a reloaded certificate that is not valid yet: clients would reject it, so the old one stays in use. If
     /// only this machine's clock is slow, the new certificate is loaded that much later. Startup skips this check,
     /// because there is no other certificate.
-    pub(super) fn check_not_before(&self, config: &TlsConfig) -> Result<(), TlsError> {
+    pub(super) fn check_not_before(&self, cert_file: &TlsFile) -> Result<(), TlsError> {
         let (time, not_before) = (UnixTime::now(), unix_time(self.validity.not_before));
         if not_before.as_secs() <= time.as_secs() {
             return Ok(());
         }
         let problem = describe_certificate_error(&CertificateError::NotValidYetContext { time, not_before });
         let remedy = "it will be loaded at that time; if that time has passed, correct this machine's clock";
-        Err(tls_error(CERT_FILE, &config.cert_file, problem, remedy))
+        Err(cert_file.error(problem, remedy))
     }
 
     /// The identity of a chain that the handshake has verified. It is marked as a peer only on a port that clients and
@@ -190,12 +183,10 @@ impl TlsMaterial {
 
     /// Checks the chain in a PEM file as a handshake would. A port that asks for no certificate accepts every chain.
     pub(super) fn check_client_certificate_file(&self, file: &Path) -> Result<(), TlsError> {
-        const LABEL: &str = "client certificate";
-        let file = Some(file.to_owned());
-        let chain = certificates(&read(LABEL, &file)?.unwrap_or_default(), LABEL, &file)?;
+        let file = TlsFile::new("client certificate", file.to_owned());
+        let chain = certificates(&file.read_pem()?, &file)?;
         let rejection = self.verifier.as_deref().and_then(|verifier| CertificateRejection::predict(verifier, &chain));
-        rejection
-            .map_or(Ok(()), |CertificateRejection { problem, remedy }| Err(tls_error(LABEL, &file, problem, remedy)))
+        rejection.map_or(Ok(()), |CertificateRejection { problem, remedy }| Err(file.error(problem, remedy)))
     }
 }
 
@@ -203,57 +194,51 @@ fn unix_time(time: Time) -> UnixTime {
     UnixTime::since_unix_epoch(time.to_unix_duration())
 }
 
-fn certificates(
-    pem: &[u8],
-    setting: &'static str,
-    path: &Option<PathBuf>,
-) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+fn certificates(pem: &[u8], file: &TlsFile) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     pem::certificates(pem).map_err(|problem| {
         let remedy = match problem {
             PemError::Unexpected(..) => "remove that block, or convert it to a CERTIFICATE block",
             _ => "name a PEM file that begins with -----BEGIN CERTIFICATE-----",
         };
-        tls_error(setting, path, problem.to_string(), remedy)
+        file.error(problem.to_string(), remedy)
     })
 }
 
-fn roots(pem: &[u8], setting: &'static str, path: &Option<PathBuf>) -> Result<TrustStore, TlsError> {
-    TrustStore::new(certificates(pem, setting, path)?).map_err(|error| {
+fn roots(pem: &[u8], file: &TlsFile) -> Result<TrustStore, TlsError> {
+    TrustStore::new(certificates(pem, file)?).map_err(|error| {
         let problem = format!("the file contains an invalid CA certificate: {}", tls::describe(&error));
-        tls_error(setting, path, problem, REMEDY_NEW_CERTIFICATES)
+        file.error(problem, REMEDY_NEW_CERTIFICATES)
     })
 }
 
 fn certified_key(
-    certificate: &[u8],
-    key: &[u8],
-    config: &TlsConfig,
+    contents: &KeyPairContents,
+    KeyPairFiles { certificate, key, remedy_matching_key }: &KeyPairFiles,
     provider: &CryptoProvider,
 ) -> Result<Arc<CertifiedKey>, TlsError> {
-    let chain = certificates(certificate, CERT_FILE, &config.cert_file)?;
-    let key_error = |problem: &str, remedy| tls_error(KEY_FILE, &config.key_file, problem.to_owned(), remedy);
-    let chain_error = |problem: &str, remedy| tls_error(CERT_FILE, &config.cert_file, problem.to_owned(), remedy);
-    tls::certified_key(chain, key, provider).map(Arc::new).map_err(|problem| match problem {
-        KeyProblem::Encrypted => key_error("the private key is encrypted", KeyProblem::DECRYPT),
-        KeyProblem::Unusable(reason) => key_error(&reason, REMEDY_MATCHING_KEY),
-        KeyProblem::Mismatch => key_error("the key does not match tls.cert_file", REMEDY_MATCHING_KEY),
-        KeyProblem::Misordered => chain_error("the certificate chain is in the wrong order", KeyProblem::REORDER),
-        KeyProblem::Certificate(reason) => chain_error(&reason, REMEDY_NEW_CERTIFICATES),
+    let chain = certificates(&contents.certificate, certificate)?;
+    tls::certified_key(chain, &contents.key, provider).map(Arc::new).map_err(|problem| match problem {
+        KeyProblem::Encrypted => key.error("the private key is encrypted", KeyProblem::DECRYPT),
+        KeyProblem::Unusable(reason) => key.error(reason, remedy_matching_key),
+        KeyProblem::Mismatch => {
+            key.error(format!("the key does not match {}", certificate.setting), remedy_matching_key)
+        }
+        KeyProblem::Misordered => certificate.error("the certificate chain is in the wrong order", KeyProblem::REORDER),
+        KeyProblem::Certificate(reason) => certificate.error(reason, REMEDY_NEW_CERTIFICATES),
     })
 }
 
 /// The certificate's validity period. Fails if the certificate has expired.
-fn validity(cert_and_key: &CertifiedKey, config: &TlsConfig) -> Result<Validity, TlsError> {
+fn validity(cert_and_key: &CertifiedKey, cert_file: &TlsFile) -> Result<Validity, TlsError> {
     let leaf = cert_and_key.cert.first().and_then(|leaf| Certificate::from_der(leaf).ok());
     let Some(leaf) = leaf else {
-        let problem = "it is not an X.509 certificate".to_owned();
-        return Err(tls_error(CERT_FILE, &config.cert_file, problem, REMEDY_NEW_CERTIFICATES));
+        return Err(cert_file.error("it is not an X.509 certificate", REMEDY_NEW_CERTIFICATES));
     };
     let validity = *leaf.tbs_certificate().validity();
     let (time, not_after) = (UnixTime::now(), unix_time(validity.not_after));
     if not_after.as_secs() < time.as_secs() {
         let problem = describe_certificate_error(&CertificateError::ExpiredContext { time, not_after });
-        return Err(tls_error(CERT_FILE, &config.cert_file, problem, REMEDY_RENEW_OR_FIX_CLOCK));
+        return Err(cert_file.error(problem, REMEDY_RENEW_OR_FIX_CLOCK));
     }
     Ok(validity)
 }
@@ -264,14 +249,14 @@ fn shared_port_peer_tls(
     roots: &TrustStore,
     peer_name: &str,
     cert_and_key: &Arc<CertifiedKey>,
-    config: &TlsConfig,
+    cert_file: &TlsFile,
     lists: &Arc<RevocationLists>,
     provider: &Arc<CryptoProvider>,
 ) -> Result<PeerTls, TlsError> {
     let invalid = |problem: String| {
         let remedy = "every member needs a certificate for the name tls.peer_name from a CA in tls.peer_ca_file, with \
                       the extended key usages serverAuth and clientAuth";
-        tls_error(CERT_FILE, &config.cert_file, problem, remedy)
+        cert_file.error(problem, remedy)
     };
     let name = ServerName::try_from(peer_name.to_owned()).map_err(|error| invalid(error.to_string()))?;
     let verifier = Verifier::new(roots, lists, ClientAuth::Required);
@@ -287,17 +272,17 @@ fn shared_port_peer_tls(
                 error @ (CertificateError::ExpiredContext { .. } | CertificateError::NotValidYetContext { .. }),
             ) => {
                 let problem =
-                    format!("peers would reject it, or the CA that issued it: {}", describe_certificate_error(error));
-                tls_error(CERT_FILE, &config.cert_file, problem, REMEDY_RENEW_OR_FIX_CLOCK)
+                    describe_certificate_error(error).context("peers would reject it, or the CA that issued it");
+                cert_file.error(problem, REMEDY_RENEW_OR_FIX_CLOCK)
             }
             rustls::Error::InvalidCertificate(cause) => {
-                let error = invalid(format!("peers would reject it: {}", tls::describe(&error)));
-                let remedy = match (cause, IssuerProblem::of(cause)) {
+                let mut error = invalid(format!("peers would reject it: {}", tls::describe(&error)));
+                error.remedy = match (cause, IssuerProblem::of(cause)) {
                     (CertificateError::Revoked, _) => "install a certificate for a new key",
                     (_, Some(IssuerProblem::Expired(..) | IssuerProblem::NotValidYet(..))) => REMEDY_RENEW_CA,
                     _ => error.remedy,
                 };
-                TlsError { remedy, ..error }
+                error
             }
             _ => invalid(format!("peers would reject it: {}", tls::describe(&error))),
         })?;
@@ -313,61 +298,51 @@ fn shared_port_peer_tls(
 /// As [`shared_port_peer_tls`], for a separate peer port.
 fn peer_port_tls(
     roots: &TrustStore,
-    peer_rules: &PeerCertRules,
+    PeerPort { rules, client_key_pair }: &PeerPort,
     cert_and_key: &Arc<CertifiedKey>,
     contents: &TlsFileContents,
-    config: &TlsConfig,
+    cert_file: &TlsFile,
     lists: &Arc<RevocationLists>,
     provider: &Arc<CryptoProvider>,
 ) -> Result<PeerTls, TlsError> {
-    let invalid = |problem: String| {
+    let invalid = |problem: Problem| {
         let remedy = "every member needs a certificate for its peer host from a CA in peer.ca_file, with the extended \
                       key usages serverAuth and clientAuth";
-        tls_error(CERT_FILE, &config.cert_file, format!("peers would reject it: {problem}"), remedy)
+        cert_file.error(problem.context("peers would reject it"), remedy)
     };
     let verifier = Verifier::new(roots, lists, ClientAuth::Required);
     let check_as_client = |client: &CertifiedKey| match CertificateRejection::predict(&*verifier, &client.cert) {
         Some(rejection) => Err(rejection.problem),
-        None => client.cert.first().map_or(Ok(()), |leaf| peer_rules.check_allowed_names(leaf)),
+        None => client.cert.first().map_or(Ok(()), |leaf| rules.check_allowed_names(leaf)).map_err(Problem::from),
     };
-    peer_rules.check_server_chain_and_names(&cert_and_key.cert, roots).map_err(invalid)?;
-    let client_key = match &contents.peer_client {
+    rules.check_server_chain_and_names(&cert_and_key.cert, roots).map_err(|problem| invalid(problem.into()))?;
+    let client_key = match contents.peer_client.as_ref().zip(client_key_pair.as_ref()) {
         None => check_as_client(cert_and_key).map(|()| Arc::clone(cert_and_key)).map_err(invalid)?,
-        Some((certificate, key)) => {
-            let (cert_file, key_file) = (peer_rules.client_cert_file.clone(), peer_rules.client_key_file.clone());
-            let files = TlsConfig { cert_file, key_file, ..TlsConfig::default() };
-            let client_cert_and_key =
-                certified_key(certificate, key, &files, provider).map_err(TlsError::for_peer_client)?;
+        Some((contents, files)) => {
+            let client_cert_and_key = certified_key(contents, files, provider)?;
             check_as_client(&client_cert_and_key).map_err(|problem| {
                 let remedy = "name a certificate from a CA in peer.ca_file, with the extended key usage clientAuth";
-                tls_error(PEER_CLIENT_CERT_FILE, &files.cert_file, format!("peers would reject it: {problem}"), remedy)
+                files.certificate.error(problem.context("peers would reject it"), remedy)
             })?;
             client_cert_and_key
         }
     };
-    let outgoing = client_config(verifier, &client_key, provider).map_err(|error| invalid(error.to_string()))?;
-    Ok(PeerTls { outgoing, peer_auth: PeerAuth::Rules(peer_rules.clone(), roots.clone()) })
+    let outgoing = client_config(verifier, &client_key, provider).map_err(|error| invalid(error.to_string().into()))?;
+    Ok(PeerTls { outgoing, peer_auth: PeerAuth::Rules(rules.clone(), roots.clone()) })
 }
 
-fn revocation_lists(file: Option<&[u8]>, config: &TlsConfig) -> Result<Arc<RevocationLists>, TlsError> {
-    let lists = file.map(RevocationLists::parse).transpose();
-    let lists = lists.map_err(|error| tls_error(CRL_FILE, &config.crl_file, error.to_string(), REMEDY_VALID_CRL))?;
-    Ok(Arc::new(lists.unwrap_or_default()))
+fn revocation_lists(contents: &[u8], file: &TlsFile) -> Result<RevocationLists, TlsError> {
+    RevocationLists::parse(contents).map_err(|error| file.error(error.to_string(), REMEDY_VALID_CRL))
 }
 
 /// Reports a revocation list whose issuer is not a trusted CA. This is only a warning, because the issuer may be an
 /// intermediate CA that clients present.
-fn untrusted_crl_warning(
-    lists: &RevocationLists,
-    contents: &TlsFileContents,
-    config: &TlsConfig,
-    options: &PortOptions,
-) -> Option<TlsError> {
+fn untrusted_crl_warning(lists: &RevocationLists, contents: &TlsFileContents, crl_file: &TlsFile) -> Option<TlsError> {
     let files = contents.client_ca.iter().chain(&contents.peer_ca);
     let issuer = lists.untrusted_issuer(files.flat_map(|file| pem::certificates(file).unwrap_or_default()))?;
     let problem = format!("the list of `{}` belongs to no CA that this port trusts", text::visible(&issuer));
     let remedy = "unless that is an intermediate CA, install the list of the CA that has issued the certificates";
-    Some(tls_error(CRL_FILE, &config.crl_file, problem, remedy).with_setting_names_of_port(options))
+    Some(crl_file.error(problem, remedy))
 }
 
 fn client_config(

@@ -20,7 +20,7 @@ pub(crate) struct OwnCertificates(Vec<(CertificateRequirements, Arc<Tls>)>);
 impl OwnCertificates {
     pub(crate) fn new(config: &RaftNodeConfig, tls: &NodeTls) -> Self {
         let requirements = |tls: &Tls| {
-            if tls.options.peer_port.is_some() {
+            if tls.port.is_only_for_peers() {
                 CertificateRequirements::peers(config)
             } else {
                 CertificateRequirements::clients(config)
@@ -31,9 +31,9 @@ impl OwnCertificates {
 
     /// Describes the first certificate that has expired.
     pub(crate) fn describe_expired(&self) -> Option<String> {
-        self.0.iter().find_map(|(CertificateRequirements { key, callers, .. }, tls)| {
-            let (expiry, expiring_setting) = &tls.current.load().earliest_expiry;
-            let (key, time) = (expiring_setting.unwrap_or(key), expiry.time);
+        self.0.iter().find_map(|(CertificateRequirements { callers, .. }, tls)| {
+            let (expiry, key) = &tls.current.load().earliest_expiry;
+            let time = expiry.time;
             (expiry.unix_seconds() < UnixTime::now().as_secs()).then(|| match &expiry.ca {
                 None => format!("the certificate from {key} expired at {time}, so {callers} cannot connect: renew it"),
                 Some(ca) => format!(
@@ -49,7 +49,7 @@ impl OwnCertificates {
         let found = self
             .0
             .iter()
-            .filter_map(|(requirements, tls)| requirements.check(&tls.current.load().contents.certificate));
+            .filter_map(|(requirements, tls)| requirements.check(&tls.current.load().contents.key_pair.certificate));
         found.reduce(|first, second| format!("{first}; {second}"))
     }
 

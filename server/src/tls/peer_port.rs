@@ -11,7 +11,6 @@
 //!   the source IP address, a member that this node last reached at that address, or a DNS name that resolves to it.
 
 use std::net::{IpAddr, SocketAddr};
-use std::path::PathBuf;
 
 use d_engine_common::net;
 use d_engine_common::tls::{TrustStore, Usage, describe};
@@ -36,9 +35,6 @@ pub(super) struct PeerCertRules {
     allowed_hosts: Vec<String>,
     /// The hosts of the initial members; `None` if the source of a connection is not verified.
     member_hosts: Option<Vec<String>>,
-    /// The separate certificate with which this node connects to peers. `None`: it presents its server certificate.
-    pub(super) client_cert_file: Option<PathBuf>,
-    pub(super) client_key_file: Option<PathBuf>,
 }
 
 impl PeerCertRules {
@@ -48,8 +44,6 @@ impl PeerCertRules {
             allowed_common_names: config.peer.allowed_common_names.clone(),
             allowed_hosts: config.peer.allowed_hosts.clone(),
             member_hosts: config.peer.verify_source.then(|| hosts.collect()),
-            client_cert_file: config.peer.client_cert_file.clone(),
-            client_key_file: config.peer.client_key_file.clone(),
         }
     }
 

@@ -14,7 +14,7 @@ use x509_cert::ext::pkix::BasicConstraints;
 use x509_cert::name::Name;
 use x509_cert::{Certificate, TbsCertificate, Version};
 
-use super::error::{REMEDY_RENEW_CA, describe_certificate_error};
+use super::error::{Problem, REMEDY_RENEW_CA, describe_certificate_error};
 
 /// The sizes of an RSA modulus that the crypto provider verifies.
 const RSA_BITS: RangeInclusive<usize> = 2048..=8192;
@@ -45,18 +45,18 @@ pub(super) async fn capture_client_certificate<T>(
 }
 
 pub(super) struct CertificateRejection {
-    pub(super) problem: String,
+    pub(super) problem: Problem,
     pub(super) remedy: &'static str,
 }
 
 impl CertificateRejection {
     pub(super) fn explain(leaf: &CertificateDer<'_>, error: &Error) -> Self {
         let Ok(certificate) = Certificate::from_der(leaf) else {
-            return Self { problem: "it is not a well-formed X.509 certificate".to_owned(), remedy: REMEDY_REISSUE };
+            return Self { problem: "it is not a well-formed X.509 certificate".into(), remedy: REMEDY_REISSUE };
         };
         let leaf = certificate.tbs_certificate();
         let (reason, remedy) = explain_unsupported(leaf).unwrap_or_else(|| explain_unverified(leaf, error));
-        Self { problem: format!("subject {}: {reason}", display_name(leaf.subject())), remedy }
+        Self { problem: reason.context(&format!("subject {}", display_name(leaf.subject()))), remedy }
     }
 
     /// Predicts whether a handshake would reject a chain, assuming that the client has its private key.
@@ -74,12 +74,12 @@ impl CertificateRejection {
 }
 
 /// The problem and the remedy, if rustls rejects the certificate whichever CA has signed it.
-fn explain_unsupported(leaf: &TbsCertificate) -> Option<(String, &'static str)> {
+fn explain_unsupported(leaf: &TbsCertificate) -> Option<(Problem, &'static str)> {
     if leaf.version() != Version::V3 {
-        return Some(("it has X.509 version 1 or 2, which cannot be verified".to_owned(), REMEDY_REISSUE));
+        return Some(("it has X.509 version 1 or 2, which cannot be verified".into(), REMEDY_REISSUE));
     }
     if matches!(leaf.get_extension::<BasicConstraints>(), Ok(Some((_, BasicConstraints { ca: true, .. })))) {
-        return Some(("it is a CA certificate, which cannot identify a client".to_owned(), REMEDY_REISSUE));
+        return Some(("it is a CA certificate, which cannot identify a client".into(), REMEDY_REISSUE));
     }
     let key = leaf.subject_public_key_info();
     let algorithm = Any::encode_from(&key.algorithm).ok()?;
@@ -87,35 +87,35 @@ fn explain_unsupported(leaf: &TbsCertificate) -> Option<(String, &'static str)> 
         let modulus_and_exponent = Vec::<UintRef<'_>>::from_der(key.subject_public_key.raw_bytes()).ok()?;
         let modulus = modulus_and_exponent.first()?.as_bytes();
         let bits = 8 * modulus.len() - modulus.first()?.leading_zeros() as usize;
-        return (!RSA_BITS.contains(&bits)).then(|| (format!("its RSA key has {bits} bits"), REMEDY_NEW_KEY));
+        return (!RSA_BITS.contains(&bits)).then(|| (format!("its RSA key has {bits} bits").into(), REMEDY_NEW_KEY));
     }
     let verifiers = CRYPTO_PROVIDER.signature_verification_algorithms.all;
     let is_known = verifiers.iter().any(|verifier| algorithm.value() == &*verifier.public_key_alg_id());
-    (!is_known).then(|| ("the type of its key is not supported".to_owned(), REMEDY_NEW_KEY))
+    (!is_known).then(|| ("the type of its key is not supported".into(), REMEDY_NEW_KEY))
 }
 
 /// The problem and the remedy for a supported certificate whose verification failed with `error`.
-fn explain_unverified(leaf: &TbsCertificate, error: &Error) -> (String, &'static str) {
+fn explain_unverified(leaf: &TbsCertificate, error: &Error) -> (Problem, &'static str) {
     let issuer = display_name(leaf.issuer());
     let Error::InvalidCertificate(error) = error else {
-        return (d_engine_common::tls::describe(error), REMEDY_REISSUE);
+        return (d_engine_common::tls::describe(error).into(), REMEDY_REISSUE);
     };
     match error {
         CertificateError::UnknownIssuer => (
-            format!("its issuer {issuer} is not trusted"),
+            format!("its issuer {issuer} is not trusted").into(),
             "add that CA to this port's CA file, or append the intermediate CAs to the client's certificate file",
         ),
-        CertificateError::Revoked => ("it or its issuer is revoked".to_owned(), "issue a certificate for a new key"),
+        CertificateError::Revoked => ("it or its issuer is revoked".into(), "issue a certificate for a new key"),
         CertificateError::ExpiredContext { .. } | CertificateError::NotValidYetContext { .. } => {
             (describe_certificate_error(error), "renew the certificate, or correct this machine's clock")
         }
         CertificateError::BadSignature => (
-            format!("the signature of its issuer {issuer}, or that of the client, is not valid"),
+            format!("the signature of its issuer {issuer}, or that of the client, is not valid").into(),
             "check that the trusted CA of that name has issued it, and that an RSA CA has at least 2048 bits",
         ),
         CertificateError::UnsupportedSignatureAlgorithmContext { .. }
         | CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext { .. } => (
-            "it or its issuer is signed with an algorithm that is not supported, such as SHA-1".to_owned(),
+            "it or its issuer is signed with an algorithm that is not supported, such as SHA-1".into(),
             "sign it again with SHA-256",
         ),
         error => {

@@ -29,7 +29,7 @@ use crate::cluster::{
     ApplyGate, PausableStore, TEST_TIMEOUT, consensus_config, engine_config, listen, member, pause_apply,
     pause_apply_from, plain_port, stable_config, until, until_plans_are_accepted,
 };
-use crate::config::{AuditScope, TlsConfig};
+use crate::config::AuditScope;
 use crate::consensus::Consensus;
 use crate::engine::{Deadline, Engine, EngineConfig, JwtVerifier};
 use crate::metrics::Metrics;
@@ -204,7 +204,7 @@ impl Member {
             JwtVerifier::load(&path("jwt.pem"), &config.access, engine.consensus().file_io_gate().clone()).unwrap(),
         );
         std::fs::write(path("access.toml"), ACCESS_FILE).unwrap();
-        let file = AccessFile::load(&TlsConfig { access_file: Some(path("access.toml")), ..TlsConfig::default() });
+        let file = AccessFile::load(&path("access.toml"));
 
         let (draining, deadlines) = (watch::Sender::new(false), DeadlinePolicy::new(TEST_TIMEOUT));
         let services = |authenticator: Authenticator| {
@@ -219,7 +219,7 @@ impl Member {
                 .prepare()
                 .into_axum_router()
         };
-        let port = services(Authenticator::new(engine.clone(), file.unwrap()));
+        let port = services(Authenticator::new(engine.clone(), Some(file.unwrap())));
         let in_process = services(Authenticator::in_process(engine.clone()));
         let (stop, stopped) = oneshot::channel::<()>();
         let shutdown = async {
