@@ -17,9 +17,8 @@ use d_engine_common::text;
 
 use super::file_system::{DirectoryLock, create_dir_durably, io_error, list_entries, lock_directory};
 use super::layout::{
-    CLUSTER_REPLACED_FILE, CORRUPT_FILE, DIVERGED_FILE, FORCED_NEW_CLUSTER_FILE, FORMER_INCARNATIONS_FILE,
-    LEASE_EXTENSION_FILE, LOG_CONFLICT_FILE, LOG_DIRECTORY, NEW_CLUSTER_FILE, PEER_FEATURE_LEVELS_FILE,
-    QUARANTINE_DIRECTORY, RESTORED_AT_FILE, ROLLED_BACK_FILE, SNAPSHOT_DIRECTORY, STATE_DIRECTORY, etcd_marker,
+    CORRUPT_FILE, LOG_DIRECTORY, Lifetime, QUARANTINE_DIRECTORY, SNAPSHOT_DIRECTORY, etcd_marker,
+    state_generation_number,
 };
 use super::versions::is_installed_generation;
 use super::{StorageError, crash_points};
@@ -88,9 +87,8 @@ fn lock(root: &Path) -> Result<Vec<DirectoryLock>, StorageError> {
 /// Moves whatever is left of the node's data into `quarantine.partial`, and renames that to `quarantine`.
 fn finish(root: &Path) -> Result<(), StorageError> {
     let partial = root.join(PARTIAL_DIRECTORY);
-    for name in
-        list_entries(root)?.iter().map(DirEntry::file_name).filter(|name| name.to_str().is_some_and(is_node_data_name))
-    {
+    let names = list_entries(root)?.into_iter().map(|entry| entry.file_name());
+    for name in names.filter(|name| Lifetime::of(&name.to_string_lossy()) == Lifetime::Data) {
         crash_points::reach("quarantine/moving")?;
         let path = root.join(&name);
         // A `state.NUMBER` directory that the node did not create by installing a snapshot is an operator's copy, which
@@ -131,33 +129,6 @@ fn is_mount_point(error: &io::Error) -> bool {
     matches!(error.kind(), ErrorKind::ResourceBusy | ErrorKind::CrossesDevices)
 }
 
-/// Whether an entry of the data directory is moved with the node's data. Other files, such as an audit log or the
-/// peers' addresses, stay in use.
-pub(super) fn is_node_data_name(name: &str) -> bool {
-    state_generation_number(name).is_some()
-        || RELOCATABLE.contains(&name)
-        || [
-            STATE_DIRECTORY,
-            DIVERGED_FILE,
-            CORRUPT_FILE,
-            NEW_CLUSTER_FILE,
-            ROLLED_BACK_FILE,
-            LOG_CONFLICT_FILE,
-            RESTORED_AT_FILE,
-            FORCED_NEW_CLUSTER_FILE,
-            FORMER_INCARNATIONS_FILE,
-            CLUSTER_REPLACED_FILE,
-            PEER_FEATURE_LEVELS_FILE,
-            LEASE_EXTENSION_FILE,
-        ]
-        .contains(&name)
-}
-
-/// The number of the generation `state.NUMBER`.
-fn state_generation_number(name: &str) -> Option<u64> {
-    name.strip_prefix(STATE_DIRECTORY)?.strip_prefix('.')?.parse().ok()
-}
-
 /// Moves the contents of a directory that cannot be renamed into its own `quarantine` subdirectory.
 fn move_contents(directory: &Path) -> Result<(), StorageError> {
     let aside = directory.join(QUARANTINE_DIRECTORY);
@@ -191,6 +162,7 @@ fn sync_directory(directory: &Path) -> Result<(), StorageError> {
 mod tests {
     use super::*;
     use crate::storage::crash_points::tests::interrupted;
+    use crate::storage::layout::ROLLED_BACK_FILE;
 
     const FILES: [&str; 5] = ["log/FORMAT", "log/1.segment", "state/FORMAT", "state.2/FORMAT", "snapshots/one"];
 
@@ -254,6 +226,19 @@ mod tests {
         fs::write(root.path().join(ROLLED_BACK_FILE), "corrupt").unwrap();
         move_aside(root.path(), "").unwrap();
         assert!(!root.path().join(ROLLED_BACK_FILE).exists());
+    }
+
+    /// Otherwise the emptied node could form a cluster, or lose its peers while DNS fails.
+    #[test]
+    fn markers_of_the_node_stay() {
+        let root = tempfile::tempdir().unwrap();
+        fill(root.path(), "");
+        let markers = ["FORMER_MEMBER", "PEER_ADDRESSES", "CLOSED_BY_DEFAULT"].map(|name| root.path().join(name));
+        for marker in &markers {
+            fs::write(marker, "").unwrap();
+        }
+        move_aside(root.path(), "").unwrap();
+        assert!(markers.iter().all(|marker| marker.exists()));
     }
 
     #[test]

@@ -18,11 +18,7 @@ use std::path::{Path, PathBuf};
 
 use super::etcd_marker::{self, ETCD_MEMBER_DIRECTORY};
 use super::replacement::{self, MOVING_DIRECTORY};
-use super::{
-    BACKUP_STAGING_DIRECTORY, CLOSED_BY_DEFAULT_FILE, ETCD_MODE_FILE, FORMER_MEMBER_FILE, LOG_DIRECTORY,
-    PEER_ADDRESSES_FILE,
-};
-use crate::storage::quarantine::is_node_data_name;
+use super::{BACKUP_STAGING_DIRECTORY, ETCD_MODE_FILE, LOG_DIRECTORY, Lifetime};
 use crate::storage::{StorageError, crash_points, create_dir_durably, io_error, lock_directory};
 
 const NESTED_NAME: &str = "d-engine";
@@ -93,9 +89,8 @@ pub(crate) fn move_data_into_member_directory(root: &Path) -> Result<(), Storage
 /// or snapshot, which the node deletes when it starts.
 fn belongs_to_node(name: &str) -> bool {
     // `.new` and `.tmp` are the suffixes of entries that were not completely written.
-    is_node_data_name(name.strip_suffix(".new").unwrap_or(name))
-        || [PEER_ADDRESSES_FILE, FORMER_MEMBER_FILE, CLOSED_BY_DEFAULT_FILE, BACKUP_STAGING_DIRECTORY]
-            .contains(&name.trim_end_matches(".tmp"))
+    Lifetime::of(name.strip_suffix(".new").unwrap_or(name)) != Lifetime::Directory
+        || name.trim_end_matches(".tmp") == BACKUP_STAGING_DIRECTORY
 }
 
 #[cfg(test)]

@@ -14,9 +14,8 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use super::etcd_marker::ETCD_MEMBER_DIRECTORY;
-use super::{LOG_DIRECTORY, effective_data_directory, has_log};
+use super::{LOG_DIRECTORY, Lifetime, effective_data_directory, has_log};
 use crate::storage::file_system::list_entries;
-use crate::storage::quarantine::is_node_data_name;
 use crate::storage::{StorageError, crash_points, create_dir_durably, io_error, lock_directory};
 
 const PARTIAL_DIRECTORY: &str = "replacement.partial";
@@ -100,7 +99,7 @@ pub(super) fn move_matching_entries(from: &Path, is_wanted: fn(&str) -> bool, in
 /// Whether an entry is replaced: etcd's `member` directory, or the node's log, state, snapshots and marker files. Other
 /// entries, such as an audit log, stay.
 fn is_data(name: &str) -> bool {
-    name == ETCD_MEMBER_DIRECTORY || is_node_data_name(name)
+    name == ETCD_MEMBER_DIRECTORY || Lifetime::of(name) == Lifetime::Data
 }
 
 fn entries(directory: &Path, is_wanted: fn(&str) -> bool) -> Result<Vec<PathBuf>, StorageError> {
