@@ -51,13 +51,13 @@ impl From<protocol::Reply> for Reply {
 }
 
 /// Encodes a key and its value.
-pub fn key_value(kv: KeyValue) -> v1::KeyValue {
+pub fn key_value(KeyValue { key, value, create_revision, mod_revision, version, lease }: KeyValue) -> v1::KeyValue {
     v1::KeyValue {
-        key: kv.key,
-        value: kv.value,
-        create_revision: kv.create_revision.get(),
-        mod_revision: kv.mod_revision.get(),
-        version: kv.version,
-        lease: kv.lease.map_or(0, LeaseId::get),
+        key,
+        value,
+        create_revision: create_revision.get(),
+        mod_revision: mod_revision.get(),
+        version,
+        lease: lease.map_or(0, LeaseId::get),
     }
 }

@@ -17,8 +17,9 @@ pub(crate) async fn range(
     let cursor = String::from_utf8_lossy(&cursor);
     let paging = Paging { limit_is_total: !limit_per_page, through_compaction };
     let (page, cursor) = client.request_page(request.unwrap_or_default(), &cursor, paging, timeout).await?;
+    let v1::RangeResponse { header, kvs, count: _, more: _, next: _ } = page;
     let cursor = cursor.unwrap_or_default();
-    Ok(ClientReply::Page(Page { header: page.header, kvs: page.kvs, cursor, ..Page::default() }))
+    Ok(ClientReply::Page(Page { header, kvs, cursor, ..Page::default() }))
 }
 
 pub(crate) async fn history(
@@ -29,7 +30,8 @@ pub(crate) async fn history(
     let request = v1::HistoryRequest { range, read, after_revision, limit, ..v1::HistoryRequest::default() };
     let cursor = String::from_utf8_lossy(&cursor);
     let (page, cursor) = client.request_history_page(request, &cursor, !limit_per_page, timeout).await?;
-    let v1::HistoryResponse { header, changes, begin, .. } = page;
+    // The cursor replaces `next_page`. `HistoryPage` has no field for the gaps, so only Rust clients see them.
+    let v1::HistoryResponse { header, changes, begin, next_page: _, gaps: _ } = page;
     let (begin, cursor) = (Some(begin.unwrap_or_default()), cursor.unwrap_or_default());
     Ok(ClientReply::HistoryPage(HistoryPage { header, changes, begin, cursor }))
 }

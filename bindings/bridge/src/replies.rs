@@ -54,10 +54,11 @@ pub(crate) fn status(status: NodeStatus) -> v1::StatusResponse {
 
 pub(crate) fn cache_update(changes: Vec<CacheChange>) -> ClientReply {
     let revision = changes.last().map_or(0, |change| change.revision.get());
-    let events = changes.into_iter().map(|CacheChange { key, before: previous, after, revision, .. }| match after {
-        Some(kv) => watch_event(&WatchEvent::Put { kv, previous }),
-        None => watch_event(&WatchEvent::Delete { key, revision, previous }),
-    });
+    let events =
+        changes.into_iter().map(|CacheChange { key, before: previous, after, revision, merged: _ }| match after {
+            Some(kv) => watch_event(&WatchEvent::Put { kv, previous }),
+            None => watch_event(&WatchEvent::Delete { key, revision, previous }),
+        });
     ClientReply::Update(Update { revision, events: events.collect() })
 }
 

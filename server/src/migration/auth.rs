@@ -82,10 +82,10 @@ impl EtcdAuth {
         let (mut auth, mut auth_revision) = (Self { is_enabled: false, users: Vec::new(), roles: BTreeMap::new() }, 1);
         for record in records {
             match v1::StoredAccess::decode(&record[..])?.record {
-                Some(Record::Switch(switch)) => {
-                    (auth.is_enabled, auth_revision) = (switch.mode() == AccessMode::On, switch.access_revision);
+                Some(Record::Switch(v1::StoredSwitch { mode, access_revision, last_number: _ })) => {
+                    (auth.is_enabled, auth_revision) = (mode == i32::from(AccessMode::On), access_revision);
                 }
-                Some(Record::User(v1::StoredUser { name, roles, passwords, .. })) => {
+                Some(Record::User(v1::StoredUser { name, roles, passwords, since: _ })) => {
                     let options = Some(etcd::UserAddOptions { no_password: passwords.is_empty() });
                     auth.users.push(User { name, password: Bytes::new(), roles, options });
                 }

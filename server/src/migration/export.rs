@@ -18,7 +18,9 @@ use super::bolt::writer::{BoltWriter, PageLayout};
 use super::extension::{self, BackupExtension, Fingerprint};
 use super::source::EtcdLease;
 use crate::backup::{Archive, Backup, BackupError, BackupOutput, io_error};
-use crate::storage::versions::{CheckpointReader, KeyVersion, RecordKey, SortedRuns, VersionStore};
+use crate::storage::versions::{
+    CheckpointReader, KeyVersion, RecordKey, SortedRuns, StoreState, VersionNumbers, VersionStore,
+};
 
 /// The result of [`convert_to_etcd`].
 #[derive(Clone, Debug)]
@@ -82,7 +84,26 @@ fn write(
     layout: Option<PageLayout>,
     out: impl Write,
 ) -> Result<(PageLayout, Vec<String>), BackupError> {
-    let state = checkpoint.state();
+    // No `..`: a new field must be exported, or left out on purpose.
+    let StoreState {
+        revision,
+        compacted,
+        last_lease,
+        last_session,
+        // etcd has no history rules, so they and their journal are not exported.
+        journal: _,
+        // The manifest has the epoch.
+        epoch: _,
+        // A restore begins a new log, in a new cluster.
+        position: _,
+        store_time: _,
+        membership: _,
+        // Exported as the feature level.
+        uses_etcd_commands: _,
+        uses_auth: _,
+        uses_counters: _,
+        uses_journal: _,
+    } = *checkpoint.state();
     let mut writer = BoltWriter::begin(out, layout.unwrap_or_default()).map_err(write_error)?;
 
     let (mut change_count, mut last_revision, mut sub_revision) = (0, Revision(0), 0);
@@ -98,9 +119,9 @@ fn write(
     // etcdutl takes the store's revision from the last entry of this bucket, even with `--bump-revision`. So if the
     // current revision is greater than that of the last change, an empty tombstone records it. Revision 1 needs
     // none, because an empty etcd store starts there.
-    if state.revision > last_revision.max(Revision(1)) {
+    if revision > last_revision.max(Revision(1)) {
         let (sub_revision, is_deletion) = (0, true);
-        writer.put(revision_key(state.revision, sub_revision, is_deletion), Vec::new()).map_err(write_error)?;
+        writer.put(revision_key(revision, sub_revision, is_deletion), Vec::new()).map_err(write_error)?;
     }
     writer.end_bucket("key").map_err(write_error)?;
 
@@ -108,8 +129,9 @@ fn write(
     let (mut fingerprint, mut auth_records) = (Fingerprint::new(change_count, last_revision), BTreeMap::new());
     checkpoint.for_each_record(|key, record| match key {
         RecordKey::Lease(id) => {
-            // etcd reads only `id` and `ttl`.
-            let v1::StoredLease { ttl_ms, of_one_key, .. } = v1::StoredLease::decode(record).map_err(invalid)?;
+            // etcd reads only `id` and `ttl`. A restored lease begins its TTL again.
+            let v1::StoredLease { ttl_ms, of_one_key, deadline_ns: _, kept: _ } =
+                v1::StoredLease::decode(record).map_err(invalid)?;
             let (id, ttl) = (id.get().cast_signed(), ttl_ms.div_ceil(1000).cast_signed());
             let (key, value) = (id.to_be_bytes().to_vec(), EtcdLease { id, ttl, ttl_ms, of_one_key }.encode_to_vec());
             fingerprint.add(&key, &value);
@@ -131,17 +153,17 @@ fn write(
         format: extension::FORMAT,
         manifest: v1::ArchiveManifest { files: Vec::new(), ..manifest.clone() },
         fingerprint: fingerprint.finish(),
-        last_lease: state.last_lease.get(),
-        last_session: state.last_session.get(),
-        feature_level: state.feature_level().number(),
+        last_lease: last_lease.get(),
+        last_session: last_session.get(),
+        feature_level: checkpoint.state().feature_level().number(),
         access: auth_records,
     };
     buckets.push((extension::BUCKET, [(extension::KEY, extension.encode_to_vec())].into()));
     // etcd records the last compaction that it began and the last that it finished. Equal values mean none is pending.
     let (sub_revision, is_deletion) = (0, false);
     let compactions = ["finishedCompactRev", "scheduledCompactRev"]
-        .map(|key| (key, revision_key(state.compacted, sub_revision, is_deletion)));
-    buckets.push(("meta", compactions.into_iter().filter(|_| state.compacted > Revision(0)).collect()));
+        .map(|key| (key, revision_key(compacted, sub_revision, is_deletion)));
+    buckets.push(("meta", compactions.into_iter().filter(|_| compacted > Revision(0)).collect()));
     buckets.extend(["alarm", "cluster", "members", "members_removed"].map(|name| (name, BTreeMap::new())));
     for (name, entries) in buckets {
         let written = entries.into_iter().try_for_each(|(key, value)| writer.put(key.into(), value));
@@ -161,13 +183,14 @@ fn key_value(version: &KeyVersion) -> etcd::KeyValue {
     if version.is_deletion() {
         return etcd::KeyValue { key, ..etcd::KeyValue::default() };
     }
+    let VersionNumbers { create_revision, mod_revision, version, lease } = **version;
     etcd::KeyValue {
         key,
         value,
-        create_revision: version.create_revision.get().cast_signed(),
-        mod_revision: version.mod_revision.get().cast_signed(),
-        version: version.version.cast_signed(),
-        lease: version.lease.get().cast_signed(),
+        create_revision: create_revision.get().cast_signed(),
+        mod_revision: mod_revision.get().cast_signed(),
+        version: version.cast_signed(),
+        lease: lease.get().cast_signed(),
     }
 }
 

@@ -170,13 +170,14 @@ pub(crate) fn key_only(version: &KeyVersion) -> v1::KeyValue {
 }
 
 fn to_message(numbers: &VersionNumbers, key: Bytes, value: Bytes) -> v1::KeyValue {
+    let VersionNumbers { create_revision, mod_revision, version, lease } = *numbers;
     v1::KeyValue {
         key,
         value,
-        create_revision: numbers.create_revision.get(),
-        mod_revision: numbers.mod_revision.get(),
-        version: numbers.version,
-        lease: numbers.lease.get(),
+        create_revision: create_revision.get(),
+        mod_revision: mod_revision.get(),
+        version,
+        lease: lease.get(),
     }
 }
 

@@ -14,7 +14,7 @@ use super::error::ReadError;
 use super::interval::KeyInterval;
 use super::past::PastStore;
 use super::store::Store;
-use crate::storage::versions::KeyVersion;
+use crate::storage::versions::{KeyVersion, StoreState, VersionNumbers};
 
 /// The version of the algorithm of [`Store::hash`], which members publish with each hash as its `kind`. Hashes of
 /// different versions cannot be compared, so every change to the algorithm needs a new number.
@@ -25,45 +25,74 @@ impl Store {
     #[must_use]
     pub fn hash(&self) -> u64 {
         let mut hasher = SipHasher13::new();
-        let state = &self.state;
-        if let Some(position) = state.position {
+        // No `..`: a new field must be hashed, or left out on purpose. These are local, or last only for one entry.
+        let Self {
+            keys,
+            leases,
+            sessions,
+            auth_store,
+            state,
+            last_check_index: _,
+            etcd_txn_budget: _,
+            large_response_bytes: _,
+            expired_in_entry: _,
+            has_erased: _,
+        } = self;
+        // The membership and the feature levels describe the cluster, and not what the store contains.
+        let StoreState {
+            position,
+            store_time,
+            revision,
+            compacted,
+            last_lease,
+            last_session,
+            epoch,
+            journal,
+            membership: _,
+            uses_etcd_commands: _,
+            uses_auth: _,
+            uses_counters: _,
+            uses_journal: _,
+        } = state;
+        if let Some(position) = position {
             hasher.write_u64(position.term.get());
             hasher.write_u64(position.index.get());
         }
         for number in [
-            u64::try_from(state.store_time.as_nanos()).unwrap_or(u64::MAX),
-            state.epoch.get(),
-            state.revision.get(),
-            state.compacted.get(),
-            state.last_lease.get(),
-            state.last_session.get(),
+            u64::try_from(store_time.as_nanos()).unwrap_or(u64::MAX),
+            epoch.get(),
+            revision.get(),
+            compacted.get(),
+            last_lease.get(),
+            last_session.get(),
         ] {
             hasher.write_u64(number);
         }
-        hasher.write_u64(self.keys.len() as u64);
-        for version in self.keys.iter() {
-            write_bytes(&mut hasher, version.key());
-            write_bytes(&mut hasher, version.value());
-            hasher.write_u64(version.create_revision.get());
-            hasher.write_u64(version.mod_revision.get());
-            hasher.write_u64(version.version);
-            hasher.write_u64(version.lease.get());
+        hasher.write_u64(keys.len() as u64);
+        for key_version in keys.iter() {
+            let VersionNumbers { create_revision, mod_revision, version, lease } = **key_version;
+            write_bytes(&mut hasher, key_version.key());
+            write_bytes(&mut hasher, key_version.value());
+            hasher.write_u64(create_revision.get());
+            hasher.write_u64(mod_revision.get());
+            hasher.write_u64(version);
+            hasher.write_u64(lease.get());
         }
-        hasher.write_u64(self.leases.len() as u64);
-        for (id, record) in self.leases.records() {
+        hasher.write_u64(leases.len() as u64);
+        for (id, record) in leases.records() {
             hasher.write_u64(id.get());
             write_bytes(&mut hasher, &record);
         }
-        hasher.write_u64(self.sessions.len() as u64);
-        for (id, record) in self.sessions.records() {
+        hasher.write_u64(sessions.len() as u64);
+        for (id, record) in sessions.records() {
             hasher.write_u64(id.get());
             write_bytes(&mut hasher, &record);
         }
-        for (id, record) in self.auth_store.records() {
+        for (id, record) in auth_store.records() {
             hasher.write_u64(id);
             write_bytes(&mut hasher, &record);
         }
-        if let Some(summary) = state.journal.as_ref().filter(|summary| !summary.rules.is_empty()) {
+        if let Some(summary) = journal.as_ref().filter(|summary| !summary.rules.is_empty()) {
             write_bytes(&mut hasher, &summary.encode_to_vec());
         }
         hasher.finish()

@@ -329,7 +329,7 @@ impl Leases {
 
 impl RecordValue for Lease {
     fn encode(&self) -> Vec<u8> {
-        let Self { ttl_ms, deadline, is_implicit, renewed_in_memory: kept, .. } = *self;
+        let Self { ttl_ms, deadline, is_implicit, renewed_in_memory: kept, key_count: _ } = *self;
         v1::StoredLease { ttl_ms, deadline_ns: deadline.as_nanos(), of_one_key: is_implicit, kept }.encode_to_vec()
     }
 }

@@ -258,19 +258,20 @@ impl Session {
     }
 
     fn stored(&self) -> v1::StoredSession {
-        let mut replies = BytesMut::with_capacity(usize::try_from(self.responses.bytes()).unwrap_or_default());
+        let Self { ttl_ms, deadline, ref responses, user, owner } = *self;
+        let mut replies = BytesMut::with_capacity(usize::try_from(responses.bytes()).unwrap_or_default());
         let to_stored = |(sequence, response): (u64, &CachedResponse)| {
             response.encode_into(&mut replies);
             let reply = replies.split().freeze();
             v1::StoredAnswer { sequence, payload_hash: response.payload_hash, reply }
         };
         v1::StoredSession {
-            ttl_ms: self.ttl_ms,
-            deadline_ns: self.deadline.as_nanos(),
-            acknowledged_through: self.responses.acknowledged_through(),
-            answers: self.responses.iter().map(to_stored).collect(),
-            user: self.user,
-            owner: self.owner,
+            ttl_ms,
+            deadline_ns: deadline.as_nanos(),
+            acknowledged_through: responses.acknowledged_through(),
+            answers: responses.iter().map(to_stored).collect(),
+            user,
+            owner,
         }
     }
 }

@@ -24,19 +24,35 @@ const ETCD_LEVEL_KEY: &[u8] = b"o";
 const INCREMENT_USED_KEY: &[u8] = b"p";
 
 pub(super) fn write_state(state: &StoreState, sink: &mut impl BatchSink) -> Result<(), rocksdb::Error> {
+    // No `..`: a new field must be stored. `encode_state` stores those that are ignored here.
+    let StoreState {
+        epoch,
+        uses_etcd_commands,
+        uses_auth,
+        uses_counters,
+        uses_journal,
+        journal: ref summary,
+        position: _,
+        store_time: _,
+        membership: _,
+        revision: _,
+        compacted: _,
+        last_lease: _,
+        last_session: _,
+    } = *state;
     sink.put(STATE_KEY, &encode_state(state))?;
     // These fields were added to the format later, so each has its own key, which exists only once the field is set.
-    if state.epoch != Epoch(0) {
-        sink.put(EPOCH_KEY, &encode_epoch(state.epoch))?;
+    if epoch != Epoch(0) {
+        sink.put(EPOCH_KEY, &encode_epoch(epoch))?;
     }
-    if state.uses_etcd_commands {
-        sink.put(ETCD_LEVEL_KEY, &encode_etcd_level_marker(state.uses_auth))?;
+    if uses_etcd_commands {
+        sink.put(ETCD_LEVEL_KEY, &encode_etcd_level_marker(uses_auth))?;
     }
-    if state.uses_counters {
+    if uses_counters {
         sink.put(INCREMENT_USED_KEY, &encode_record(INCREMENT_USED_KEY, &[]))?;
     }
-    if state.uses_journal {
-        sink.put(journal::SUMMARY_KEY, &journal::encode_summary(state.journal.as_deref()))?;
+    if uses_journal {
+        sink.put(journal::SUMMARY_KEY, &journal::encode_summary(summary.as_deref()))?;
     }
     Ok(())
 }

@@ -261,8 +261,9 @@ impl AuthStore {
 
     /// The content of `MODE_RECORD`, which the storage format calls `Switch`.
     fn to_record(&self) -> Stored {
-        let (access_revision, last_number) = (self.revision, self.last_number);
-        Stored::Switch(v1::StoredSwitch { mode: self.mode.into(), access_revision, last_number })
+        // Each user and each role has its own record.
+        let Self { mode, revision: access_revision, last_number, users: _, by_id: _, roles: _, dirty: _ } = *self;
+        Stored::Switch(v1::StoredSwitch { mode: mode.into(), access_revision, last_number })
     }
 
     fn insert_user(&mut self, user: User) {
@@ -289,19 +290,21 @@ impl User {
     }
 
     fn to_record(&self) -> Stored {
-        let roles = self.roles.iter().map(ToString::to_string).collect();
+        // The ID is the record's key.
+        let Self { id: _, name, roles, passwords, password_revision, allowed: _ } = self;
         Stored::User(v1::StoredUser {
-            name: self.name.to_string(),
-            roles,
-            passwords: self.passwords.clone(),
-            since: self.password_revision,
+            name: name.to_string(),
+            roles: roles.iter().map(ToString::to_string).collect(),
+            passwords: passwords.clone(),
+            since: *password_revision,
         })
     }
 }
 
 impl Role {
     fn to_record(&self, name: &str) -> Stored {
-        Stored::Role(v1::RoleAccess { name: name.to_owned(), grants: self.grants.clone() })
+        let Self { id: _, grants } = self;
+        Stored::Role(v1::RoleAccess { name: name.to_owned(), grants: grants.clone() })
     }
 }
 
