@@ -18,6 +18,9 @@ use tracing_subscriber::{EnvFilter, Layer, Registry, fmt};
 use crate::failure::Failure;
 use crate::otlp::OtlpExport;
 
+/// The variable that sets how much is logged.
+pub(crate) const LEVEL_VARIABLE: &str = "D_ENGINE_LOG";
+
 /// Days of log files that are kept.
 const FILES_MAX: usize = 14;
 
@@ -45,7 +48,7 @@ pub(crate) fn start(
 ) -> Result<Logging, Failure> {
     let (mut lines, last_lines) = program_log::writer(io::stderr(), "on standard error");
     program_log::report_panics(&lines);
-    let setting = ["D_ENGINE_LOG", "RUST_LOG"].into_iter().find_map(|name| {
+    let setting = [LEVEL_VARIABLE, "RUST_LOG"].into_iter().find_map(|name| {
         let value = std::env::var(name).ok()?;
         Some((name, value.trim().to_owned())).filter(|(_, value)| !value.is_empty())
     });

@@ -69,6 +69,9 @@ fn main() -> ExitCode {
     if let Some(etcd) = etcd::EtcdArgs::of_process() {
         exit_server(etcd::run(etcd, OutputFormat::Table), |failure| failure.report(""));
     }
+    if let Some(cluster) = server::test_cluster::TestClusterArgs::of_process() {
+        exit_server(cluster.run(), |failure| failure.report(""));
+    }
     let Cli { client, command } = Cli::try_parse().unwrap_or_else(|error| exit_with_usage_error(&error));
     commands::run(command, &client).unwrap_or_else(|failure| failure.report(&client.hint(&failure)))
 }

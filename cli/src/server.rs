@@ -1,6 +1,9 @@
 //! `d-engine server`: from flags and a file to a running node.
 
 mod dev_cluster;
+mod launched;
+mod launcher;
+pub(crate) mod test_cluster;
 
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
@@ -19,7 +22,8 @@ use d_engine_server::services::raise_open_files_limit;
 use d_engine_server::tls::Tls;
 use rustix::process::Signal;
 
-use self::dev_cluster::{DevCluster, LauncherWatch, NODES_MAX};
+use self::dev_cluster::{DevCluster, NODES_MAX};
+use self::launched::{DEV_DIRECTORY_PREFIX, LauncherWatch, StatusFile};
 use crate::args::{OutputFormat, trimmed};
 use crate::failure::Failure;
 use crate::logging::LogFormat;
@@ -30,8 +34,6 @@ use crate::{logging, settings, systemd};
 /// openraft logs every step, every failed attempt to reach a peer, and an error for each message that arrives during a
 /// graceful stop. The node logs the failures that matter itself.
 const QUIET_MODULES: &str = "openraft=off";
-
-const DEV_DIRECTORY_PREFIX: &str = "d-engine-dev-";
 
 const READY_PERIOD: Duration = Duration::from_millis(20);
 
@@ -48,6 +50,8 @@ pub(crate) struct Startup {
     pub(crate) only_checks: bool,
     /// Whether the server stands in for etcd.
     pub(crate) is_etcd: bool,
+    /// Where a node of a local cluster tells its launcher that it is ready.
+    pub(crate) status_file: Option<StatusFile>,
 }
 
 /// Flags override environment variables (D_ENGINE__CLUSTER__NODE_ID=1), which override --config, which overrides the
@@ -66,8 +70,8 @@ pub(crate) struct ServerArgs {
     #[arg(conflicts_with_all = ["config", "data_dir", "initial_cluster", "initial_cluster_state"])]
     #[arg(conflicts_with_all = ["node_id", "advertise_address", "leader_priority", "check_config"])]
     nodes: Option<u16>,
-    /// Run as a node of the development cluster in this directory
-    #[arg(long, hide = true, conflicts_with_all = ["config", "dev"])]
+    /// Run as a node of the development or test cluster in this directory
+    #[arg(long, hide = true, conflicts_with = "dev")]
     dev_cluster_dir: Option<PathBuf>,
     /// ID of this node, or its host name to look the ID up in --initial-cluster
     #[arg(long, value_name = "ID|HOST")]
@@ -176,7 +180,7 @@ pub(crate) fn run(args: &ServerArgs, format: OutputFormat) -> Result<(), Failure
     } else {
         None
     };
-    let directory = dev_directory.as_ref().map(tempfile::TempDir::path).or(args.dev_cluster_dir.as_deref());
+    let directory = dev_directory.as_ref().map(tempfile::TempDir::path);
     let config = args.configuration(directory).map_err(|error| Failure::Usage(format!("configuration: {error}")))?;
     if let Some((nodes, directory)) = args.nodes.zip(directory) {
         // The nodes log to files.
@@ -184,8 +188,13 @@ pub(crate) fn run(args: &ServerArgs, format: OutputFormat) -> Result<(), Failure
         return DevCluster { nodes, config: &config, directory, log_format: args.log_format }.run(format);
     }
     let _launcher_watch = args.dev_cluster_dir.as_deref().map(LauncherWatch::start).transpose()?;
-    let startup =
-        Startup { log_format: args.log_format, log_level: "info", only_checks: args.check_config, is_etcd: false };
+    let startup = Startup {
+        log_format: args.log_format,
+        log_level: "info",
+        only_checks: args.check_config,
+        is_etcd: false,
+        status_file: args.dev_cluster_dir.as_ref().map(|directory| StatusFile::of(directory, config.cluster.node_id)),
+    };
     serve(&config, &startup, format)
 }
 
@@ -257,6 +266,9 @@ async fn run_node(config: &RaftNodeConfig, startup: &Startup, started: &mut bool
     *started = true;
     if let Some(engine) = node.engine() {
         tokio::spawn(systemd::report_start(engine.clone()));
+        if let Some(file) = startup.status_file.clone() {
+            tokio::spawn(file.report(engine.clone()));
+        }
         if startup.is_etcd {
             tokio::spawn(log_when_ready(engine.clone()));
         }

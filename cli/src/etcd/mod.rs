@@ -114,7 +114,7 @@ fn startup(settings: &Settings, task: Task) -> Result<Startup, Failure> {
             _ => return Err(given.invalid("debug, info, warn, error, panic or fatal")),
         },
     };
-    Ok(Startup { log_format, log_level, only_checks: task == Task::CheckConfig, is_etcd: true })
+    Ok(Startup { log_format, log_level, only_checks: task == Task::CheckConfig, is_etcd: true, status_file: None })
 }
 
 fn help() -> String {

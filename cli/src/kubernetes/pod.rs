@@ -140,7 +140,8 @@ pub(super) fn run(pod: &PodArgs, args: &ClientArgs) -> Result<(), Failure> {
         let has_data = has_log(&config.cluster.db_root_dir);
         config.store.max_bytes = before_start(&config, async |_| quota::of_cluster(set, limit, has_data).await)?;
     }
-    let startup = Startup { log_format: pod.log_format, log_level: "info", only_checks: false, is_etcd: false };
+    let log_format = pod.log_format;
+    let startup = Startup { log_format, log_level: "info", only_checks: false, is_etcd: false, status_file: None };
     match server::serve(&config, &startup, args.output) {
         // Exits instead of joining at once: the restart reads the number of replicas again.
         Err(Failure::Removed(_)) if is_wanted => Err(Failure::Server(format!(

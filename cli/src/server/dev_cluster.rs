@@ -1,31 +1,25 @@
 //! `d-engine server --dev --nodes N`: a local cluster of child processes in one temporary directory.
 //!
-//! This process, the launcher, restarts a node that was killed, and kills all nodes when it is told to stop. It holds a
-//! pipe to the standard input of each. If the launcher itself is killed, the pipes close, and the nodes stop and delete
-//! the directory.
+//! This process restarts a node that was killed, and kills all nodes when it is told to stop.
 
-use std::fs::{File, OpenOptions};
+use std::collections::BTreeMap;
+use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom};
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, ToSocketAddrs};
-use std::os::unix::process::{CommandExt, ExitStatusExt};
-use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Stdio};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::net::{SocketAddr, TcpListener, ToSocketAddrs};
+use std::os::unix::process::ExitStatusExt;
+use std::path::Path;
 use std::time::Duration;
 
 use d_engine_cli_common::signals::EndSignals;
-use d_engine_client::Client;
 use d_engine_common::text::{self, visible};
-use d_engine_proto::v1::StatusRequest;
 use d_engine_server::config::{DEFAULT_LISTEN_ADDRESS, RaftNodeConfig};
-use rustix::process::{Signal, getpid, kill_process};
 use serde::Serialize;
 use tokio::time::Instant;
 
+use super::launcher::{self, Node, StartFailure, local, variable};
 use crate::args::OutputFormat;
 use crate::failure::Failure;
-use crate::logging::LogFormat;
+use crate::logging::{LEVEL_VARIABLE, LogFormat};
 use crate::{output, runtime, table};
 
 pub(super) const NODES_MAX: u16 = 9;
@@ -35,9 +29,8 @@ const RESTART_PAUSE: Duration = Duration::from_secs(10);
 
 const CHECK_PERIOD: Duration = Duration::from_millis(100);
 
-/// How long the nodes may take to become ready, and one of them to report its status.
+/// How long the nodes may take to become ready.
 const START_TIMEOUT: Duration = Duration::from_secs(120);
-const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How much of a failed node's log is searched for its last line.
 const LOG_TAIL_BYTES: u64 = 8 << 10;
@@ -51,29 +44,16 @@ pub(super) struct DevCluster<'a> {
     pub(super) log_format: LogFormat,
 }
 
+/// By node ID. Empty without `--monitoring-address`.
+type MonitoringAddresses = BTreeMap<u32, SocketAddr>;
+
 #[derive(Serialize)]
 struct NodeJson {
-    id: u16,
+    id: u32,
     endpoint: String,
     monitoring_address: Option<String>,
     pid: u32,
     log: String,
-}
-
-/// A node of the cluster. Dropping it kills its process.
-struct Node {
-    id: u16,
-    endpoint: SocketAddr,
-    monitoring_address: Option<SocketAddr>,
-    log: PathBuf,
-    command: Command,
-    state: State,
-}
-
-enum State {
-    Running(Child),
-    RestartsAt(Instant),
-    Down,
 }
 
 impl DevCluster<'_> {
@@ -81,12 +61,13 @@ impl DevCluster<'_> {
     pub(super) fn run(&self, format: OutputFormat) -> Result<(), Failure> {
         runtime::without_logging()?.block_on(async {
             let mut signals = EndSignals::listen()?;
-            let mut nodes = self.prepare()?;
+            let (mut nodes, monitoring) = self.prepare()?;
             let running = async {
                 nodes.iter_mut().try_for_each(Node::start)?;
-                wait_until_ready(&mut nodes).await?;
-                print_cluster(&nodes, self.directory, format)?;
-                supervise(&mut nodes, format).await
+                let ready = launcher::wait_until_ready(&mut nodes, START_TIMEOUT).await;
+                ready.map_err(|failure| cannot_start(&nodes, failure))?;
+                print_cluster(&nodes, &monitoring, self.directory, format)?;
+                supervise(&mut nodes, &monitoring, format).await
             };
             tokio::select! {
                 biased;
@@ -96,36 +77,29 @@ impl DevCluster<'_> {
         })
     }
 
-    fn prepare(&self) -> Result<Vec<Node>, Failure> {
-        let binary = std::env::current_exe().map_err(Failure::io("cannot find the d-engine binary"))?;
+    fn prepare(&self) -> Result<(Vec<Node>, MonitoringAddresses), Failure> {
         let first = self.config.cluster.listen_address.as_deref().unwrap_or(DEFAULT_LISTEN_ADDRESS);
         // Held until all addresses are chosen, so that no two are the same.
         let mut listeners = Vec::new();
         let addresses = self.reserve("--listen-address", first, &mut listeners)?;
         let monitoring = self.config.monitoring.listen_address.as_deref();
         let monitoring = monitoring.map(|first| self.reserve("--monitoring-address", first, &mut listeners));
-        let monitoring = monitoring.transpose()?.unwrap_or_default();
-        let members: Vec<_> = (1..).zip(&addresses).map(|(id, address)| format!("{id}={}", local(*address))).collect();
-        let mut monitoring = monitoring.into_iter();
-        let node = |(id, address): (u16, SocketAddr)| {
-            let monitoring_address = monitoring.next();
-            let mut command = Command::new(&binary);
-            command.args(["server", "--node-id", &id.to_string(), "--listen-address", &address.to_string()]);
-            command.args(["--initial-cluster", &members.join(",")]);
-            command.arg("--dev-cluster-dir").arg(self.directory);
-            command.arg("--data-dir").arg(self.directory.join(format!("node-{id}")));
-            command.args(monitoring_address.map(|address| format!("--monitoring-address={address}")));
-            command.args(self.config.monitoring.otlp_endpoint.as_ref().map(|url| format!("--otlp-endpoint={url}")));
-            command.args(self.config.access.insecure.then_some("--insecure"));
-            command.args((self.log_format == LogFormat::Json).then_some("--log-format=json"));
-            // Outside the terminal's process group, Ctrl-C reaches only the launcher. And if the launcher is killed, the
-            // system continues a node that was paused with SIGSTOP.
-            command.process_group(0).stdin(Stdio::piped()).stdout(Stdio::null());
-            let log = self.directory.join(format!("node-{id}.log"));
-            let (endpoint, monitoring_address) = (local(address), monitoring_address.map(local));
-            Node { id, endpoint, monitoring_address, log, command, state: State::Down }
-        };
-        Ok((1..).zip(addresses).map(node).collect())
+        let monitoring: MonitoringAddresses = (1..).zip(monitoring.transpose()?.unwrap_or_default()).collect();
+        let mut nodes = launcher::prepare(self.directory, &addresses)?;
+        for node in &mut nodes {
+            let flags = [
+                monitoring.get(&node.id).map(|address| format!("--monitoring-address={address}")),
+                self.config.monitoring.otlp_endpoint.as_ref().map(|url| format!("--otlp-endpoint={url}")),
+                self.config.access.insecure.then(|| "--insecure".to_owned()),
+                (self.log_format == LogFormat::Json).then(|| "--log-format=json".to_owned()),
+            ];
+            node.arguments.extend(flags.into_iter().flatten().map(Into::into));
+            // The two variables that `--dev` respects, and for which there is no flag.
+            let distrusts = !self.config.access.trust_same_host;
+            node.variables.extend(distrusts.then(|| variable("access.trust_same_host", "false")));
+            node.variables.extend(std::env::var_os(LEVEL_VARIABLE).map(|level| (LEVEL_VARIABLE.to_owned(), level)));
+        }
+        Ok((nodes, monitoring))
     }
 
     /// Binds a port for each node: consecutive ones from that of `first`, or free ones if that is 0.
@@ -163,93 +137,49 @@ impl DevCluster<'_> {
     }
 }
 
-/// Where a process on this machine reaches a listener, which may be bound to all interfaces.
-fn local(mut address: SocketAddr) -> SocketAddr {
-    if address.ip().is_unspecified() {
-        address.set_ip(if address.is_ipv4() { Ipv4Addr::LOCALHOST.into() } else { Ipv6Addr::LOCALHOST.into() });
-    }
-    address
-}
-
-impl Node {
-    fn start(&mut self) -> Result<(), Failure> {
-        let log = OpenOptions::new().create(true).append(true).open(&self.log);
-        let child = log.and_then(|log| self.command.stderr(log).spawn());
-        self.state = State::Running(child.map_err(Failure::io(format!("cannot start node {}", self.id)))?);
-        Ok(())
-    }
-
-    /// Returns the exit status once, after the process has ended.
-    fn reap(&mut self) -> Option<ExitStatus> {
-        let State::Running(child) = &mut self.state else { return None };
-        let status = child.try_wait().ok()??;
-        self.state = State::Down;
-        Some(status)
-    }
-
-    /// `None` unless it runs.
-    fn json(&self) -> Option<NodeJson> {
-        let State::Running(child) = &self.state else { return None };
-        Some(NodeJson {
-            id: self.id,
-            endpoint: self.endpoint.to_string(),
-            monitoring_address: self.monitoring_address.map(|address| address.to_string()),
-            pid: child.id(),
-            log: self.log.to_string_lossy().into_owned(),
+impl NodeJson {
+    /// `None` unless the node runs.
+    fn of(node: &Node, monitoring: &MonitoringAddresses) -> Option<Self> {
+        Some(Self {
+            id: node.id,
+            endpoint: node.endpoint.to_string(),
+            monitoring_address: monitoring.get(&node.id).map(|address| local(*address).to_string()),
+            pid: node.process()?.id(),
+            log: node.log.to_string_lossy().into_owned(),
         })
     }
-
-    /// The last line of its log, where a server that fails says why.
-    fn last_log_line(&self) -> String {
-        let mut tail = Vec::new();
-        // Without a log, the exit status has to do.
-        let _ = File::open(&self.log).and_then(|mut log| {
-            log.seek(SeekFrom::Start(log.metadata()?.len().saturating_sub(LOG_TAIL_BYTES)))?;
-            log.read_to_end(&mut tail)
-        });
-        let tail = String::from_utf8_lossy(&tail);
-        visible(tail.lines().next_back().unwrap_or("its log is empty").trim_start_matches("d-engine: "))
-    }
 }
 
-impl Drop for Node {
-    fn drop(&mut self) {
-        if let State::Running(child) = &mut self.state {
-            // Its data is about to be deleted, so a graceful shutdown gains nothing. An error means that it has ended.
-            let _ = child.kill();
-            let _ = child.wait();
+/// The last line of a node's log, where a server that fails says why.
+fn last_log_line(node: &Node) -> String {
+    let mut tail = Vec::new();
+    // Without a log, the exit status has to do.
+    let _ = File::open(&node.log).and_then(|mut log| {
+        log.seek(SeekFrom::Start(log.metadata()?.len().saturating_sub(LOG_TAIL_BYTES)))?;
+        log.read_to_end(&mut tail)
+    });
+    let tail = String::from_utf8_lossy(&tail);
+    visible(tail.lines().next_back().unwrap_or("its log is empty").trim_start_matches("d-engine: "))
+}
+
+fn cannot_start(nodes: &[Node], failure: StartFailure) -> Failure {
+    Failure::Server(match failure {
+        StartFailure::Exited { index, status } => {
+            format!("node {} exited during startup ({status}): {}", nodes[index].id, last_log_line(&nodes[index]))
         }
-    }
-}
-
-async fn wait_until_ready(nodes: &mut [Node]) -> Result<(), Failure> {
-    let endpoints: Vec<String> = nodes.iter().map(|node| node.endpoint.to_string()).collect();
-    let client = Client::builder().endpoints(endpoints.clone()).call_timeout(STATUS_TIMEOUT).build()?;
-    let deadline = Instant::now() + START_TIMEOUT;
-    for (id, endpoint) in (1..).zip(&endpoints) {
-        loop {
-            for node in nodes.iter_mut() {
-                if let Some(status) = node.reap() {
-                    let (id, reason) = (node.id, node.last_log_line());
-                    return Err(Failure::Server(format!("node {id} exited during startup ({status}): {reason}")));
-                }
-            }
-            let problem = match client.ask_status(endpoint, StatusRequest::default()).await {
-                Ok(status) if status.ready => break,
-                Ok(status) => status.problem,
-                Err(error) => error.message().to_owned(),
-            };
-            if Instant::now() >= deadline {
-                return Err(Failure::Server(format!("node {id} is not ready after {START_TIMEOUT:?}: {problem}")));
-            }
-            tokio::time::sleep(CHECK_PERIOD).await;
+        StartFailure::TimedOut { index, problem } => {
+            format!("node {} is not ready after {START_TIMEOUT:?}: {problem}", nodes[index].id)
         }
-    }
-    Ok(())
+    })
 }
 
-fn print_cluster(nodes: &[Node], directory: &Path, format: OutputFormat) -> Result<(), Failure> {
-    let nodes: Vec<NodeJson> = nodes.iter().filter_map(Node::json).collect();
+fn print_cluster(
+    nodes: &[Node],
+    monitoring: &MonitoringAddresses,
+    directory: &Path,
+    format: OutputFormat,
+) -> Result<(), Failure> {
+    let nodes: Vec<NodeJson> = nodes.iter().filter_map(|node| NodeJson::of(node, monitoring)).collect();
     if format == OutputFormat::Json {
         return nodes.iter().try_for_each(output::json_line);
     }
@@ -276,8 +206,9 @@ fn print_cluster(nodes: &[Node], directory: &Path, format: OutputFormat) -> Resu
 }
 
 /// Restarts the nodes that are killed or told to stop. One that fails by itself would only fail again.
-async fn supervise(nodes: &mut [Node], format: OutputFormat) -> Result<(), Failure> {
-    while nodes.iter().any(|node| !matches!(node.state, State::Down)) {
+async fn supervise(nodes: &mut [Node], monitoring: &MonitoringAddresses, format: OutputFormat) -> Result<(), Failure> {
+    let mut restarts_at = BTreeMap::new();
+    while !restarts_at.is_empty() || nodes.iter().any(|node| node.process().is_some()) {
         tokio::time::sleep(CHECK_PERIOD).await;
         for node in nodes.iter_mut() {
             let id = node.id;
@@ -285,10 +216,13 @@ async fn supervise(nodes: &mut [Node], format: OutputFormat) -> Result<(), Failu
                 // 130 is the exit code after a second SIGTERM.
                 Some(status) if status.signal().is_some() || matches!(status.code(), Some(0 | 130)) => {
                     output::message(&format!("node {id} has exited ({status}); it restarts in {RESTART_PAUSE:?}"));
-                    node.state = State::RestartsAt(Instant::now() + RESTART_PAUSE);
+                    restarts_at.insert(id, Instant::now() + RESTART_PAUSE);
                 }
-                Some(_) => output::message(&format!("node {id} has failed and stays down: {}", node.last_log_line())),
-                None if matches!(node.state, State::RestartsAt(at) if at <= Instant::now()) => restart(node, format),
+                Some(_) => output::message(&format!("node {id} has failed and stays down: {}", last_log_line(node))),
+                None if restarts_at.get(&id).is_some_and(|&at| at <= Instant::now()) => {
+                    restarts_at.remove(&id);
+                    restart(node, monitoring, format);
+                }
                 None => {}
             }
         }
@@ -296,49 +230,11 @@ async fn supervise(nodes: &mut [Node], format: OutputFormat) -> Result<(), Failu
     Err(Failure::Server("all nodes have failed".to_owned()))
 }
 
-fn restart(node: &mut Node, format: OutputFormat) {
+fn restart(node: &mut Node, monitoring: &MonitoringAddresses, format: OutputFormat) {
     if let Err(failure) = node.start() {
-        node.state = State::Down;
         output::message(&format!("{failure}; it stays down"));
     }
-    let Some(node) = node.json() else { return };
+    let Some(node) = NodeJson::of(node, monitoring) else { return };
     // The cluster keeps running if the reader of the output has gone.
     let _ = format.print_event(&node, &format!("node {} has restarted with PID {}", node.id, node.pid));
-}
-
-/// Held by a node of a development cluster while it runs. Stops the node when the launcher is gone, and then deletes
-/// the cluster's directory on drop. Every node does that, so the last one leaves nothing behind.
-pub(super) struct LauncherWatch {
-    directory: PathBuf,
-    is_orphan: Arc<AtomicBool>,
-}
-
-impl LauncherWatch {
-    pub(super) fn start(directory: &Path) -> Result<Self, Failure> {
-        // The directory is deleted with all its contents, so a mistyped flag must not name another one.
-        if !directory.file_name().is_some_and(|name| name.to_string_lossy().starts_with(super::DEV_DIRECTORY_PREFIX)) {
-            let directory = text::path(directory);
-            return Err(Failure::Usage(format!("{directory} is not the directory of a development cluster")));
-        }
-        let is_orphan = Arc::new(AtomicBool::new(false));
-        let noted = Arc::clone(&is_orphan);
-        let watch = move || {
-            // The launcher writes nothing, and an error means the same as the end of the pipe.
-            let _ = io::copy(&mut io::stdin(), &mut io::sink());
-            noted.store(true, Ordering::Release);
-            let _ = kill_process(getpid(), Signal::TERM);
-        };
-        let spawned = std::thread::Builder::new().name("d-engine-launcher".into()).spawn(watch);
-        spawned.map_err(Failure::io("cannot start a thread"))?;
-        Ok(Self { directory: directory.to_owned(), is_orphan })
-    }
-}
-
-impl Drop for LauncherWatch {
-    fn drop(&mut self) {
-        if self.is_orphan.load(Ordering::Acquire) {
-            // This fails if another node still writes there, and that node tries again.
-            let _ = std::fs::remove_dir_all(&self.directory);
-        }
-    }
 }

@@ -19,6 +19,7 @@ mod snapshots;
 mod status;
 mod succession;
 mod supervised;
+mod test_cluster;
 
 use d_engine_proto::v1::Consistency;
 use d_engine_tests::cluster::{Cluster, Node};
