@@ -14,19 +14,13 @@
 package denginetest
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
-	"math/rand/v2"
-	"net"
 	"os"
 	"os/exec"
-	"path/filepath"
-	"runtime"
 	"slices"
 	"strings"
-	"syscall"
 	"testing"
 	"time"
 
@@ -34,7 +28,7 @@ import (
 	"d-engine.example/d-engine.git/go/internal/isolated"
 )
 
-// How long an election or a shutdown may take; generous, for busy machines.
+// How long an election may take; generous, for busy machines.
 const timeout = time.Minute
 
 // Like dengine.New, but the client ignores the environment variables.
@@ -48,9 +42,8 @@ type Cluster struct {
 
 	// The test that has started it, or nil in Main.
 	owner        testing.TB
-	directory    string
-	nodes        []*node
-	settings     []string
+	launcher     *launcher
+	arguments    []string
 	clientConfig dengine.Config
 }
 
@@ -60,8 +53,7 @@ type Option func(*Cluster)
 // WithSetting sets a configuration key of every node, such as "store.max_bytes". If a node rejects the key or the value, the
 // start fails with its log.
 func WithSetting(key, value string) Option {
-	variable := "D_ENGINE__" + strings.ToUpper(strings.ReplaceAll(key, ".", "__"))
-	return func(c *Cluster) { c.settings = append(c.settings, variable+"="+value) }
+	return func(c *Cluster) { c.arguments = append(c.arguments, "--setting="+key+"="+value) }
 }
 
 // WithClientConfig sets the configuration of [Cluster.Client], and of the clients with which the cluster finds its leader.
@@ -85,7 +77,7 @@ func StartNodes(t testing.TB, nodes int, options ...Option) *Cluster {
 		t.Fatalf("denginetest: %v", err)
 	}
 	cluster.owner = t
-	t.Cleanup(cluster.remove)
+	t.Cleanup(cluster.launcher.close)
 	return cluster
 }
 
@@ -99,23 +91,14 @@ func Main(m *testing.M, options ...Option) int {
 		fmt.Fprintf(os.Stderr, "denginetest: %v\n", err)
 		return 1
 	}
-	defer cluster.remove()
+	defer cluster.launcher.close()
 	for _, variable := range os.Environ() {
-		if name, _, _ := strings.Cut(variable, "="); isOurs(name) && name != "D_ENGINE_PROGRAM" {
+		if name, _, _ := strings.Cut(variable, "="); strings.HasPrefix(name, "D_ENGINE_") && name != "D_ENGINE_PROGRAM" {
 			os.Unsetenv(name)
 		}
 	}
 	os.Setenv("D_ENGINE_ENDPOINTS", strings.Join(cluster.Endpoints, ","))
 	return m.Run()
-}
-
-func isOurs(variable string) bool {
-	return strings.HasPrefix(variable, "D_ENGINE_")
-}
-
-// A node also reads variables that applications often set for themselves.
-func configuresNode(variable string) bool {
-	return isOurs(variable) || strings.HasPrefix(variable, "ETCD_") || strings.HasPrefix(variable, "CONFIG_PATH=")
 }
 
 // Client creates a client for the cluster, which is closed when the test ends.
@@ -142,7 +125,7 @@ func (c *Cluster) ClientWith(t testing.TB, config dengine.Config) *dengine.Clien
 // there is none within a minute.
 func (c *Cluster) Leader(t testing.TB) int {
 	t.Helper()
-	leader, err := c.leader(context.Background())
+	leader, err := c.leader()
 	if err != nil {
 		t.Fatalf("denginetest: no leader was found: %v%s", err, c.logs())
 	}
@@ -152,7 +135,7 @@ func (c *Cluster) Leader(t testing.TB) int {
 // Kill kills a node to simulate a crash, and waits for its exit. It does nothing if the node is stopped.
 func (c *Cluster) Kill(node int) {
 	c.owner.Helper()
-	if err := c.apply(node, kill); err != nil {
+	if err := c.apply("kill", node); err != nil && !c.launcher.closed.Load() {
 		// Not Fatalf, because the caller may be a subtest or another goroutine.
 		c.owner.Errorf("denginetest: %v", err)
 	}
@@ -162,56 +145,60 @@ func (c *Cluster) Kill(node int) {
 // stopped.
 func (c *Cluster) Stop(t testing.TB, node int) {
 	t.Helper()
-	c.mustApply(t, node, terminate)
+	c.mustApply(t, "stop", node)
 }
 
 // Pause suspends a running node with SIGSTOP, to simulate a hung machine: its connections stay open.
 func (c *Cluster) Pause(t testing.TB, node int) {
 	t.Helper()
-	c.mustApply(t, node, pause)
+	c.mustApply(t, "pause", node)
 }
 
 // Resume lets a paused node continue.
 func (c *Cluster) Resume(t testing.TB, node int) {
 	t.Helper()
-	c.mustApply(t, node, resume)
+	c.mustApply(t, "resume", node)
 }
 
 // Restart starts a node with its data, and does not wait for it. A node that is running is killed first.
 func (c *Cluster) Restart(t testing.TB, node int) {
 	t.Helper()
-	c.mustApply(t, node, restart)
+	c.mustApply(t, "restart", node)
 }
 
 // Log returns what a node has logged since the cluster started.
 func (c *Cluster) Log(t testing.TB, number int) (log string) {
 	t.Helper()
-	c.mustApply(t, number, func(n *node) error {
-		log = n.log()
-		return nil
-	})
-	return log
+	if err := c.check(number); err != nil {
+		t.Fatalf("denginetest: %v", err)
+	}
+	return c.launcher.log(number)
 }
 
-func kill(n *node) error      { return n.stop(syscall.SIGKILL) }
-func terminate(n *node) error { return n.stop(syscall.SIGTERM) }
-func pause(n *node) error     { return n.suspend(syscall.SIGSTOP) }
-func resume(n *node) error    { return n.suspend(syscall.SIGCONT) }
-func restart(n *node) error   { return n.start() }
-
-func (c *Cluster) mustApply(t testing.TB, number int, action func(*node) error) {
+func (c *Cluster) mustApply(t testing.TB, command string, node int) {
 	t.Helper()
-	if err := c.apply(number, action); err != nil {
+	if err := c.apply(command, node); err != nil {
 		t.Fatalf("denginetest: %v", err)
 	}
 }
 
-func (c *Cluster) apply(number int, action func(*node) error) error {
-	if number < 0 || number >= len(c.nodes) {
-		return fmt.Errorf("there is no node %d: the nodes are numbered from 0 to %d", number, len(c.nodes)-1)
+func (c *Cluster) apply(command string, node int) error {
+	if err := c.check(node); err != nil {
+		return err
 	}
-	if err := action(c.nodes[number]); err != nil {
-		return fmt.Errorf("node %d: %w", number, err)
+	states, err := c.launcher.send(fmt.Sprint(command, " ", node))
+	if err == nil && (command == "pause" || command == "resume") && states[node] != "paused" && states[node] != "running" {
+		err = errors.New("it is stopped: call Restart first")
+	}
+	if err != nil {
+		return fmt.Errorf("node %d: %w\nIts log:\n%s", node, err, c.launcher.log(node))
+	}
+	return nil
+}
+
+func (c *Cluster) check(node int) error {
+	if count := len(c.launcher.endpoints); node < 0 || node >= count {
+		return fmt.Errorf("there is no node %d: the nodes are numbered from 0 to %d", node, count-1)
 	}
 	return nil
 }
@@ -228,116 +215,28 @@ func start(nodes int, options []Option) (*Cluster, error) {
 		}
 		program = found
 	}
-	directory, err := os.MkdirTemp("", "denginetest-")
-	if err != nil {
-		return nil, err
-	}
-	cluster := &Cluster{directory: directory}
+	cluster := &Cluster{arguments: []string{fmt.Sprint("--nodes=", nodes)}}
 	for _, option := range options {
 		option(cluster)
 	}
-	members := make([]string, nodes)
-	for i := range nodes {
-		address, err := freeAddress()
-		if err != nil {
-			cluster.remove()
-			return nil, err
-		}
-		cluster.Endpoints = append(cluster.Endpoints, address)
-		members[i] = fmt.Sprintf("%d=%s", i+1, address)
+	var err error
+	if cluster.launcher, err = launch(program, cluster.arguments); err != nil {
+		return nil, err
 	}
-	environment := append(slices.DeleteFunc(os.Environ(), configuresNode), cluster.settings...)
-	for i, address := range cluster.Endpoints {
-		logFile := filepath.Join(directory, fmt.Sprint(i+1, ".log"))
-		cluster.nodes = append(cluster.nodes, &node{environment: environment, logFile: logFile, arguments: []string{
-			program, "server",
-			"--node-id", fmt.Sprint(i + 1),
-			"--listen-address", address,
-			"--initial-cluster", strings.Join(members, ","),
-			"--data-dir", filepath.Join(directory, fmt.Sprint(i+1)),
-		}})
-	}
-	for _, node := range cluster.nodes {
-		if err := node.start(); err != nil {
-			cluster.remove()
-			return nil, err
-		}
-	}
-	if err := cluster.waitUntilReady(); err != nil {
-		defer cluster.remove()
-		return nil, fmt.Errorf("the cluster did not start: %w%s", err, cluster.logs())
-	}
+	cluster.Endpoints = slices.Clone(cluster.launcher.endpoints)
 	return cluster, nil
 }
 
-// A loopback address with a port that was free a moment ago. On Linux, each node has its own loopback address, so that
-// no other process takes the port before the node starts, or while it is stopped.
-func freeAddress() (string, error) {
-	host := "127.0.0.1"
-	if runtime.GOOS == "linux" {
-		host = fmt.Sprintf("127.%d.%d.%d", 1+rand.IntN(254), rand.IntN(256), 1+rand.IntN(254))
-	}
-	listener, err := net.Listen("tcp", host+":0")
+func (c *Cluster) leader() (int, error) {
+	states, err := c.launcher.send("status")
 	if err != nil {
-		return "", err
+		return 0, err
 	}
-	defer listener.Close()
-	return listener.Addr().String(), nil
-}
-
-// Waits for a leader and for every node, unless a node exits first.
-func (c *Cluster) waitUntilReady() error {
-	ctx, cancel := context.WithCancelCause(context.Background())
-	defer cancel(nil)
-	for number, node := range c.nodes {
-		exited := node.exited
-		go func() {
-			select {
-			case <-exited:
-				cancel(fmt.Errorf("node %d has exited", number))
-			case <-ctx.Done():
-			}
-		}()
-	}
-	_, err := c.leader(ctx)
-	if err == nil && len(c.nodes) > 1 {
-		err = c.waitForNodes(ctx)
-	}
-	return cmp.Or(context.Cause(ctx), err)
-}
-
-// A node that has not joined yet could not take part in a failover.
-func (c *Cluster) waitForNodes(ctx context.Context) error {
-	config := c.clientConfig
-	config.Endpoints, config.CallTimeout = c.Endpoints, timeout
-	client, err := newClient(config)
-	if err != nil {
-		return err
-	}
-	defer client.Close()
-	deadline := time.Now().Add(timeout)
-	for number, address := range c.Endpoints {
-		for {
-			status, err := client.Status(ctx, address)
-			if err != nil {
-				return err
-			} else if status.Ready {
-				break
-			} else if time.Now().After(deadline) {
-				return fmt.Errorf("node %d is not ready: %s", number, status.Problem)
-			}
-			<-time.After(10 * time.Millisecond)
-		}
-	}
-	return nil
-}
-
-func (c *Cluster) leader(ctx context.Context) (int, error) {
 	config := c.clientConfig
 	config.Endpoints, config.OnlyEndpoints, config.CallTimeout = nil, false, timeout
-	for number, node := range c.nodes {
-		if node.isActive() {
-			config.Endpoints = append(config.Endpoints, c.Endpoints[number])
+	for node, state := range states {
+		if state == "running" {
+			config.Endpoints = append(config.Endpoints, c.launcher.endpoints[node])
 		}
 	}
 	if len(config.Endpoints) == 0 {
@@ -348,29 +247,17 @@ func (c *Cluster) leader(ctx context.Context) (int, error) {
 		return 0, err
 	}
 	defer client.Close()
-	for {
-		// Only the leader serves a lease read.
-		found, err := client.Get(ctx, "denginetest", dengine.WithConsistency(dengine.FromLease))
-		if err != nil {
-			return 0, err
-		}
-		// A node that was just paused may still respond.
-		if number := int(found.Header.NodeID) - 1; number >= len(c.nodes) || c.nodes[number].isActive() {
-			return number, nil
-		}
+	// Only the leader serves a lease read.
+	found, err := client.Get(context.Background(), "denginetest", dengine.WithConsistency(dengine.FromLease))
+	if err != nil {
+		return 0, err
 	}
+	return int(found.Header.NodeID) - 1, nil
 }
 
 func (c *Cluster) logs() (all string) {
-	for number, node := range c.nodes {
-		all += fmt.Sprintf("\nlog of node %d:\n%s", number, node.log())
+	for node := range c.launcher.endpoints {
+		all += fmt.Sprintf("\nlog of node %d:\n%s", node, c.launcher.log(node))
 	}
 	return all
-}
-
-func (c *Cluster) remove() {
-	for _, node := range c.nodes {
-		_ = kill(node)
-	}
-	os.RemoveAll(c.directory)
 }

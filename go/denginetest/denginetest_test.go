@@ -11,6 +11,7 @@ import (
 	"os/exec"
 	"runtime"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -154,6 +155,32 @@ func TestAPausedNodeEndsWithAKilledTestProcess(t *testing.T) {
 	if _, err := io.ReadAll(connection); errors.Is(err, os.ErrDeadlineExceeded) {
 		t.Error("the node has outlived the test process")
 	}
+}
+
+func TestABinaryWithoutTestClustersFailsTheStartWithTheVersion(t *testing.T) {
+	old := t.TempDir() + "/d-engine"
+	if err := os.WriteFile(old, []byte("#!/bin/sh\necho 'unrecognized subcommand' >&2\nexit 2\n"), 0o755); err != nil {
+		t.Fatal(err)
+	}
+	t.Setenv("D_ENGINE_PROGRAM", old)
+	failsWith(t, "0.10.0 or later. It printed:\nunrecognized subcommand", func(t testing.TB) { denginetest.Start(t) })
+}
+
+func TestCommandsFromSeveralGoroutinesGetTheirOwnResponses(t *testing.T) {
+	t.Parallel()
+	cluster := denginetest.StartNodes(t, 3)
+	var group sync.WaitGroup
+	for node := range 3 {
+		group.Go(func() {
+			for range 5 {
+				cluster.Kill(node)
+				failsWith(t, "call Restart first", func(t testing.TB) { cluster.Pause(t, node) })
+				cluster.Restart(t, node)
+			}
+		})
+	}
+	group.Wait()
+	cluster.Leader(t)
 }
 
 // Records the failure of a test.
