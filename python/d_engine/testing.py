@@ -14,33 +14,23 @@ finds the fixture `d_engine_server`, a new single-node cluster for each test:
 """
 
 import os
-import re
 import shutil
-import signal
-import socket
-import subprocess
 import sysconfig
-import tempfile
 import time
 from collections.abc import Mapping
 from contextlib import nullcontext
-from pathlib import Path
 from types import TracebackType
 from typing import Any, Self
 from unittest import mock
 
 import d_engine
 from d_engine import aio
+from d_engine._launcher import Launcher
 from d_engine.aio._blocks import AsyncDecorator
 from d_engine.aio._opening import opening
 
 PATIENCE = 60
-"""How long to wait for a cluster to become ready, in seconds. It is generous, for busy machines."""
-
-_CONFIGURES_A_NODE = re.compile("D_ENGINE_.*|ETCD_.*|CONFIG_PATH")
-
-# Kills the process `$0` when its standard input ends, which happens if the test process is killed.
-_WATCHDOG = 'trap "" HUP INT TERM; read _; kill -9 "$0"'
+"""How long to wait for a leader, in seconds. It is generous, for busy machines."""
 
 
 class _Client(d_engine.Client):
@@ -51,58 +41,14 @@ class _AsyncClient(aio.Client):
     _ignores_environment = True
 
 
-class _Node:
-    """One node, whose process does not outlive the test process."""
-
-    def __init__(self, address: str, command: list[str], log: Path) -> None:
-        self.address = address
-        self.log = log
-        self.is_paused = False
-        self._command = command
-        # The node and its watchdog, until the node is stopped.
-        self._processes: tuple[subprocess.Popen[bytes], subprocess.Popen[bytes]] | None = None
-        log.touch()
-
-    @property
-    def is_started(self) -> bool:
-        return self._processes is not None
-
-    def start(self, environment: Mapping[str, str]) -> None:
-        with self.log.open("ab") as log:
-            node = subprocess.Popen(self._command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, env=environment)
-            watchdog = ["/bin/sh", "-c", _WATCHDOG, str(node.pid)]
-            self._processes = node, subprocess.Popen(watchdog, stdin=subprocess.PIPE, stdout=log, stderr=log)
-
-    def set_paused(self, is_paused: bool) -> None:
-        if self._processes:
-            self._processes[0].send_signal(signal.SIGSTOP if is_paused else signal.SIGCONT)
-            self.is_paused = is_paused
-
-    def stop(self, how: signal.Signals) -> None:
-        if self._processes is None:
-            return
-        node, watchdog = self._processes
-        node.send_signal(how)
-        self.set_paused(False)
-        node.wait(PATIENCE)
-        watchdog.kill()
-        watchdog.communicate()
-        self._processes = None
-
-    def check(self) -> None:
-        """Raises an error with the node's log if it has exited by itself."""
-        if self._processes and (status := self._processes[0].poll()) is not None:
-            self.stop(signal.SIGKILL)
-            log = self.log.read_text(errors="replace")
-            raise RuntimeError(f"the node at {self.address} has exited with status {status}:\n{log}")
-
-
 class Server:
     """A local cluster of `nodes` nodes on free ports. It is ready once this returns, and `close` removes it.
 
     Nodes are numbered from 0, like `endpoints`. Any other number raises `IndexError`. The nodes and the clients ignore
     the process's variables `D_ENGINE_*`, `ETCD_*` and `CONFIG_PATH`, which are the application's. If a node rejects a
     setting, this raises `RuntimeError` with the node's log.
+
+    The cluster ends with the process that has started it, and only that process can control the nodes.
     """
 
     endpoints: list[str]
@@ -125,23 +71,8 @@ class Server:
             raise ValueError(f"a cluster needs at least one node, not {nodes}")
         self.settings = dict(settings or {})
         self.client_options = dict(client_options or {})
-        program = _program()
-        self._directory = Path(tempfile.mkdtemp(prefix="d-engine-testing-"))
-        self.endpoints = _free_addresses(nodes)
-        members = ",".join(f"{id}={address}" for id, address in enumerate(self.endpoints, 1))
-        self._nodes: list[_Node] = []
-        try:
-            for id, address in enumerate(self.endpoints, 1):
-                command = [program, "server", "--node-id", str(id), "--listen-address", address]
-                command += ["--initial-cluster", members, "--data-dir", str(self._directory / str(id))]
-                self._nodes.append(_Node(address, command, self._directory / f"{id}.log"))
-                self.restart(id - 1)
-            self._wait_until_ready()
-        except BaseException as error:
-            for node in range(len(self._nodes)):
-                error.add_note(f"log of node {node}:\n{self.log(node)}")
-            self.close()
-            raise
+        self._launcher = Launcher(_program(), nodes, self.settings)
+        self.endpoints = list(self._launcher.endpoints)
 
     def client(self, *, call_timeout: d_engine.Duration | None = None, **options: Any) -> d_engine.Client:
         """A new client of the cluster, with the options of `d_engine.Client`. The caller closes it."""
@@ -154,79 +85,66 @@ class Server:
     def _options(self, call_timeout: d_engine.Duration | None, options: dict[str, Any]) -> dict[str, Any]:
         return self.client_options | options | ({} if call_timeout is None else {"call_timeout": call_timeout})
 
-    def _wait_until_ready(self) -> None:
-        """Waits for every node: one that has not joined yet could not take part in a failover."""
-        leader = self._nodes[self.leader()]
-        deadline = time.monotonic() + PATIENCE
-        with self.client(call_timeout=PATIENCE) as client:
-            for node in self._nodes:
-                while node is not leader and not (status := client.status(node.address)).ready:
-                    if time.monotonic() > deadline:
-                        raise RuntimeError(f"the node at {node.address} is not ready: {status.problem}")
-                    time.sleep(0.01)
-
     def leader(self) -> int:
         """Waits for a leader among the nodes that are neither stopped nor paused, and returns its number.
 
         It raises the client's error after a minute without one, and `RuntimeError` if a node has exited by itself.
         """
-        running = [node for node in self._nodes if node.is_started and not node.is_paused]
+        states = zip(self._launcher.endpoints, self._launcher.states(), strict=True)
+        running = [address for address, state in states if state == "running"]
         if not running:
+            self._raise_if_a_node_has_failed()
             raise RuntimeError("the cluster cannot have a leader, because every node is stopped or paused")
-        paused = [number for number, node in enumerate(self._nodes) if node.is_paused]
         deadline = time.monotonic() + PATIENCE
-        with _Client([node.address for node in running], **self.client_options) as client:
+        with _Client(running, **self.client_options) as client:
             while True:
                 try:
                     # Only the leader serves a lease read. The timeout is short, so that an exit is noticed soon.
-                    leader = client.get("d_engine.testing", consistency="lease", timeout=1).header.node_id - 1
-                    # A node that was just paused may still respond.
-                    if leader not in paused:
-                        return leader
+                    return client.get("d_engine.testing", consistency="lease", timeout=1).header.node_id - 1
                 except d_engine.Error as error:
-                    for node in running:
-                        node.check()
+                    self._raise_if_a_node_has_failed()
                     if not error.retryable or time.monotonic() > deadline:
                         raise
 
+    def _raise_if_a_node_has_failed(self) -> None:
+        for node, state in enumerate(self._launcher.states()):
+            if state == "failed":
+                # From now on it counts as stopped, so that it is reported once.
+                self.kill(node)
+                raise RuntimeError(f"node {node} has exited:\n{self.log(node)}")
+
     def kill(self, node: int) -> None:
         """Kills a node with SIGKILL, as a crash would, and waits for its exit. It does nothing to a stopped node."""
-        self._node(node).stop(signal.SIGKILL)
+        self._launcher.send(f"kill {self._checked(node)}")
 
     def stop(self, node: int) -> None:
         """Shuts a node down with SIGTERM, and waits for its exit. It does nothing to a stopped node."""
-        self._node(node).stop(signal.SIGTERM)
+        self._launcher.send(f"stop {self._checked(node)}")
 
     def pause(self, node: int) -> None:
         """Freezes a node with SIGSTOP, as a hang would: its connections stay open, but it does not respond."""
-        self._node(node).set_paused(True)
+        self._launcher.send(f"pause {self._checked(node)}")
 
     def resume(self, node: int) -> None:
         """Lets a paused node continue."""
-        self._node(node).set_paused(False)
+        self._launcher.send(f"resume {self._checked(node)}")
 
     def restart(self, node: int) -> None:
         """Starts a node again with its data, without waiting for it. A running node is killed first."""
-        self.kill(node)
-        inherited = {name: value for name, value in os.environ.items() if not _CONFIGURES_A_NODE.fullmatch(name)}
-        settings = {"D_ENGINE__" + key.upper().replace(".", "__"): value for key, value in self.settings.items()}
-        self._node(node).start(inherited | settings)
+        self._launcher.restart(self._checked(node), self.settings)
 
     def log(self, node: int) -> str:
         """The log output of a node, or empty text after `close`."""
-        log = self._node(node).log
-        return log.read_text(errors="replace") if log.exists() else ""
+        return self._launcher.log(self._checked(node))
 
-    def _node(self, node: int) -> _Node:
-        if node not in range(len(self._nodes)):
-            raise IndexError(f"the cluster has the nodes 0 to {len(self._nodes) - 1}, not {node!r}")
-        return self._nodes[node]
+    def _checked(self, node: int) -> int:
+        if node not in range(count := len(self._launcher.endpoints)):
+            raise IndexError(f"the cluster has the nodes 0 to {count - 1}, not {node!r}")
+        return int(node)
 
     def close(self) -> None:
         """Kills the nodes, and deletes their data."""
-        for node in self._nodes:
-            node.stop(signal.SIGKILL)
-        shutil.rmtree(self._directory, ignore_errors=True)
+        self._launcher.close()
 
     def __enter__(self) -> Self:
         return self
@@ -289,17 +207,3 @@ def _program() -> str:
             "the PATH, or set D_ENGINE_PROGRAM to the binary's path"
         )
     return program
-
-
-def _free_addresses(count: int) -> list[str]:
-    """Loopback addresses with ports that no other program is given in the next minute."""
-    addresses: list[str] = []
-    for _ in range(count):
-        with socket.create_server(("127.0.0.1", 0)) as listening:
-            host, port = listening.getsockname()
-            # The side that closes a connection first keeps its port in TIME_WAIT for a while. Meanwhile only programs
-            # that ask for this very port get it.
-            with socket.create_connection((host, port)):
-                listening.accept()[0].close()
-        addresses.append(f"{host}:{port}")
-    return addresses

@@ -11,10 +11,11 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
+from addresses import free_addresses
 from patience import PATIENCE
 
 import d_engine
-from d_engine.testing import Server, _free_addresses, _program
+from d_engine.testing import Server, _program
 
 PACKAGE = Path(__file__).parents[1]
 SIGTERM = signal.SIGTERM
@@ -134,7 +135,7 @@ def test_block_runs(name: str, server: Server, tmp_path: Path) -> None:
 
 
 def test_block_connects_with_tls_and_a_user(tmp_path: Path) -> None:
-    [address] = _free_addresses(1)
+    [address] = free_addresses(1)
     env = os.environ | {"D_ENGINE_ENDPOINTS": address, "PYTHONPATH": str(PACKAGE), "BILLING_PASSWORD": "secret"}
 
     def cli(arguments: str) -> str:

@@ -6,13 +6,14 @@ import time
 from types import SimpleNamespace
 
 import pytest
+from addresses import free_addresses
 from limits import parse, strategies
 from limits.errors import ConfigurationError, StorageError
 from patience import PATIENCE, wait_until
 
 import d_engine
 from d_engine.limits import DEngineStorage
-from d_engine.testing import Server, _free_addresses
+from d_engine.testing import Server
 
 
 @pytest.fixture
@@ -60,7 +61,7 @@ def test_unsupported_uses_are_rejected(storage: DEngineStorage) -> None:
 
 def test_outage_is_reported(storage: DEngineStorage) -> None:
     assert storage.check()
-    down = DEngineStorage(f"d-engine://{','.join(_free_addresses(2))}", wrap_exceptions=True, call_timeout=0.05)
+    down = DEngineStorage(f"d-engine://{','.join(free_addresses(2))}", wrap_exceptions=True, call_timeout=0.05)
     assert not down.check()
     with pytest.raises(StorageError):
         down.incr("key", 1)

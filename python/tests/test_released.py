@@ -22,7 +22,7 @@ def names(module: ModuleType) -> list[str]:
     own = [
         name for name, item in vars(module).items() if getattr(item, "__module__", module.__name__) == module.__name__
     ]
-    return listed or [name for name in own if not name.startswith("_")]
+    return listed or [name for name in own if not name.startswith("_") and not inspect.ismodule(vars(module)[name])]
 
 
 def calls(path: str, function: Callable[..., object]) -> Iterator[str]:

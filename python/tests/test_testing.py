@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 from patience import PATIENCE, wait_until
-from programs import python
+from programs import ends_well, python
 
 import d_engine
 from d_engine.testing import Server
@@ -98,6 +98,65 @@ def test_paused_node_ends_with_a_killed_test_process(tmp_path: Path, monkeypatch
         assert is_listening(address)
         process.kill()
     wait_until(lambda: not is_listening(address))
+
+
+def test_forked_child_neither_ends_the_cluster_nor_keeps_it_alive() -> None:
+    program = """
+        import os, sys
+        from d_engine.testing import Server
+        server = Server()
+        if os.fork() == 0:
+            assert server.leader() == 0
+            server.close()
+            os._exit(0)
+        assert os.wait()[1] == 0 and server.leader() == 0
+        if os.fork() == 0:
+            print(server.endpoints[0], flush=True)
+        sys.stdin.read()
+    """
+    with python(program) as process:
+        assert process.stdout is not None
+        address = process.stdout.readline().strip()
+        assert is_listening(address)
+        process.kill()
+        wait_until(lambda: not is_listening(address))
+
+
+def test_cluster_outlasts_ctrl_c_during_a_command() -> None:
+    program = """
+        import os, signal, threading
+        from d_engine.testing import Server
+        os.setpgid(0, 0)
+        with Server(3) as server:
+            try:
+                threading.Timer(0.01, os.killpg, [0, signal.SIGINT]).start()
+                while True:
+                    server.restart(0)
+            except KeyboardInterrupt:
+                server.kill(0)
+            assert server.leader() != 0
+    """
+    ends_well(python(program), 3 * PATIENCE)
+
+
+def test_leader_shows_the_log_of_a_node_that_fails_at_its_restart() -> None:
+    with Server() as server:
+        server.settings["raft.watch.enabled"] = "two\nlines of text"
+        server.restart(0)
+        with pytest.raises(RuntimeError, match="lines of text"):
+            server.leader()
+        server.settings.clear()
+        server.restart(0)
+        assert server.leader() == 0
+
+
+def test_old_binary_gets_an_error_that_names_the_version(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    old = tmp_path / "d-engine"
+    old.write_text("#!/bin/sh\necho 'unrecognized subcommand' >&2\nexit 2\n")
+    old.chmod(0o755)
+    monkeypatch.setenv("D_ENGINE_PROGRAM", str(old))
+    with pytest.raises(RuntimeError, match=r"(?s)0\.10\.0 or later.*unrecognized subcommand"):
+        Server()
 
 
 def test_fixture_gives_each_test_an_empty_store(tmp_path: Path) -> None:
