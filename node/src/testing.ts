@@ -1,37 +1,12 @@
 /** Starts clusters for the tests of an application, with `node:test`, Vitest or any other runner. */
 
-import { type ChildProcess, spawn } from "node:child_process";
-import { randomInt } from "node:crypto";
-import { once } from "node:events";
-import { closeSync, mkdtempSync, openSync, readFileSync, writeFileSync } from "node:fs";
-import { rm } from "node:fs/promises";
-import { type AddressInfo, createServer } from "node:net";
-import { tmpdir } from "node:os";
-import { join } from "node:path";
-import type { Readable } from "node:stream";
-import { text } from "node:stream/consumers";
 import { DEngineError, invalid } from "./error.js";
 import { Client, type ClientOptions } from "./index.js";
+import { Launcher } from "./launcher.js";
 import { checked } from "./names.js";
 
 /** Generous, for busy machines. */
 const TIMEOUT_MS = 60_000;
-
-/**
- * Runs a node, and prints its process ID. The standard input ends with the test process, even if that is killed: the node
- * is then killed, and the cluster's directory, which is `$0`, deleted.
- */
-const SUPERVISOR = `
-  exec 3<&0; "$@" </dev/null >&2 & node=$!
-  echo $node; exec >&-
-  (read _ <&3; rm -f "$0/in-use"; kill -9 $node) & wait $node
-  code=$?; kill -9 $!; [ -e "$0/in-use" ] || rm -rf "$0"; exit $code`;
-
-/** The exit code of the shell if it cannot find the binary. */
-const NOT_FOUND = 127;
-
-/** The variables that a node would read. The application may have set them for itself, or for another cluster. */
-const SERVER_VARIABLE = /^(D_ENGINE_|ETCD_|CONFIG_PATH$)/;
 
 /** The npm package with the `d-engine` binary for this machine. */
 const SERVER_PACKAGE = `d-engine-server-${process.platform}-${process.arch}`;
@@ -48,14 +23,6 @@ export interface TestClusterOptions {
   readonly clientOptions?: ClientOptions | undefined;
 }
 
-/** The process of a node, whose parent is the supervisor `child`. */
-interface Running {
-  readonly child: ChildProcess;
-  readonly exited: Promise<unknown[]>;
-  readonly pid: Promise<number>;
-  isPaused: boolean;
-}
-
 /**
  * A local cluster on free ports. It needs the `d-engine` binary: at `D_ENGINE_PROGRAM`, in an installed package such as
  * `d-engine-server-linux-x64`, or on the `PATH`. Nodes are numbered from 0, like `endpoints`. They do not keep the test
@@ -63,8 +30,7 @@ interface Running {
  * another cluster.
  */
 export class TestCluster implements AsyncDisposable {
-  readonly #directory = mkdtempSync(join(tmpdir(), "d-engine-testing-"));
-  readonly #running = new Map<number, Running>();
+  readonly #launcher: Launcher;
   readonly #clients: Client[] = [];
   readonly #options: TestClusterOptions;
   #isClosed = false;
@@ -72,30 +38,27 @@ export class TestCluster implements AsyncDisposable {
   private constructor(
     /** The addresses of the nodes. */
     readonly endpoints: readonly string[],
+    launcher: Launcher,
     options: TestClusterOptions,
   ) {
+    this.#launcher = launcher;
     this.#options = options;
-    writeFileSync(join(this.#directory, "in-use"), "");
   }
 
   /** Starts a cluster, and returns once it is ready. An error contains the logs of the nodes. */
   static async start(options: TestClusterOptions = {}): Promise<TestCluster> {
-    const { nodes = 1 } = checked(options, "a test cluster");
+    const { nodes = 1, settings = {}, serverArguments = [] } = checked(options, "a test cluster");
     if (!Number.isInteger(nodes) || nodes < 1 || nodes > 9) throw invalid("nodes", "an integer from 1 to 9", nodes);
-    const cluster = new TestCluster(await freeAddresses(nodes), { ...options });
-    await Promise.all(cluster.endpoints.map((_, node) => cluster.restart(node)));
-    const exits = [...cluster.#running.values()].map(async ({ exited }) => {
-      const [code] = await exited;
-      const hint = `: is ${SERVER_PACKAGE} installed, d-engine on the PATH, or D_ENGINE_PROGRAM set?`;
-      throw new Error(`a node has exited${code === NOT_FOUND ? hint : ""}`);
-    });
+    const flags = Object.entries(settings).map(([key, value]) => `--setting=${key}=${value}`);
+    const program = process.env.D_ENGINE_PROGRAM || packagedServer() || "d-engine";
+    const launcher = new Launcher(program, [`--nodes=${nodes}`, ...flags, "--", ...serverArguments]);
     try {
-      await Promise.race([cluster.#waitUntilReady(), ...exits]);
-      return cluster;
+      return new TestCluster(await launcher.ready(), launcher, { ...options });
     } catch (cause) {
-      const logs = cluster.endpoints.map((_, node) => `\nlog of node ${node}:\n${cluster.log(node)}`);
-      await cluster.close();
-      throw new Error(`the cluster did not start: ${(cause as Error).message}${logs.join("")}`, { cause });
+      await launcher.close();
+      const { code, message } = cause as NodeJS.ErrnoException;
+      const hint = `: is ${SERVER_PACKAGE} installed, d-engine on the PATH, or D_ENGINE_PROGRAM set?`;
+      throw new Error(`the cluster did not start: ${message}${code === "ENOENT" ? hint : ""}`, { cause });
     }
   }
 
@@ -109,77 +72,62 @@ export class TestCluster implements AsyncDisposable {
 
   /** Waits up to a minute for a leader among the nodes that are neither stopped nor paused, and returns its number. */
   async leader(): Promise<number> {
-    const endpoints = this.endpoints.filter((_, node) => this.#running.get(node)?.isPaused === false);
-    // Without endpoints, a client would connect to the default address.
-    if (endpoints.length === 0) throw new DEngineError("Unavailable", "notApplied", "all nodes are stopped or paused");
-    const client = this.client({ endpoints });
+    const states = await this.#send("status");
+    const endpoints = this.endpoints.filter((_, node) => states[node] === "running");
+    let client: Client | undefined;
     try {
-      for (;;) {
-        // Only the leader serves a lease read. A node that was just paused may still respond.
-        const { header } = await client.get("d-engine/testing", { consistency: "lease", timeoutMs: TIMEOUT_MS });
-        if (!this.#running.get(header.nodeId - 1)?.isPaused) return header.nodeId - 1;
-      }
+      // Without endpoints, a client would connect to the default address.
+      if (endpoints.length === 0)
+        throw new DEngineError("Unavailable", "notApplied", "all nodes are stopped or paused");
+      client = this.client({ endpoints });
+      // Only the leader serves a lease read.
+      const { header } = await client.get("d-engine/testing", { consistency: "lease", timeoutMs: TIMEOUT_MS });
+      return header.nodeId - 1;
+    } catch (cause) {
+      const failed = (await this.#send("status")).indexOf("failed");
+      if (failed < 0) throw cause;
+      throw new DEngineError("Unavailable", "notApplied", `node ${failed} has exited:\n${this.log(failed)}`, { cause });
     } finally {
-      await client.close();
+      await client?.close();
     }
   }
 
   /** Kills a node, as a crash would, and waits for its exit. It does nothing if the node is stopped. */
   async kill(node: number): Promise<void> {
-    await this.#end(node, "SIGKILL");
+    await this.#send(`kill ${this.#checked(node)}`);
   }
 
   /** Shuts a node down gracefully, as a deployment would, and waits for its exit. It does nothing if the node is stopped. */
   async stop(node: number): Promise<void> {
-    await this.#end(node, "SIGTERM", "SIGCONT");
+    await this.#send(`stop ${this.#checked(node)}`);
   }
 
   /** Suspends a running node, as if its machine hung: its connections stay open, but it does not respond. */
   async pause(node: number): Promise<void> {
-    await this.#setPaused(node, true);
+    await this.#sendUnlessStopped("pause", node);
   }
 
   /** Lets a paused node continue. */
   async resume(node: number): Promise<void> {
-    await this.#setPaused(node, false);
+    await this.#sendUnlessStopped("resume", node);
   }
 
   /** Starts a node with its data, without waiting until it is ready. A node that is still running is killed first. */
   async restart(node: number): Promise<void> {
-    while (this.#find(node) !== undefined) await this.kill(node);
+    await this.#send(`restart ${this.#checked(node)}`);
     if (this.#isClosed) throw new DEngineError("Closed", "notApplied", "the test cluster was closed");
-    const { serverArguments = [], settings = {} } = this.#options;
-    const members = this.endpoints.map((endpoint, other) => `${other + 1}=${endpoint}`).join();
-    const command = [process.env.D_ENGINE_PROGRAM || packagedServer() || "d-engine", "server", ...serverArguments];
-    command.push("--node-id", `${node + 1}`, "--listen-address", `${this.endpoints[node]}`);
-    command.push("--initial-cluster", members, "--data-dir", join(this.#directory, `${node}`));
-    const env = Object.fromEntries([
-      ...Object.entries(process.env).filter(([name]) => !SERVER_VARIABLE.test(name)),
-      ...Object.entries(settings).map(([key, it]) => [`D_ENGINE__${key.toUpperCase().replaceAll(".", "__")}`, `${it}`]),
-    ]);
-    const log = openSync(join(this.#directory, `${node}.log`), "a");
-    const child = spawn("/bin/sh", ["-c", SUPERVISOR, this.#directory, ...command], {
-      env,
-      stdio: ["pipe", "pipe", log],
-    });
-    closeSync(log);
-    child.unref();
-    const exited = once(child, "exit").finally(() => this.#running.delete(node));
-    this.#running.set(node, { child, exited, pid: text(child.stdout as Readable).then(Number), isPaused: false });
   }
 
   /** The log of a node. */
   log(node: number): string {
-    this.#find(node);
-    return readFileSync(join(this.#directory, `${node}.log`), "utf8");
+    return this.#launcher.log(this.#checked(node));
   }
 
   /** Closes the clients, kills the nodes and deletes their data. */
   async close(): Promise<void> {
     this.#isClosed = true;
     await Promise.all(this.#clients.map((client) => client.close({ timeoutMs: 0 })));
-    await Promise.all(this.endpoints.map((_, node) => this.kill(node)));
-    await rm(this.#directory, { recursive: true, force: true });
+    await this.#launcher.close();
   }
 
   /** The same as `close`. */
@@ -187,48 +135,25 @@ export class TestCluster implements AsyncDisposable {
     await this.close();
   }
 
-  /** Waits for every node: one that has not joined yet could not take part in a failover. */
-  async #waitUntilReady(): Promise<void> {
-    await this.leader();
-    const [client, signal] = [this.client(), AbortSignal.timeout(TIMEOUT_MS)];
-    for (const endpoint of this.endpoints) {
-      // Without a pause, which would never end under fake timers.
-      for (let ready = false; !ready;) ({ ready } = await client.status(endpoint, { signal }));
-    }
-    await client.close();
-  }
-
-  /** The process of a node, unless it is stopped. It throws if the cluster has no such node. */
-  #find(node: number): Running | undefined {
+  #checked(node: number): number {
     if (!Number.isInteger(node) || this.endpoints[node] === undefined) {
       throw invalid("node", `an integer from 0 to ${this.endpoints.length - 1}`, node);
     }
-    return this.#running.get(node);
+    return node;
   }
 
-  async #end(node: number, ...signals: NodeJS.Signals[]): Promise<void> {
-    const running = this.#find(node);
-    if (running === undefined) return;
-    running.child.ref();
-    for (const signal of signals) await send(running, signal);
-    await running.exited;
+  /** Runs a command, and returns the state of each node afterwards. After `close`, all are stopped. */
+  async #send(command: string): Promise<string[]> {
+    const states = await this.#launcher.send(command);
+    if (states === undefined && !this.#isClosed)
+      throw new DEngineError("Closed", "notApplied", "the test cluster has ended");
+    return states ?? this.endpoints.map(() => "stopped");
   }
 
-  async #setPaused(node: number, isPaused: boolean): Promise<void> {
-    const running = this.#find(node);
-    if (running === undefined) throw invalid("node", "the number of a node that is not stopped", node);
-    running.isPaused = isPaused;
-    await send(running, isPaused ? "SIGSTOP" : "SIGCONT");
-  }
-}
-
-async function send(running: Running, signal: NodeJS.Signals): Promise<void> {
-  const pid = await running.pid;
-  try {
-    // A supervisor that was killed has printed nothing, and 0 would mean the whole process group.
-    if (pid > 0) process.kill(pid, signal);
-  } catch (error) {
-    if ((error as NodeJS.ErrnoException).code !== "ESRCH") throw error;
+  async #sendUnlessStopped(command: string, node: number): Promise<void> {
+    const state = (await this.#send(`${command} ${this.#checked(node)}`))[node];
+    if (state !== "running" && state !== "paused")
+      throw invalid("node", "the number of a node that is not stopped", node);
   }
 }
 
@@ -239,15 +164,4 @@ function packagedServer(): string | undefined {
   } catch {
     return undefined;
   }
-}
-
-/** On Linux, each cluster has its own loopback address, so that no other process takes the port of a stopped node. */
-async function freeAddresses(count: number): Promise<string[]> {
-  const host =
-    process.platform === "linux" ? `127.${randomInt(1, 255)}.${randomInt(256)}.${randomInt(1, 255)}` : "127.0.0.1";
-  const servers = Array.from({ length: count }, () => createServer().listen(0, host));
-  await Promise.all(servers.map((server) => once(server, "listening")));
-  const addresses = servers.map((server) => `${host}:${(server.address() as AddressInfo).port}`);
-  await Promise.all(servers.map((server) => once(server.close(), "close")));
-  return addresses;
 }

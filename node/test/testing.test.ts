@@ -1,7 +1,7 @@
 /** The test cluster. */
 
 import assert from "node:assert/strict";
-import { mkdtempSync, readdirSync, rmSync } from "node:fs";
+import { mkdtempSync, readdirSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { test } from "node:test";
@@ -70,4 +70,27 @@ test("a paused node and its data end with a killed test process", async (t) => {
   for (const deadline = Date.now() + 60_000; readdirSync(directory).length > 0; await setTimeout(10)) {
     assert.ok(Date.now() < deadline, "the data of the cluster is still there");
   }
+});
+
+test("a cluster that is left open does not keep the test process alive", async () => {
+  const script = `
+    require("d-engine/testing").TestCluster.start().then(async (cluster) => {
+      await Promise.all([cluster.pause(0), cluster.restart(0)]);
+      process.exitCode = 7;
+    });`;
+  using program = new Program([], "--eval", script);
+  assert.equal(await inTime("the end of the program", program.exited), 7);
+});
+
+test("a binary that is missing or too old gets an error that says so", async (t) => {
+  const [directory, environment] = [mkdtempSync(join(tmpdir(), "d-engine-old-")), process.env];
+  t.after(() => {
+    process.env = environment;
+    rmSync(directory, { recursive: true });
+  });
+  const program = join(directory, "d-engine");
+  process.env = { ...environment, D_ENGINE_PROGRAM: program };
+  await assert.rejects(TestCluster.start(), /D_ENGINE_PROGRAM set\?/);
+  writeFileSync(program, "#!/bin/sh\necho 'unrecognized subcommand' >&2\nexit 2\n", { mode: 0o755 });
+  await assert.rejects(TestCluster.start(), /0\.10\.0 or later.*unrecognized subcommand/s);
 });
