@@ -10,13 +10,15 @@ import org.junit.jupiter.api.extension.BeforeEachCallback
 import org.junit.jupiter.api.extension.ExtensionContext
 import org.junit.jupiter.api.extension.ParameterContext
 import org.junit.jupiter.api.extension.ParameterResolver
+import org.junit.jupiter.api.extension.TestInstantiationAwareExtension.ExtensionContextScope
 import java.util.concurrent.ConcurrentHashMap
 import java.util.function.Consumer
 
 /**
  * Runs a [DEngineCluster] for tests with JUnit, and removes it afterwards: one for all tests of a class or, as a
  * field of an instance with `@RegisterExtension`, one for each test. Tests may have a parameter of the type
- * [DEngineCluster], [Client] or [DEngineClient].
+ * [DEngineCluster], [Client] or [DEngineClient]. A client is closed after the test that got it, which releases its locks. One for a
+ * `@BeforeAll` method, or for a constructor with the lifecycle `PER_CLASS`, is closed after the last test of the class.
  *
  * ```
  * @ExtendWith(DEngineExtension::class)
@@ -54,17 +56,23 @@ public class DEngineExtension @JvmOverloads constructor(
 
     override fun afterAll(context: ExtensionContext): Unit = stop(context)
 
+    /** A constructor that runs for each test gets that test's context, so that its client is closed with the test. */
+    override fun getTestInstantiationExtensionContextScope(rootContext: ExtensionContext): ExtensionContextScope =
+        ExtensionContextScope.TEST_METHOD
+
     override fun supportsParameter(parameter: ParameterContext, context: ExtensionContext): Boolean =
         parameter.parameter.type in setOf(DEngineCluster::class.java, Client::class.java, DEngineClient::class.java)
 
     override fun resolveParameter(parameter: ParameterContext, context: ExtensionContext): Any {
+        // With the lifecycle PER_CLASS, the constructor runs before beforeAll.
+        start(context)
         val client: AutoCloseable = when (parameter.parameter.type) {
             Client::class.java -> cluster.client()
             DEngineClient::class.java -> cluster.javaClient()
             else -> return cluster
         }
         // Otherwise its locks and registrations would remain for all later tests.
-        if (isShared) context.getStore(ExtensionContext.Namespace.create(this)).put(client, client)
+        closeWith(context, client)
         return client
     }
 
@@ -72,7 +80,12 @@ public class DEngineExtension @JvmOverloads constructor(
         if (running != null || isShared) return
         running = DEngineCluster(nodes, settings, clientOptions)
         owner = context.uniqueId
+        // If the constructor throws, JUnit calls neither afterEach nor afterAll.
+        closeWith(context, AutoCloseable { stop(context) })
     }
+
+    private fun closeWith(context: ExtensionContext, resource: AutoCloseable) =
+        context.getStore(ExtensionContext.Namespace.create(this)).put(resource, resource)
 
     private fun stop(context: ExtensionContext) {
         if (context.uniqueId != owner) return
@@ -94,5 +107,4 @@ public class DEngineExtension @JvmOverloads constructor(
 
 private val sharedClusters = ConcurrentHashMap<Int, DEngineCluster>()
 
-private fun sharedCluster(nodes: Int): DEngineCluster =
-    sharedClusters.computeIfAbsent(nodes) { DEngineCluster(nodes).apply { deleteAfterExit() } }
+private fun sharedCluster(nodes: Int): DEngineCluster = sharedClusters.computeIfAbsent(nodes) { DEngineCluster(nodes) }
