@@ -91,7 +91,6 @@ class EndsTest {
     fun `each call below a timeout has its own outcome`() = DEngineCluster().use { cluster ->
         val client = cluster.client()
         runBlocking<Unit> {
-            fun servers() = ProcessHandle.current().descendants().filter { it.info().command().orElse("").endsWith("d-engine") }
             val outcomes = ConcurrentHashMap<String, Outcome>()
             suspend fun noting(name: String, call: suspend () -> Unit) = try {
                 call()
@@ -103,10 +102,10 @@ class EndsTest {
             var time = 100.milliseconds
             do {
                 // Each round needs a fresh response: the client drops a connection that has been silent for a second.
-                servers().forEach(::resume)
+                cluster.resume(0)
                 client.put("key", "1")
                 // From now on the server receives requests, and answers none.
-                servers().forEach(::pause)
+                cluster.pause(0)
                 withTimeoutOrNull(time) {
                     launch { noting("put") { client.put("key", "2") } }
                     launch { noting("get") { client.get("key", Consistency.LINEARIZABLE) } }

@@ -10,8 +10,3 @@ internal fun pause(process: ProcessHandle) {
     val deadline = TimeSource.Monotonic.markNow() + 1.minutes
     while (!run("ps", "-L", "-o", "state=", "-p").all { it == "T" }) check(deadline.hasNotPassedNow()) { "it goes on" }
 }
-
-/** Lets a paused process continue. It has no effect on a running one. */
-internal fun resume(process: ProcessHandle) {
-    ProcessBuilder("kill", "-CONT", "${process.pid()}").start().waitFor()
-}
