@@ -125,3 +125,97 @@ func (c Code) words() string {
 		return ""
 	}
 }
+
+// The causes of an [*Error].
+const (
+	// The error has no cause that this version knows.
+	CauseNone Cause = 0
+	// The store has reached its storage quota, and the write would make it larger.
+	CauseQuotaExceeded Cause = 1
+	// The disk of a member is nearly full, and the request needs more space.
+	CauseDiskFull Cause = 2
+	// A member has no memory for a larger store.
+	CauseMemoryFull Cause = 3
+	// The response would be larger than `answer_bytes_max`.
+	CauseResponseTooLarge Cause = 4
+	// The node serves other hosts only over TLS, and with a certificate or a user.
+	CauseHostDenied Cause = 5
+	// Too many authentication attempts from the client's address have failed.
+	CauseLoginThrottled Cause = 6
+	// Too many clients are authenticating at the same time.
+	CauseLoginOverloaded Cause = 7
+	// A member without a quorum finds the password wrong, but may have missed a password change.
+	CausePasswordUnconfirmed Cause = 8
+	// The member that received the request does not know its operation.
+	CauseUnknownOperation Cause = 9
+	// Members responded, but none of them named a leader in time.
+	CauseNoLeader Cause = 100
+	// The login that the request needs did not finish in time.
+	CauseLoginTimedOut Cause = 101
+	// The member could not complete the login that the request needs, for example without a quorum.
+	CauseLoginUnavailable Cause = 102
+	// The Tokio runtime in which the Rust client was built is not running.
+	CauseRuntimeStalled Cause = 103
+	// The server asks for a client certificate, and the client has none.
+	CauseCertificateRequired Cause = 104
+	// The server rejected the client certificate, because it is revoked.
+	CauseCertificateRevoked Cause = 105
+	// The server rejected the client certificate, for example because it has expired.
+	CauseCertificateRejected Cause = 106
+	// The client rejected the server's certificate, or the TLS settings of the two sides do not match.
+	CauseTlsFailed Cause = 107
+	// The DNS lookup of a node's host name failed, or has not finished.
+	CauseDnsFailed Cause = 108
+	// A service that does not speak gRPC responds at the endpoint.
+	CauseWrongPort Cause = 109
+	// A lock, a leadership, a job run or a kept lease is no longer held.
+	CauseHoldLost Cause = 110
+)
+
+// String returns the cause in words.
+func (c Cause) String() string {
+	switch c {
+	case CauseQuotaExceeded:
+		return "quota exceeded"
+	case CauseDiskFull:
+		return "disk full"
+	case CauseMemoryFull:
+		return "memory full"
+	case CauseResponseTooLarge:
+		return "response too large"
+	case CauseHostDenied:
+		return "host denied"
+	case CauseLoginThrottled:
+		return "login throttled"
+	case CauseLoginOverloaded:
+		return "login overloaded"
+	case CausePasswordUnconfirmed:
+		return "password unconfirmed"
+	case CauseUnknownOperation:
+		return "unknown operation"
+	case CauseNoLeader:
+		return "no leader"
+	case CauseLoginTimedOut:
+		return "login timed out"
+	case CauseLoginUnavailable:
+		return "login unavailable"
+	case CauseRuntimeStalled:
+		return "runtime stalled"
+	case CauseCertificateRequired:
+		return "certificate required"
+	case CauseCertificateRevoked:
+		return "certificate revoked"
+	case CauseCertificateRejected:
+		return "certificate rejected"
+	case CauseTlsFailed:
+		return "tls failed"
+	case CauseDnsFailed:
+		return "dns failed"
+	case CauseWrongPort:
+		return "wrong port"
+	case CauseHoldLost:
+		return "hold lost"
+	default:
+		return "none"
+	}
+}

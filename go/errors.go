@@ -20,6 +20,9 @@ func (c Code) Error() string {
 	return "dengine: code " + strconv.Itoa(int(c))
 }
 
+// Cause tells apart errors with the same [Code], such as a full quota and a full disk. Later versions add causes.
+type Cause int32
+
 // ErrPermissionDenied matches, by [errors.Is], the error of a request that was denied because the user's roles, or the
 // client's certificate, lack a permission. The code of such an error is [ErrFailedPrecondition]. Missing or invalid
 // credentials are [ErrUnauthenticated] instead.
@@ -55,6 +58,8 @@ func (o Outcome) String() string {
 type Error struct {
 	// Code is the kind of the error; [errors.Is] compares with it.
 	Code Code
+	// Cause tells this error apart from others with its code. Most errors have [CauseNone].
+	Cause Cause
 	// Outcome says whether a write was applied.
 	Outcome Outcome
 	// Message names the cause, the outcome and the remedy. It is meant for humans, and may change.
@@ -68,7 +73,7 @@ type Error struct {
 	// RetryAfter is the minimum delay before a retry that the server suggests, or 0.
 	RetryAfter time.Duration
 	// The error of the context, if that ended the call.
-	cause error
+	contextErr error
 	// Whether it matches ErrPermissionDenied.
 	denied bool
 }
@@ -89,7 +94,7 @@ func (e *Error) Is(target error) bool {
 
 // Unwrap returns the error of the context, if that ended the request.
 func (e *Error) Unwrap() error {
-	return e.cause
+	return e.contextErr
 }
 
 // The error of a call that was not sent.
@@ -101,13 +106,13 @@ func notSent(code Code, format string, arguments ...any) *Error {
 func (e *Error) of(ctx context.Context) *Error {
 	switch {
 	case e.Code == ErrDeadlineExceeded, contextError(ctx) == context.DeadlineExceeded:
-		e.cause = context.DeadlineExceeded
+		e.contextErr = context.DeadlineExceeded
 		if e.Code == ErrCancelled {
 			// As if the library had noticed the deadline first.
 			e.Code, e.Retryable = ErrDeadlineExceeded, e.Outcome == NotApplied
 		}
 	case e.Code == ErrCancelled:
-		e.cause = ctx.Err()
+		e.contextErr = ctx.Err()
 	}
 	return e
 }
@@ -122,7 +127,7 @@ func readError(b []byte) error {
 	failed := &Error{Code: ErrUnrecognized, Outcome: Unknown, Message: string(m.message), Revision: Revision(detail.revision)}
 	if m.detail != nil {
 		failed.Code, failed.Outcome = Code(detail.code), Outcome(detail.outcome)
-		failed.denied = detail.permissionDenied
+		failed.Cause, failed.denied = Cause(detail.errorCause), detail.permissionDenied
 		failed.Retryable, failed.RetryAfter = detail.retrySafe, fromMilliseconds(detail.backoffMs)
 	}
 	return failed

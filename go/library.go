@@ -412,6 +412,7 @@ func errorOf(code C.int32_t, answer *C.d_engine_answer) error {
 	}
 	return &Error{
 		Code:       Code(code),
+		Cause:      Cause(C.d_engine_answer_cause(answer)),
 		Outcome:    Outcome(C.d_engine_answer_outcome(answer)),
 		Message:    C.GoString(C.d_engine_answer_message(answer)),
 		Retryable:  bool(C.d_engine_answer_retryable(answer)),

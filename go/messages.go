@@ -265,6 +265,7 @@ type errorDetailMessage struct {
 	leader           []byte
 	revision         uint64
 	permissionDenied bool
+	errorCause       uint64
 }
 
 func readErrorDetail(b []byte) (m errorDetailMessage, err error) {
@@ -285,6 +286,8 @@ func readErrorDetail(b []byte) (m errorDetailMessage, err error) {
 			m.revision = part.number
 		case 7:
 			m.permissionDenied = part.number != 0
+		case 8:
+			m.errorCause = part.number
 		}
 	}
 	return m, all.err

@@ -8,9 +8,8 @@ use clap::builder::{OsStringValueParser, PossibleValue, TypedValueParser};
 use clap::{Arg, Args, ValueEnum, value_parser};
 use d_engine_cli_common::credentials::{self, UserArg};
 use d_engine_cli_common::encoding::{self, DecodeError, Encoding};
-use d_engine_client::{Client, ClientBuilder, Consistency, ErrorKind, Revision, TlsOptions};
+use d_engine_client::{Client, ClientBuilder, Consistency, ErrorCause, ErrorKind, Revision, TlsOptions};
 use d_engine_common::text::parse_duration;
-use d_engine_common::tls::CLIENT_CERTIFICATE_REVOKED;
 use d_engine_common::{text, variables};
 use d_engine_server::config::DEFAULT_LISTEN_ADDRESS;
 use serde::Serialize;
@@ -252,7 +251,7 @@ impl ClientArgs {
         match error.kind() {
             ErrorKind::Unavailable | ErrorKind::DeadlineExceeded => endpoint_hint(&self.endpoints()),
             // No password helps a client whose connection is rejected.
-            ErrorKind::Unauthenticated if !error.to_string().contains(CLIENT_CERTIFICATE_REVOKED) => {
+            ErrorKind::Unauthenticated if error.cause() != Some(ErrorCause::CertificateRevoked) => {
                 format!(" {}", self.credentials_hint())
             }
             _ => String::new(),

@@ -107,9 +107,9 @@ pub use requests::{
 };
 pub use requests::{CheckReadiness, ConditionalWrite, Increment, IncrementResponse, Readiness};
 pub use types::{
-    Consistency, Error, ErrorKind, Header, HistoryBegin, HistoryGap, HistoryRule, HoldState, IntoBytes, KeyChange,
-    KeyRange, KeyValue, Leader, LeaseState, LossReason, Member, MemberRole, Members, NodeRole, NodeStatus, Outcome,
-    WatchEvent, WatchEvents, WatchUpdate,
+    Consistency, Error, ErrorCause, ErrorKind, Header, HistoryBegin, HistoryGap, HistoryRule, HoldState, IntoBytes,
+    KeyChange, KeyRange, KeyValue, Leader, LeaseState, LossReason, Member, MemberRole, Members, NodeRole, NodeStatus,
+    Outcome, WatchEvent, WatchEvents, WatchUpdate,
 };
 #[doc(hidden)]
 pub use watch::CacheGenerations;

@@ -22,10 +22,6 @@ pub static CRYPTO_PROVIDER: LazyLock<CryptoProvider> = LazyLock::new(rustls::cry
 /// The types of keys that [`CRYPTO_PROVIDER`] signs and verifies with, for messages.
 pub const SUPPORTED_KEYS: &str = "RSA with 2048 to 8192 bits, P-256, P-384, P-521 or Ed25519";
 
-/// The error message of a client whose certificate a server has found on a revocation list.
-pub const CLIENT_CERTIFICATE_REVOKED: &str =
-    "the server rejected the client certificate: it is revoked, so get a certificate for a new key";
-
 /// Why a certificate chain and a private key cannot be used together.
 #[derive(Debug, PartialEq, Eq)]
 pub enum KeyProblem {

@@ -1,11 +1,14 @@
 /** The one error class of the client. */
 
 import { inspect, types } from "node:util";
-import { ERROR_NUMBERS } from "./generated/codes.js";
+import { CAUSE_NUMBERS, ERROR_NUMBERS } from "./generated/codes.js";
 import type { ErrorDetail, LeaderHint, OperationError, Outcome } from "./generated/messages.js";
 
 /** What went wrong, for callers to act on. */
 export type ErrorCode = keyof typeof ERROR_NUMBERS;
+
+/** Tells apart errors with the same code, such as a full quota and a full disk. Later versions add causes. */
+export type ErrorCause = keyof typeof CAUSE_NUMBERS;
 
 /** The error of a request. Its message names the cause, the outcome and a remedy. It is for humans, and may change. */
 export class DEngineError extends Error {
@@ -14,6 +17,8 @@ export class DEngineError extends Error {
   readonly code: ErrorCode;
   /** The number of the code, as in `ERROR_NUMBERS`. A number that is not listed there has the code `"Unrecognized"`. */
   readonly number: number;
+  /** What tells this error apart from others with its code. Most errors have none. */
+  readonly errorCause: ErrorCause | undefined;
   /** Whether a write took effect. After `"unknown"`, it may even be applied later: read the key before you retry. */
   readonly outcome: Outcome;
   /** With `Compacted`, the oldest available revision. With `Behind` and `FutureRevision`, the node's revision. */
@@ -32,6 +37,7 @@ export class DEngineError extends Error {
     super(message, more.cause === undefined ? {} : { cause: more.cause });
     this.code = code;
     this.number = more.code ?? ERROR_NUMBERS[code];
+    this.errorCause = nameOf(CAUSE_NUMBERS, more.errorCause);
     this.outcome = outcome;
     this.revision = more.revision || undefined;
     this.leader = more.leader;
@@ -59,10 +65,14 @@ export function rejected(error: unknown): DEngineError {
 }
 
 function numbered(outcome: Outcome, message: string, more: ErrorOptions & Partial<ErrorDetail>): DEngineError {
-  const code = (Object.keys(ERROR_NUMBERS) as ErrorCode[]).find((name) => ERROR_NUMBERS[name] === more.code);
+  const code = nameOf(ERROR_NUMBERS, more.code);
   // The bridge's own message is for those who drain its queue.
   const text = code === "QueueFull" ? "the client has too many requests in flight: send fewer at a time" : message;
   return new DEngineError(code ?? "Unrecognized", outcome, text, more);
+}
+
+function nameOf<Name extends string>(numbers: Record<Name, number>, number: number | undefined): Name | undefined {
+  return (Object.keys(numbers) as Name[]).find((name) => numbers[name] === number);
 }
 
 /** The text of anything that was thrown. */

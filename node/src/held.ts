@@ -3,6 +3,7 @@
 import { isGeneratorFunction } from "node:util/types";
 import { inBlock } from "./blocks.js";
 import { cancelled, DEngineError, describe, failed, invalid } from "./error.js";
+import { CAUSE_NUMBERS } from "./generated/codes.js";
 import * as pb from "./generated/messages.js";
 import { checked } from "./names.js";
 import type { HoldState, LossReason } from "./native.js";
@@ -310,7 +311,7 @@ function endError(reason: LossReason | undefined): DEngineError {
     reason === "clientClosed"
       ? `the client was closed, which stops the work under ${subject} (${reason})`
       : `${subject} was lost (${reason}): another client may have held it`;
-  return new DEngineError("LeaseNotFound", "unknown", message);
+  return new DEngineError("LeaseNotFound", "unknown", message, { errorCause: CAUSE_NUMBERS.HoldLost });
 }
 
 /** A lease that is renewed in the background. `release` revokes it, which deletes its keys. */

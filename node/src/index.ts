@@ -18,8 +18,8 @@ export {
 } from "./client.js";
 export type { IfAbsent, IfRevision, SwapOptions } from "./conditional.js";
 export { Election, type ElectionLeader, type KeepLeadingOptions, Leadership } from "./election.js";
-export { DEngineError, type ErrorCode } from "./error.js";
-export { ERROR_NUMBERS } from "./generated/codes.js";
+export { DEngineError, type ErrorCause, type ErrorCode } from "./error.js";
+export { CAUSE_NUMBERS, ERROR_NUMBERS } from "./generated/codes.js";
 export type {
   CompareAndSwapResponse,
   Consistency,

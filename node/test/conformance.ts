@@ -380,7 +380,9 @@ async function respond(line: string): Promise<void> {
     if (!(error instanceof d.DEngineError)) throw error;
     const { message, revision = 0, isPermissionDenied: permissionDenied, isRetryable: retryable } = error;
     const [code, outcome] = [error.number, { notApplied: 1, applied: 2, unknown: 3 }[error.outcome]];
-    console.log(encode({ id: command.id, error: { code, outcome, revision, permissionDenied, retryable, message } }));
+    const cause = error.errorCause ? d.CAUSE_NUMBERS[error.errorCause] : 0;
+    const failure = { code, cause, outcome, revision, permissionDenied, retryable, message };
+    console.log(encode({ id: command.id, error: failure }));
   }
   calls.delete(command.id);
 }

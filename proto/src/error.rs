@@ -7,8 +7,8 @@ use bytes::Bytes;
 use prost::Message;
 use tonic::{Code, Status};
 
-use crate::ErrorCode;
 use crate::v1::{ErrorDetail, Outcome};
+use crate::{ErrorCause, ErrorCode, released_texts};
 
 const DETAIL_TYPE_URL: &str = "type.googleapis.com/d_engine.v1.ErrorDetail";
 
@@ -77,6 +77,15 @@ impl DetailedStatus {
         ErrorCode::from_number(self.detail.code)
     }
 
+    /// The cause; `None` if the error has none, or one from a newer server.
+    #[must_use]
+    pub fn cause(&self) -> Option<ErrorCause> {
+        match self.detail.error_cause {
+            0 => released_texts::cause_of(self.code()?, &self.message),
+            number => ErrorCause::from_number(number),
+        }
+    }
+
     /// Whether the request was rejected because the caller lacks a permission. The code is then `FailedPrecondition`.
     #[must_use]
     pub fn is_permission_denied(&self) -> bool {
@@ -116,6 +125,7 @@ mod tests {
             leader: None,
             revision: 42,
             permission_denied: false,
+            error_cause: ErrorCause::DiskFull.number(),
         };
         let error = DetailedStatus { message: "node 2 is behind".to_owned(), detail };
         let status = Status::from(error.clone());
@@ -132,6 +142,27 @@ mod tests {
         assert!(is_denied(ErrorCode::FailedPrecondition, true));
         assert!(!is_denied(ErrorCode::FailedPrecondition, false));
         assert!(!is_denied(ErrorCode::Unavailable, true));
+    }
+
+    fn cause(code: ErrorCode, error_cause: i32, message: &str) -> Option<ErrorCause> {
+        let detail = ErrorDetail { error_cause, ..ErrorDetail::of(code, Outcome::NotApplied) };
+        DetailedStatus { message: message.to_owned(), detail }.cause()
+    }
+
+    #[test]
+    fn cause_comes_from_the_text_only_if_the_server_sends_none() {
+        let cause =
+            |number| cause(ErrorCode::ResourceExhausted, number, "storage quota exceeded: the store has 9 bytes");
+        assert_eq!(cause(0), Some(ErrorCause::QuotaExceeded));
+        assert_eq!(cause(ErrorCause::DiskFull.number()), Some(ErrorCause::DiskFull));
+        assert_eq!(cause(99), None, "a cause from a newer server");
+    }
+
+    #[test]
+    fn key_selects_no_cause() {
+        let words = "this node serves other hosts only over TLS";
+        assert_eq!(cause(ErrorCode::FailedPrecondition, 0, words), Some(ErrorCause::HostDenied));
+        assert_eq!(cause(ErrorCode::FailedPrecondition, 0, &format!("user \"app\" may not write {words:?}")), None);
     }
 
     #[test]

@@ -288,6 +288,179 @@ impl ErrorCode {
     }
 }
 
+/// Tells apart errors with the same code, such as a full quota and a full disk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum ErrorCause {
+    /// The store has reached its storage quota, and the write would make it larger.
+    QuotaExceeded,
+    /// The disk of a member is nearly full, and the request needs more space.
+    DiskFull,
+    /// A member has no memory for a larger store.
+    MemoryFull,
+    /// The response would be larger than `answer_bytes_max`.
+    ResponseTooLarge,
+    /// The node serves other hosts only over TLS, and with a certificate or a user.
+    HostDenied,
+    /// Too many authentication attempts from the client's address have failed.
+    LoginThrottled,
+    /// Too many clients are authenticating at the same time.
+    LoginOverloaded,
+    /// A member without a quorum finds the password wrong, but may have missed a password change.
+    PasswordUnconfirmed,
+    /// The member that received the request does not know its operation.
+    UnknownOperation,
+    /// Members responded, but none of them named a leader in time.
+    NoLeader,
+    /// The login that the request needs did not finish in time.
+    LoginTimedOut,
+    /// The member could not complete the login that the request needs, for example without a quorum.
+    LoginUnavailable,
+    /// The Tokio runtime in which the Rust client was built is not running.
+    RuntimeStalled,
+    /// The server asks for a client certificate, and the client has none.
+    CertificateRequired,
+    /// The server rejected the client certificate, because it is revoked.
+    CertificateRevoked,
+    /// The server rejected the client certificate, for example because it has expired.
+    CertificateRejected,
+    /// The client rejected the server's certificate, or the TLS settings of the two sides do not match.
+    TlsFailed,
+    /// The DNS lookup of a node's host name failed, or has not finished.
+    DnsFailed,
+    /// A service that does not speak gRPC responds at the endpoint.
+    WrongPort,
+    /// A lock, a leadership, a job run or a kept lease is no longer held.
+    HoldLost,
+}
+
+impl ErrorCause {
+    /// Each of them, by ascending number.
+    pub const ALL: &'static [Self] = &[
+        Self::QuotaExceeded,
+        Self::DiskFull,
+        Self::MemoryFull,
+        Self::ResponseTooLarge,
+        Self::HostDenied,
+        Self::LoginThrottled,
+        Self::LoginOverloaded,
+        Self::PasswordUnconfirmed,
+        Self::UnknownOperation,
+        Self::NoLeader,
+        Self::LoginTimedOut,
+        Self::LoginUnavailable,
+        Self::RuntimeStalled,
+        Self::CertificateRequired,
+        Self::CertificateRevoked,
+        Self::CertificateRejected,
+        Self::TlsFailed,
+        Self::DnsFailed,
+        Self::WrongPort,
+        Self::HoldLost,
+    ];
+
+    /// The number, the same in every language; never reused. From 100 on it is of what only clients meet.
+    #[must_use]
+    pub const fn number(self) -> i32 {
+        match self {
+            Self::QuotaExceeded => 1,
+            Self::DiskFull => 2,
+            Self::MemoryFull => 3,
+            Self::ResponseTooLarge => 4,
+            Self::HostDenied => 5,
+            Self::LoginThrottled => 6,
+            Self::LoginOverloaded => 7,
+            Self::PasswordUnconfirmed => 8,
+            Self::UnknownOperation => 9,
+            Self::NoLeader => 100,
+            Self::LoginTimedOut => 101,
+            Self::LoginUnavailable => 102,
+            Self::RuntimeStalled => 103,
+            Self::CertificateRequired => 104,
+            Self::CertificateRevoked => 105,
+            Self::CertificateRejected => 106,
+            Self::TlsFailed => 107,
+            Self::DnsFailed => 108,
+            Self::WrongPort => 109,
+            Self::HoldLost => 110,
+        }
+    }
+
+    /// The name, the same in every language.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::QuotaExceeded => "QuotaExceeded",
+            Self::DiskFull => "DiskFull",
+            Self::MemoryFull => "MemoryFull",
+            Self::ResponseTooLarge => "ResponseTooLarge",
+            Self::HostDenied => "HostDenied",
+            Self::LoginThrottled => "LoginThrottled",
+            Self::LoginOverloaded => "LoginOverloaded",
+            Self::PasswordUnconfirmed => "PasswordUnconfirmed",
+            Self::UnknownOperation => "UnknownOperation",
+            Self::NoLeader => "NoLeader",
+            Self::LoginTimedOut => "LoginTimedOut",
+            Self::LoginUnavailable => "LoginUnavailable",
+            Self::RuntimeStalled => "RuntimeStalled",
+            Self::CertificateRequired => "CertificateRequired",
+            Self::CertificateRevoked => "CertificateRevoked",
+            Self::CertificateRejected => "CertificateRejected",
+            Self::TlsFailed => "TlsFailed",
+            Self::DnsFailed => "DnsFailed",
+            Self::WrongPort => "WrongPort",
+            Self::HoldLost => "HoldLost",
+        }
+    }
+
+    /// The suggested remedy, in one sentence.
+    #[must_use]
+    pub const fn remedy(self) -> &'static str {
+        match self {
+            Self::QuotaExceeded => "Delete keys, or raise the storage quota (store.max_bytes).",
+            Self::DiskFull => "Free disk space on the member that the message names.",
+            Self::MemoryFull => "Free memory on the member that the message names, or give it more.",
+            Self::ResponseTooLarge => "Read less data in one request.",
+            Self::HostDenied => "Connect with TLS and a certificate or a user, or from the node's own host.",
+            Self::LoginThrottled => "Correct the passwords of the clients at this address, and retry later.",
+            Self::LoginOverloaded => {
+                "Retry with backoff: checking a password is slow, so logins queue up when many users log in at once."
+            }
+            Self::PasswordUnconfirmed => {
+                "Check the user name and the password, and that a quorum of members is running and reachable."
+            }
+            Self::UnknownOperation => {
+                "Upgrade the server to a version that has the operation. During a rolling upgrade, another member may have it already."
+            }
+            Self::NoLeader => {
+                "Retry with backoff. If the error persists, check that a quorum of members is running and reachable."
+            }
+            Self::LoginTimedOut => {
+                "Retry with backoff, or use a longer timeout: checking a password is slow, so logins queue up when many users log in at once."
+            }
+            Self::LoginUnavailable => {
+                "Retry with backoff. If the error persists, check that a quorum of members is running and reachable."
+            }
+            Self::RuntimeStalled => "Keep the client's runtime running.",
+            Self::CertificateRequired => "Set a client certificate and its key in the TLS options.",
+            Self::CertificateRevoked => "Configure the client with a new certificate and key.",
+            Self::CertificateRejected => "Configure the client with a certificate that the server accepts.",
+            Self::TlsFailed => "Correct the TLS options or the certificate, as the message says.",
+            Self::DnsFailed => "Check the host names of the endpoints and the members, and the name servers.",
+            Self::WrongPort => "Check that every endpoint leads to the client port of a member.",
+            Self::HoldLost => {
+                "Stop the work that depends on it, and check what other clients have changed in the meantime."
+            }
+        }
+    }
+
+    /// The one of a number; `None` for one from a newer version.
+    #[must_use]
+    pub fn from_number(number: i32) -> Option<Self> {
+        Self::ALL.iter().copied().find(|known| known.number() == number)
+    }
+}
+
 /// Bounds that are part of the protocol.
 pub mod limits {
     /// Size in bytes of the encoded keys and values in one response; a get-many or a transaction with a larger response is rejected.

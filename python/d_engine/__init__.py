@@ -69,6 +69,7 @@ from d_engine.blocking import (
     Watch,
     connect,
 )
+from d_engine.causes import ErrorCause
 from d_engine.errors import (
     AlreadyAcknowledged,
     Behind,
@@ -140,6 +141,7 @@ __all__ = [
     "Election",
     "ElectionLeader",
     "Error",
+    "ErrorCause",
     "Event",
     "FailedPrecondition",
     "FencingToken",

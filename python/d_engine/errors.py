@@ -16,6 +16,7 @@ FutureRevision not applied
 from typing import Literal
 
 from d_engine.answers import CompareAndSwapResponse, GetResponse, RangeResponse, Skipped, TxnResponse, UpdateResponse
+from d_engine.causes import ErrorCause
 
 Outcome = Literal["not applied", "applied", "unknown"]
 """Whether a failed request took effect.
@@ -30,6 +31,9 @@ class Error(Exception):
 
     code: int = 101
     """The numeric error code, which is the same in every language."""
+
+    cause: ErrorCause | None
+    """What tells this error apart from others of its class, such as a full quota from a full disk. Most have none."""
 
     outcome: Outcome
     """Whether a write was applied. Failed reads are always "not applied"."""
@@ -55,8 +59,10 @@ class Error(Exception):
         revision: int | None = None,
         retryable: bool = False,
         retry_after: float | None = None,
+        cause: ErrorCause | None = None,
     ) -> None:
         super().__init__(message)
+        self.cause = cause
         self.outcome = outcome
         self.remedy = remedy
         self.revision = revision
@@ -256,6 +262,7 @@ class Mismatch(Error):
 
 
 _CLASSES = {kind.code: kind for kind in Error.__subclasses__()}
+_CAUSES = {cause.value: cause for cause in ErrorCause}
 
 
 def make_error(
@@ -267,6 +274,7 @@ def make_error(
     permission_denied: bool = False,
     retryable: bool = False,
     retry_after: float | None = None,
+    cause: int = 0,
 ) -> Error:
     """The exception for an error in a response."""
     kind = PermissionDenied if permission_denied else _CLASSES.get(code, Unrecognized)
@@ -274,6 +282,7 @@ def make_error(
         message, outcome=outcome, remedy=remedy, revision=revision, retryable=retryable, retry_after=retry_after
     )
     error.code = code
+    error.cause = _CAUSES.get(cause)
     return error
 
 

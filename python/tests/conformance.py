@@ -596,7 +596,8 @@ def tokens(args: Json) -> Json:
 
 def failure(error: d_engine.Error) -> Json:
     outcome, revision = OUTCOMES[error.outcome], error.revision or 0
-    said = {"code": error.code, "outcome": outcome, "revision": revision, "message": str(error)}
+    cause = error.cause.value if error.cause else 0
+    said = {"code": error.code, "cause": cause, "outcome": outcome, "revision": revision, "message": str(error)}
     return {**said, "retryable": error.retryable, "permission_denied": isinstance(error, d_engine.PermissionDenied)}
 
 

@@ -47,6 +47,12 @@ def test_unknown_error_keeps_its_code() -> None:
     assert (type(error), error.code) == (d_engine.Unrecognized, 77)
 
 
+@pytest.mark.parametrize(("number", "cause"), [(1, d_engine.ErrorCause.QUOTA_EXCEEDED), (0, None), (99, None)])
+def test_unknown_cause_counts_as_none(number: int, cause: d_engine.ErrorCause | None) -> None:
+    error = pickle.loads(pickle.dumps(d_engine.errors.make_error(5, "full", "not applied", "", None, cause=number)))
+    assert (type(error), error.cause) == (d_engine.ResourceExhausted, cause)
+
+
 def test_python_has_names_for_some(client: d_engine.Client) -> None:
     with pytest.raises(ValueError, match="key") as invalid:
         client.put("", "value")

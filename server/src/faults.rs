@@ -231,7 +231,7 @@ fn injected_error(engine: &Engine, code: ErrorCode, outcome: Outcome) -> EngineE
         (ErrorCode::NotLeader, Outcome::NotApplied) => engine.not_leader(),
         (ErrorCode::Unavailable, Outcome::NotApplied) => EngineError::Unavailable { node, reason: MESSAGE.to_owned() },
         (ErrorCode::LeadershipLost, Outcome::Unknown) => EngineError::LeadershipLost,
-        _ => EngineError::Rejected { code, message: MESSAGE.to_owned(), outcome, revision: None },
+        _ => EngineError::of(code, outcome, MESSAGE.to_owned()),
     }
 }
 

@@ -1,6 +1,6 @@
 //! Converts errors to protocol messages, with the error codes of `proto/vocabulary.toml`.
 
-use d_engine_client::{Error, ErrorKind, HoldState, Leader, LossReason, Outcome, Revision};
+use d_engine_client::{Error, ErrorCause, ErrorKind, HoldState, Leader, LossReason, Outcome, Revision};
 use d_engine_proto::v1::{self, answer::Reply};
 
 use crate::error::BridgeError;
@@ -19,6 +19,7 @@ pub fn encode(error: &Error) -> v1::OperationError {
             leader: error.leader().map(leader),
             revision: error.revision().map_or(0, Revision::get),
             permission_denied: error.is_permission_denied(),
+            error_cause: error.cause().map_or(0, ErrorCause::number),
             retry_safe: error.is_retryable(),
             backoff_ms: error.retry_after().map_or(0, |delay| u64::try_from(delay.as_millis()).unwrap_or(u64::MAX)),
         }),
@@ -37,18 +38,14 @@ pub(crate) fn leader(leader: &Leader) -> v1::LeaderHint {
 
 /// The suggested remedy for an encoded error.
 pub fn remedy(error: &v1::OperationError) -> &'static str {
-    // The protocol uses the same code for a missing lease and for a lost hold.
-    if error.message.ends_with(Error::LOSS_REMEDY) {
-        return Error::LOSS_REMEDY;
-    }
     let detail = error.detail.clone().unwrap_or_default();
     let kind = ErrorKind::from_number(detail.code).unwrap_or(ErrorKind::Unrecognized);
-    kind.remedy_for(detail.outcome().into(), detail.permission_denied, &error.message)
+    kind.remedy_for(detail.outcome().into(), detail.permission_denied, ErrorCause::from_number(detail.error_cause))
 }
 
 /// The error of a block whose hold was lost. `when` is "began" or "ended".
 pub(crate) fn block_error(state: HoldState, when: &str, outcome: v1::Outcome) -> v1::OperationError {
-    let (name, remedy) = (state.name(), Error::LOSS_REMEDY);
+    let (name, remedy) = (state.name(), ErrorCause::HoldLost.remedy());
     let message = match state.loss() {
         Some(LossReason::ClientClosed) => format!("the client was closed before the block {when} ({name}). {remedy}"),
         _ => format!(
@@ -56,7 +53,9 @@ pub(crate) fn block_error(state: HoldState, when: &str, outcome: v1::Outcome) ->
              {remedy}"
         ),
     };
-    local_error(ErrorKind::LeaseNotFound, outcome, message)
+    let mut error = local_error(ErrorKind::LeaseNotFound, outcome, message);
+    error.detail.get_or_insert_default().error_cause = ErrorCause::HoldLost.number();
+    error
 }
 
 /// An error reply that is created locally.

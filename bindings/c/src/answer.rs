@@ -41,6 +41,7 @@ pub struct d_engine_answer {
     message: CString,
     /// `None` after a success, which was applied.
     outcome: Option<i32>,
+    cause: i32,
     permission_denied: bool,
     retryable: bool,
     retry_after_ms: u64,
@@ -266,7 +267,7 @@ impl From<v1::OperationError> for Box<d_engine_answer> {
     fn from(v1::OperationError { detail, message }: v1::OperationError) -> Self {
         let detail = detail.unwrap_or_default();
         let mut answer = d_engine_answer::failed(detail.code, message, detail.outcome, detail.revision);
-        answer.permission_denied = detail.permission_denied;
+        (answer.cause, answer.permission_denied) = (detail.error_cause, detail.permission_denied);
         (answer.retryable, answer.retry_after_ms) = (detail.retry_safe, detail.backoff_ms);
         answer
     }
@@ -307,6 +308,14 @@ unsafe fn read<T>(answer: *const d_engine_answer, otherwise: T, read: impl FnOnc
 pub unsafe extern "C" fn d_engine_answer_code(answer: *const d_engine_answer) -> i32 {
     // SAFETY: the answer was not freed.
     unsafe { answer.as_ref() }.map_or(D_ENGINE_OK, d_engine_answer::code)
+}
+
+/// What tells an error apart from others with its code, such as D_ENGINE_CAUSE_QUOTA_EXCEEDED. Most errors have
+/// D_ENGINE_CAUSE_NONE. Later versions add causes.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn d_engine_answer_cause(answer: *const d_engine_answer) -> i32 {
+    // SAFETY: the answer was not freed.
+    unsafe { read(answer, crate::code::D_ENGINE_CAUSE_NONE, |answer| answer.cause) }
 }
 
 /// The human-readable cause, outcome and remedy of an error; empty after a success. Valid until the answer is freed.

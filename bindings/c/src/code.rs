@@ -58,3 +58,46 @@ pub const D_ENGINE_USED_AFTER_FORK: i32 = 103;
 pub const D_ENGINE_LOCKED: i32 = 104;
 /// The condition of a write did not hold, so that write was not made.
 pub const D_ENGINE_MISMATCH: i32 = 105;
+
+/// The error has no cause that this version knows.
+pub const D_ENGINE_CAUSE_NONE: i32 = 0;
+/// The store has reached its storage quota, and the write would make it larger.
+pub const D_ENGINE_CAUSE_QUOTA_EXCEEDED: i32 = 1;
+/// The disk of a member is nearly full, and the request needs more space.
+pub const D_ENGINE_CAUSE_DISK_FULL: i32 = 2;
+/// A member has no memory for a larger store.
+pub const D_ENGINE_CAUSE_MEMORY_FULL: i32 = 3;
+/// The response would be larger than `answer_bytes_max`.
+pub const D_ENGINE_CAUSE_RESPONSE_TOO_LARGE: i32 = 4;
+/// The node serves other hosts only over TLS, and with a certificate or a user.
+pub const D_ENGINE_CAUSE_HOST_DENIED: i32 = 5;
+/// Too many authentication attempts from the client's address have failed.
+pub const D_ENGINE_CAUSE_LOGIN_THROTTLED: i32 = 6;
+/// Too many clients are authenticating at the same time.
+pub const D_ENGINE_CAUSE_LOGIN_OVERLOADED: i32 = 7;
+/// A member without a quorum finds the password wrong, but may have missed a password change.
+pub const D_ENGINE_CAUSE_PASSWORD_UNCONFIRMED: i32 = 8;
+/// The member that received the request does not know its operation.
+pub const D_ENGINE_CAUSE_UNKNOWN_OPERATION: i32 = 9;
+/// Members responded, but none of them named a leader in time.
+pub const D_ENGINE_CAUSE_NO_LEADER: i32 = 100;
+/// The login that the request needs did not finish in time.
+pub const D_ENGINE_CAUSE_LOGIN_TIMED_OUT: i32 = 101;
+/// The member could not complete the login that the request needs, for example without a quorum.
+pub const D_ENGINE_CAUSE_LOGIN_UNAVAILABLE: i32 = 102;
+/// The Tokio runtime in which the Rust client was built is not running.
+pub const D_ENGINE_CAUSE_RUNTIME_STALLED: i32 = 103;
+/// The server asks for a client certificate, and the client has none.
+pub const D_ENGINE_CAUSE_CERTIFICATE_REQUIRED: i32 = 104;
+/// The server rejected the client certificate, because it is revoked.
+pub const D_ENGINE_CAUSE_CERTIFICATE_REVOKED: i32 = 105;
+/// The server rejected the client certificate, for example because it has expired.
+pub const D_ENGINE_CAUSE_CERTIFICATE_REJECTED: i32 = 106;
+/// The client rejected the server's certificate, or the TLS settings of the two sides do not match.
+pub const D_ENGINE_CAUSE_TLS_FAILED: i32 = 107;
+/// The DNS lookup of a node's host name failed, or has not finished.
+pub const D_ENGINE_CAUSE_DNS_FAILED: i32 = 108;
+/// A service that does not speak gRPC responds at the endpoint.
+pub const D_ENGINE_CAUSE_WRONG_PORT: i32 = 109;
+/// A lock, a leadership, a job run or a kept lease is no longer held.
+pub const D_ENGINE_CAUSE_HOLD_LOST: i32 = 110;

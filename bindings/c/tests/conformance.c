@@ -173,7 +173,7 @@ static const struct field nothing[] = {{0}};
 
 static const struct field error_detail[] = {
     {NUMBER, 1, "code", 0, 0}, {NUMBER, 2, "outcome", 0, 0}, {NUMBER, 6, "revision", 0, 0},
-    {FLAG, 7, "permission_denied", 0, 0}, {FLAG, 3, "retryable", 0, 0}, {0}};
+    {FLAG, 7, "permission_denied", 0, 0}, {FLAG, 3, "retryable", 0, 0}, {NUMBER, 8, "cause", 0, 0}, {0}};
 static const struct field failure[] = {{INSIDE, 1, 0, error_detail, 0}, {BYTES, 2, "message", 0, 0}, {0}};
 
 // The operations of a queue: the field of the request, and that of the reply.
@@ -396,10 +396,11 @@ void say(json_int_t id, const char *what, json_t *said) {
 }
 
 void say_error(json_int_t id, const d_engine_answer *answer) {
-    say(id, "error", json_pack("{s:i, s:i, s:I, s:s, s:b, s:b}", "code", d_engine_answer_code(answer), "outcome",
+    say(id, "error", json_pack("{s:i, s:i, s:I, s:s, s:b, s:b, s:i}", "code", d_engine_answer_code(answer), "outcome",
                                d_engine_answer_outcome(answer), "revision", (json_int_t)d_engine_answer_revision(answer),
                                "message", d_engine_answer_message(answer), "permission_denied",
-                               d_engine_answer_permission_denied(answer), "retryable", d_engine_answer_retryable(answer)));
+                               d_engine_answer_permission_denied(answer), "retryable", d_engine_answer_retryable(answer),
+                               "cause", d_engine_answer_cause(answer)));
 }
 
 // Answers with an error for which the library has no answer.

@@ -462,9 +462,10 @@ pub(crate) fn operation_error(error: &v1::OperationError) -> PyErr {
     let revision = (detail.revision != 0).then_some(detail.revision);
     let retry_after = (detail.backoff_ms != 0).then(|| seconds(detail.backoff_ms));
     Python::attach(|py| {
-        let v1::ErrorDetail { code, permission_denied, retry_safe, .. } = detail;
+        let v1::ErrorDetail { code, permission_denied, retry_safe, error_cause, .. } = detail;
         let remedy = codes::remedy(error);
-        let arguments = (code, &error.message, outcome, remedy, revision, permission_denied, retry_safe, retry_after);
+        let arguments =
+            (code, &error.message, outcome, remedy, revision, permission_denied, retry_safe, retry_after, error_cause);
         match make_error(py).and_then(|make| make.call1(arguments)) {
             Ok(error) => PyErr::from_value(error),
             Err(error) => error,

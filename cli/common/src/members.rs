@@ -3,7 +3,7 @@
 use std::pin::pin;
 use std::time::Duration;
 
-use d_engine_client::{Client, Error, ErrorKind, Member, MemberRole, NodeId, NodeRole, NodeStatus};
+use d_engine_client::{Client, Error, ErrorCause, ErrorKind, Member, MemberRole, NodeId, NodeRole, NodeStatus};
 use d_engine_proto::v1::{NodeLoad, StatusRequest};
 use futures_util::future::{join, join_all};
 use futures_util::{StreamExt, stream};
@@ -191,18 +191,22 @@ impl NoStatus {
     /// Classifies the error of a status request.
     #[must_use]
     pub fn of(error: &Error) -> Self {
-        // A failed authentication that may succeed later is `Unavailable`, like a failed connection: only the text tells.
-        let says = |words: &str| error.message().contains(words);
-        match error.kind() {
-            _ if says("the user name or password is wrong") => Self::Unauthenticated,
-            // The member has asked for credentials, so it runs. It is throttling, or too busy to check the password.
-            _ if says("could not authenticate") || says("authentication timed out") => Self::Rejected,
-            // The member runs, and has ended the TLS handshake.
-            _ if says("the server rejected the client certificate") || says("asks for a client certificate") => {
+        use ErrorCause::{CertificateRejected, CertificateRequired, CertificateRevoked};
+        use ErrorCause::{LoginOverloaded, LoginTimedOut, LoginUnavailable, PasswordUnconfirmed};
+        // A failed authentication that may succeed later is `Unavailable`, like a failed connection.
+        match (error.cause(), error.kind()) {
+            // The member runs: it has asked for credentials and cannot check them now, or has ended the TLS handshake.
+            (
+                Some(
+                    LoginOverloaded | LoginTimedOut | LoginUnavailable | CertificateRequired | CertificateRevoked
+                    | CertificateRejected,
+                ),
+                _,
+            )
+            | (_, ErrorKind::FailedPrecondition | ErrorKind::ResourceExhausted | ErrorKind::WrongCluster) => {
                 Self::Rejected
             }
-            ErrorKind::Unauthenticated => Self::Unauthenticated,
-            ErrorKind::FailedPrecondition | ErrorKind::ResourceExhausted | ErrorKind::WrongCluster => Self::Rejected,
+            (Some(PasswordUnconfirmed), _) | (_, ErrorKind::Unauthenticated) => Self::Unauthenticated,
             _ => Self::Unreachable,
         }
     }

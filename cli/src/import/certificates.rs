@@ -3,7 +3,7 @@
 //!
 //! No API reports whether a port requires certificates, so both sides get a request without one.
 
-use d_engine_client::{Client, open_channel};
+use d_engine_client::{Client, ErrorCause, open_channel};
 use d_engine_proto::DetailedStatus;
 use d_engine_proto::v1::kv_client::KvClient;
 use d_engine_proto::v1::{AccessMode, GetRequest};
@@ -33,7 +33,7 @@ async fn requires_certificate(args: &ClientArgs) -> Result<bool, Failure> {
     let mut was_denied = false;
     for endpoint in args.endpoints() {
         was_denied |= match open_channel(endpoint, Some(tls.clone()), CALL_TIMEOUT).await {
-            Err(error) => error.message().contains("asks for a client certificate"),
+            Err(error) => error.cause() == Some(ErrorCause::CertificateRequired),
             Ok(channel) => {
                 let read = KvClient::new(channel).get(GetRequest { key: FIRST, read: None }).await;
                 match read.err().and_then(|status| DetailedStatus::from_status(&status)) {

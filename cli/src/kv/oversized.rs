@@ -2,12 +2,12 @@
 //! data, can store such a value.
 
 use d_engine_cli_common::kv_file::escape_key;
-use d_engine_client::{Error, ErrorKind};
+use d_engine_client::{Error, ErrorCause};
 use d_engine_proto::limits;
 
-/// Whether the server has rejected a response as too large. That message never changes, because sessions store it.
+/// Whether the server has rejected a response as too large.
 pub(super) fn is_cause_of(error: &Error) -> bool {
-    error.kind() == ErrorKind::InvalidArgument && error.message().contains("(answer_bytes_max)")
+    error.cause() == Some(ErrorCause::ResponseTooLarge)
 }
 
 /// The cause and the remedy. The server's advice, to ask for fewer keys, does not help with a single key.

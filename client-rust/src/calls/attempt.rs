@@ -20,7 +20,7 @@ use crate::connection::{
     Address, Connection, Expiry, Gate, GatedChannel, OperationHandle, Pipeline, REPLY_BYTES_MAX, ReceivedBytes, Reply,
     SUSPECT_AFTER, SubmitError,
 };
-use crate::protocol::{Cause, Failure, Unary, frame, transport_failure};
+use crate::protocol::{Failure, Problem, Unary, frame, transport_failure};
 use crate::topology::Route;
 
 const CANCEL_TIMEOUT: Duration = Duration::from_millis(100);
@@ -107,7 +107,7 @@ impl Shared {
                 Err(SubmitError::Closed) => {}
             }
         }
-        Err(Failure::NotSent(Cause::text("the connection closed twice before the request could be sent")))
+        Err(Failure::NotSent(Problem::text("the connection closed twice before the request could be sent")))
     }
 
     pub(super) async fn connection(
@@ -122,7 +122,7 @@ impl Shared {
         match deadline.wait(self.network.connections.get(address)).await {
             Ok(connected) => connected,
             Err(ended) => Err(match self.network.connections.unresolved(address) {
-                Some(problem) if ended == WaitError::Deadline => Failure::NotSent(Cause::text(problem)),
+                Some(problem) if ended == WaitError::Deadline => Failure::NotSent(problem),
                 _ => ended.failure(false, started.elapsed()),
             }),
         }
@@ -317,7 +317,7 @@ async fn exchange<R: Unary>(
     forward: bool,
 ) -> Result<R::Reply, tonic::Status> {
     let mut grpc = Grpc::new(channel).max_decoding_message_size(REPLY_BYTES_MAX);
-    grpc.ready().await.map_err(|error| tonic::Status::unavailable(Cause::of(&error).message))?;
+    grpc.ready().await.map_err(|error| tonic::Status::unavailable(Problem::of(&error).message))?;
     let mut request = tonic::Request::new(request);
     request.set_timeout(deadline.saturating_duration_since(Instant::now()));
     if !forward {
@@ -341,7 +341,7 @@ fn classify(status: tonic::Status, gate: &Gate, after: Duration) -> Failure {
         return Failure::TimedOut { sent, after };
     }
     if !sent {
-        return Failure::NotSent(Cause::of_status(status));
+        return Failure::NotSent(Problem::of_status(status));
     }
     transport_failure(status)
 }

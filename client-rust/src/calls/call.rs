@@ -23,7 +23,7 @@ use super::shared::Shared;
 use crate::connection::Address;
 use crate::protocol::{Failure, Idempotency, StripPrefix as _, Unary};
 use crate::topology::{Route, ServedBy};
-use crate::types::{Error, ErrorKind, Outcome};
+use crate::types::{Error, ErrorCause, ErrorKind, Outcome};
 
 /// An attempt that may be retried gets the call's timeout divided by this, which leaves time for other nodes if its
 /// node does not respond. If that was too short, the next attempt gets half of the remaining time. A leader-only call
@@ -250,7 +250,10 @@ impl Shared {
                     }
                     _ => false,
                 };
-                Err(if is_runtime_stalled { error.with_message(RUNTIME_STALLED) } else { error })
+                if is_runtime_stalled {
+                    return Err(error.with_message(RUNTIME_STALLED).with_cause(ErrorCause::RuntimeStalled));
+                }
+                Err(error)
             }
         }
     }

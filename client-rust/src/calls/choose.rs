@@ -10,9 +10,9 @@ use tokio::time::Instant;
 use super::deadline::{Deadline, WaitError};
 use super::shared::{Shared, State};
 use crate::connection::{Address, SUSPECT_AFTER};
-use crate::protocol::{Cause, Failure};
+use crate::protocol::{Failure, Problem};
 use crate::topology::{Pick, Rejection, Route, ServedBy};
-use crate::types::{Error, ErrorKind, Leader, NO_LEADER, Outcome};
+use crate::types::{Error, ErrorCause, ErrorKind, Leader, Outcome};
 
 pub(crate) enum NoRoute {
     Ended(WaitError),
@@ -135,7 +135,7 @@ impl Shared {
         let is_rejected = matches!(
             failure,
             Failure::WrongCluster(_)
-                | Failure::NotSent(Cause { is_wrong_port: true, .. } | Cause { is_revoked: true, .. })
+                | Failure::NotSent(Problem { cause: Some(ErrorCause::WrongPort | ErrorCause::CertificateRevoked), .. })
         );
         if is_rejected || !self.state.lock().control.is_supported {
             self.note_failure(address, failure);
@@ -146,7 +146,7 @@ impl Shared {
         }
         if matches!(failure.kind(), ErrorKind::Unavailable | ErrorKind::DeadlineExceeded) {
             let state = &mut *self.state.lock();
-            state.topology.record_failure(address, failure.message(), Instant::now(), &mut state.rng);
+            state.topology.record_failure(address, failure.problem(), Instant::now(), &mut state.rng);
         }
         self.look_for_other_members();
     }
@@ -194,7 +194,7 @@ impl Shared {
             // now, and a client whose calls are all so short would never find out.
             Failure::TimedOut { after, .. } if *after < SUSPECT_AFTER => ClusterHint::RefreshMembers,
             Failure::NotSent(_) | Failure::Lost(_) | Failure::TimedOut { .. } | Failure::WrongCluster(_) => {
-                state.topology.record_failure(address, failure.message(), now, &mut state.rng);
+                state.topology.record_failure(address, failure.problem(), now, &mut state.rng);
                 if matches!(failure, Failure::WrongCluster(_)) {
                     state.topology.forget_leader_at(address);
                 }
@@ -219,13 +219,17 @@ impl Shared {
             problems.extend(addresses.iter().filter_map(|address| self.network.connections.unresolved(address)));
         }
         let is_leaderless = served_by == ServedBy::Leader && has_response && !knows_leader;
+        // Without a leader, the problems of single nodes only explain why there is no quorum.
+        let causes = problems.iter().filter_map(|problem| problem.cause);
+        let cause = if is_leaderless { Some(ErrorCause::NoLeader) } else { causes.min_by_key(|cause| cause.number()) };
+        let problems: Vec<String> = problems.into_iter().map(|problem| problem.message).collect();
         let message = match (is_leaderless, problems.is_empty()) {
-            (true, true) => format!("{NO_LEADER} within {timeout:?}"),
-            (true, false) => format!("{NO_LEADER} within {timeout:?}: {}", problems.join("; ")),
+            (true, true) => format!("no leader was found within {timeout:?}"),
+            (true, false) => format!("no leader was found within {timeout:?}: {}", problems.join("; ")),
             (false, true) => format!("no node was available within {timeout:?}"),
             (false, false) => format!("{} (after {timeout:?})", problems.join("; ")),
         };
-        Error::new(operation, ErrorKind::Unavailable, Outcome::NotApplied, message)
+        Error::new(operation, ErrorKind::Unavailable, Outcome::NotApplied, message).with_cause(cause)
     }
 
     fn note_rejection(
@@ -242,7 +246,8 @@ impl Shared {
             }
             Some(ErrorCode::Unavailable | ErrorCode::Internal | ErrorCode::LeadershipLost) => {
                 state.topology.record_not_leader(address, now);
-                state.topology.record_failure(address, &status.message, now, &mut state.rng);
+                let problem = Problem { message: status.message.clone(), cause: status.cause() };
+                state.topology.record_failure(address, problem, now, &mut state.rng);
             }
             _ => return ClusterHint::Nothing,
         }

@@ -26,7 +26,7 @@ use tonic_prost::ProstCodec;
 use super::renewals::{Renewal, Renewed};
 use super::shared::Shared;
 use crate::connection::{Address, ConnectTimeouts, Connection, PING_PERIOD, ReceivedBytes};
-use crate::protocol::{Cause, Failure, stream_failure};
+use crate::protocol::{Failure, Problem, stream_failure};
 use crate::topology::{LEADERLESS_MAX, ServedBy};
 use crate::types::LossReason;
 
@@ -229,7 +229,7 @@ impl ControlStream {
         let (requests, mut queue) = mpsc::channel(PENDING_MAX + 1);
         let mut grpc = Grpc::new(connection.channel.clone());
         let opening = async move {
-            grpc.ready().await.map_err(|error| Status::unavailable(Cause::of(&error).message))?;
+            grpc.ready().await.map_err(|error| Status::unavailable(Problem::of(&error).message))?;
             let requests = tonic::Request::new(stream::poll_fn(move |context| queue.poll_recv(context)));
             let codec = ProstCodec::<v1::ControlRequest, v1::ControlResponse>::default();
             grpc.streaming(requests, PathAndQuery::from_static(METHOD), codec).await.map(tonic::Response::into_inner)
@@ -318,7 +318,7 @@ impl ControlStream {
         &mut self,
         response: Option<Result<v1::ControlResponse, Status>>,
     ) -> Result<Option<v1::MembersResponse>, StreamEnd> {
-        let closed = || StreamEnd::Failed(Failure::Lost(Cause::text("the node closed the control stream")));
+        let closed = || StreamEnd::Failed(Failure::Lost(Problem::text("the node closed the control stream")));
         let v1::ControlResponse { header, results, members } = response.ok_or_else(closed)?.map_err(classify)?;
         let renewed = results.first().and_then(|result| self.pending.get(&result.id)).map(|pending| pending.begun);
         let checked = match self.pinged.take_if(|_| members.is_some()).or(renewed) {

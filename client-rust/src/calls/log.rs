@@ -42,7 +42,9 @@ impl Shared {
             }
             Notice::Session(session) => tracing::debug!(%session, "registered a new session for writes"),
             Notice::WatchResumed => info("a watch resumed after an interruption; no event was lost"),
-            Notice::Registration(error) => self.log_warning(error.message(), &error.cause(), Some(notice)),
+            Notice::Registration(error) => {
+                self.log_warning(error.message(), &error.message_with_endpoint(), Some(notice));
+            }
             // `notice_loss` has logged it, with the key and the reason.
             Notice::LeaseLost(_) => {}
         }

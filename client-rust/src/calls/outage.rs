@@ -65,7 +65,7 @@ impl Shared {
             if since.elapsed() < OUTAGE_AFTER || (self.dependents.is_empty() && !self.in_flight.has_calls()) {
                 return;
             }
-            let mut problems = topology.problems();
+            let mut problems: Vec<String> = topology.problems().into_iter().map(|problem| problem.message).collect();
             if problems.is_empty() {
                 problems.extend(topology.addresses().iter().map(|address| format!("{address}: no leader was named")));
             }

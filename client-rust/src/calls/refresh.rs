@@ -20,7 +20,7 @@ use super::shared::{CloseOnDrop, Shared, State};
 use crate::connection::{Address, backoff};
 use crate::protocol::Failure;
 use crate::topology::Rejection;
-use crate::types::ErrorKind;
+use crate::types::{ErrorCause, ErrorKind};
 
 const REFRESH_PERIOD: Duration = Duration::from_secs(30);
 /// The period while only one address is known: if that node is lost, no other node can report the members that joined
@@ -243,21 +243,25 @@ async fn refresh(shared: &Shared, queries: &mut MemberQueries<'_>) {
                 deadline = deadline.min(Instant::now() + STRAGGLER_TIMEOUT);
             }
             Err(failure) => {
+                let cause = failure.cause();
                 let kind = match &failure {
                     Failure::WrongCluster(_) => ErrorKind::WrongCluster,
                     // Once the members are known, the responder may be a proxy that cannot reach the cluster for a
                     // while.
-                    Failure::NotSent(cause) if cause.is_wrong_port && !shared.state.lock().topology.has_members() => {
+                    Failure::NotSent(_)
+                        if cause == Some(ErrorCause::WrongPort) && !shared.state.lock().topology.has_members() =>
+                    {
                         ErrorKind::WrongCluster
                     }
-                    Failure::NotSent(cause) if cause.is_revoked => ErrorKind::Unauthenticated,
+                    Failure::NotSent(_) if cause == Some(ErrorCause::CertificateRevoked) => ErrorKind::Unauthenticated,
                     Failure::LoginFailed(kind, _) => *kind,
                     failure if failure.is_rejected_with(ErrorCode::Unauthenticated) => ErrorKind::Unauthenticated,
                     Failure::ServerError(status) if status.is_permission_denied() => failure.kind(),
                     _ => continue,
                 };
                 let is_denial = matches!(&failure, Failure::ServerError(status) if status.is_permission_denied());
-                rejection = Some(Rejection { kind, is_denial, message: format!("{address}: {}", failure.message()) });
+                let message = format!("{address}: {}", failure.message());
+                rejection = Some(Rejection { kind, cause, is_denial, message });
             }
         }
     }

@@ -116,7 +116,7 @@ impl RetryBudget {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::protocol::Cause;
+    use crate::protocol::Problem;
     use crate::types::{ErrorKind, Outcome};
 
     fn errored(code: ErrorCode, outcome: v1::Outcome, retry_safe: bool, backoff_ms: u64) -> Failure {
@@ -138,7 +138,7 @@ mod tests {
     fn decisions_by_failure_and_idempotence() {
         use ErrorCode as Code;
         use v1::Outcome::{Applied, NotApplied, Unknown};
-        let cause = || Cause::text("broken");
+        let cause = || Problem::text("broken");
         let silent = |sent| Failure::TimedOut { sent, after: Duration::ZERO };
         let stop = Decision::GiveUp;
         #[rustfmt::skip]
@@ -212,11 +212,11 @@ mod tests {
 
     #[test]
     fn outcomes_are_told_truthfully() {
-        let lost = Failure::Lost(Cause::text("reset"));
+        let lost = Failure::Lost(Problem::text("reset"));
         assert_eq!(lost.outcome(Idempotency::NotIdempotent), Outcome::Unknown);
         assert_eq!(lost.outcome(Idempotency::Idempotent), Outcome::Unknown);
         assert_eq!(lost.outcome(Idempotency::NoSideEffects), Outcome::NotApplied);
-        assert_eq!(Failure::NotSent(Cause::text("refused")).outcome(Idempotency::NotIdempotent), Outcome::NotApplied);
+        assert_eq!(Failure::NotSent(Problem::text("refused")).outcome(Idempotency::NotIdempotent), Outcome::NotApplied);
         let unspecified = errored(ErrorCode::Internal, v1::Outcome::Unspecified, false, 0);
         assert_eq!(unspecified.outcome(Idempotency::NotIdempotent), Outcome::Unknown);
         let applied = errored(ErrorCode::Internal, v1::Outcome::Applied, false, 0);

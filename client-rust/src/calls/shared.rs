@@ -30,7 +30,7 @@ use super::turns::Turns;
 use crate::connection::{Address, Connections, Login, Network, Tasks, WatchLinks, backoff};
 use crate::observe::Counters;
 use crate::topology::{RouteCache, Topology};
-use crate::types::{Error, ErrorKind, LOGIN_TIMED_OUT, Leader, Member, NO_LEADER, Outcome};
+use crate::types::{Error, ErrorCause, ErrorKind, Leader, Member, Outcome};
 
 pub(crate) struct Shared {
     pub(crate) settings: Settings,
@@ -202,10 +202,11 @@ impl Shared {
         if matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::DeadlineExceeded)
             && error.outcome() == Outcome::NotApplied
             && self.network.connections.is_logging_in()
-            && ![LOGIN_TIMED_OUT, NO_LEADER].iter().any(|cause| error.message().contains(cause))
+            && !matches!(error.cause(), Some(ErrorCause::LoginTimedOut | ErrorCause::NoLeader))
         {
-            let message = format!("{LOGIN_TIMED_OUT} before the node responded to the login: {}", error.message());
-            return error.with_message(&message);
+            let message =
+                format!("authentication timed out before the node responded to the login: {}", error.message());
+            return error.with_message(&message).with_cause(ErrorCause::LoginTimedOut);
         }
         error
     }

@@ -33,7 +33,8 @@ use super::privacy::Privacy;
 use super::tasks::Tasks;
 use super::transport::{Connector, ReceiveCounter};
 use super::{SUSPECT_AFTER, Security};
-use crate::protocol::{Cause, Failure};
+use crate::protocol::{Failure, Problem};
+use crate::types::ErrorCause;
 
 /// A dead connection is noticed after interval plus timeout, even if nothing is in flight. Renewals with the default TTL
 /// come more often, so their connection needs no pings.
@@ -276,8 +277,9 @@ impl Connections {
     }
 
     /// Why there is no IP address for `address`, if its DNS lookup is slow or has failed.
-    pub(crate) fn unresolved(&self, address: &Address) -> Option<String> {
-        self.dialers.lock().get(address).filter(|dialer| !dialer.has_address())?.dns_problem()
+    pub(crate) fn unresolved(&self, address: &Address) -> Option<Problem> {
+        let message = self.dialers.lock().get(address).filter(|dialer| !dialer.has_address())?.dns_problem()?;
+        Some(Problem::new(ErrorCause::DnsFailed, message))
     }
 
     fn connect(&self, address: &Address, overdue: Arc<Notify>) -> Connecting {
@@ -292,7 +294,8 @@ impl Connections {
         let may_be_balancer = Arc::clone(&self.may_be_balancer);
         self.spawn(async move {
             // Not part of the connect timeout: each caller waits as long as its own deadline allows.
-            dialer.resolve().await.map_err(|error| Failure::NotSent(Cause::of(&error)))?;
+            let resolved = dialer.resolve().await;
+            resolved.map_err(|error| Failure::NotSent(Problem::new(ErrorCause::DnsFailed, error.to_string())))?;
             let opened = race(
                 timeouts,
                 &overdue,
@@ -318,7 +321,7 @@ impl Connections {
     fn spawn(&self, connect: impl Future<Output = Result<Connected, Failure>> + Send + 'static) -> Connecting {
         let connecting = self.tasks.spawn_until_closed(connect);
         // If the task gives no result, the client was closed or its runtime has ended.
-        let gone = || Failure::NotSent(Cause::text("the client was closed"));
+        let gone = || Failure::NotSent(Problem::text("the client was closed"));
         async move { connecting.await.ok().flatten().unwrap_or_else(|| Err(gone())) }.boxed().shared()
     }
 
@@ -415,9 +418,9 @@ pub(super) async fn open(
     timeout: Duration,
     is_accepted: Arc<AtomicBool>,
     adapt: impl FnOnce(Endpoint) -> Endpoint,
-) -> Result<(Channel, ReceiveCounter, Privacy), Cause> {
+) -> Result<(Channel, ReceiveCounter, Privacy), Problem> {
     let scheme = if security.is_enabled() { "https" } else { "http" };
-    let endpoint = Endpoint::from_shared(format!("{scheme}://{address}")).map_err(|error| Cause::of(&error))?;
+    let endpoint = Endpoint::from_shared(format!("{scheme}://{address}")).map_err(|error| Problem::of(&error))?;
     let endpoint = endpoint
         .connect_timeout(timeout)
         .http2_keep_alive_interval(KEEPALIVE_INTERVAL)
@@ -435,10 +438,10 @@ pub(super) async fn open(
         Connector::new(dialer, security, timeout, receive_counter.clone(), is_accepted);
     let privacy = connector.privacy.clone();
     let connecting = async {
-        let channel = endpoint.connect_with_connector(connector).await.map_err(|error| Cause::of(&error))?;
+        let channel = endpoint.connect_with_connector(connector).await.map_err(|error| Problem::of(&error))?;
         first_read_result
             .await
-            .unwrap_or_else(|_| Err(Cause::text("the connection closed before the server responded")))?;
+            .unwrap_or_else(|_| Err(Problem::text("the connection closed before the server responded")))?;
         Ok((channel, receive_counter, privacy))
     };
     match tokio::time::timeout(timeout, connecting).await {

@@ -17,7 +17,7 @@ use futures_util::stream::FuturesUnordered;
 use tokio::sync::Notify;
 use tokio::time::{Instant, MissedTickBehavior, interval_at, timeout};
 
-use crate::protocol::Cause;
+use crate::protocol::Problem;
 
 /// After this many `wait` periods, a further handshake is dropped unless the server has accepted its TCP connection. An
 /// unreachable host then takes few sockets.
@@ -44,18 +44,18 @@ impl ConnectTimeouts {
     }
 }
 
-pub(super) fn timed_out(after: Duration) -> Cause {
-    Cause::text(format!("no connection within {after:?}"))
+pub(super) fn timed_out(after: Duration) -> Problem {
+    Problem::text(format!("no connection within {after:?}"))
 }
 
 /// Returns the first handshake that succeeds, and notifies `overdue` after each wait. `open` makes one handshake
 /// within its timeout, and sets the flag once it has a TCP connection.
-pub(super) async fn race<T, F: Future<Output = Result<T, Cause>>>(
+pub(super) async fn race<T, F: Future<Output = Result<T, Problem>>>(
     timeouts: ConnectTimeouts,
     overdue: &Notify,
     may_be_balancer: impl Fn() -> bool,
     open: impl Fn(Duration, Arc<AtomicBool>) -> F,
-) -> Result<T, Cause> {
+) -> Result<T, Problem> {
     if timeouts.handshake <= timeouts.wait || !guard!("slow-handshake") {
         return open(timeouts.wait, Arc::default()).await;
     }
@@ -115,7 +115,7 @@ mod tests {
         let open = |_, flag: Arc<AtomicBool>| {
             flag.store(is_accepted, Ordering::Relaxed);
             starts.lock().push(begun.elapsed().as_secs());
-            std::future::pending::<Result<(), Cause>>()
+            std::future::pending::<Result<(), Problem>>()
         };
         let overdue = Notify::new();
         let racing = race(ConnectTimeouts::DEFAULT, &overdue, || may_be_balancer, open);

@@ -29,8 +29,8 @@ use tonic_prost::ProstCodec;
 
 use super::in_process::{InProcessNode, NodeChannel};
 use super::privacy::withheld;
-use crate::protocol::{Cause, Failure, Unary as _, stream_failure};
-use crate::types::{ErrorKind, LOGIN_TIMED_OUT};
+use crate::protocol::{Failure, Problem, Unary as _, stream_failure};
+use crate::types::{ErrorCause, ErrorKind};
 
 /// How long a node may take for a login. The node hashes the password, which is slow on purpose, and delays rejections.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -240,7 +240,8 @@ impl Login {
         state.check(&password)?;
         let response = tokio::time::timeout(LOGIN_TIMEOUT, request_token(channel, self.user.clone(), password.clone()));
         let Ok(answer) = response.await else {
-            return Err(Failure::NotSent(Cause::text(format!("{LOGIN_TIMED_OUT} after {LOGIN_TIMEOUT:?}"))));
+            let message = format!("authentication timed out after {LOGIN_TIMEOUT:?}");
+            return Err(Failure::NotSent(Problem::new(ErrorCause::LoginTimedOut, message)));
         };
         match answer.map_err(|status| (code_of(&status), status)) {
             Ok(token) => Ok(token),
@@ -257,15 +258,18 @@ impl Login {
                 Err(state.reject(password, rejection))
             }
             Err((code, status)) => {
-                let problem = stream_failure(status).message().to_owned();
-                // Retrying at once would only keep the address throttled. A node that is merely busy sends the same code.
-                if code == Some(ErrorCode::ResourceExhausted) && problem.starts_with("too many failed") {
+                let problem = stream_failure(status).problem();
+                // Retrying at once would only keep the address throttled.
+                if problem.cause == Some(ErrorCause::LoginThrottled) {
                     return Err(state.reject(password, Failure::LoginFailed(ErrorKind::ResourceExhausted, problem)));
                 }
                 // Whatever the outcome of the login, the call that needs it was not sent.
-                let is_late = code == Some(ErrorCode::DeadlineExceeded);
-                let what = if is_late { LOGIN_TIMED_OUT } else { "could not authenticate" };
-                Err(Failure::NotSent(Cause::text(format!("{what}: {problem}"))))
+                let (cause, what) = if code == Some(ErrorCode::DeadlineExceeded) {
+                    (ErrorCause::LoginTimedOut, "authentication timed out")
+                } else {
+                    (problem.cause.unwrap_or(ErrorCause::LoginUnavailable), "could not authenticate")
+                };
+                Err(Failure::NotSent(Problem::new(cause, format!("{what}: {problem}"))))
             }
         }
     }
@@ -309,7 +313,7 @@ fn code_of(status: &tonic::Status) -> Option<ErrorCode> {
 
 async fn request_token(channel: NodeChannel, user: String, password: String) -> Result<Token, tonic::Status> {
     let mut grpc = Grpc::new(channel);
-    grpc.ready().await.map_err(|error| tonic::Status::unavailable(Cause::of(&error).message))?;
+    grpc.ready().await.map_err(|error| tonic::Status::unavailable(Problem::of(&error).message))?;
     let mut request = tonic::Request::new(v1::LoginRequest { user, password });
     request.set_timeout(LOGIN_TIMEOUT);
     let path = PathAndQuery::from_static(v1::LoginRequest::PATH);
@@ -318,7 +322,7 @@ async fn request_token(channel: NodeChannel, user: String, password: String) -> 
 }
 
 fn unauthenticated(message: String) -> Failure {
-    Failure::LoginFailed(ErrorKind::Unauthenticated, message)
+    Failure::LoginFailed(ErrorKind::Unauthenticated, Problem::text(message))
 }
 
 /// A channel whose requests carry the client's current token, if it has a user. Every request goes through one.

@@ -7,7 +7,7 @@ use d_engine_common::net::TcpStream;
 use d_engine_common::variables;
 
 use super::transport::Io;
-use crate::protocol::Cause;
+use crate::protocol::Problem;
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Security {
@@ -31,11 +31,11 @@ impl Security {
         })
     }
 
-    pub(crate) async fn secure(&self, tcp: TcpStream, _host: &str) -> io::Result<Box<dyn Io>> {
+    pub(crate) async fn secure(&self, tcp: TcpStream, _host: &str) -> Result<Box<dyn Io>, Problem> {
         Ok(Box::new(tcp))
     }
 
-    pub(crate) fn explain(&self, error: &io::Error) -> Cause {
-        Cause::text(error.to_string())
+    pub(crate) fn explain(&self, error: &io::Error) -> Problem {
+        Problem::text(error.to_string())
     }
 }

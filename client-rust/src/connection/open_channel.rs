@@ -10,7 +10,8 @@ use super::address::Address;
 use super::channels::open;
 use super::privacy::{Privacy, WITHHELD};
 use super::tls::{Security, TlsOptions};
-use crate::types::{Error, ErrorKind, Outcome};
+use crate::protocol::Problem;
+use crate::types::{Error, ErrorCause, ErrorKind, Outcome};
 
 const OPERATION: &str = "connect";
 
@@ -43,15 +44,17 @@ async fn connect(endpoint: &str, tls: Option<TlsOptions>, timeout: Duration) -> 
     let address = Address::parse(endpoint).map_err(|problem| Error::invalid(OPERATION, problem))?;
     let security = tls.map_or_else(Security::default, Security::new);
     security.check().map_err(|problem| Error::invalid(OPERATION, problem))?;
-    let unavailable = |problem: String| {
-        Error::new(OPERATION, ErrorKind::Unavailable, Outcome::NotApplied, format!("{address}: {problem}"))
+    let unavailable = |Problem { message, cause }| {
+        let message = format!("{address}: {message}");
+        Error::new(OPERATION, ErrorKind::Unavailable, Outcome::NotApplied, message).with_cause(cause)
     };
+    let of_dns = |message| Problem::new(ErrorCause::DnsFailed, message);
     let dialer = Dialer::new(address.as_str(), None);
-    dialer.resolve().await.map_err(|error| unavailable(error.to_string()))?;
+    dialer.resolve().await.map_err(|error| unavailable(of_dns(error.to_string())))?;
     let opened = open(&address, dialer.clone(), security, timeout, Arc::default(), |endpoint| {
         endpoint.http2_keep_alive_interval(PING_INTERVAL).keep_alive_while_idle(false)
     })
     .await;
-    let (channel, _, privacy) = opened.map_err(|cause| unavailable(dialer.dns_problem().unwrap_or(cause.message)))?;
+    let (channel, _, privacy) = opened.map_err(|problem| unavailable(dialer.dns_problem().map_or(problem, of_dns)))?;
     Ok((channel, privacy))
 }

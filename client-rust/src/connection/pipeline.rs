@@ -35,7 +35,7 @@ use super::channels::{CUMULATIVE_SILENCE_MAX, Connection, ReceivedBytes};
 use super::throughput::Throughput;
 use super::{Network, SUSPECT_AFTER};
 use crate::protocol::frame::{self, ENVELOPE_BYTES, Received};
-use crate::protocol::{Cause, Failure};
+use crate::protocol::{Failure, Problem};
 
 const SWEEP_GAP: Duration = Duration::from_millis(1);
 
@@ -518,7 +518,8 @@ impl OperationHandle {
             (self.reply, self.over) = (late, false);
         }
         // Does not happen: a pipeline sends a reply to every slot.
-        reply.unwrap_or_else(|_| Reply::Failed(Failure::Lost(Cause::text("the connection closed without a response"))))
+        reply
+            .unwrap_or_else(|_| Reply::Failed(Failure::Lost(Problem::text("the connection closed without a response"))))
     }
 
     /// Whether no further [`reply`](Self::reply) follows. One may follow a timeout.

@@ -152,7 +152,7 @@ fn the_end_of_a_pipeline_tells_what_was_sent_from_what_was_not() {
         state.send(Instant::now());
         (sent, state.put_in(1, Instant::now()))
     };
-    pipeline.fail(&Failure::NotSent(Cause::text("broken")), &Failure::Lost(Cause::text("broken")));
+    pipeline.fail(&Failure::NotSent(Problem::text("broken")), &Failure::Lost(Problem::text("broken")));
     assert!(matches!(sent.try_recv(), Ok(Reply::Failed(Failure::Lost(_)))));
     assert!(matches!(waiting.try_recv(), Ok(Reply::Failed(Failure::NotSent(_)))));
 }

@@ -7,7 +7,7 @@ use std::sync::{Arc, OnceLock};
 
 use d_engine_common::net::{TcpStream, is_same_host};
 
-use crate::protocol::Failure;
+use crate::protocol::{Failure, Problem};
 use crate::types::ErrorKind;
 
 pub(super) const WITHHELD: &str = "the password was not sent, because the connection to this other host has no TLS: use \
@@ -19,7 +19,7 @@ pub fn allows_clear_text(endpoints: &[impl AsRef<str>]) -> bool {
 }
 
 pub(super) fn withheld() -> Failure {
-    Failure::LoginFailed(ErrorKind::InvalidArgument, WITHHELD.to_owned())
+    Failure::LoginFailed(ErrorKind::InvalidArgument, Problem::text(WITHHELD))
 }
 
 /// Whether other hosts can read the connections of one channel. Its first connection decides that.

@@ -3,20 +3,21 @@
 //! These facts decide whether a write may be sent again, and what its caller is told. The decisions are made elsewhere.
 
 use std::error::Error as StdError;
+use std::fmt;
 use std::time::Duration;
 
 use d_engine_proto::{DetailedStatus, ErrorCode, v1};
 
-use crate::types::{Error, ErrorKind, Leader, Outcome};
+use crate::types::{Error, ErrorCause, ErrorKind, Leader, Outcome};
 
 /// The failure of one attempt. `sent` says whether anything of the request may have been sent.
 #[derive(Clone, Debug)]
 pub(crate) enum Failure {
     /// No byte of the request's message was sent, nor will be.
-    NotSent(Cause),
+    NotSent(Problem),
     /// The request was sent, at least in part. Then the connection broke, or the response did not come from a d-engine
     /// server.
-    Lost(Cause),
+    Lost(Problem),
     TimedOut {
         sent: bool,
         after: Duration,
@@ -24,7 +25,7 @@ pub(crate) enum Failure {
     ServerError(Box<DetailedStatus>),
     /// The request was not sent, because the client's password was rejected or cannot be read, or because a password
     /// may not be sent over this connection.
-    LoginFailed(ErrorKind, String),
+    LoginFailed(ErrorKind, Problem),
     /// A node of another cluster or restore epoch answered, so its answer must be ignored.
     WrongCluster(String),
     Closed {
@@ -36,17 +37,20 @@ pub(crate) enum Failure {
     },
 }
 
+/// What went wrong on the way to a node. It is an error, so that it passes through tonic's connector with its cause.
 #[derive(Clone, Debug)]
-pub(crate) struct Cause {
+pub(crate) struct Problem {
     pub(crate) message: String,
-    /// Whether something other than a gRPC server has answered.
-    pub(crate) is_wrong_port: bool,
-    pub(crate) is_revoked: bool,
+    pub(crate) cause: Option<ErrorCause>,
 }
 
-impl Cause {
+impl Problem {
+    pub(crate) fn new(cause: ErrorCause, message: impl Into<String>) -> Self {
+        Self { message: message.into(), cause: Some(cause) }
+    }
+
     pub(crate) fn text(message: impl Into<String>) -> Self {
-        Self { message: message.into(), is_wrong_port: false, is_revoked: false }
+        Self { message: message.into(), cause: None }
     }
 
     pub(crate) fn wrong_port(what: &str) -> Self {
@@ -54,23 +58,31 @@ impl Cause {
             "{what} responds there, which does not speak gRPC: use the client port, not the monitoring port or the \
              port of another application"
         );
-        Self { is_wrong_port: true, ..Self::text(message) }
+        Self::new(ErrorCause::WrongPort, message)
     }
 
-    /// The cause of a status that does not come from a d-engine server.
+    /// The problem behind a status that does not come from a d-engine server.
     pub(crate) fn of_status(status: tonic::Status) -> Self {
         if status.source().is_some() { Self::of(&status) } else { Self::text(status.message()) }
     }
 
-    /// Takes the text of the innermost source, as the outer ones only say "transport error".
-    pub(crate) fn of(error: &dyn StdError) -> Self {
+    /// Takes the innermost source, as the outer ones only say "transport error".
+    pub(crate) fn of(error: &(dyn StdError + 'static)) -> Self {
         let mut innermost = error;
         while let Some(source) = innermost.source() {
             innermost = source;
         }
-        Self::text(innermost.to_string())
+        innermost.downcast_ref::<Self>().cloned().unwrap_or_else(|| Self::text(innermost.to_string()))
     }
 }
+
+impl fmt::Display for Problem {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.message)
+    }
+}
+
+impl StdError for Problem {}
 
 /// The effect of sending a request twice, which decides whether it may be retried.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -130,18 +142,31 @@ impl Failure {
 
     pub(crate) fn message(&self) -> &str {
         match self {
-            Self::NotSent(cause) | Self::Lost(cause) => &cause.message,
+            Self::NotSent(problem) | Self::Lost(problem) | Self::LoginFailed(_, problem) => &problem.message,
             Self::TimedOut { sent: true, .. } => "timed out waiting for a response",
             Self::TimedOut { sent: false, .. } => "the request could not be sent in time",
             Self::ServerError(status) => &status.message,
-            Self::LoginFailed(_, message) | Self::WrongCluster(message) => message,
+            Self::WrongCluster(message) => message,
             Self::Closed { .. } => "the client was closed",
             Self::Cancelled { .. } => "the request was cancelled",
         }
     }
 
+    pub(crate) fn cause(&self) -> Option<ErrorCause> {
+        match self {
+            Self::NotSent(problem) | Self::Lost(problem) | Self::LoginFailed(_, problem) => problem.cause,
+            Self::ServerError(status) => status.cause(),
+            Self::TimedOut { .. } | Self::WrongCluster(_) | Self::Closed { .. } | Self::Cancelled { .. } => None,
+        }
+    }
+
+    pub(crate) fn problem(&self) -> Problem {
+        Problem { message: self.message().to_owned(), cause: self.cause() }
+    }
+
     pub(crate) fn into_error(self, operation: &'static str, idempotency: Idempotency, endpoint: &str) -> Error {
-        let error = Error::new(operation, self.kind(), self.outcome(idempotency), self.message()).at(endpoint);
+        let error = Error::new(operation, self.kind(), self.outcome(idempotency), self.message());
+        let error = error.with_cause(self.cause()).at(endpoint);
         match self {
             Self::ServerError(status) => {
                 let (safe, after) = (status.detail.retry_safe, Duration::from_millis(status.detail.backoff_ms));
@@ -163,8 +188,8 @@ pub(crate) fn non_grpc_failure(status: &tonic::Status) -> Option<Failure> {
     let code = status.message().strip_prefix("grpc-status header missing, mapped from HTTP status code ")?;
     Some(match code {
         // A proxy returns these while it cannot reach the server, which may already have executed the request.
-        "502" | "503" | "504" => Failure::Lost(Cause::text(format!("a proxy responded with HTTP status {code}"))),
-        _ => Failure::NotSent(Cause::wrong_port(&format!("an HTTP server (status {code})"))),
+        "502" | "503" | "504" => Failure::Lost(Problem::text(format!("a proxy responded with HTTP status {code}"))),
+        _ => Failure::NotSent(Problem::wrong_port(&format!("an HTTP server (status {code})"))),
     })
 }
 
@@ -183,8 +208,8 @@ pub(crate) fn stream_failure(status: tonic::Status) -> Failure {
 
 /// Classifies a status that does not come from a d-engine server, for a request that was sent.
 pub(crate) fn transport_failure(status: tonic::Status) -> Failure {
-    if let Some(cause) = non_grpc_failure(&status) {
-        return cause;
+    if let Some(failure) = non_grpc_failure(&status) {
+        return failure;
     }
     match status.code() {
         // The node does not have this method, so it executed nothing.
@@ -196,6 +221,23 @@ pub(crate) fn transport_failure(status: tonic::Status) -> Failure {
             };
             Failure::ServerError(Box::new(DetailedStatus { message: status.message().to_owned(), detail }))
         }
-        _ => Failure::Lost(Cause::of_status(status)),
+        _ => Failure::Lost(Problem::of_status(status)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unknown_cause_leaves_the_kind_and_its_remedy() {
+        let error = |error_cause| {
+            let detail = v1::ErrorDetail::of(ErrorCode::ResourceExhausted, v1::Outcome::NotApplied);
+            let status = DetailedStatus { message: String::new(), detail: v1::ErrorDetail { error_cause, ..detail } };
+            stream_failure(status.into()).into_error("put", Idempotency::Idempotent, "n1:9081")
+        };
+        assert_eq!(error(ErrorCause::DiskFull.number()).cause(), Some(ErrorCause::DiskFull));
+        let (unknown, kind) = (error(99), ErrorKind::ResourceExhausted);
+        assert_eq!((unknown.kind(), unknown.cause(), unknown.remedy()), (kind, None, kind.remedy()));
     }
 }

@@ -9,7 +9,7 @@ use d_engine_proto::{DetailedStatus, v1};
 use prost::Message;
 use prost::encoding::message;
 
-use super::failure::{Cause, Failure};
+use super::failure::{Failure, Problem};
 use super::unary::Unary;
 
 /// Upper bound for the envelope of an operation: its id, its remaining time, a tag and a length.
@@ -102,7 +102,7 @@ pub(crate) fn reply<R: Unary>(reply: &mut R::Reply, answer: &Bytes) -> Result<()
             let detail = detail.unwrap_or_default();
             Err(Failure::ServerError(Box::new(DetailedStatus { message, detail })))
         }
-        Some(Ok(false)) | None => Err(Failure::Lost(Cause::text("this client cannot decode the response"))),
+        Some(Ok(false)) | None => Err(Failure::Lost(Problem::text("this client cannot decode the response"))),
     }
 }
 

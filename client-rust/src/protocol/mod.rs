@@ -8,6 +8,6 @@ mod namespace;
 mod unary;
 
 pub use failure::explain_no_grpc;
-pub(crate) use failure::{Cause, Failure, Idempotency, non_grpc_failure, stream_failure, transport_failure};
+pub(crate) use failure::{Failure, Idempotency, Problem, non_grpc_failure, stream_failure, transport_failure};
 pub(crate) use namespace::{AddPrefix, Namespace, StripPrefix};
 pub(crate) use unary::Unary;

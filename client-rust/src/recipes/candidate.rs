@@ -94,7 +94,10 @@ impl Candidate {
             } else if is_recoverable(&error) || client.shared().is_followed_restore(&error, generation) {
                 pause(client, &mut retries).await;
             } else if self.needs_operator(&error) {
-                client.shared().warn(&format!("cannot campaign in {}, and keeps trying", self.name()), &error.cause());
+                client.shared().warn(
+                    &format!("cannot campaign in {}, and keeps trying", self.name()),
+                    &error.message_with_endpoint(),
+                );
                 self.next_campaign = Moment::now() + FAILED_PERIOD;
             } else {
                 return Err(error);

@@ -18,7 +18,7 @@ use crate::calls::{ClaimId, Claims, Hold, HolderKey, KeyState, WorkGuard, while_
 use crate::client::Client;
 use crate::lease::LeaseKeeper;
 use crate::requests::{Compare, Relation};
-use crate::types::{Error, ErrorKind, HoldState, LossReason, Outcome, WatchEvent};
+use crate::types::{Error, ErrorCause, ErrorKind, HoldState, LossReason, Outcome, WatchEvent};
 
 /// A holder watches its key only after this time, so that a brief hold needs no watch. The watch misses no deletion.
 const WATCH_DELAY: Duration = Duration::from_millis(10);
@@ -366,5 +366,5 @@ pub(super) async fn wait_for_deletion(client: &Client, key: &Bytes, seen: Revisi
 
 pub(crate) fn lease_ended() -> Error {
     let message = "the lease of this lock or leadership has expired or was revoked";
-    Error::new("claim", ErrorKind::LeaseNotFound, Outcome::NotApplied, message).mark_as_loss()
+    Error::new("claim", ErrorKind::LeaseNotFound, Outcome::NotApplied, message).with_cause(ErrorCause::HoldLost)
 }

@@ -57,6 +57,7 @@ pub(crate) async fn within<T>(
 pub(super) fn with_outage(timed_out: Error, outage: Option<Error>) -> Error {
     let Some(outage) = outage else { return timed_out };
     let timed_out = timed_out.with_message(&format!("timed out while retrying after this error: {}", outage.message()));
+    let timed_out = timed_out.with_cause(outage.cause());
     match outage.endpoint() {
         Some(endpoint) => timed_out.at(endpoint),
         None => timed_out,

@@ -15,7 +15,7 @@ use tonic_prost::ProstCodec;
 
 use crate::client::Client;
 use crate::connection::{Address, AuthChannel};
-use crate::protocol::{Cause, Failure, Idempotency, stream_failure};
+use crate::protocol::{Failure, Idempotency, Problem, stream_failure};
 use crate::types::{Error, ErrorKind, Header, Outcome};
 
 const CHECK: &str = "check";
@@ -214,7 +214,7 @@ impl Client {
             loop {
                 let connection = shared.wait_for_connection(address, &deadline).await?;
                 let mut grpc = Grpc::new(connection.channel.clone()).max_decoding_message_size(PIECE_BYTES_MAX);
-                grpc.ready().await.map_err(|error| Failure::NotSent(Cause::of(&error)))?;
+                grpc.ready().await.map_err(|error| Failure::NotSent(Problem::of(&error)))?;
                 match send(grpc).await.map_err(stream_failure) {
                     Err(rejection)
                         if matches!(rejection.code(), Some(ErrorCode::Unauthenticated | ErrorCode::Unavailable))

@@ -72,7 +72,7 @@ async fn reach_quorum(client: &Client) -> Result<(), Error> {
 }
 
 fn reason(error: &Error) -> String {
-    let cause = error.cause();
+    let cause = error.message_with_endpoint();
     match error.kind() {
         ErrorKind::Unauthenticated => format!("the client cannot authenticate to d-engine: {cause}"),
         kind if kind.is_outage() => format!("the d-engine cluster is unavailable: {cause}"),

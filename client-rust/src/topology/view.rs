@@ -26,7 +26,8 @@ use tokio::time::Instant;
 
 use super::routes::{EndpointStats, Route, RouteCache, Routes, ServedBy};
 use crate::connection::{Address, Connection, backoff};
-use crate::types::{Error, ErrorKind, Leader, Member, Outcome};
+use crate::protocol::Problem;
+use crate::types::{Error, ErrorCause, ErrorKind, Leader, Member, Outcome};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Pick {
@@ -42,8 +43,8 @@ struct Node {
     failures: u32,
     /// The end of the backoff: the node is not chosen before this moment. Invariant: only set after a failure.
     avoid_until: Option<Instant>,
-    /// Why the last attempt failed; empty after an answer.
-    problem: String,
+    /// Why the last attempt failed; `None` after an answer.
+    problem: Option<Problem>,
     /// When the node last reported that it has no leader, and the deadline after which the client reconnects.
     leaderless: Option<(Instant, Instant)>,
 }
@@ -96,13 +97,15 @@ pub(crate) struct Topology {
 #[derive(Clone, Debug)]
 pub(crate) struct Rejection {
     pub(crate) kind: ErrorKind,
+    pub(crate) cause: Option<ErrorCause>,
     pub(crate) is_denial: bool,
     pub(crate) message: String,
 }
 
 impl Rejection {
     pub(crate) fn error(self, operation: &'static str) -> Error {
-        Error::new(operation, self.kind, Outcome::NotApplied, self.message).with_permission_denied(self.is_denial)
+        let error = Error::new(operation, self.kind, Outcome::NotApplied, self.message);
+        error.with_cause(self.cause).with_permission_denied(self.is_denial)
     }
 }
 
@@ -448,7 +451,7 @@ impl Topology {
         self.rejection = None;
         node.failures = 0;
         node.avoid_until = None;
-        node.problem.clear();
+        node.problem = None;
         node.stats.record_latency(latency);
         node.stats.set_healthy(true);
         Ok(())
@@ -504,9 +507,15 @@ impl Topology {
     }
 
     /// Backs off from an address. Failures of attempts that were already in flight do not prolong the backoff.
-    pub(crate) fn record_failure(&mut self, address: &Address, problem: &str, now: Instant, rng: &mut fastrand::Rng) {
+    pub(crate) fn record_failure(
+        &mut self,
+        address: &Address,
+        problem: Problem,
+        now: Instant,
+        rng: &mut fastrand::Rng,
+    ) {
         let node = self.nodes.entry(address.clone()).or_default();
-        problem.clone_into(&mut node.problem);
+        node.problem = Some(problem);
         node.stats.set_healthy(false);
         self.routes.clear();
         if self.local.is_none() && node.available(now) {
@@ -546,9 +555,9 @@ impl Topology {
         self.rejection.as_ref()
     }
 
-    pub(crate) fn problems(&self) -> Vec<String> {
-        let failed = self.nodes.iter().filter(|(_, node)| !node.problem.is_empty());
-        failed.map(|(address, node)| format!("{address}: {}", node.problem)).collect()
+    pub(crate) fn problems(&self) -> Vec<Problem> {
+        let failed = self.nodes.iter().filter_map(|(address, node)| Some((address, node.problem.as_ref()?)));
+        failed.map(|(address, problem)| Problem { message: format!("{address}: {problem}"), ..*problem }).collect()
     }
 
     /// Records the leader that a node named. Returns whether that is new.

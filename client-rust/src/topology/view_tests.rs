@@ -117,7 +117,7 @@ fn a_leader_that_denies_leading_is_not_asked_again_on_old_hearsay() {
 fn a_failed_address_is_backed_off_and_then_asked_again() {
     let mut f = Fixture::three_members();
     f.topology.record_leader_hint(leader(2, 5), f.now);
-    f.topology.record_failure(&address("n2:9081"), "refused", f.now, &mut f.rng);
+    f.topology.record_failure(&address("n2:9081"), Problem::text("refused"), f.now, &mut f.rng);
     let Pick::Wait(Some(until)) = f.pick(ServedBy::Leader, &[]) else { panic!("a leader that failed was picked") };
     assert!(until > f.now);
     for _ in 0..20 {
@@ -134,7 +134,7 @@ fn one_call_after_the_other_tries_nodes_that_may_forward_to_an_unreachable_leade
     let mut f = Fixture::three_members();
     let (n1, n2, n3) = (address("n1:9081"), address("n2:9081"), address("n3:9081"));
     f.topology.record_leader_hint(leader(2, 5), f.now);
-    f.topology.record_failure(&n2, "refused", f.now, &mut f.rng);
+    f.topology.record_failure(&n2, Problem::text("refused"), f.now, &mut f.rng);
     let waits = |pick: Pick| matches!(pick, Pick::Wait(Some(_)));
     assert!(waits(f.pick(ServedBy::Leader, &[])), "the others may be as unreachable: none has answered");
     for (node, id) in [(&n1, 1), (&n3, 3)] {
@@ -182,10 +182,10 @@ fn backoff_grows_with_failures_in_a_row_and_ends_with_an_answer() {
     let mut f = Fixture::three_members();
     let n2 = address("n2:9081");
     for _ in 0..20 {
-        f.topology.record_failure(&n2, "refused", f.now, &mut f.rng);
+        f.topology.record_failure(&n2, Problem::text("refused"), f.now, &mut f.rng);
         let until = f.topology.avoided_until(&n2).unwrap();
         assert!(until - f.now <= Duration::from_millis(1020));
-        f.topology.record_failure(&n2, "refused", f.now, &mut f.rng);
+        f.topology.record_failure(&n2, Problem::text("refused"), f.now, &mut f.rng);
         assert_eq!(f.topology.avoided_until(&n2), Some(until), "a failure while avoided must not prolong it");
         f.now = until;
     }
@@ -198,7 +198,7 @@ fn backoff_grows_with_failures_in_a_row_and_ends_with_an_answer() {
 fn when_everything_failed_the_first_to_recover_is_waited_for() {
     let mut f = Fixture::three_members();
     for id in 1..=3 {
-        f.topology.record_failure(&address(&format!("n{id}:9081")), "refused", f.now, &mut f.rng);
+        f.topology.record_failure(&address(&format!("n{id}:9081")), Problem::text("refused"), f.now, &mut f.rng);
     }
     let Pick::Wait(Some(until)) = f.pick(ServedBy::Any, &[]) else { panic!("nothing was available") };
     f.now = until;
@@ -244,7 +244,7 @@ fn a_node_that_failed_comes_after_all_others_until_it_answers() {
     }
     f.topology.record_leader_hint(leader(1, 2), f.now);
     assert!(f.topology.leader_is_usable());
-    f.topology.record_failure(&n1, "no connection", f.now, &mut f.rng);
+    f.topology.record_failure(&n1, Problem::text("no connection"), f.now, &mut f.rng);
     f.now = f.topology.avoided_until(&n1).unwrap();
     assert!(f.topology.has_failed_node() && !f.topology.leader_is_usable());
     for served_by in [ServedBy::Any, ServedBy::PreferLeader] {
@@ -333,7 +333,7 @@ fn a_seed_that_is_no_member_is_read_from_only_if_no_member_can_be_asked() {
         for tried in [&[][..], &[address("n4:9081"), address("n5:9081")]] {
             assert_ne!(f.pick(ServedBy::Any, tried), Pick::Node(left.clone()), "it may show what was long ago");
         }
-        f.topology.record_failure(&address(&format!("n{id}:9081")), "refused", f.now, &mut f.rng);
+        f.topology.record_failure(&address(&format!("n{id}:9081")), Problem::text("refused"), f.now, &mut f.rng);
     }
     assert_eq!(f.pick(ServedBy::Any, &[]), Pick::Node(left));
 }
@@ -360,7 +360,7 @@ fn a_seed_that_is_the_leader_by_another_name_stands_in_for_an_unreachable_addres
     f.topology.record_leader_hint(leader(1, 3), f.now);
     assert_eq!(f.pick(ServedBy::Leader, &[]), Pick::Node(address("n1:9081")));
     assert_eq!(f.pick(ServedBy::Any, &[]), Pick::Node(address("n1:9081")), "one node, one address");
-    f.topology.record_failure(&address("n1:9081"), "refused", f.now, &mut f.rng);
+    f.topology.record_failure(&address("n1:9081"), Problem::text("refused"), f.now, &mut f.rng);
     for _ in 0..2 {
         assert_eq!(f.pick(ServedBy::Leader, &[]), Pick::Node(address("gateway:1")));
         assert_eq!(f.pick(ServedBy::Any, &[]), Pick::Node(address("gateway:1")));
@@ -384,7 +384,7 @@ async fn cached_routes_never_contradict_the_topology() {
         let node = address(&if rng.u8(0..4) == 0 { "gateway:1".to_owned() } else { format!("n{id}:9081") });
         match rng.u8(0..13) {
             0 => f.topology.set_members((1..=id).map(member)),
-            1 => f.topology.record_failure(&node, "refused", f.now, &mut f.rng),
+            1 => f.topology.record_failure(&node, Problem::text("refused"), f.now, &mut f.rng),
             2 => f.topology.record_not_leader(&node, f.now),
             3 => f.topology.forget_leader_at(&node),
             4 => {
@@ -485,7 +485,7 @@ fn streams_return_to_a_member_that_has_restarted() {
         for (id, node) in (1..).zip(&nodes) {
             fixture.topology.record_answer(node, &header(7, 1, id), Duration::ZERO).unwrap();
         }
-        fixture.topology.record_failure(&nodes[0], "restarting", fixture.now, &mut fixture.rng);
+        fixture.topology.record_failure(&nodes[0], Problem::text("restarting"), fixture.now, &mut fixture.rng);
         fixture.now += Duration::from_secs(10);
         fixture.pick(ServedBy::Sticky, &nodes[1..2]) == Pick::Node(nodes[0].clone())
     });

@@ -4,11 +4,10 @@ use std::fmt;
 use std::time::Duration;
 
 use d_engine_common::guard;
-use d_engine_proto::{ErrorCode, RetryWhere, Revision, v1};
+use d_engine_proto::{ErrorCause, ErrorCode, RetryWhere, Revision, v1};
 
 use super::cluster::Leader;
 use super::error_kind::ErrorKind;
-use super::remedy;
 
 impl ErrorKind {
     /// Whether the cause may be temporary, so that a read is worth retrying.
@@ -58,19 +57,17 @@ impl ErrorKind {
         }
     }
 
-    /// Like [`remedy_after`](Self::remedy_after), for an error that may be a permission denial, or whose `message`
-    /// names a cause with a remedy of its own. Intended for language bindings.
+    /// Like [`remedy_after`](Self::remedy_after), for an error that may be a permission denial, or may have a
+    /// cause. Intended for language bindings.
     #[doc(hidden)]
     #[must_use]
-    pub fn remedy_for(self, outcome: Outcome, permission_denied: bool, message: &str) -> &'static str {
-        if outcome != Outcome::NotApplied {
-            self.remedy_after(outcome)
-        } else if let Some(remedy) = remedy::for_cause(self, message) {
-            remedy
-        } else if permission_denied {
-            "Permission is denied: ask an administrator to grant it, or use credentials that have it."
-        } else {
-            self.remedy_after(outcome)
+    pub fn remedy_for(self, outcome: Outcome, permission_denied: bool, cause: Option<ErrorCause>) -> &'static str {
+        match (cause, outcome) {
+            (Some(cause @ ErrorCause::HoldLost), _) | (Some(cause), Outcome::NotApplied) => cause.remedy(),
+            (None, Outcome::NotApplied) if permission_denied => {
+                "Permission is denied: ask an administrator to grant it, or use credentials that have it."
+            }
+            _ => self.remedy_after(outcome),
         }
     }
 }
@@ -121,7 +118,7 @@ impl fmt::Display for Outcome {
 /// The error of a failed request.
 ///
 /// The display text names the cause, the outcome and the remedy. It is meant for humans and may change, so code should
-/// use [`kind`](Self::kind) and [`outcome`](Self::outcome). The text is complete, so
+/// use [`kind`](Self::kind), [`cause`](Self::cause) and [`outcome`](Self::outcome). The text is complete, so
 /// [`source`](std::error::Error::source) is `None`.
 #[derive(Clone)]
 pub struct Error(Box<Inner>);
@@ -140,22 +137,11 @@ struct Inner {
     retry_safe: bool,
     retry_after: Duration,
     permission_denied: bool,
-    /// Whether it reports that a lock, a leadership, a run or a kept lease is no longer held.
-    is_loss: bool,
+    cause: Option<ErrorCause>,
 }
 
 impl Error {
-    /// The remedy when something is no longer held. Intended for language bindings.
-    #[doc(hidden)]
-    pub const LOSS_REMEDY: &'static str =
-        "Stop the work that depends on it, and check what other clients have changed in the meantime.";
-
-    pub(crate) fn mark_as_loss(mut self) -> Self {
-        self.0.is_loss = true;
-        self
-    }
-
-    pub(crate) fn cause(&self) -> String {
+    pub(crate) fn message_with_endpoint(&self) -> String {
         let Inner { message, endpoint, .. } = &*self.0;
         endpoint.as_ref().map_or_else(|| message.clone(), |endpoint| format!("{message} (at {endpoint})"))
     }
@@ -180,7 +166,7 @@ impl Error {
             retry_safe: false,
             retry_after: Duration::ZERO,
             permission_denied: false,
-            is_loss: false,
+            cause: None,
         }))
     }
 
@@ -254,6 +240,11 @@ impl Error {
         self
     }
 
+    pub(crate) fn with_cause(mut self, cause: impl Into<Option<ErrorCause>>) -> Self {
+        self.0.cause = cause.into();
+        self
+    }
+
     pub(crate) fn with_message(mut self, message: &str) -> Self {
         message.clone_into(&mut self.0.message);
         self
@@ -269,6 +260,13 @@ impl Error {
     #[must_use]
     pub fn code(&self) -> i32 {
         self.0.code
+    }
+
+    /// What tells this error apart from others of its kind, such as a full quota from a full disk. Most errors have no
+    /// cause, and a cause that this version does not know counts as none.
+    #[must_use]
+    pub fn cause(&self) -> Option<ErrorCause> {
+        self.0.cause
     }
 
     /// Whether the request took effect.
@@ -292,7 +290,7 @@ impl Error {
         self.0.operation
     }
 
-    /// The human-readable cause, without the outcome and the remedy.
+    /// The human-readable description, without the outcome and the remedy.
     #[must_use]
     pub fn message(&self) -> &str {
         &self.0.message
@@ -339,10 +337,7 @@ impl Error {
     /// The suggested remedy, in one sentence.
     #[must_use]
     pub fn remedy(&self) -> &'static str {
-        if self.0.is_loss {
-            return Self::LOSS_REMEDY;
-        }
-        self.0.kind.remedy_for(self.0.outcome, self.0.permission_denied, &self.0.message)
+        self.0.kind.remedy_for(self.0.outcome, self.0.permission_denied, self.0.cause)
     }
 }
 
@@ -392,6 +387,16 @@ mod tests {
         let pause = Duration::from_millis(7);
         let full = full.with_retry(false, pause);
         assert_eq!((full.is_retryable(), full.retry_after()), (true, Some(pause)));
+    }
+
+    #[test]
+    fn remedy_fits_the_cause_unless_the_outcome_is_unknown() {
+        let error =
+            Error::new("put", ErrorKind::Unavailable, Outcome::NotApplied, "").with_cause(ErrorCause::DnsFailed);
+        assert_eq!(error.remedy(), ErrorCause::DnsFailed.remedy());
+        let error = error.in_doubt();
+        assert!(error.remedy().contains("read the key"), "{error}");
+        assert_eq!(error.with_cause(ErrorCause::HoldLost).remedy(), ErrorCause::HoldLost.remedy());
     }
 
     #[test]

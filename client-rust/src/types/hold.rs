@@ -4,6 +4,7 @@ use std::fmt;
 
 use d_engine_common::guard;
 
+use super::ErrorCause;
 use super::error::{Error, Outcome};
 use super::error_kind::ErrorKind;
 
@@ -118,7 +119,7 @@ impl fmt::Display for LossReason {
 }
 
 fn not_held(operation: &'static str, message: String) -> Error {
-    Error::new(operation, ErrorKind::LeaseNotFound, Outcome::NotApplied, message).mark_as_loss()
+    Error::new(operation, ErrorKind::LeaseNotFound, Outcome::NotApplied, message).with_cause(ErrorCause::HoldLost)
 }
 
 /// Whether a lease is alive.

@@ -10,14 +10,13 @@ mod event;
 mod history;
 mod hold;
 mod kv;
-mod remedy;
 
 pub use cluster::{Header, Leader, Member, MemberRole, Members, NodeRole, NodeStatus};
 pub use consistency::Consistency;
+pub use d_engine_proto::ErrorCause;
 pub use error::{Error, Outcome};
 pub use error_kind::ErrorKind;
 pub use event::{WatchEvent, WatchEvents, WatchUpdate};
 pub use history::{HistoryBegin, HistoryGap, HistoryRule, KeyChange};
 pub use hold::{HoldState, LeaseState, LossReason};
 pub use kv::{IntoBytes, KeyRange, KeyValue};
-pub(crate) use remedy::{LOGIN_TIMED_OUT, NO_LEADER};

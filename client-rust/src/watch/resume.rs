@@ -13,7 +13,7 @@ use crate::calls::{Generation, NoRoute, WaitError};
 use crate::client::Client;
 use crate::connection::{Address, Delivery, EndReason, Subscription};
 use crate::observe::Notice;
-use crate::protocol::{Cause, Failure, Idempotency};
+use crate::protocol::{Failure, Idempotency, Problem};
 use crate::topology::ServedBy;
 use crate::types::{Error, ErrorKind, Outcome};
 
@@ -166,7 +166,7 @@ impl ResumeState {
         let requested = self.create.from_revision;
         if created.from_revision == 0 || (requested != 0 && created.from_revision != requested) {
             let message = format!("asked for revision {requested}, but the node began with {}", created.from_revision);
-            return Err(Failure::Lost(Cause::text(message)));
+            return Err(Failure::Lost(Problem::text(message)));
         }
         let cursor = Revision(created.from_revision - 1);
         self.cursor = Some(cursor);
@@ -273,7 +273,7 @@ mod tests {
         assert_eq!(goes_on, expected);
         assert_eq!(rejected(ErrorCode::ResourceExhausted.number()), Some(Duration::from_millis(7)));
         assert_eq!(rejected(999), None, "a code of a newer server");
-        assert_eq!(resume_after(&Failure::Lost(Cause::text("reset"))), Some(Duration::ZERO));
+        assert_eq!(resume_after(&Failure::Lost(Problem::text("reset"))), Some(Duration::ZERO));
         assert_eq!(resume_after(&Failure::WrongCluster(String::new())), None);
     }
 }

@@ -94,7 +94,7 @@ func failure(err error) answer {
 	}
 	return answer{
 		"code": failed.Code, "outcome": failed.Outcome, "revision": failed.Revision, "message": failed.Message,
-		"permission_denied": errors.Is(err, dengine.ErrPermissionDenied), "retryable": failed.Retryable,
+		"permission_denied": errors.Is(err, dengine.ErrPermissionDenied), "retryable": failed.Retryable, "cause": failed.Cause,
 	}
 }
 

@@ -60,6 +60,50 @@ export const ERROR_NUMBERS = {
   Mismatch: 105,
 } as const;
 
+/** The causes of errors, with the numbers that they have in every language. */
+export const CAUSE_NUMBERS = {
+  /** The store has reached its storage quota, and the write would make it larger. */
+  QuotaExceeded: 1,
+  /** The disk of a member is nearly full, and the request needs more space. */
+  DiskFull: 2,
+  /** A member has no memory for a larger store. */
+  MemoryFull: 3,
+  /** The response would be larger than `answer_bytes_max`. */
+  ResponseTooLarge: 4,
+  /** The node serves other hosts only over TLS, and with a certificate or a user. */
+  HostDenied: 5,
+  /** Too many authentication attempts from the client's address have failed. */
+  LoginThrottled: 6,
+  /** Too many clients are authenticating at the same time. */
+  LoginOverloaded: 7,
+  /** A member without a quorum finds the password wrong, but may have missed a password change. */
+  PasswordUnconfirmed: 8,
+  /** The member that received the request does not know its operation. */
+  UnknownOperation: 9,
+  /** Members responded, but none of them named a leader in time. */
+  NoLeader: 100,
+  /** The login that the request needs did not finish in time. */
+  LoginTimedOut: 101,
+  /** The member could not complete the login that the request needs, for example without a quorum. */
+  LoginUnavailable: 102,
+  /** The Tokio runtime in which the Rust client was built is not running. */
+  RuntimeStalled: 103,
+  /** The server asks for a client certificate, and the client has none. */
+  CertificateRequired: 104,
+  /** The server rejected the client certificate, because it is revoked. */
+  CertificateRevoked: 105,
+  /** The server rejected the client certificate, for example because it has expired. */
+  CertificateRejected: 106,
+  /** The client rejected the server's certificate, or the TLS settings of the two sides do not match. */
+  TlsFailed: 107,
+  /** The DNS lookup of a node's host name failed, or has not finished. */
+  DnsFailed: 108,
+  /** A service that does not speak gRPC responds at the endpoint. */
+  WrongPort: 109,
+  /** A lock, a leadership, a job run or a kept lease is no longer held. */
+  HoldLost: 110,
+} as const;
+
 /** Whether the cluster could not serve the request in time, despite retries. */
 export function isOutageCode(code: string): boolean {
   return ["NotLeader", "Unavailable", "DeadlineExceeded", "Behind", "LeadershipLost"].includes(code);

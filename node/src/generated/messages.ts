@@ -392,6 +392,8 @@ export interface ErrorDetail {
   revision: bigint;
   /** With FAILED_PRECONDITION: the caller lacks a permission, by its roles or by `tls.access_file`. */
   permissionDenied: boolean;
+  /** Tells apart errors with the same code. Most errors have no cause. Treat a number that you do not know as none. */
+  errorCause: number;
 }
 
 export function readErrorDetail(r: Reader, end: number): ErrorDetail {
@@ -403,6 +405,7 @@ export function readErrorDetail(r: Reader, end: number): ErrorDetail {
     leader: undefined,
     revision: 0n,
     permissionDenied: false,
+    errorCause: 0,
   };
   while (r.at < end) {
     switch (r.tag()) {
@@ -413,6 +416,7 @@ export function readErrorDetail(r: Reader, end: number): ErrorDetail {
       case 42: m.leader = readLeaderHint(r, r.end()); break;
       case 48: m.revision = r.bigint(); break;
       case 56: m.permissionDenied = r.number() !== 0; break;
+      case 64: m.errorCause = r.number(); break;
       default: r.skip();
     }
   }

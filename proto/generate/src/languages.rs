@@ -1,9 +1,9 @@
-//! The errors of the vocabulary, as the protocol and each language but Rust name them.
+//! The errors and causes of the vocabulary, as the protocol and each language but Rust name them.
 
 use std::fmt::Write as _;
 
 use super::NOTICE;
-use super::vocabulary::{OUTAGE_DOC, Vocabulary};
+use super::vocabulary::{CAUSE_DOC, ErrorRow, OUTAGE_DOC, Vocabulary};
 
 /// `proto/d_engine/v1/error_codes.proto`
 pub(crate) fn protobuf(vocabulary: &Vocabulary) -> String {
@@ -13,6 +13,10 @@ pub(crate) fn protobuf(vocabulary: &Vocabulary) -> String {
     for row in vocabulary.of_servers() {
         writeln!(out, "  // {}\n  ERROR_CODE_{} = {};", row.meaning, row.screaming(), row.number).unwrap();
     }
+    writeln!(out, "}}\n\n// {CAUSE_DOC}\nenum ErrorCause {{\n  ERROR_CAUSE_UNSPECIFIED = 0;").unwrap();
+    for row in vocabulary.causes.iter().filter(|row| row.is_of_servers()) {
+        writeln!(out, "  // {}\n  ERROR_CAUSE_{} = {};", row.meaning, row.screaming(), row.number).unwrap();
+    }
     out + "}\n"
 }
 
@@ -21,6 +25,11 @@ pub(crate) fn c(vocabulary: &Vocabulary) -> String {
     let mut out = format!("{NOTICE}\n//! What functions return that failed.\n\n");
     for row in &vocabulary.errors {
         writeln!(out, "/// {}\npub const D_ENGINE_{}: i32 = {};", row.meaning, row.screaming(), row.number).unwrap();
+    }
+    out += "\n/// The error has no cause that this version knows.\npub const D_ENGINE_CAUSE_NONE: i32 = 0;\n";
+    for row in &vocabulary.causes {
+        let name = row.screaming();
+        writeln!(out, "/// {}\npub const D_ENGINE_CAUSE_{name}: i32 = {};", row.meaning, row.number).unwrap();
     }
     out
 }
@@ -39,7 +48,16 @@ pub(crate) fn go(vocabulary: &Vocabulary) -> String {
     for row in &vocabulary.errors {
         writeln!(out, "\tcase Err{}:\n\t\treturn {:?}", row.name, row.words()).unwrap();
     }
-    out + "\tdefault:\n\t\treturn \"\"\n\t}\n}\n"
+    out += "\tdefault:\n\t\treturn \"\"\n\t}\n}\n\n// The causes of an [*Error].\nconst (\n\
+            \t// The error has no cause that this version knows.\n\tCauseNone Cause = 0\n";
+    for row in &vocabulary.causes {
+        writeln!(out, "\t// {}\n\tCause{} Cause = {}", row.meaning, row.name, row.number).unwrap();
+    }
+    out += ")\n\n// String returns the cause in words.\nfunc (c Cause) String() string {\n\tswitch c {\n";
+    for row in &vocabulary.causes {
+        writeln!(out, "\tcase Cause{}:\n\t\treturn {:?}", row.name, row.words()).unwrap();
+    }
+    out + "\tdefault:\n\t\treturn \"none\"\n\t}\n}\n"
 }
 
 /// `swift/Sources/DEngine/ErrorKind.swift`
@@ -69,7 +87,30 @@ pub(crate) fn swift(vocabulary: &Vocabulary) -> String {
     for row in &vocabulary.errors {
         writeln!(out, "            {}: {:?},", row.number, row.camel()).unwrap();
     }
-    out + "        ]\n    }\n}\n"
+    out + "        ]\n    }\n\n" + &swift_causes(vocabulary) + "}\n"
+}
+
+fn swift_causes(vocabulary: &Vocabulary) -> String {
+    let mut out = format!(
+        "    /// {CAUSE_DOC}\n    /// Later versions add causes, so a `switch` needs a `default`.\n    \
+         public struct Cause: RawRepresentable, Hashable, Sendable, CustomStringConvertible {{\n        \
+         /// The number of the cause, which is the same in every language.\n        public let rawValue: Int32\n\n        \
+         /// The cause with this number, or `nil` if this version does not know it.\n        \
+         public init?(rawValue: Int32) {{\n            guard Self.names[rawValue] != nil else {{ return nil }}\n            \
+         self.rawValue = rawValue\n        }}\n\n        \
+         private init(_ number: Int32) {{ rawValue = number }}\n\n        \
+         /// The name of the cause, such as `quotaExceeded`.\n        \
+         public var description: String {{ Self.names[rawValue] ?? String(rawValue) }}\n\n"
+    );
+    for row in &vocabulary.causes {
+        writeln!(out, "        /// {}", row.meaning).unwrap();
+        writeln!(out, "        public static let {} = Cause({})", row.camel(), row.number).unwrap();
+    }
+    out += "\n        private static let names: [Int32: String] = [\n";
+    for row in &vocabulary.causes {
+        writeln!(out, "            {}: {:?},", row.number, row.camel()).unwrap();
+    }
+    out + "        ]\n    }\n"
 }
 
 /// `kotlin/src/main/kotlin/dengine/ErrorKind.kt`
@@ -89,6 +130,16 @@ pub(crate) fn kotlin(vocabulary: &Vocabulary) -> String {
            fun of(number: Int): ErrorKind = entries.find { it.number == number } ?: UNRECOGNIZED\n    }\n}\n"
 }
 
+/// `kotlin/src/main/kotlin/dengine/ErrorCause.kt`
+pub(crate) fn kotlin_causes(vocabulary: &Vocabulary) -> String {
+    let row = |row: &ErrorRow| format!("    /** {} */\n    {}({}),\n", row.meaning, row.screaming(), row.number);
+    format!(
+        "{NOTICE}\npackage dengine\n\n/**\n * {CAUSE_DOC}\n * Later versions add causes, so a `when` needs an `else`.\n */\n\
+         public enum class ErrorCause(\n    /** The same in every language. */\n    public val number: Int,\n) {{\n{}}}\n",
+        vocabulary.causes.iter().map(row).collect::<Vec<_>>().join("\n")
+    )
+}
+
 /// `node/src/generated/codes.ts`
 pub(crate) fn typescript(vocabulary: &Vocabulary) -> String {
     let mut out = format!(
@@ -96,6 +147,11 @@ pub(crate) fn typescript(vocabulary: &Vocabulary) -> String {
          export const ERROR_NUMBERS = {{\n"
     );
     for row in &vocabulary.errors {
+        writeln!(out, "  /** {} */\n  {}: {},", row.meaning, row.name, row.number).unwrap();
+    }
+    out += "} as const;\n\n/** The causes of errors, with the numbers that they have in every language. */\n\
+            export const CAUSE_NUMBERS = {\n";
+    for row in &vocabulary.causes {
         writeln!(out, "  /** {} */\n  {}: {},", row.meaning, row.name, row.number).unwrap();
     }
     let outages = vocabulary.outages(|row| format!("{:?}", row.name), ", ");
@@ -113,6 +169,18 @@ pub(crate) fn python(vocabulary: &Vocabulary) -> String {
          \"\"\"The errors of a request that was retried until its timeout.\"\"\"\n",
         NOTICE.trim_start_matches('/').trim()
     )
+}
+
+/// `python/d_engine/causes.py`
+pub(crate) fn python_causes(vocabulary: &Vocabulary) -> String {
+    let mut out = format!(
+        "\"\"\"{}\"\"\"\n\nimport enum\n\n\nclass ErrorCause(enum.Enum):\n    \"\"\"{CAUSE_DOC}\"\"\"\n",
+        NOTICE.trim_start_matches('/').trim()
+    );
+    for row in &vocabulary.causes {
+        writeln!(out, "\n    {} = {}\n    \"\"\"{}\"\"\"", row.screaming(), row.number, row.meaning).unwrap();
+    }
+    out
 }
 
 #[cfg(test)]

@@ -62,6 +62,8 @@ fn generated_files() -> Vec<(PathBuf, Vec<u8>)> {
         (root.join("kotlin/src/main/kotlin/dengine/ErrorKind.kt"), languages::kotlin(&vocabulary)),
         (root.join("node/src/generated/codes.ts"), languages::typescript(&vocabulary)),
         (root.join("python/d_engine/_codes.py"), languages::python(&vocabulary)),
+        (root.join("kotlin/src/main/kotlin/dengine/ErrorCause.kt"), languages::kotlin_causes(&vocabulary)),
+        (root.join("python/d_engine/causes.py"), languages::python_causes(&vocabulary)),
         (errors_page, errors_text),
     ];
     let mut files: Vec<_> = texts.into_iter().map(|(path, text)| (path, text.into_bytes())).collect();

@@ -10,7 +10,9 @@ pub(crate) fn errors(page: &str, vocabulary: &Vocabulary) -> String {
     });
     let limits =
         vocabulary.limits.iter().map(|(name, row)| format!("| `{name}` | {} | {} |\n", row.value, row.meaning));
+    let causes = vocabulary.causes.iter().map(|row| format!("| `{}` | {} | {} |\n", row.name, row.meaning, row.remedy));
     let page = with_table(page, "| code | gRPC status | meaning |\n", errors.collect());
+    let page = with_table(&page, "| cause | meaning | what to do |\n", causes.collect());
     with_table(&page, "| limit | value | meaning |\n", limits.collect())
 }
 

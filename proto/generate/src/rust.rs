@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use super::vocabulary::{ErrorRow, OUTAGE_DOC, Vocabulary};
+use super::vocabulary::{CAUSE_DOC, ErrorRow, OUTAGE_DOC, Vocabulary};
 use super::{NOTICE, rustfmt};
 
 /// A function of an enum that has another result for each variant.
@@ -37,6 +37,7 @@ fn columns(function: &str) -> Vec<Column> {
 pub(crate) fn shared(vocabulary: &Vocabulary) -> String {
     let rows: Vec<_> = vocabulary.of_servers().collect();
     let mut columns = columns("const fn");
+    let causes = enumeration("ErrorCause", CAUSE_DOC, &vocabulary.causes.iter().collect::<Vec<_>>(), &columns);
     columns.extend([
         Column {
             doc: "What happened, in one sentence.",
@@ -63,7 +64,8 @@ pub(crate) fn shared(vocabulary: &Vocabulary) -> String {
         },
     ]);
     let doc = "Why a server refused a request. A code exists only if a caller would act differently on it.";
-    let mut out = format!("{NOTICE}\nuse crate::RetryWhere;\n\n{}", enumeration("ErrorCode", doc, &rows, &columns));
+    let codes = enumeration("ErrorCode", doc, &rows, &columns);
+    let mut out = format!("{NOTICE}\nuse crate::RetryWhere;\n\n{codes}\n{causes}");
     for (module, doc, rows) in [
         ("limits", "Bounds that are part of the protocol.", &vocabulary.limits),
         ("defaults", "Defaults of options that every language's client has.", &vocabulary.defaults),

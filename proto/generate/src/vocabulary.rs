@@ -6,6 +6,7 @@ use std::path::Path;
 use serde::Deserialize;
 
 pub(crate) const OUTAGE_DOC: &str = "Whether the cluster could not serve the request in time, despite retries.";
+pub(crate) const CAUSE_DOC: &str = "Tells apart errors with the same code, such as a full quota and a full disk.";
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -13,16 +14,20 @@ pub(crate) struct Vocabulary {
     /// By ascending number; those that only clients meet come last.
     #[serde(rename = "error")]
     pub(crate) errors: Vec<ErrorRow>,
+    /// Ordered and numbered like the errors.
+    #[serde(rename = "cause")]
+    pub(crate) causes: Vec<ErrorRow>,
     pub(crate) limits: BTreeMap<String, NumberRow>,
     pub(crate) defaults: BTreeMap<String, NumberRow>,
 }
 
+/// An error code or a cause.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct ErrorRow {
     pub(crate) name: String,
     pub(crate) number: i32,
-    /// With `retry`, of what servers send.
+    /// With `retry`, of the codes that servers send.
     pub(crate) grpc: Option<String>,
     pub(crate) retry: Option<String>,
     #[serde(default)]
@@ -47,21 +52,30 @@ impl Vocabulary {
     pub(crate) fn read(path: &Path) -> Self {
         let read: Self = toml::from_str(&std::fs::read_to_string(path).unwrap()).unwrap();
         for row in &read.errors {
-            let of_servers = row.number < 100;
+            let of_servers = row.is_of_servers();
             assert!(row.grpc.is_some() == of_servers && row.retry.is_some() == of_servers, "{}", row.name);
-            assert!(row.meaning.len() <= 105, "{}: its meaning is more than a line of a comment", row.name);
         }
-        assert!(read.errors.is_sorted_by(|a, b| a.number < b.number), "errors stand by ascending number");
+        for rows in [&read.errors, &read.causes] {
+            for row in rows {
+                assert!(row.meaning.len() <= 105, "{}: its meaning is more than a line of a comment", row.name);
+            }
+            assert!(rows.is_sorted_by(|a, b| a.number < b.number), "rows stand by ascending number");
+        }
         read
     }
 
     /// What servers send.
     pub(crate) fn of_servers(&self) -> impl Iterator<Item = &ErrorRow> {
-        self.errors.iter().filter(|row| row.grpc.is_some())
+        self.errors.iter().filter(|row| row.is_of_servers())
     }
 }
 
 impl ErrorRow {
+    /// Whether servers send it, so that it is part of the protocol.
+    pub(crate) fn is_of_servers(&self) -> bool {
+        self.number < 100
+    }
+
     /// `LEASE_NOT_FOUND`
     pub(crate) fn screaming(&self) -> String {
         self.words().to_uppercase().replace(' ', "_")

@@ -110,6 +110,66 @@ impl ErrorCode {
         }
     }
 }
+/// Tells apart errors with the same code, such as a full quota and a full disk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum ErrorCause {
+    Unspecified = 0,
+    /// The store has reached its storage quota, and the write would make it larger.
+    QuotaExceeded = 1,
+    /// The disk of a member is nearly full, and the request needs more space.
+    DiskFull = 2,
+    /// A member has no memory for a larger store.
+    MemoryFull = 3,
+    /// The response would be larger than `answer_bytes_max`.
+    ResponseTooLarge = 4,
+    /// The node serves other hosts only over TLS, and with a certificate or a user.
+    HostDenied = 5,
+    /// Too many authentication attempts from the client's address have failed.
+    LoginThrottled = 6,
+    /// Too many clients are authenticating at the same time.
+    LoginOverloaded = 7,
+    /// A member without a quorum finds the password wrong, but may have missed a password change.
+    PasswordUnconfirmed = 8,
+    /// The member that received the request does not know its operation.
+    UnknownOperation = 9,
+}
+impl ErrorCause {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "ERROR_CAUSE_UNSPECIFIED",
+            Self::QuotaExceeded => "ERROR_CAUSE_QUOTA_EXCEEDED",
+            Self::DiskFull => "ERROR_CAUSE_DISK_FULL",
+            Self::MemoryFull => "ERROR_CAUSE_MEMORY_FULL",
+            Self::ResponseTooLarge => "ERROR_CAUSE_RESPONSE_TOO_LARGE",
+            Self::HostDenied => "ERROR_CAUSE_HOST_DENIED",
+            Self::LoginThrottled => "ERROR_CAUSE_LOGIN_THROTTLED",
+            Self::LoginOverloaded => "ERROR_CAUSE_LOGIN_OVERLOADED",
+            Self::PasswordUnconfirmed => "ERROR_CAUSE_PASSWORD_UNCONFIRMED",
+            Self::UnknownOperation => "ERROR_CAUSE_UNKNOWN_OPERATION",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "ERROR_CAUSE_UNSPECIFIED" => Some(Self::Unspecified),
+            "ERROR_CAUSE_QUOTA_EXCEEDED" => Some(Self::QuotaExceeded),
+            "ERROR_CAUSE_DISK_FULL" => Some(Self::DiskFull),
+            "ERROR_CAUSE_MEMORY_FULL" => Some(Self::MemoryFull),
+            "ERROR_CAUSE_RESPONSE_TOO_LARGE" => Some(Self::ResponseTooLarge),
+            "ERROR_CAUSE_HOST_DENIED" => Some(Self::HostDenied),
+            "ERROR_CAUSE_LOGIN_THROTTLED" => Some(Self::LoginThrottled),
+            "ERROR_CAUSE_LOGIN_OVERLOADED" => Some(Self::LoginOverloaded),
+            "ERROR_CAUSE_PASSWORD_UNCONFIRMED" => Some(Self::PasswordUnconfirmed),
+            "ERROR_CAUSE_UNKNOWN_OPERATION" => Some(Self::UnknownOperation),
+            _ => None,
+        }
+    }
+}
 /// The header of every response: the responding node, its cluster and the revision.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ResponseHeader {
@@ -166,6 +226,9 @@ pub struct ErrorDetail {
     /// With FAILED_PRECONDITION: the caller lacks a permission, by its roles or by `tls.access_file`.
     #[prost(bool, tag = "7")]
     pub permission_denied: bool,
+    /// Tells apart errors with the same code. Most errors have no cause. Treat a number that you do not know as none.
+    #[prost(enumeration = "ErrorCause", tag = "8")]
+    pub error_cause: i32,
 }
 /// The parent span of a request, as defined by W3C Trace Context. Unary requests carry it in the standard `traceparent`
 /// header.
@@ -6378,7 +6441,7 @@ pub struct Addresses {
 pub struct Candidacy {
     #[prost(uint32, tag = "1")]
     pub priority: u32,
-    /// Why it should not become the leader now; empty: it is healthy.
+    /// `problem` in words, which is all that 0.9.0 sends and reads.
     #[prost(string, tag = "2")]
     pub obstacle: ::prost::alloc::string::String,
     /// The last log entry that it has applied.
@@ -6387,6 +6450,69 @@ pub struct Candidacy {
     /// The members that responded to its last hello.
     #[prost(uint32, repeated, tag = "4")]
     pub reachable: ::prost::alloc::vec::Vec<u32>,
+    /// Why it should not become the leader now. It is healthy if this is unspecified and `obstacle` is empty.
+    #[prost(enumeration = "candidacy::Problem", tag = "5")]
+    pub problem: i32,
+}
+/// Nested message and enum types in `Candidacy`.
+#[doc(hidden)]
+pub mod candidacy {
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+    #[repr(i32)]
+    pub enum Problem {
+        Unspecified = 0,
+        HungStateMachine = 1,
+        ApplyLag = 2,
+        SlowLinks = 3,
+        Unreachable = 4,
+        Restarted = 5,
+        Failed = 6,
+        ReplicationStalled = 7,
+        CorruptSnapshot = 8,
+        Stopping = 9,
+        FullDisk = 10,
+        StalledDisk = 11,
+    }
+    impl Problem {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Unspecified => "PROBLEM_UNSPECIFIED",
+                Self::HungStateMachine => "PROBLEM_HUNG_STATE_MACHINE",
+                Self::ApplyLag => "PROBLEM_APPLY_LAG",
+                Self::SlowLinks => "PROBLEM_SLOW_LINKS",
+                Self::Unreachable => "PROBLEM_UNREACHABLE",
+                Self::Restarted => "PROBLEM_RESTARTED",
+                Self::Failed => "PROBLEM_FAILED",
+                Self::ReplicationStalled => "PROBLEM_REPLICATION_STALLED",
+                Self::CorruptSnapshot => "PROBLEM_CORRUPT_SNAPSHOT",
+                Self::Stopping => "PROBLEM_STOPPING",
+                Self::FullDisk => "PROBLEM_FULL_DISK",
+                Self::StalledDisk => "PROBLEM_STALLED_DISK",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "PROBLEM_UNSPECIFIED" => Some(Self::Unspecified),
+                "PROBLEM_HUNG_STATE_MACHINE" => Some(Self::HungStateMachine),
+                "PROBLEM_APPLY_LAG" => Some(Self::ApplyLag),
+                "PROBLEM_SLOW_LINKS" => Some(Self::SlowLinks),
+                "PROBLEM_UNREACHABLE" => Some(Self::Unreachable),
+                "PROBLEM_RESTARTED" => Some(Self::Restarted),
+                "PROBLEM_FAILED" => Some(Self::Failed),
+                "PROBLEM_REPLICATION_STALLED" => Some(Self::ReplicationStalled),
+                "PROBLEM_CORRUPT_SNAPSHOT" => Some(Self::CorruptSnapshot),
+                "PROBLEM_STOPPING" => Some(Self::Stopping),
+                "PROBLEM_FULL_DISK" => Some(Self::FullDisk),
+                "PROBLEM_STALLED_DISK" => Some(Self::StalledDisk),
+                _ => None,
+            }
+        }
+    }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[doc(hidden)]

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use d_engine_proto::{ErrorCode, NodeId, v1};
+use d_engine_proto::{ErrorCause, ErrorCode, NodeId, v1};
 
 use crate::config::ConfigError;
 use crate::consensus::{Consensus, FatalError};
@@ -174,6 +174,16 @@ impl LocalClientError {
             Self::NotReady { .. } | Self::Stopped | Self::Failed { .. } => ErrorCode::Unavailable,
             Self::Unsupported { .. } => ErrorCode::Unsupported,
             Self::Engine(error) => error.code(),
+        }
+    }
+
+    /// Returns what tells this error apart from others with its code, such as a full quota from a full disk. Most errors
+    /// have no cause.
+    #[must_use]
+    pub fn cause(&self) -> Option<ErrorCause> {
+        match self {
+            Self::Engine(error) => error.cause(),
+            _ => None,
         }
     }
 

@@ -1,17 +1,16 @@
 //! Why a request failed, and the details that clients act on.
 
+mod causes;
+
 use std::sync::Arc;
 
-use d_engine_proto::{DetailedStatus, ErrorCode, NodeId, Revision, v1};
+use d_engine_proto::{DetailedStatus, ErrorCause, ErrorCode, NodeId, Revision, v1};
 
-use super::headroom::{DISK_FULL, MEMORY_FULL};
 use crate::backup::BackupError;
 use crate::consensus::ChangeError;
 use crate::state_machine::kv::KvError;
 use crate::storage::StorageError;
 use crate::watch::WatchError;
-
-const QUOTA_EXCEEDED: &str = "storage quota exceeded";
 
 /// Why a request failed. Each variant determines the error code and the *outcome*, which tells the client whether the
 /// request was applied, was not applied, or may have been applied.
@@ -33,6 +32,8 @@ pub enum EngineError {
         outcome: v1::Outcome,
         /// For a rejected revision: the oldest or the newest revision that can be read.
         revision: Option<Revision>,
+        /// What tells this error apart from others with its code.
+        cause: Option<ErrorCause>,
     },
     /// Leases are disabled on this node.
     #[error("leases and TTLs are disabled on this server (raft.state_machine.lease.enabled is false)")]
@@ -52,8 +53,7 @@ pub enum EngineError {
         /// The precondition that is not met.
         reason: String,
     },
-    /// Permission is denied by `tls.access_file`, by the rule for other hosts, or by the leader that the request was
-    /// forwarded to.
+    /// Permission is denied by `tls.access_file`, or by the leader that the request was forwarded to.
     #[error("{reason}")]
     Forbidden {
         /// The caller, the denied action, and the permission that would allow it.
@@ -78,7 +78,7 @@ pub enum EngineError {
     },
     /// The store has reached its quota, and the command would make it larger.
     #[error(
-        "{QUOTA_EXCEEDED}: the store has {bytes} bytes, the quota is {max} (store.max_bytes); delete keys or raise the quota"
+        "storage quota exceeded: the store has {bytes} bytes, the quota is {max} (store.max_bytes); delete keys or raise the quota"
     )]
     StoreFull {
         /// The size of the store.
@@ -161,7 +161,7 @@ impl From<WatchError> for EngineError {
 
 impl EngineError {
     pub(crate) fn of(code: ErrorCode, outcome: v1::Outcome, message: String) -> Self {
-        Self::Rejected { code, message, outcome, revision: None }
+        Self::Rejected { code, message, outcome, revision: None, cause: None }
     }
 
     pub(crate) fn code(&self) -> ErrorCode {
@@ -179,37 +179,32 @@ impl EngineError {
         Self::internal("the response does not match the request")
     }
 
-    /// Whether this node, or the leader that it asked, rejected a command because of the storage quota.
-    pub(crate) fn is_quota_exceeded(&self) -> bool {
-        matches!(self, Self::StoreFull { .. })
-            || matches!(self, Self::Rejected { code: ErrorCode::ResourceExhausted, message, .. } if message.starts_with(QUOTA_EXCEEDED))
+    /// What tells this error apart from others with its code, such as a full quota from a full disk. Most errors have no
+    /// cause.
+    #[must_use]
+    pub fn cause(&self) -> Option<ErrorCause> {
+        match self {
+            Self::Rejected { cause, .. } => *cause,
+            Self::StoreFull { .. } => Some(ErrorCause::QuotaExceeded),
+            Self::Refused(KvError::AnswerTooLarge) => Some(ErrorCause::ResponseTooLarge),
+            _ => None,
+        }
     }
 
     /// Builds an error from its wire form, such as the detail and the message that another member sent.
     pub(super) fn from_detail(detail: v1::ErrorDetail, message: String) -> Self {
         let status = DetailedStatus { message, detail };
-        if status.is_permission_denied() {
+        let cause = status.cause();
+        if status.is_permission_denied() && cause.is_none() {
             return Self::Forbidden { reason: status.message };
         }
         let DetailedStatus { message, detail } = status;
         let code = ErrorCode::from_number(detail.code).unwrap_or(ErrorCode::Internal);
         let revision = Some(Revision(detail.revision)).filter(|revision| *revision != Revision(0));
-        Self::Rejected { code, message, outcome: detail.outcome(), revision }
+        Self::Rejected { code, message, outcome: detail.outcome(), revision, cause }
     }
 
-    /// A command was rejected because the disk or the memory of a member is nearly full. `message` begins with
-    /// [`DISK_FULL`] or [`MEMORY_FULL`].
-    pub(super) fn out_of_space(message: String) -> Self {
-        Self::of(ErrorCode::ResourceExhausted, v1::Outcome::NotApplied, message)
-    }
-
-    /// Whether this node, or the leader that it asked, rejected a command for lack of disk space or memory.
-    pub(crate) fn is_out_of_space(&self) -> bool {
-        matches!(self, Self::Rejected { code: ErrorCode::ResourceExhausted, message, .. }
-            if message.starts_with(DISK_FULL) || message.starts_with(MEMORY_FULL))
-    }
-
-    /// The machine-readable part of the error: its code, its outcome, and hints for a retry.
+    /// The machine-readable part of the error: its code, its cause, its outcome, and hints for a retry.
     #[must_use]
     pub fn detail(&self) -> v1::ErrorDetail {
         use v1::Outcome::{NotApplied, Unknown};
@@ -234,12 +229,13 @@ impl EngineError {
             Self::Storage(_) | Self::Backup(_) => (ErrorCode::Internal, NotApplied),
             Self::Watch(error) => (error.code(), NotApplied),
         };
+        let cause = self.cause();
         v1::ErrorDetail {
             backoff_ms: match self {
                 // No retry delay is suggested, because waiting does not free any quota.
-                _ if self.is_quota_exceeded() => 0,
+                _ if cause == Some(ErrorCause::QuotaExceeded) => 0,
                 Self::Overloaded { .. } | Self::Rejected { code: ErrorCode::ResourceExhausted, .. } => 50,
-                Self::Unavailable { .. } => 100,
+                Self::Unavailable { .. } | Self::Rejected { cause: Some(ErrorCause::PasswordUnconfirmed), .. } => 100,
                 _ => 0,
             },
             leader: match self {
@@ -253,7 +249,9 @@ impl EngineError {
                 _ => 0,
             },
             permission_denied: code == ErrorCode::FailedPrecondition
-                && matches!(self, Self::Forbidden { .. } | Self::Refused(KvError::Denied(_))),
+                && (matches!(self, Self::Forbidden { .. } | Self::Refused(KvError::Denied(_)))
+                    || cause == Some(ErrorCause::HostDenied)),
+            error_cause: cause.map_or(0, ErrorCause::number),
             ..v1::ErrorDetail::of(code, outcome)
         }
     }

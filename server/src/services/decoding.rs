@@ -80,7 +80,7 @@ pub(super) fn too_many_entries_error() -> EngineError {
         protocol::TXN_OPERATIONS_MAX,
         protocol::GET_MANY_KEYS_MAX
     );
-    EngineError::Rejected { code: ErrorCode::InvalidArgument, message, outcome: Outcome::NotApplied, revision: None }
+    EngineError::of(ErrorCode::InvalidArgument, Outcome::NotApplied, message)
 }
 
 pub(super) fn method_name(path: &str) -> &'static str {

@@ -60,9 +60,7 @@ pub(super) fn add_details_to_tonic_error(rejection: &Status) -> Status {
             let message = format!("the request exceeds the limit of {REQUEST_BYTES_MAX} bytes (request_bytes_max)");
             (ErrorCode::ResourceExhausted, message)
         }
-        Code::Unimplemented if rejection.message().is_empty() => {
-            (ErrorCode::Unsupported, "this server does not implement the requested method".to_owned())
-        }
+        Code::Unimplemented if rejection.message().is_empty() => return to_status(EngineError::unknown_method()),
         Code::Unimplemented => (ErrorCode::Unsupported, rejection.message().to_owned()),
         _ => (ErrorCode::InvalidArgument, format!("the request is malformed: {}", rejection.message())),
     };

@@ -90,7 +90,7 @@ fn reject_uncleared(connection: &ConnectionInfo, request: &Request) -> Option<Re
     Some(if !is_grpc(request) {
         etcd::error_response(&Status::permission_denied(reason))
     } else if path.starts_with(PATH_PREFIX) {
-        to_status(EngineError::Forbidden { reason }).into_http()
+        to_status(EngineError::host_denied(denial)).into_http()
     } else {
         Status::permission_denied(reason).into_http()
     })

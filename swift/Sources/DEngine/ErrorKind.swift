@@ -104,4 +104,86 @@ extension DEngineError {
             105: "mismatch",
         ]
     }
+
+    /// Tells apart errors with the same code, such as a full quota and a full disk.
+    /// Later versions add causes, so a `switch` needs a `default`.
+    public struct Cause: RawRepresentable, Hashable, Sendable, CustomStringConvertible {
+        /// The number of the cause, which is the same in every language.
+        public let rawValue: Int32
+
+        /// The cause with this number, or `nil` if this version does not know it.
+        public init?(rawValue: Int32) {
+            guard Self.names[rawValue] != nil else { return nil }
+            self.rawValue = rawValue
+        }
+
+        private init(_ number: Int32) { rawValue = number }
+
+        /// The name of the cause, such as `quotaExceeded`.
+        public var description: String { Self.names[rawValue] ?? String(rawValue) }
+
+        /// The store has reached its storage quota, and the write would make it larger.
+        public static let quotaExceeded = Cause(1)
+        /// The disk of a member is nearly full, and the request needs more space.
+        public static let diskFull = Cause(2)
+        /// A member has no memory for a larger store.
+        public static let memoryFull = Cause(3)
+        /// The response would be larger than `answer_bytes_max`.
+        public static let responseTooLarge = Cause(4)
+        /// The node serves other hosts only over TLS, and with a certificate or a user.
+        public static let hostDenied = Cause(5)
+        /// Too many authentication attempts from the client's address have failed.
+        public static let loginThrottled = Cause(6)
+        /// Too many clients are authenticating at the same time.
+        public static let loginOverloaded = Cause(7)
+        /// A member without a quorum finds the password wrong, but may have missed a password change.
+        public static let passwordUnconfirmed = Cause(8)
+        /// The member that received the request does not know its operation.
+        public static let unknownOperation = Cause(9)
+        /// Members responded, but none of them named a leader in time.
+        public static let noLeader = Cause(100)
+        /// The login that the request needs did not finish in time.
+        public static let loginTimedOut = Cause(101)
+        /// The member could not complete the login that the request needs, for example without a quorum.
+        public static let loginUnavailable = Cause(102)
+        /// The Tokio runtime in which the Rust client was built is not running.
+        public static let runtimeStalled = Cause(103)
+        /// The server asks for a client certificate, and the client has none.
+        public static let certificateRequired = Cause(104)
+        /// The server rejected the client certificate, because it is revoked.
+        public static let certificateRevoked = Cause(105)
+        /// The server rejected the client certificate, for example because it has expired.
+        public static let certificateRejected = Cause(106)
+        /// The client rejected the server's certificate, or the TLS settings of the two sides do not match.
+        public static let tlsFailed = Cause(107)
+        /// The DNS lookup of a node's host name failed, or has not finished.
+        public static let dnsFailed = Cause(108)
+        /// A service that does not speak gRPC responds at the endpoint.
+        public static let wrongPort = Cause(109)
+        /// A lock, a leadership, a job run or a kept lease is no longer held.
+        public static let holdLost = Cause(110)
+
+        private static let names: [Int32: String] = [
+            1: "quotaExceeded",
+            2: "diskFull",
+            3: "memoryFull",
+            4: "responseTooLarge",
+            5: "hostDenied",
+            6: "loginThrottled",
+            7: "loginOverloaded",
+            8: "passwordUnconfirmed",
+            9: "unknownOperation",
+            100: "noLeader",
+            101: "loginTimedOut",
+            102: "loginUnavailable",
+            103: "runtimeStalled",
+            104: "certificateRequired",
+            105: "certificateRevoked",
+            106: "certificateRejected",
+            107: "tlsFailed",
+            108: "dnsFailed",
+            109: "wrongPort",
+            110: "holdLost",
+        ]
+    }
 }

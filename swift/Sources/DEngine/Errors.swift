@@ -12,6 +12,9 @@ public struct DEngineError: Error, Sendable {
     /// The number of the error, as the error reference lists it. It tells apart the errors whose ``kind`` is
     /// ``Kind/unrecognized``.
     public var code: Int32
+    /// What tells this error apart from others of its ``kind``, such as a full quota from a full disk. Most errors have
+    /// none.
+    public var errorCause: Cause?
     /// Whether a write was applied. Failed reads are always ``Outcome/notApplied``.
     public var outcome: Outcome
     /// The cause, the outcome and the remedy. It is meant for humans, and may change.
@@ -79,6 +82,7 @@ extension DEngineError: Message {
                 case .applied: .applied
                 case .unknown, nil: .unknown
                 }
+            errorCause = Cause(rawValue: Int32(truncatingIfNeeded: detail.errorCause))
             revision = detail.revision
             isPermissionDenied = detail.permissionDenied
             isRetryable = detail.retrySafe

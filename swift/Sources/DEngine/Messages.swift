@@ -237,6 +237,7 @@ struct ErrorDetailMessage {
     private(set) var leader: UnsafeRawBufferPointer?
     private(set) var revision = 0 as UInt64
     private(set) var permissionDenied = false
+    private(set) var errorCause = 0 as UInt64
 
     init(_ bytes: UnsafeRawBufferPointer) throws(DEngineError) {
         var fields = Fields(bytes)
@@ -249,6 +250,7 @@ struct ErrorDetailMessage {
             case 5: leader = field.bytes
             case 6: revision = field.number
             case 7: permissionDenied = field.flag
+            case 8: errorCause = field.number
             default: break
             }
         }

@@ -55,6 +55,7 @@ final class Driver: Sendable {
         return [
             "code": error.kind.rawValue, "outcome": error.outcome.rawValue, "revision": error.revision,
             "message": error.message, "permission_denied": error.isPermissionDenied, "retryable": error.isRetryable,
+            "cause": error.errorCause?.rawValue ?? 0,
         ]
     }
 

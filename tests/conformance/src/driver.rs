@@ -8,7 +8,7 @@ use std::sync::mpsc::{SyncSender, sync_channel};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use d_engine_client::ErrorKind;
+use d_engine_client::{ErrorCause, ErrorKind};
 use d_engine_tests::cluster::process::bound_to_this_thread;
 use d_engine_tests::wait;
 use serde::Deserialize;
@@ -18,7 +18,7 @@ use tokio::sync::oneshot;
 /// Lines that the driver has not taken yet.
 const LINES_MAX: usize = 4096;
 
-/// What a driver answers: the answer, or `{"error": {code, outcome, revision, permission_denied, message}}`.
+/// What a driver answers: the answer, or `{"error": {code, cause, outcome, revision, permission_denied, message}}`.
 pub type Answer = Value;
 
 /// See the module's description. Killed on drop.
@@ -93,6 +93,8 @@ struct Failure {
     permission_denied: bool,
     #[serde(default)]
     retryable: bool,
+    #[serde(default)]
+    cause: i32,
     message: String,
 }
 
@@ -235,6 +237,7 @@ fn named(failure: &Failure) -> Value {
     };
     json!({
         "code": ErrorKind::from_number(failure.code).map_or_else(|| Value::from(failure.code), |kind| kind.name().into()),
+        "cause": ErrorCause::from_number(failure.cause).map(ErrorCause::name),
         "outcome": outcome,
         "revision": failure.revision,
         "permission_denied": failure.permission_denied,

@@ -51,6 +51,8 @@ pub enum Kind {
     Three,
     /// One node with low limits.
     Narrow,
+    /// One node with a storage quota that its first key exceeds.
+    Full,
     /// One node with TLS, which requires client certificates.
     Tls,
     /// One node with authentication, which can be restored from a backup.

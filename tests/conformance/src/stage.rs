@@ -54,6 +54,7 @@ impl Stage {
         let (nodes, extra) = match kind {
             Kind::Three => (3, LEASE.to_owned()),
             Kind::Narrow => (1, format!("{LEASE}{narrow}")),
+            Kind::Full => (1, format!("{LEASE}[store]\nmax_bytes = 1\n")),
             // Its configuration is written once the certificates exist.
             Kind::Tls => (1, String::new()),
             Kind::Users => (1, LEASE.to_owned()),

@@ -137,6 +137,31 @@ const NO_FSYNC_IN: [&str; 3] = ["server/src/consensus", "server/src/node", "serv
 /// The exception: snapshots are large, and are written in chunks.
 const FSYNC_ALLOWED_IN: &str = "server/src/consensus/snapshots";
 
+/// How code names the text of an error.
+const MESSAGES: [&str; 6] = ["message", "message()", "reason", "problem", "obstacle", "to_string()"];
+
+/// How code looks into a text.
+const SEARCHES: [&str; 9] =
+    [".contains(", ".starts_with(", ".ends_with(", ".strip_", ".find(", ".split", ".rsplit", " == \"", " != \""];
+
+/// The crates whose behaviour must not depend on the words of our messages.
+const PRODUCT: [&str; 8] = ["bindings/", "cli/", "client-rust/", "common/", "lead/", "proto/src/", "server/", "src/"];
+
+/// The files that may search messages, and whose messages those are.
+const MAY_SEARCH_MESSAGES: [(&str, &str); 11] = [
+    ("proto/src/released_texts.rs", "0.9.0's"),
+    ("cli/src/access/rejection.rs", "etcd's, which are also the texts of `CommandError`"),
+    ("cli/src/import/source.rs", "etcd's"),
+    ("server/src/services/observe.rs", "etcd's"),
+    ("cli/console/src/failure.rs", "axum's"),
+    ("client-rust/src/calls/attempt.rs", "tonic's"),
+    ("client-rust/src/protocol/failure.rs", "tonic's"),
+    ("common/src/net/search.rs", "the resolver's"),
+    ("server/src/refusal.rs", "RocksDB's"),
+    ("server/src/tls/self_signed.rs", "none: the name of a certificate's issuer"),
+    ("server/src/node/error.rs", "ours, but only to leave a repeated word out of another message"),
+];
+
 /// A file of the tree: its path from the root, with `/` as separator, and its text.
 #[derive(Clone, Debug)]
 pub struct SourceFile {
@@ -212,6 +237,7 @@ pub fn check(files: &[SourceFile]) -> Vec<Violation> {
         inherited_lints(file, &mut violations);
         unsafe_with_reason(file, &mut violations);
         direct_fsync(file, &mut violations);
+        searched_messages(file, &mut violations);
     }
     undocumented_protocol(files, &mut violations);
     orphans(files, &mut violations);
@@ -384,6 +410,26 @@ fn unsafe_with_reason(file: &SourceFile, violations: &mut Vec<Violation>) {
             let rule = "unsafe code is allowed with a reason: `expect(unsafe_code, reason = \"...\")`".to_owned();
             violations.push(Violation { path: file.path.clone(), line, rule });
         }
+    }
+}
+
+fn searched_messages(file: &SourceFile, violations: &mut Vec<Violation>) {
+    let is_product = PRODUCT.iter().any(|directory| file.path.starts_with(directory)) && !is_test(&file.path);
+    if !has_extension(file, "rs") || !is_product || MAY_SEARCH_MESSAGES.iter().any(|(path, _)| file.path == *path) {
+        return;
+    }
+    let until = test_part(&file.text);
+    let mut before = "";
+    for (line, text) in code(file).take_while(|(line, _)| *line <= until) {
+        // rustfmt may put the search on a line of its own.
+        let joined = format!("{before}{}", text.trim_start());
+        let mut searches = SEARCHES.iter().flat_map(|search| joined.match_indices(search));
+        if searches.any(|(at, _)| at >= before.len() && MESSAGES.iter().any(|name| joined[..at].ends_with(name))) {
+            let rule =
+                "a decision by the words of a message: give the error a cause in proto/vocabulary.toml".to_owned();
+            violations.push(Violation { path: file.path.clone(), line, rule });
+        }
+        before = text;
     }
 }
 

@@ -17,7 +17,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use d_engine_client::{Client, Error, ErrorKind, Outcome, TlsOptions};
+use d_engine_client::{Client, Error, ErrorCause, ErrorKind, Outcome, TlsOptions};
 use d_engine_proto::v1;
 use d_engine_proto::v1::peer_client::PeerClient;
 use d_engine_proto::{DetailedStatus, ErrorCode};
@@ -237,7 +237,8 @@ async fn everything_works_over_mutual_tls_also_when_the_leader_is_lost() {
 }
 
 /// Waits until a call fails, which must happen within its timeout. The error contains `words`, and nothing was applied.
-async fn is_refused(endpoint: String, tls: Option<TlsOptions>, words: &[&str]) {
+/// Returns its cause.
+async fn is_refused(endpoint: String, tls: Option<TlsOptions>, words: &[&str]) -> Option<ErrorCause> {
     let builder = Client::builder().endpoints([endpoint]).call_timeout(Duration::from_secs(3)).sessions(false);
     let builder = builder.connect_timeout(Duration::from_secs(2));
     let builder = tls.into_iter().fold(builder, |builder, tls| builder.tls(tls));
@@ -248,6 +249,7 @@ async fn is_refused(endpoint: String, tls: Option<TlsOptions>, words: &[&str]) {
     for word in words {
         assert!(error.to_string().contains(word), "{word:?} is missing in: {error}");
     }
+    error.cause()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -261,7 +263,7 @@ async fn refused_tls_connections_are_explained_to_both_sides() {
     let misnamed = pki.showing("client").server_name("elsewhere.example");
     let plain = Cluster::start(1).await;
     // Each client tries until its call times out.
-    tokio::join!(
+    let causes = tokio::join!(
         is_refused(address.clone(), Some(pki.trusting()), &["asks for a client certificate", "TLS options"]),
         is_refused(address.clone(), Some(foreign), &["client certificate", "unknown issuer"]),
         is_refused(address.clone(), Some(pki.showing("old")), &["client certificate", "expired"]),
@@ -270,6 +272,8 @@ async fn refused_tls_connections_are_explained_to_both_sides() {
         is_refused(address.clone(), None, &["speaks TLS", "TLS options"]),
         is_refused(plain.node(1).address.to_string(), Some(pki.trusting()), &["does not speak TLS"]),
     );
+    let (rejected, failed) = (Some(ErrorCause::CertificateRejected), Some(ErrorCause::TlsFailed));
+    assert_eq!(causes, (Some(ErrorCause::CertificateRequired), rejected, rejected, failed, failed, failed, failed));
     for (line, tls) in [
         ("does not use TLS", None),
         ("the client's certificate is invalid", Some(pki.showing("old"))),

@@ -163,7 +163,8 @@ fn client_names_dns_when_a_lookup_hangs() {
         let client = client.build().unwrap();
         wait::until("an error that names DNS", wait::TIMEOUT, || async {
             let error = client.get("key").await.unwrap_err();
-            error.to_string().contains("the DNS lookup of n1.test has not finished").then_some(())
+            let names_dns = error.to_string().contains("the DNS lookup of n1.test has not finished");
+            (names_dns && error.cause() == Some(d_engine_client::ErrorCause::DnsFailed)).then_some(())
         })
         .await;
     });

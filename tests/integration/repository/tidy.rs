@@ -69,6 +69,17 @@ fn a_forbidden_edge_is_seen() {
 }
 
 #[test]
+fn only_foreign_messages_may_be_searched() {
+    let rule = "a decision by the words of a message";
+    is_refused("cli/src/args.rs", "error.message().contains(\"quota\")", rule);
+    is_refused("cli/src/args.rs", "error\n    .to_string()\n    .starts_with(FULL)", rule);
+    is_refused("server/src/lib.rs", "if reason == \"full\" {", rule);
+    is_accepted("server/src/lib.rs", "path.starts_with(PREFIX) && reason == Reason::Begun");
+    is_accepted("cli/src/import/source.rs", "message.contains(\"compacted\")");
+    is_accepted("server/src/lib.rs", "#[cfg(test)]\nmod tests {\n    assert!(message.contains(\"quota\"));");
+}
+
+#[test]
 fn unsafe_code_is_allowed_in_bindings_with_a_reason() {
     let reasoned = "#![expect(unsafe_code, reason = \"functions are exported\")]";
     is_refused("client-rust/src/lib.rs", reasoned, "belongs to bindings/ and tests/simulation/src/clock only");

@@ -14,7 +14,7 @@ use super::{Batch, Phase, Pipeline, Reply};
 use crate::connection::address::Address;
 use crate::connection::channels::Connection;
 use crate::connection::{Network, REPLY_BYTES_MAX};
-use crate::protocol::{Cause, Failure, non_grpc_failure, stream_failure};
+use crate::protocol::{Failure, Problem, non_grpc_failure, stream_failure};
 
 const METHOD: &str = "/d_engine.v1.Pipeline/Exchange";
 
@@ -63,9 +63,9 @@ pub(super) struct PipelineTask {
 
 enum StreamEnd {
     /// Operations that were put into messages may have been applied.
-    Lost(Cause),
+    Lost(Problem),
     Rejected(Failure),
-    NotSent(Cause),
+    NotSent(Problem),
     Unary,
 }
 
@@ -80,7 +80,7 @@ impl PipelineTask {
             }
             end = self.run_stream() => end,
             () = pipeline.enforce_deadlines(network, address, connection) => {
-                StreamEnd::Lost(Cause::text("the stream was drained"))
+                StreamEnd::Lost(Problem::text("the stream was drained"))
             }
         };
         match end {
@@ -88,15 +88,15 @@ impl PipelineTask {
                 tracing::debug!(%address, "the node does not support pipelining: using unary requests");
                 pipeline.end(Phase::Unary, || Reply::Unary, || Reply::Unary);
             }
-            StreamEnd::NotSent(cause) => self.fail(cause.clone(), &Failure::Lost(cause)),
-            StreamEnd::Lost(cause) => self.fail(cause.clone(), &Failure::Lost(cause)),
-            StreamEnd::Rejected(failure) => self.fail(Cause::text(failure.message()), &failure),
+            StreamEnd::NotSent(problem) => self.fail(problem.clone(), &Failure::Lost(problem)),
+            StreamEnd::Lost(problem) => self.fail(problem.clone(), &Failure::Lost(problem)),
+            StreamEnd::Rejected(failure) => self.fail(failure.problem(), &failure),
         }
     }
 
     /// Ends the pipeline. The connection is discarded first, so that the next operation uses a new one and not this
     /// pipeline.
-    fn fail(&self, queued: Cause, sent: &Failure) {
+    fn fail(&self, queued: Problem, sent: &Failure) {
         tracing::debug!(address = %self.address, cause = sent.message(), "a stream of operations ended");
         self.network.connections.discard(&self.address, &self.connection);
         self.connection.pipeline.fail(&Failure::NotSent(queued), sent);
@@ -106,7 +106,7 @@ impl PipelineTask {
         let pipeline = &self.connection.pipeline;
         let mut grpc = Grpc::new(self.connection.channel.clone()).max_decoding_message_size(REPLY_BYTES_MAX);
         if let Err(error) = grpc.ready().await {
-            return StreamEnd::NotSent(Cause::of(&error));
+            return StreamEnd::NotSent(Problem::of(&error));
         }
         let operations = tonic::Request::new(Outgoing { pipeline: Arc::clone(pipeline), batch: Batch::default() });
         let mut answers = match grpc.streaming(operations, PathAndQuery::from_static(METHOD), EncodedCodec).await {
@@ -127,14 +127,14 @@ impl PipelineTask {
                         self.network.connections.discard(&self.address, &self.connection);
                         pipeline.drain();
                     }
-                    Err(malformed) => return StreamEnd::Lost(Cause::of(&malformed)),
+                    Err(malformed) => return StreamEnd::Lost(Problem::of(&malformed)),
                 },
-                Ok(None) => return StreamEnd::Lost(Cause::text("the node closed the stream of operations")),
+                Ok(None) => return StreamEnd::Lost(Problem::text("the node closed the stream of operations")),
                 Err(status) => {
                     return match non_grpc_failure(&status) {
                         Some(failure) => StreamEnd::Rejected(failure),
                         // Whatever the status says, operations may have been applied.
-                        None => StreamEnd::Lost(Cause::of_status(status)),
+                        None => StreamEnd::Lost(Problem::of_status(status)),
                     };
                 }
             }
@@ -145,7 +145,7 @@ impl PipelineTask {
 impl Drop for PipelineTask {
     fn drop(&mut self) {
         if !self.connection.pipeline.is_over() {
-            let cause = Cause::text("the client's runtime has shut down");
+            let cause = Problem::text("the client's runtime has shut down");
             self.fail(cause.clone(), &Failure::Lost(cause));
         }
     }

@@ -27,7 +27,7 @@ use super::mailbox::{EndReason, Mailbox, WakeBatch, WatchMessage};
 use crate::connection::counted::Counted;
 use crate::connection::transport::ReceiveCounter;
 use crate::connection::{Address, AuthChannel, Network, PING_PERIOD, REPLY_BYTES_MAX};
-use crate::protocol::{Cause, Failure, Namespace, stream_failure};
+use crate::protocol::{Failure, Namespace, Problem, stream_failure};
 use crate::types::WatchUpdate;
 
 const METHOD: &str = "/d_engine.v1.Watch/Watch";
@@ -207,11 +207,11 @@ impl Link {
         let failure = tokio::select! {
             biased;
             ended = self.run_stream(Counted(connection.channel.clone(), received.clone()), on_reject) => match ended {
-                Ok(()) => return Failure::Lost(Cause::text("the node closed the stream of watches")),
+                Ok(()) => return Failure::Lost(Problem::text("the node closed the stream of watches")),
                 Err(status) => stream_failure(status),
             },
             () = self.until_silent(&received), if !connection.channel.is_in_process() => {
-                Failure::Lost(Cause::text("the node does not respond on the stream of watches"))
+                Failure::Lost(Problem::text("the node does not respond on the stream of watches"))
             }
         };
         if matches!(failure, Failure::Lost(_)) {
@@ -247,7 +247,7 @@ impl Link {
         on_reject: impl Fn(),
     ) -> Result<(), tonic::Status> {
         let mut grpc = Grpc::new(channel).max_decoding_message_size(REPLY_BYTES_MAX);
-        grpc.ready().await.map_err(|error| tonic::Status::unavailable(Cause::of(&error).message))?;
+        grpc.ready().await.map_err(|error| tonic::Status::unavailable(Problem::of(&error).message))?;
         let requests = stream::unfold(Arc::clone(self), |link| async move { Some((link.next_request().await?, link)) });
         let codec = ProstCodec::<v1::WatchRequest, v1::WatchResponse>::default();
         let path = PathAndQuery::from_static(METHOD);
@@ -393,7 +393,7 @@ impl LinkTask {
 impl Drop for LinkTask {
     fn drop(&mut self) {
         if self.link.state.lock().phase != Phase::Ended {
-            self.end(&Failure::Lost(Cause::text("the client's runtime has shut down")));
+            self.end(&Failure::Lost(Problem::text("the client's runtime has shut down")));
         }
     }
 }

@@ -10,7 +10,7 @@ use d_engine_proto::v1::watch_response::Kind;
 use d_engine_proto::{DetailedStatus, Revision, v1};
 use parking_lot::Mutex;
 
-use crate::protocol::{Cause, Failure, Namespace, StripPrefix as _};
+use crate::protocol::{Failure, Namespace, Problem, StripPrefix as _};
 use crate::types::{KeyValue, WatchEvent, WatchEvents};
 
 pub(crate) const MAILBOX_BYTES_MAX: u32 = 4 << 20;
@@ -35,7 +35,7 @@ pub(crate) enum EndReason {
 
 impl EndReason {
     pub(super) fn unreadable(message: &'static str) -> Self {
-        Self::Failed(Failure::Lost(Cause::text(message)))
+        Self::Failed(Failure::Lost(Problem::text(message)))
     }
 }
 

@@ -374,7 +374,9 @@ impl Registrar {
     fn report_outage(&self, cause: Error, since: Instant) {
         if self.status.borrow().state() == RegistrationState::Pending {
             if since.elapsed() >= WARN_AFTER && cause.kind() != ErrorKind::Closed {
-                self.client.shared().warn(&self.describe("waiting for the cluster to register"), &cause.cause());
+                self.client
+                    .shared()
+                    .warn(&self.describe("waiting for the cluster to register"), &cause.message_with_endpoint());
             }
             self.report(Status::Pending(Some(cause)));
         }

@@ -101,7 +101,7 @@ async fn relist(
         } else {
             let start = String::from_utf8_lossy(list.range.start());
             let subject = format!("the cache of the keys from {start:?} is no longer updated, and keeps retrying");
-            shared.warn(&subject, &error.cause());
+            shared.warn(&subject, &error.message_with_endpoint());
             inner.fail(error.for_operation("cache", "the cache is no longer updated, and keeps retrying"));
             pause += FAILED_PERIOD;
         }

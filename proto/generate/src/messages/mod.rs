@@ -22,6 +22,9 @@ mod kotlin;
 mod swift;
 mod typescript;
 
+/// The enumerations that each language gets from the vocabulary, which has more values than the protocol.
+const VOCABULARY_ENUMS: [&str; 2] = ["ErrorCode", "ErrorCause"];
+
 const NOTICE: &str = "Generated from bindings/bridge/messages.proto by `make generate`; change it there.";
 const PACKAGE: &str = "d_engine.bridge";
 
@@ -180,8 +183,7 @@ fn messages(pool: &DescriptorPool) -> Messages {
     // One without fields needs neither reader nor writer.
     found.retain(|message| !message.fields.is_empty());
     found.sort_by(|a, b| a.name.cmp(&b.name));
-    // The vocabulary has them.
-    enums.remove("ErrorCode");
+    enums.retain(|name, _| !VOCABULARY_ENUMS.contains(&name.as_str()));
     Messages { messages: found, enums }
 }
 

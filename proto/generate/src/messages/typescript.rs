@@ -167,8 +167,7 @@ fn kind(field: &Field, is_written: bool) -> String {
     let is_small = SMALL.iter().any(|ending| field.name.ends_with(ending));
     match field.descriptor.kind() {
         Kind::Message(message) => message.name().to_owned(),
-        // The vocabulary has the codes.
-        Kind::Enum(of) if of.name() == "ErrorCode" => "number".to_owned(),
+        Kind::Enum(of) if super::VOCABULARY_ENUMS.contains(&of.name()) => "number".to_owned(),
         Kind::Enum(of) if is_written => enumeration(&of).0,
         // A newer server may send another value.
         Kind::Enum(of) => format!("{} | \"unknown\"", enumeration(&of).0),

@@ -1,11 +1,11 @@
 //! A peer's report on itself, parsed from its response to a hello.
 
-use d_engine_proto::v1;
+use d_engine_proto::v1::{self, candidacy::Problem};
 
 use crate::clock::Moment;
 
-/// A problem that makes a node a poor leader. The texts are part of the protocol (`Candidacy.obstacle`), and must not
-/// change.
+/// A problem that makes a node a poor leader. 0.9.0 sends and reads only the texts (`Candidacy.obstacle`), so they must
+/// not change while it is the last release.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
 pub(crate) enum HealthProblem {
     #[error("its state machine is hung")]
@@ -31,28 +31,40 @@ pub(crate) enum HealthProblem {
     FullDisk,
     #[error("its disk is stalled")]
     StalledDisk,
-    /// A text that this release does not know.
+    /// A problem that this release does not know.
     #[error("it reports an unknown health problem")]
     Unknown,
 }
 
 impl HealthProblem {
-    /// `None` for the empty text of a healthy node.
-    fn parse(text: &str) -> Option<Self> {
-        let known = [
-            Self::HungStateMachine,
-            Self::ApplyLag,
-            Self::SlowLinks,
-            Self::Unreachable,
-            Self::Restarted,
-            Self::Failed,
-            Self::ReplicationStalled,
-            Self::CorruptSnapshot,
-            Self::Stopping,
-            Self::FullDisk,
-            Self::StalledDisk,
-        ];
-        (!text.is_empty()).then(|| known.into_iter().find(|it| it.to_string() == text).unwrap_or(Self::Unknown))
+    const ON_THE_WIRE: [(Self, Problem); 11] = [
+        (Self::HungStateMachine, Problem::HungStateMachine),
+        (Self::ApplyLag, Problem::ApplyLag),
+        (Self::SlowLinks, Problem::SlowLinks),
+        (Self::Unreachable, Problem::Unreachable),
+        (Self::Restarted, Problem::Restarted),
+        (Self::Failed, Problem::Failed),
+        (Self::ReplicationStalled, Problem::ReplicationStalled),
+        (Self::CorruptSnapshot, Problem::CorruptSnapshot),
+        (Self::Stopping, Problem::Stopping),
+        (Self::FullDisk, Problem::FullDisk),
+        (Self::StalledDisk, Problem::StalledDisk),
+    ];
+
+    /// The value of `Candidacy.problem`.
+    pub(crate) fn number(self) -> i32 {
+        Self::ON_THE_WIRE.iter().find(|(known, _)| *known == self).map_or(0, |(_, wire)| *wire as i32)
+    }
+
+    /// `None` for a healthy node.
+    fn parse(candidacy: &v1::Candidacy) -> Option<Self> {
+        let mut known = Self::ON_THE_WIRE.into_iter();
+        let found = match (candidacy.problem, candidacy.obstacle.as_str()) {
+            (0, "") => return None,
+            (0, text) => known.find(|(known, _)| known.to_string() == text),
+            (number, _) => known.find(|(_, wire)| *wire as i32 == number),
+        };
+        Some(found.map_or(Self::Unknown, |(known, _)| known))
     }
 }
 
@@ -87,7 +99,7 @@ impl Report {
             unix_time_ms: hello.unix_time_ms,
             process: hello.process,
             priority: candidacy.map_or(0, |it| it.priority),
-            problem: candidacy.map_or(Some(HealthProblem::Unknown), |it| HealthProblem::parse(&it.obstacle)),
+            problem: candidacy.map_or(Some(HealthProblem::Unknown), HealthProblem::parse),
             applied_index: candidacy.map_or(0, |it| it.applied_index),
             raft_applied_index: hello.applied_index(),
             reachable: candidacy.map(|it| it.reachable.clone()).unwrap_or_default(),
@@ -105,11 +117,36 @@ impl Report {
 mod tests {
     use super::*;
 
+    fn parse(problem: i32, obstacle: &str) -> Option<HealthProblem> {
+        HealthProblem::parse(&v1::Candidacy { problem, obstacle: obstacle.to_owned(), ..Default::default() })
+    }
+
     #[test]
-    fn health_problems_keep_the_texts_of_released_versions() {
-        assert_eq!(HealthProblem::parse("its disk is stalled"), Some(HealthProblem::StalledDisk));
-        assert_eq!(HealthProblem::parse("its disk is full"), Some(HealthProblem::FullDisk));
-        assert_eq!(HealthProblem::parse("a problem of a later release"), Some(HealthProblem::Unknown));
-        assert_eq!(HealthProblem::parse(""), None);
+    fn health_problems_keep_the_texts_of_the_last_release() {
+        let released = [
+            "its state machine is hung",
+            "it was too slow to lead, and its last write was slow too",
+            "its links to the other voters are slow",
+            "no other voter can connect to it",
+            "it has just restarted, or its disk was rolled back",
+            "it is stopping after a fatal error",
+            "it receives no log entries",
+            "its snapshot is corrupt",
+            "it is shutting down",
+            "its disk is full",
+            "its disk is stalled",
+        ];
+        for ((problem, _), text) in HealthProblem::ON_THE_WIRE.into_iter().zip(released) {
+            assert_eq!(parse(0, text), Some(problem));
+        }
+        assert_eq!((parse(0, "another problem"), parse(0, "")), (Some(HealthProblem::Unknown), None));
+    }
+
+    #[test]
+    fn number_decides_whatever_the_text() {
+        for (problem, _) in HealthProblem::ON_THE_WIRE {
+            assert_eq!(parse(problem.number(), "other words"), Some(problem));
+        }
+        assert_eq!(parse(99, "its disk is full"), Some(HealthProblem::Unknown));
     }
 }

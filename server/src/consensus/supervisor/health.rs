@@ -63,9 +63,11 @@ impl NodeHealth {
         let reachable = self.table.with_peers(|peers| {
             peers.iter().filter(|(_, peer)| peer.responded_to_last_hello()).map(|(id, _)| *id).collect()
         });
+        let problem = self.first_problem();
         v1::Candidacy {
             priority: self.table.own_priority(),
-            obstacle: self.first_problem().map(|problem| problem.to_string()).unwrap_or_default(),
+            problem: problem.map_or(0, HealthProblem::number),
+            obstacle: problem.map(|problem| problem.to_string()).unwrap_or_default(),
             applied_index: self.applied_index(),
             reachable,
         }

@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::sync::mpsc::{SyncSender, sync_channel};
 use std::thread::JoinHandle;
 
+use d_engine_proto::ErrorCause;
 use d_engine_proto::v1::access_change::Change;
 use d_engine_proto::v1::command_reply::Reply;
 use d_engine_proto::v1::{self, AccessMode, command::Command, operation::Request};
@@ -294,6 +295,7 @@ impl Engine {
 /// Whether an error is a failure of authentication or authorization.
 pub(in crate::engine) fn is_denial(error: &EngineError) -> bool {
     matches!(error, EngineError::Forbidden { .. } | EngineError::LoginFailed | EngineError::Refused(KvError::Denied(_)))
+        || error.cause() == Some(ErrorCause::HostDenied)
 }
 
 /// Formats a key, or the start and the exclusive end of a range.

@@ -119,7 +119,7 @@ impl Engine {
             // A member that has not joined does not know yet whether authentication is enabled.
             self.check_has_joined(store)?;
             HostDenial::Anonymous.log(caller.address());
-            return Err(EngineError::Forbidden { reason: HostDenial::Anonymous.to_string() });
+            return Err(EngineError::host_denied(HostDenial::Anonymous));
         }
         if mode == AccessMode::Off {
             return file_decision.unwrap_or(Ok(())).map(|()| Principal::ANONYMOUS).map_err(EngineError::from);

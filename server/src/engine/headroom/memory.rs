@@ -14,9 +14,6 @@ use crate::consensus::Role;
 use crate::engine::{Engine, EngineError};
 use crate::storage::memory_limit::{MemoryLimit, StoreUsage};
 
-/// The prefix of the error message for a write that was rejected for lack of memory.
-pub(in crate::engine) const MEMORY_FULL: &str = "memory exhausted";
-
 /// The fastest growth of the store that is assumed. The pause between two measurements is the time that the store would
 /// need to use up the headroom at this rate.
 const GROWTH_BYTES_PER_MS: u64 = 512 << 10;
@@ -102,7 +99,7 @@ impl Headroom {
         let Some((capacity, node)) = self.capacities().min() else { return Ok(()) };
         let headroom_bytes = capacity.saturating_sub(self.store_bytes());
         if headroom_bytes == 0 && grows_store() {
-            return Err(EngineError::out_of_space(self.memory_alarm_of(node)));
+            return Err(EngineError::memory_full(self.memory_alarm_of(node)));
         }
         if self.pending_cost() > headroom_bytes.max(PENDING_COST_MIN) {
             let reason = format!("node {node} is low on memory: retry later, or send fewer writes at once");
@@ -117,7 +114,7 @@ impl Headroom {
     }
 
     fn memory_alarm_of(&self, node: u32) -> String {
-        alarm_message(node, self.store_bytes(), self.peak_store_bytes.load(Ordering::Relaxed))
+        memory_full_message(node, self.store_bytes(), self.peak_store_bytes.load(Ordering::Relaxed))
     }
 
     pub(super) fn members_out_of_memory(&self) -> impl Iterator<Item = u32> {
@@ -141,19 +138,19 @@ impl Headroom {
     }
 }
 
-fn alarm_message(node: u32, store_bytes: u64, peak_bytes: u64) -> String {
+pub(in crate::engine) fn memory_full_message(node: u32, store_bytes: u64, peak_bytes: u64) -> String {
     // Memory is full although the store has shrunk by more than an eighth, which suggests fragmentation: an allocator
     // cannot move the keys that are left, so only keys of a similar size fit between them.
     if store_bytes < peak_bytes / 8 * 7 {
         return format!(
-            "{MEMORY_FULL}: node {node} has no room for a larger store, although the store has shrunk from {} to {} MiB; \
+            "memory exhausted: node {node} has no room for a larger store, although the store has shrunk from {} to {} MiB; \
              the likely cause is fragmentation: if the alarm stays, do a rolling restart",
             peak_bytes >> 20,
             store_bytes >> 20
         );
     }
     format!(
-        "{MEMORY_FULL}: node {node} has no room for a larger store, whatever the storage quota allows; delete keys, or \
+        "memory exhausted: node {node} has no room for a larger store, whatever the storage quota allows; delete keys, or \
          give that node more memory"
     )
 }
@@ -165,7 +162,7 @@ mod tests {
     #[test]
     fn alarm_recommends_restart_only_for_fragmentation() {
         // Current store sizes in MiB, after a peak of 377 MiB.
-        let [full, fragmented] = [370, 167].map(|store| alarm_message(1, store << 20, 377 << 20));
+        let [full, fragmented] = [370, 167].map(|store| memory_full_message(1, store << 20, 377 << 20));
         assert!(full.contains("delete keys") && !full.contains("restart"), "{full}");
         assert!(fragmented.contains("fragmentation") && fragmented.contains("rolling restart"), "{fragmented}");
     }

@@ -43,8 +43,8 @@ use crate::storage::memory_limit::MemoryLimit;
 use crate::storage::space::{SpaceBudget, VersionsUsage};
 use crate::storage::{DiskSpace, disk_space};
 use budget::WriteBudget;
-pub(super) use memory::MEMORY_FULL;
-pub(super) use report::DISK_FULL;
+#[cfg(test)]
+pub(super) use {memory::memory_full_message, report::disk_full_message};
 
 /// The next measurement comes before writes at this many bytes per second could use up the headroom.
 const FILL_BYTES_PER_SECOND: u64 = 4 << 30;
@@ -168,7 +168,7 @@ impl Headroom {
         match self.budget.exhausted_member(self.accepted_bytes(), adds_data) {
             None => Ok(()),
             Some(report) if adds_data && report::is_full(&report) => {
-                Err(EngineError::out_of_space(report::disk_full_message(&report)))
+                Err(EngineError::disk_full(report::disk_full_message(&report)))
             }
             Some(DiskReport { node, .. }) => {
                 let reason = format!("node {node} is low on disk space: retry later, or send smaller requests");

@@ -151,7 +151,7 @@ impl Engine {
         let headroom = &self.inner.headroom;
         if headroom.last_measurement.borrow().is_some_and(|measurement| !measurement.space.can_flush) {
             // There is no space for a flush, and a failed flush would stop the node.
-            return Err(EngineError::out_of_space(headroom.disk_alarm().unwrap_or_default()));
+            return Err(EngineError::disk_full(headroom.disk_alarm().unwrap_or_default()));
         }
         // Reclaims the space however little it is.
         headroom.reclaim_versions(0).await?;

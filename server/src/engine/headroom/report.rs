@@ -11,17 +11,13 @@ use crate::clock::Moment;
 
 const TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The prefix of the error message for a write that was rejected for lack of disk space. A member recognizes the
-/// leader's error by this prefix.
-pub(in crate::engine) const DISK_FULL: &str = "disk space exhausted";
-
 pub(super) fn is_full(report: &DiskReport) -> bool {
     report.headroom_bytes == 0
 }
 
-pub(super) fn disk_full_message(DiskReport { node, free_bytes, .. }: &DiskReport) -> String {
+pub(in crate::engine) fn disk_full_message(DiskReport { node, free_bytes, .. }: &DiskReport) -> String {
     format!(
-        "{DISK_FULL}: node {node} has only {free_bytes} bytes free, which it reserves for deletes and compaction; \
+        "disk space exhausted: node {node} has only {free_bytes} bytes free, which it reserves for deletes and compaction; \
          delete keys and compact the history, or enlarge that node's disk"
     )
 }

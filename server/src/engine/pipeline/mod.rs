@@ -184,9 +184,7 @@ impl Pipeline {
         }
         // A request that only a newer version knows is decoded as a missing one.
         let Some(request) = request else {
-            let message =
-                "the operation has no request that this server supports: set a request, or upgrade the server";
-            let error = EngineError::of(ErrorCode::Unsupported, Outcome::NotApplied, message.to_owned());
+            let error = EngineError::unknown_operation();
             self.queue_response(id, Telemetry::new("unknown", self.now, trace.as_ref()), Err(error));
             return Ok(());
         };

@@ -138,7 +138,7 @@ async fn the_quota_of_the_leader_applies_to_forwarded_writes() {
     followers[0].engine.put_anywhere(put("first"), soon()).await.unwrap();
     leader.engine.set_storage_quota(1);
     let error = followers[0].engine.put_anywhere(put("second"), soon()).await.unwrap_err();
-    assert!(error.is_quota_exceeded() && error.detail().backoff_ms == 0, "{error}");
+    assert_eq!((error.cause(), error.detail().backoff_ms), (Some(d_engine_proto::ErrorCause::QuotaExceeded), 0));
 }
 
 #[tokio::test(flavor = "multi_thread")]

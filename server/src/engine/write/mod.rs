@@ -22,7 +22,7 @@ use std::sync::OnceLock;
 
 use bytes::{Bytes, BytesMut};
 use d_engine_proto::v1::{self, answer, command::Command, command_reply::Reply};
-use d_engine_proto::{ErrorCode, Revision};
+use d_engine_proto::{ErrorCause, ErrorCode, Revision};
 use prost::Message;
 use tracing::Instrument;
 
@@ -161,7 +161,10 @@ impl Engine {
             ErrorCode::FutureRevision => Some(self.revision()),
             _ => None,
         };
-        EngineError::Rejected { code, message: error.message, outcome, revision }
+        // A `CommandError` has no field for a cause, because it is part of the state that members compare.
+        let is_too_large = code == ErrorCode::InvalidArgument && error.message == KvError::AnswerTooLarge.to_string();
+        let cause = is_too_large.then_some(ErrorCause::ResponseTooLarge);
+        EngineError::Rejected { code, message: error.message, outcome, revision, cause }
     }
 
     pub(super) fn propose_error(&self, error: ProposeError) -> EngineError {

@@ -60,7 +60,7 @@ impl EtcdService {
 /// found invalid keeps its text, because [`AccessError`] has the same texts as etcd.
 fn to_auth_status(error: EngineError) -> Status {
     match &error {
-        EngineError::Refused(_) | EngineError::Rejected { outcome: v1::Outcome::NotApplied, .. } => {
+        EngineError::Refused(_) | EngineError::Rejected { outcome: v1::Outcome::NotApplied, cause: None, .. } => {
             match error.code() {
                 code @ (ErrorCode::FailedPrecondition | ErrorCode::InvalidArgument) => {
                     Status::new(code.grpc(), format!("etcdserver: {error}"))

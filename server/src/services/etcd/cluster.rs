@@ -328,7 +328,8 @@ fn peer_url(urls: &[String]) -> Result<MemberUrl, Status> {
 fn is_forbidden_by_cluster_state(error: &EngineError) -> bool {
     matches!(
         error,
-        EngineError::MembersForbid { .. } | EngineError::Rejected { code: ErrorCode::FailedPrecondition, .. }
+        EngineError::MembersForbid { .. }
+            | EngineError::Rejected { code: ErrorCode::FailedPrecondition, cause: None, .. }
     )
 }
 

@@ -1,26 +1,28 @@
 //! The gRPC errors of etcd's API, and the conversion of engine errors into them. An error that etcd also has uses
 //! exactly etcd's text, because clients recognize an error by its whole text.
 
-use d_engine_proto::ErrorCode;
 use d_engine_proto::v1::Outcome;
+use d_engine_proto::{ErrorCause, ErrorCode};
 use tonic::{Code, Status};
 
 use crate::engine::EngineError;
 use crate::state_machine::kv::{Denied, KvError};
-use crate::tls::SECURE_OR_INSECURE;
 
 /// Converts an engine error into etcd's status. The text also conveys the outcome: "request timed out" stands for a
 /// write that may have been applied, or that was applied but whose response failed.
 pub(crate) fn to_status(error: EngineError) -> Status {
     match &error {
         EngineError::Refused(KvError::Denied(denied)) => return denied_status(denied),
-        _ if error.is_out_of_space() => return etcd_status(NO_SPACE),
         EngineError::LoginFailed => return etcd_status(LOGIN_FAILED),
         EngineError::UsersOff => return etcd_status(AUTH_NOT_ENABLED),
-        // etcd has no such denial, and its "permission denied" would hide the remedy.
-        EngineError::Forbidden { reason } if reason.ends_with(SECURE_OR_INSECURE) => {
-            return Status::permission_denied(reason);
+        _ => {}
+    }
+    match error.cause() {
+        Some(ErrorCause::QuotaExceeded | ErrorCause::DiskFull | ErrorCause::MemoryFull) => {
+            return etcd_status(NO_SPACE);
         }
+        // etcd has no such denial, and its "permission denied" would hide the remedy.
+        Some(ErrorCause::HostDenied) => return Status::permission_denied(error.to_string()),
         _ => {}
     }
     let detail = error.detail();
@@ -37,7 +39,6 @@ pub(crate) fn to_status(error: EngineError) -> Status {
         // Permission was denied by `tls.access_file`, or by the leader to which the request was forwarded.
         (Some(ErrorCode::FailedPrecondition), _) if matches!(error, EngineError::Forbidden { .. }) => FORBIDDEN,
         (Some(ErrorCode::ResourceExhausted), _) if matches!(error, EngineError::TooLarge { .. }) => TOO_LARGE,
-        (Some(ErrorCode::ResourceExhausted), _) if error.is_quota_exceeded() => NO_SPACE,
         (Some(ErrorCode::ResourceExhausted), _) => (Code::ResourceExhausted, "too many requests"),
         (code, _) => {
             let code = code.map_or(Code::Internal, ErrorCode::grpc);

@@ -42,6 +42,10 @@ public class DEngineException internal constructor(
     public var code: Int = kind.number
         internal set
 
+    /** What tells this error apart from others of its [kind], such as a full quota from a full disk. Most errors have none. */
+    public var errorCause: ErrorCause? = null
+        internal set
+
     /**
      * Whether repeating the request may succeed later, and cannot take effect twice. The client has already retried for as long
      * as the request's timeout allowed.
@@ -84,6 +88,7 @@ internal fun Reader.error(): DEngineException {
     return DEngineException(ErrorKind.of(code), outcome, error.message, detail?.revision ?: 0, detail?.permissionDenied == true)
         .also {
             it.code = code
+            it.errorCause = ErrorCause.entries.find { cause -> cause.number.toLong() == detail?.errorCause }
             it.isRetryable = detail?.retrySafe == true
             it.retryAfterMillis = detail?.backoffMs ?: 0
         }

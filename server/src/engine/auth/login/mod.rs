@@ -102,10 +102,7 @@ impl Engine {
                 // The error is not `LoginFailed`, on which clients give up, because another member may know a newer
                 // password.
                 Ok(None) if self.inner.consensus.leader().is_none() => {
-                    return Err(self.unavailable(
-                        "the user name or password is wrong according to this member, which has no quorum and may not \
-                         know a recent password change",
-                    ));
+                    return Err(EngineError::password_unconfirmed(self.inner.consensus.node_id()));
                 }
                 // This member sees a wrong password, or that authentication is disabled. Either may be stale, so catch
                 // up, and check again below.

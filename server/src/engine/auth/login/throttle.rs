@@ -89,7 +89,7 @@ impl SourceAddress {
         let latest_start = deadline.min(Instant::now() + LOGIN_FAILURE_INTERVAL);
         let Ok(first_in_queue) = tokio::time::timeout_at(deadline, Arc::clone(&self.queue).lock_owned()).await else {
             return Err(if self.throttled_until().is_some() {
-                throttled()
+                EngineError::login_throttled()
             } else {
                 deadline_exceeded(WAITING_IN_QUEUE)
             });
@@ -98,7 +98,7 @@ impl SourceAddress {
             return Ok(None);
         }
         match self.throttled_until() {
-            Some(until) if until > latest_start => return Err(throttled()),
+            Some(until) if until > latest_start => return Err(EngineError::login_throttled()),
             Some(until) => tokio::time::sleep_until(until).await,
             None => {}
         }
@@ -128,13 +128,6 @@ impl AttemptPermit {
         }
         failed.push_back(self.attempt);
     }
-}
-
-fn throttled() -> EngineError {
-    // Clients recognise this error by the first three words of its message.
-    let reason = "too many failed authentication attempts from this client's address: stop the clients there that \
-                  send wrong passwords (the server log names their users), then retry";
-    EngineError::Overloaded { reason: reason.to_owned() }
 }
 
 #[cfg(test)]

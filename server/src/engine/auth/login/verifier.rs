@@ -111,8 +111,7 @@ impl PasswordVerifier {
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, EngineError> {
         let Ok(_queue_slot) = self.queue_slots.try_acquire() else {
-            let reason = "too many clients are authenticating at the same time: retry later".to_owned();
-            return Err(EngineError::Overloaded { reason });
+            return Err(EngineError::login_overloaded());
         };
         let Ok(Ok(permit)) = tokio::time::timeout_at(deadline, Arc::clone(&self.cpu_slots).acquire_owned()).await
         else {

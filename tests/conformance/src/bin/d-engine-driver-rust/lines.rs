@@ -514,5 +514,6 @@ pub(crate) fn failure(error: &Error) -> Value {
         "message": error.to_string(),
         "permission_denied": error.is_permission_denied(),
         "retryable": error.is_retryable(),
+        "cause": error.cause().map_or(0, d_engine_client::ErrorCause::number),
     })
 }

@@ -114,4 +114,5 @@ private fun failure(error: DEngineException) = buildJsonObject {
     put("message", error.message)
     put("permission_denied", error.isPermissionDenied)
     put("retryable", error.isRetryable)
+    put("cause", error.errorCause?.number ?: 0)
 }

@@ -294,6 +294,8 @@ internal class ErrorDetailMessage(reader: Reader) {
         private set
     var permissionDenied = false
         private set
+    var errorCause = 0L
+        private set
 
     init {
         while (reader.next()) {
@@ -305,6 +307,7 @@ internal class ErrorDetailMessage(reader: Reader) {
                 5 -> leader = reader.message()
                 6 -> revision = reader.number
                 7 -> permissionDenied = reader.flag
+                8 -> errorCause = reader.number
             }
         }
     }
