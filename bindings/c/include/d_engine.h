@@ -124,6 +124,69 @@
 // The condition of a write did not hold, so that write was not made.
 #define D_ENGINE_MISMATCH 105
 
+// The error has no cause that this version knows.
+#define D_ENGINE_CAUSE_NONE 0
+
+// The store has reached its storage quota, and the write would make it larger.
+#define D_ENGINE_CAUSE_QUOTA_EXCEEDED 1
+
+// The disk of a member is nearly full, and the request needs more space.
+#define D_ENGINE_CAUSE_DISK_FULL 2
+
+// A member has no memory for a larger store.
+#define D_ENGINE_CAUSE_MEMORY_FULL 3
+
+// The response would be larger than `answer_bytes_max`.
+#define D_ENGINE_CAUSE_RESPONSE_TOO_LARGE 4
+
+// The node serves other hosts only over TLS, and with a certificate or a user.
+#define D_ENGINE_CAUSE_HOST_DENIED 5
+
+// Too many authentication attempts from the client's address have failed.
+#define D_ENGINE_CAUSE_LOGIN_THROTTLED 6
+
+// Too many clients are authenticating at the same time.
+#define D_ENGINE_CAUSE_LOGIN_OVERLOADED 7
+
+// A member without a quorum finds the password wrong, but may have missed a password change.
+#define D_ENGINE_CAUSE_PASSWORD_UNCONFIRMED 8
+
+// The member that received the request does not know its operation.
+#define D_ENGINE_CAUSE_UNKNOWN_OPERATION 9
+
+// Members responded, but none of them named a leader in time.
+#define D_ENGINE_CAUSE_NO_LEADER 100
+
+// The login that the request needs did not finish in time.
+#define D_ENGINE_CAUSE_LOGIN_TIMED_OUT 101
+
+// The member could not complete the login that the request needs, for example without a quorum.
+#define D_ENGINE_CAUSE_LOGIN_UNAVAILABLE 102
+
+// The Tokio runtime in which the Rust client was built is not running.
+#define D_ENGINE_CAUSE_RUNTIME_STALLED 103
+
+// The server asks for a client certificate, and the client has none.
+#define D_ENGINE_CAUSE_CERTIFICATE_REQUIRED 104
+
+// The server rejected the client certificate, because it is revoked.
+#define D_ENGINE_CAUSE_CERTIFICATE_REVOKED 105
+
+// The server rejected the client certificate, for example because it has expired.
+#define D_ENGINE_CAUSE_CERTIFICATE_REJECTED 106
+
+// The client rejected the server's certificate, or the TLS settings of the two sides do not match.
+#define D_ENGINE_CAUSE_TLS_FAILED 107
+
+// The DNS lookup of a node's host name failed, or has not finished.
+#define D_ENGINE_CAUSE_DNS_FAILED 108
+
+// A service that does not speak gRPC responds at the endpoint.
+#define D_ENGINE_CAUSE_WRONG_PORT 109
+
+// A lock, a leadership, a job run or a kept lease is no longer held.
+#define D_ENGINE_CAUSE_HOLD_LOST 110
+
 // Returns the latest committed value, without relying on clocks.
 #define D_ENGINE_LINEARIZABLE 1
 
@@ -599,6 +662,10 @@ const char *d_engine_version(void);
 
 // The error code of an answer. D_ENGINE_OK if the request succeeded, or the answer is null.
 int32_t d_engine_answer_code(const d_engine_answer *answer);
+
+// What tells an error apart from others with its code, such as D_ENGINE_CAUSE_QUOTA_EXCEEDED. Most errors have
+// D_ENGINE_CAUSE_NONE. Later versions add causes.
+int32_t d_engine_answer_cause(const d_engine_answer *answer);
 
 // The human-readable cause, outcome and remedy of an error; empty after a success. Valid until the answer is freed.
 const char *d_engine_answer_message(const d_engine_answer *answer);
