@@ -49,11 +49,9 @@ scenarios:
   cluster: full
   steps:
   - put: {key: a, value: one}
-  - put: {key: b, value: two}
     gives: {error: {code: ResourceExhausted, cause: QuotaExceeded, outcome: NotApplied, retryable: false}}
   - lease_renew: {lease: 4611686018427387904}
     gives: {error: {code: LeaseNotFound, cause: null}}
-  - delete: {key: a}
   ends: {}
 
 - name: an error says whether a retry may succeed

@@ -51,7 +51,7 @@ pub enum Kind {
     Three,
     /// One node with low limits.
     Narrow,
-    /// One node with a storage quota that its first key exceeds.
+    /// One node whose storage quota is exceeded.
     Full,
     /// One node with TLS, which requires client certificates.
     Tls,

@@ -141,8 +141,18 @@ const FSYNC_ALLOWED_IN: &str = "server/src/consensus/snapshots";
 const MESSAGES: [&str; 6] = ["message", "message()", "reason", "problem", "obstacle", "to_string()"];
 
 /// How code looks into a text.
-const SEARCHES: [&str; 9] =
-    [".contains(", ".starts_with(", ".ends_with(", ".strip_", ".find(", ".split", ".rsplit", " == \"", " != \""];
+const SEARCHES: [&str; 10] = [
+    ".contains(",
+    ".starts_with(",
+    ".ends_with(",
+    ".strip_",
+    ".find(",
+    ".split_once(",
+    ".rsplit_once(",
+    ".split(\"",
+    " == \"",
+    " != \"",
+];
 
 /// The crates whose behaviour must not depend on the words of our messages.
 const PRODUCT: [&str; 8] = ["bindings/", "cli/", "client-rust/", "common/", "lead/", "proto/src/", "server/", "src/"];

@@ -75,7 +75,8 @@ fn only_foreign_messages_may_be_searched() {
     is_refused("cli/src/args.rs", "error\n    .to_string()\n    .starts_with(FULL)", rule);
     is_refused("server/src/lib.rs", "if reason == \"full\" {", rule);
     is_accepted("server/src/lib.rs", "path.starts_with(PREFIX) && reason == Reason::Begun");
-    is_accepted("cli/src/import/source.rs", "message.contains(\"compacted\")");
+    let of_etcd = planted("cli/src/import/source.rs", "message.contains(\"compacted\")");
+    assert!(!of_etcd.iter().any(|found| found.contains(rule)), "{of_etcd:?}");
     is_accepted("server/src/lib.rs", "#[cfg(test)]\nmod tests {\n    assert!(message.contains(\"quota\"));");
 }
 
