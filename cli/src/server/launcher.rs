@@ -14,6 +14,7 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::Duration;
 
 use d_engine_server::config::{CONFIG_PATH_VARIABLE, ENVIRONMENT_PREFIX};
+use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::Instant;
 
 use super::launched::StatusFile;
@@ -44,6 +45,9 @@ pub(super) enum StartFailure {
 
 /// The nodes of a new cluster that listen on these addresses. None is started yet.
 pub(super) fn prepare(directory: &Path, addresses: &[SocketAddr]) -> Result<Vec<Node>, Failure> {
+    // A parent that ignores SIGCHLD passes that on. The system would then reap the nodes, and their exits would go unnoticed.
+    // Tokio's handler stays when its stream is dropped.
+    drop(signal(SignalKind::child()).map_err(Failure::io("cannot handle SIGCHLD"))?);
     let binary = std::env::current_exe().map_err(Failure::io("cannot find the d-engine binary"))?;
     let members: Vec<_> = (1..).zip(addresses).map(|(id, address)| format!("{id}={}", local(*address))).collect();
     let node = |(id, address): (u32, &SocketAddr)| {

@@ -98,6 +98,15 @@ async fn commands_change_the_states_of_nodes_which_keep_their_data() {
 }
 
 #[tokio::test]
+async fn exit_of_a_node_is_noticed_although_the_parent_ignores_sigchld() {
+    let mut command = Command::new("env");
+    command.arg("--ignore-signal=CHLD").arg(d_engine());
+    let (mut launcher, _) = Launcher::paused(command);
+    assert_eq!(launcher.send("stop 0"), "ok stopped");
+    launcher.send("close");
+}
+
+#[tokio::test]
 async fn port_of_a_stopped_node_stays_reserved() {
     let mut launcher = Launcher::start(&["--nodes=1"]);
     let endpoint = launcher.endpoints()[0];
