@@ -22,7 +22,9 @@ pub(super) fn explain(change: &Change, error: Error) -> Failure {
         | Change::Revoke(v1::RoleGrant { role, .. }) => ("", role.as_str()),
         Change::SetMode(_) => ("", ""),
     };
-    let says = |text: &str| error.outcome() == Outcome::NotApplied && error.message().contains(text);
+    // A denial names the caller, whose name may contain one of these texts.
+    let is_rejected = error.outcome() == Outcome::NotApplied && !error.is_permission_denied();
+    let says = |text: &str| is_rejected && error.message().contains(text);
     let (cause, remedy) = if says("role name not found") {
         return no_such_role(role);
     } else if says("user name not found") {

@@ -95,6 +95,14 @@ fn user_add_with_an_unknown_role_adds_no_user() {
 }
 
 #[test]
+fn name_of_a_denied_user_does_not_pass_for_the_reason() {
+    let (server, user) = (secured(), "role name not found");
+    assert!(add_user(&server, &[user, ROOT], b"secret").status.success());
+    let (code, message) = server.failure(&["role", "add", "new", &format!("--user={user}:secret")]);
+    assert!(code == 5 && message.contains("permission denied"), "{code}: {message}");
+}
+
+#[test]
 fn what_a_user_may_not_see_is_denied_not_missing() {
     let server = secured();
     for command in [

@@ -206,7 +206,9 @@ impl Shared {
         {
             let message =
                 format!("authentication timed out before the node responded to the login: {}", error.message());
-            return error.with_message(&message).with_cause(ErrorCause::LoginTimedOut);
+            // A longer timeout is no remedy for a password that an earlier login has found wrong.
+            let cause = error.cause().filter(|cause| *cause == ErrorCause::PasswordUnconfirmed);
+            return error.with_message(&message).with_cause(cause.unwrap_or(ErrorCause::LoginTimedOut));
         }
         error
     }
