@@ -2,7 +2,7 @@
 
 import { type ChildProcessWithoutNullStreams, spawn } from "node:child_process";
 import { once } from "node:events";
-import { mkdtempSync, readFileSync } from "node:fs";
+import { mkdtempSync, readFileSync, rmSync } from "node:fs";
 import { rm } from "node:fs/promises";
 import type { Socket } from "node:net";
 import { tmpdir } from "node:os";
@@ -21,7 +21,12 @@ export class Launcher {
   #waits = 0;
 
   constructor(program: string, args: readonly string[]) {
-    this.#child = spawn(program, ["test-cluster", `--directory=${this.#directory}`, ...args]);
+    try {
+      this.#child = spawn(program, ["test-cluster", `--directory=${this.#directory}`, ...args]);
+    } catch (error) {
+      rmSync(this.#directory, { recursive: true });
+      throw error;
+    }
     this.#lines = createInterface({ input: this.#child.stdout })[Symbol.asyncIterator]();
     this.#exited = new Promise((resolve) => this.#child.once("close", resolve));
     // A write fails once the process has ended, which the next read shows.
