@@ -99,7 +99,7 @@ fn name_of_a_denied_user_does_not_pass_for_the_reason() {
     let (server, user) = (secured(), "role name not found");
     assert!(add_user(&server, &[user, ROOT], b"secret").status.success());
     let (code, message) = server.failure(&["role", "add", "new", &format!("--user={user}:secret")]);
-    assert!(code == 5 && message.contains("permission denied"), "{code}: {message}");
+    assert!(code == 5 && message.contains("requires the role root"), "{code}: {message}");
 }
 
 #[test]
